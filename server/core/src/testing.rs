@@ -6,7 +6,7 @@ use std::time::Duration;
 use proto::ids::{AllocId, ClusterEpoch, JobKey, NodeId, ServerId};
 use proto::model::{
     AllocState, AllocStatus, Group, Job, JobType, Liveness, NodeIdentity, Reschedule, Resources, Restart,
-    Task, TaskPhase, TaskStatus,
+    Task, TaskPhase, TaskStatus, Update,
 };
 use proto::time::Timestamp;
 
@@ -17,12 +17,13 @@ use crate::state::{Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Out
 pub const CLUSTER_EPOCH: ClusterEpoch = ClusterEpoch(5);
 
 /// Returns a service whose job, group and task are all called `name`. Each allocation requests 100 millicores
-/// and 64 MiB.
+/// and 64 MiB, and counts as updated as soon as it is healthy.
 pub fn job(name: &str, count: u32) -> Job {
     let resources = Resources { cpu_millis: 100, memory_bytes: 64 << 20 };
     let task = Task { resources, ..Task::new("/bin/true") };
     let tasks = BTreeMap::from([(name.to_owned(), task)]);
-    let group = Group { count, ..Group::new(JobType::Service, tasks) };
+    let update = Update { min_healthy_time: Duration::from_secs(1), ..Update::default() };
+    let group = Group { count, update, ..Group::new(JobType::Service, tasks) };
     let groups = BTreeMap::from([(name.to_owned(), group)]);
     Job::new(JobKey::new("default", name), JobType::Service, groups)
 }
@@ -135,6 +136,7 @@ impl World {
             .collect();
         for alloc in live {
             let (state, phase) = match alloc.desired {
+                proto::model::Desired::Run if alloc.is_held() => (AllocState::Prepared, TaskPhase::Waiting),
                 proto::model::Desired::Run => (AllocState::Running, TaskPhase::Running),
                 proto::model::Desired::Stop(_) => (AllocState::Stopped, TaskPhase::Ended),
             };
@@ -149,6 +151,7 @@ impl World {
                 started_at: None,
                 last_exit: None,
                 health: None,
+                templates_changed: false,
             };
             let status = AllocStatus { id: alloc.id, seq: self.reports - 1000, state, tasks: vec![task] };
             self.report_on(alloc.node, status);

@@ -190,6 +190,7 @@ impl Evaluator {
         let is_failure = match event.kind {
             EventKind::TaskExited => event.reason != "stopped",
             EventKind::AllocFailed | EventKind::TaskUnhealthy | EventKind::Unplaceable => true,
+            EventKind::DeploymentFailed | EventKind::RolloutHalted => true,
             EventKind::NodeLost | EventKind::MassLoss => true,
             EventKind::MonitoredDown | EventKind::ChannelDown => true,
             // The node's Docker daemon may have become unavailable or available again.

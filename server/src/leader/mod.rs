@@ -7,7 +7,6 @@ mod external_services;
 mod job_health;
 mod liveness;
 mod scheduler_loop;
-mod template_restarts;
 mod timer;
 
 pub use epoch::{LeaderContext, Overrides, run};

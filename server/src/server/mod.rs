@@ -155,13 +155,13 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let hub = Hub::new(cluster.clone(), leases.clone());
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     let metrics = new_metrics(snapshots.as_ref());
-    let (pending_restarts, monitored) = (hub.pending_restarts().clone(), hub.monitored().clone());
+    let monitored = hub.monitored().clone();
     let secret_store = SecretStore::new(certificates.clone(), &identity.token);
     let alerts = Alerting::new(cluster.clone(), secret_store.clone(), Some(membership.clone()), &name);
     tasks.spawn(stop.clone().run_until_cancelled_owned(notify_when_leaderless(alerts.clone())));
     let leader = {
         let cluster = cluster.clone();
-        LeaderContext { cluster, leases, pending_restarts, monitored, overrides, snapshots, alerts }
+        LeaderContext { cluster, leases, monitored, overrides, snapshots, alerts }
     };
     tasks.spawn(leader::run(leader, cluster.leadership(), stop.clone()));
     spawn_background_tasks((&tasks, &stop), &cluster, &hub, &membership, certificates.clone());

@@ -19,7 +19,7 @@ use super::agent_rpc::{self, AgentRequest, PendingCalls};
 use super::exec::{ExecAgentSide, ExecChannels, ExecSpec};
 use super::leases::LeaseTable;
 use super::logs::{self, LogsSpec};
-use super::node_reports::{ExternalServiceReports, PendingRestarts};
+use super::node_reports::ExternalServiceReports;
 use super::pending_changes::PendingChanges;
 use super::reverse_conn::{PendingConn, ReverseConns};
 use super::service::Service;
@@ -46,7 +46,6 @@ pub struct Hub {
 struct Shared {
     cluster: Cluster,
     leases: LeaseTable,
-    pending_restarts: PendingRestarts,
     monitored: ExternalServiceReports,
     sessions: Mutex<HashMap<NodeId, SessionHandle>>,
     /// Notified whenever a session becomes ready for requests.
@@ -77,7 +76,6 @@ impl Hub {
         let shared = Shared {
             cluster,
             leases,
-            pending_restarts: PendingRestarts::default(),
             monitored: ExternalServiceReports::default(),
             sessions: Mutex::default(),
             arrivals: Notify::new(),
@@ -242,7 +240,6 @@ impl Hub {
             sessions.remove(&node);
         }
         drop(sessions);
-        self.shared.pending_restarts.remove(node, generation);
         self.shared.monitored.remove(node, generation);
         self.shared.calls.abandon(node, generation);
     }
@@ -253,12 +250,6 @@ impl Hub {
 
     pub(super) fn leases(&self) -> &LeaseTable {
         &self.shared.leases
-    }
-
-    /// Returns the allocations that agents have reported as waiting for a template restart.
-    #[must_use]
-    pub fn pending_restarts(&self) -> &PendingRestarts {
-        &self.shared.pending_restarts
     }
 
     /// Returns the external services and node conditions that agents have reported.

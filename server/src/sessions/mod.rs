@@ -22,7 +22,7 @@ pub use exec::{ExecChannels, ExecSpec};
 pub use hub::Hub;
 pub use leases::LeaseTable;
 pub use logs::LogsSpec;
-pub use node_reports::{ExternalServiceReports, PendingRestarts};
+pub use node_reports::ExternalServiceReports;
 
 /// Time for an agent to send the first message on a new stream.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,34 +1,28 @@
-//! The latest report of each node, kept only in memory. Agents send it again to a new leader.
+//! The external services and node conditions that each node has reported, kept only in memory. Agents send it again to a new leader.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proto::ids::{AllocId, Generation, NodeId};
+use proto::ids::{Generation, NodeId};
 use proto::model::MonitoredResource;
 use tokio::sync::watch;
 
 /// The latest report of each node and the session that sent it. Clones share the reports.
 #[derive(Clone)]
-pub struct NodeReports<T>(Arc<watch::Sender<ByNode<T>>>);
+pub struct ExternalServiceReports(Arc<watch::Sender<ByNode>>);
 
 /// Reports and their session generations, by node.
-pub type ByNode<T> = BTreeMap<NodeId, (Generation, T)>;
+pub type ByNode = BTreeMap<NodeId, (Generation, Vec<MonitoredResource>)>;
 
-/// The allocations that wait for a template restart, by node.
-pub type PendingRestarts = NodeReports<BTreeSet<AllocId>>;
-
-/// The external services and node conditions, by node.
-pub type ExternalServiceReports = NodeReports<Vec<MonitoredResource>>;
-
-impl<T> Default for NodeReports<T> {
+impl Default for ExternalServiceReports {
     fn default() -> Self {
         Self(Arc::new(watch::Sender::new(ByNode::new())))
     }
 }
 
-impl<T: PartialEq> NodeReports<T> {
+impl ExternalServiceReports {
     /// Replaces a node's report, unless the stored one is from a newer session.
-    pub(super) fn put(&self, node: NodeId, generation: Generation, report: T) {
+    pub(super) fn put(&self, node: NodeId, generation: Generation, report: Vec<MonitoredResource>) {
         self.0.send_if_modified(|by_node| {
             let before = by_node.get(&node);
             if before.is_some_and(|(stored, _)| *stored > generation) {
@@ -50,7 +44,7 @@ impl<T: PartialEq> NodeReports<T> {
 
     /// Subscribes to all reports.
     #[must_use]
-    pub fn watch(&self) -> watch::Receiver<ByNode<T>> {
+    pub fn watch(&self) -> watch::Receiver<ByNode> {
         self.0.subscribe()
     }
 }

@@ -272,6 +272,7 @@ fn observed(id: u64, seq: u64, state: AllocState) -> AllocStatus {
         started_at: None,
         last_exit: None,
         health: None,
+        templates_changed: false,
     };
     AllocStatus { id: proto::ids::AllocId(id), seq, state, tasks: vec![task] }
 }

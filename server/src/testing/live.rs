@@ -60,13 +60,11 @@ impl LiveCluster {
             // These tests have no agents to renew leases, so use a long timeout.
             let overrides =
                 Overrides { node_timeout: Some(Duration::from_secs(3600)), ..Overrides::default() };
-            let pending_restarts = crate::sessions::PendingRestarts::default();
             let monitored = crate::sessions::ExternalServiceReports::default();
             let alerts = crate::alerts::Alerting::standalone(cluster.clone());
             let context = LeaderContext {
                 cluster: cluster.clone(),
                 leases,
-                pending_restarts,
                 monitored,
                 overrides,
                 snapshots: None,

@@ -64,6 +64,7 @@ pub(crate) fn running(name: &str, at: Timestamp) -> TaskStatus {
         started_at: Some(at),
         last_exit: None,
         health: None,
+        templates_changed: false,
     }
 }
 
@@ -120,7 +121,14 @@ impl World {
         let (nodes, generation) = (self.state.nodes.len() as u32, self.generation(node));
         let reason = PlaceReason { nodes, feasible: nodes, ..PlaceReason::default() };
         let run = PlanRun { node: NodeId(node), generation, first_index: index, count: 1, reason };
-        let item = PlanItem { job, version, group: name.to_owned(), runs: vec![run] };
+        let item = PlanItem {
+            job,
+            version,
+            group: name.to_owned(),
+            runs: vec![run],
+            fallback: None,
+            replacement: None,
+        };
         let outcome = self.plan(Plan { items: vec![item], ..Plan::default() });
         assert_eq!(outcome, Outcome::Planned { rejected: Vec::new() });
         id

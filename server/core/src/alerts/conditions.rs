@@ -321,7 +321,7 @@ fn external_services_down(node: &NodeRecord) -> impl Iterator<Item = Finding> + 
     })
 }
 
-/// Returns the problems of nodes, external services and alert channels.
+/// Returns the problems of nodes, external services, alert channels and deployments.
 #[must_use]
 pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let nodes = || state.nodes.iter().map(|(_, node)| node);
@@ -333,12 +333,13 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
         alert.next = format!("minijob alert test {name}");
         Some(alert.into())
     });
-    let troubles = lost.chain(mass_loss(state, now)).chain(channels);
+    let rollouts = state.jobs.iter().flat_map(|(_, record)| super::rollouts::conditions(state, record, now));
+    let troubles = lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts);
     troubles.map(Finding::from).chain(nodes().flat_map(|node| external_services_down(node))).collect()
 }
 
 /// Returns at most the last `ALERT_TAIL_BYTES` of task output, starting at a line boundary if possible.
-fn truncate_tail(tail: &str) -> &str {
+pub(super) fn truncate_tail(tail: &str) -> &str {
     let tail = tail.trim_end();
     let mut from = tail.len().saturating_sub(ALERT_TAIL_BYTES);
     while !tail.is_char_boundary(from) {

@@ -4,6 +4,7 @@
 pub mod conditions;
 mod observed;
 pub mod render;
+mod rollouts;
 pub mod routing;
 
 pub use observed::{Observed, Resolved};

@@ -1,6 +1,6 @@
 //! Advances node drains: enforces the deadline, stops the allocations that go last, and completes the drain.
 //!
-//! The scheduler handles migrations, because they need placements.
+//! The scheduler replaces the other allocations, because they need placements.
 
 use proto::time::Timestamp;
 

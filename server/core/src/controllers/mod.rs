@@ -6,13 +6,11 @@ mod drain;
 mod gc;
 pub mod liveness;
 pub mod mass_loss;
-mod template_restarts;
 
 pub use alloc_health::AllocHealthController;
 pub use drain::DrainController;
 pub use gc::GcController;
 pub use mass_loss::MassLossController;
-pub use template_restarts::next_template_restarts;
 
 use proto::time::Timestamp;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::ids::AllocId;
+use proto::model::DeploymentStatus;
 
 use crate::scheduler::{DesiredSlots, desired_slots};
 use crate::state::{Alloc, JobRecord, State};
@@ -17,6 +17,8 @@ pub struct GroupCounts {
     pub running: u32,
     /// Active allocations that are healthy.
     pub healthy: u32,
+    /// Active allocations that pass their checks, even if only for a moment so far.
+    pub passing: u32,
     /// Batch slots that have completed.
     pub complete: u32,
     /// Current active allocations.
@@ -33,6 +35,7 @@ impl GroupCounts {
             desired: self.desired.saturating_add(other.desired),
             running: self.running + other.running,
             healthy: self.healthy + other.healthy,
+            passing: self.passing + other.passing,
             complete: self.complete + other.complete,
             current: self.current + other.current,
             current_healthy: self.current_healthy + other.current_healthy,
@@ -45,10 +48,24 @@ impl GroupCounts {
         self.complete >= self.desired
     }
 
-    /// Returns whether every desired slot has a healthy current allocation or has completed.
+    /// Returns whether the group serves as well as it should. During a health-gated deployment, the old
+    /// allocations count, and so do the slots that a stop-first rollout may take out of service.
     #[must_use]
-    pub fn is_healthy(&self) -> bool {
-        self.complete + self.current_healthy >= self.desired
+    pub fn is_serving(&self, record: &JobRecord, group: &str) -> bool {
+        let current = record.current();
+        let deployment = &current.deployment;
+        let Some((spec, progress)) = current.job.groups.get(group).zip(deployment.groups.get(group)) else {
+            let healthy = if deployment.is_gated() { self.healthy } else { self.current_healthy };
+            return self.complete + healthy >= self.desired;
+        };
+        let is_rolling = deployment.status == DeploymentStatus::Running;
+        match progress.healthy_at_start.min(self.desired) {
+            _ if spec.kind.is_batch() && is_rolling => true,
+            before if before > 0 && is_rolling => {
+                self.passing >= before.saturating_sub(spec.update.max_parallel).max(1)
+            }
+            _ => self.complete + self.healthy >= self.desired,
+        }
     }
 }
 
@@ -62,31 +79,16 @@ pub fn group_counts<'r>(state: &'r State, record: &'r JobRecord) -> BTreeMap<&'r
         let desired = if record.stopped { 0 } else { slots };
         counts_by_group.insert(name, GroupCounts { desired, complete: done, ..GroupCounts::default() });
     }
-    for alloc in
-        live(state, record).filter(|alloc| alloc.is_active() && represents_slot(state, record, alloc))
-    {
+    for alloc in live(state, record).filter(|alloc| alloc.is_active() && alloc.is_occupant()) {
         let counts = counts_by_group.entry(&alloc.group).or_default();
         let current = is_current(record, alloc);
         counts.running += u32::from(alloc.running_since.is_some());
         counts.healthy += u32::from(alloc.healthy);
+        counts.passing += u32::from(alloc.passing_since.is_some());
         counts.current += u32::from(current);
         counts.current_healthy += u32::from(current && alloc.healthy);
     }
     counts_by_group
-}
-
-/// Returns whether an allocation is the one counted for its slot. During a migration, the healthier of the
-/// two is counted.
-fn represents_slot(state: &State, record: &JobRecord, alloc: &Alloc) -> bool {
-    let Some(old) = record.migrating_from(&alloc.group, alloc.index) else { return true };
-    let new = record.occupant_of(&alloc.group, alloc.index);
-    let active =
-        |id: Option<AllocId>| id.and_then(|id| state.allocs.get(id)).filter(|active| active.is_active());
-    let rank = |one: &Alloc| (one.healthy, one.running_since.is_some());
-    match (active(Some(old)), active(new)) {
-        (Some(old), Some(new)) => (alloc.id == new.id) == (rank(new) >= rank(old)),
-        _ => true,
-    }
 }
 
 /// Returns a job's non-terminal allocations, oldest first.
@@ -96,5 +98,5 @@ pub fn live<'r>(state: &'r State, record: &'r JobRecord) -> impl Iterator<Item =
 
 /// Returns whether an allocation has its group's current spec version.
 pub fn is_current(record: &JobRecord, alloc: &Alloc) -> bool {
-    record.current().spec_version.get(&*alloc.group) == Some(&alloc.spec_version)
+    record.current().is_run_by(alloc)
 }

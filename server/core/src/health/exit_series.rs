@@ -67,6 +67,8 @@ pub fn exit_series(record: &JobRecord, group: &str, index: u32, task: Option<&st
         let name = event.subject.task.as_deref().unwrap_or_default();
         let of_task = of_slot(event) && task.is_none_or(|task| task == name);
         match event.kind {
+            // The exits of a version that was rolled back say nothing about its successor.
+            EventKind::JobUpdated if event.reason == "rolled_back" => current = None,
             EventKind::JobSubmitted => {
                 started.clear();
                 current = None;

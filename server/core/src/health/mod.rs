@@ -2,11 +2,14 @@
 
 mod checks;
 mod counts;
+mod deployment;
 mod exit_series;
 mod reschedule;
 
 pub use checks::failing_check;
 pub use counts::{GroupCounts, group_counts, is_current, live};
+pub use deployment::deployment_view;
+pub(crate) use deployment::{halt_message, reported_halts};
 pub(crate) use exit_series::exit_series;
 pub use reschedule::{NextAttempt, RescheduleInfo, after_failure, shortage, waiting};
 
@@ -91,16 +94,23 @@ pub fn job_health(
         return JobHealth::without_problem(Health::Stopped, message);
     }
     let mut causes = failures(state, record, now.max(state.now));
-    causes.extend(waits(state, record));
+    causes.extend(waits(state, record, counts_by_group));
     causes.extend(pending_causes(state, record, counts_by_group));
     let Some(worst) = causes.iter().map(|cause| cause.health).min() else {
         let complete =
             record.current().job.is_batch() && counts_by_group.values().all(GroupCounts::is_complete);
         let health = if complete { Health::Complete } else { Health::Healthy };
-        return JobHealth::without_problem(health, String::new());
+        return JobHealth::without_problem(health, deployment_message(state, record, now));
     };
     let down_since = causes.iter().filter_map(|cause| cause.since).min();
     causes.retain(|cause| cause.health == worst);
+    let deployment = &record.current().deployment;
+    if worst == Health::Pending && deployment.is_gated() && deployment.status.is_active() {
+        return JobHealth {
+            down_since,
+            ..JobHealth::without_problem(worst, deployment_message(state, record, now))
+        };
+    }
     let message = format_causes(&causes, |cause| &cause.next);
     JobHealth {
         health: worst,
@@ -111,12 +121,25 @@ pub fn job_health(
     }
 }
 
+/// Describes a halted rollout, or a health-gated deployment that is unfinished or was rolled back. Otherwise
+/// returns an empty string.
+fn deployment_message(state: &State, record: &JobRecord, now: Timestamp) -> String {
+    if let Some((group, halt)) = reported_halts(state, record).next() {
+        return one_line(&halt_message(record, group, halt));
+    }
+    let current =
+        Some(record.current()).filter(|it| it.deployment.is_gated() && !it.deployment.is_successful());
+    let version = current.or_else(|| record.version(record.failed_version?));
+    version.map(|version| deployment_view(state, record, version, now).message).unwrap_or_default()
+}
+
 /// Returns the job's current health as an entry for its uptime history.
 #[must_use]
 pub fn health_interval(state: &State, record: &JobRecord, now: Timestamp) -> HealthInterval {
     let current = job_health(state, record, &group_counts(state, record), now);
     let since = current.down_since.filter(|_| current.health.is_down()).unwrap_or(now).min(now);
-    let message = current.summary.chars().take(HEALTH_MESSAGE_CHARS).collect();
+    let cause = if current.health == Health::Healthy { "" } else { &current.summary };
+    let message = cause.chars().take(HEALTH_MESSAGE_CHARS).collect();
     HealthInterval { health: current.health, since, message, times: 1, breaks_ms: 0 }
 }
 
@@ -162,13 +185,15 @@ fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<Cause> {
             let next = reschedule.as_ref().map(|info| info.next(*index, slot));
             failed_slot(state, record, name, *index, slot, next.as_ref())
         };
-        // A failed migration is not an outage while the old allocation still runs.
         let is_empty_slot = move |(index, _): &(&u32, &FailedSlot)| {
             spec.is_some_and(|spec| spec.has_slot(**index)) && record.occupant_of(name, **index).is_none()
         };
         group.failed.iter().filter(is_empty_slot).map(describe)
     });
-    let active = || live(state, record).filter(|alloc| alloc.is_active());
+    // The failure of a version that is being rolled back has been reported with its deployment.
+    let is_rolling_back = version.deployment.rollback_of.is_some() && version.deployment.status.is_active();
+    let is_relevant = |alloc: &&Alloc| alloc.is_occupant() && (!is_rolling_back || version.is_run_by(alloc));
+    let active = || live(state, record).filter(|alloc| alloc.is_active()).filter(is_relevant);
     // Report one cause per allocation. An unreachable Docker daemon explains failing checks, and failing
     // checks explain restarts.
     let down = |alloc: &Alloc| docker_unreachable(state, record, alloc).or_else(|| unhealthy(state, alloc));
@@ -206,10 +231,10 @@ fn failed_slot(
 ) -> Cause {
     let last = state.allocs.get(slot.last);
     let tasks = last.into_iter().flat_map(|alloc| alloc.tasks.iter());
-    // Report the earliest failure, because later ones may be its consequences.
+    // Report the earliest failure, because later ones may be its consequences. A hook that succeeded is none.
     let failure = tasks
         .filter_map(|task| Some((task, unexpected_exit(record, group, task)?)))
-        .min_by_key(|(_, exit)| exit.at);
+        .min_by_key(|(_, exit)| (exit.reason.is_success(), exit.at));
     let detail = last.zip(failure).map_or(String::new(), |(alloc, (task, exit))| {
         format!("{}: {}", task_label(alloc, task), exit.reason)
     });
@@ -303,11 +328,26 @@ fn unexpected_exit<'t>(record: &JobRecord, group: &str, task: &'t TaskStatus) ->
     })
 }
 
-fn waits<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = Cause> + 's {
-    let waiting = record.groups.iter().filter_map(|(name, group)| {
-        let since = group.wait.as_ref()?.since;
-        Some((name, RescheduleInfo::new(state, record, name)?.waiting()?, since))
-    });
+fn waits<'s>(
+    state: &'s State,
+    record: &'s JobRecord,
+    counts_by_group: &'s BTreeMap<&str, GroupCounts>,
+) -> impl Iterator<Item = Cause> + 's {
+    // A new version that waits is no outage while the old one runs. The deployment reports it.
+    let deployment = &record.current().deployment;
+    let is_only_deployment = move |name: &str| {
+        let is_full = |counts: &GroupCounts| counts.healthy >= counts.desired;
+        deployment.groups.contains_key(name)
+            && !deployment.is_successful()
+            && (counts_by_group.get(name).is_some_and(is_full)
+                || record.current().job.groups.get(name).is_some_and(|spec| spec.kind.is_batch()))
+    };
+    let waiting = record.groups.iter().filter(move |(name, _)| !is_only_deployment(name)).filter_map(
+        |(name, group)| {
+            let since = group.wait.as_ref()?.since;
+            Some((name, RescheduleInfo::new(state, record, name)?.waiting()?, since))
+        },
+    );
     waiting.map(|(name, waits, since)| {
         let text = match waits.count {
             0 => format!("{name} has no node to run on: {}", waits.message),
@@ -324,16 +364,18 @@ fn pending_causes(
     record: &JobRecord,
     counts_by_group: &BTreeMap<&str, GroupCounts>,
 ) -> Vec<Cause> {
-    let unsettled = counts_by_group.iter().filter(|(_, counts)| !counts.is_healthy());
+    let unsettled = counts_by_group.iter().filter(|(name, counts)| !counts.is_serving(record, name));
     unsettled.map(|(name, counts)| pending_cause(state, record, name, counts)).collect()
 }
 
 fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupCounts) -> Cause {
-    let of_group: Vec<&Alloc> = live(state, record).filter(|alloc| *alloc.group == *group).collect();
+    let of_group = live(state, record).filter(|alloc| *alloc.group == *group && alloc.is_occupant());
+    let of_group: Vec<&Alloc> = of_group.collect();
     let starting = counts.current - counts.current_healthy;
-    let unplaced = counts.desired.saturating_sub(counts.complete + counts.current);
     let older = of_group.iter().filter(|alloc| alloc.is_active() && !is_current(record, alloc)).count();
     let lost: Vec<&&Alloc> = of_group.iter().filter(|alloc| alloc.lost).collect();
+    let unplaced =
+        (counts.desired.saturating_sub(counts.complete + counts.current) as usize).saturating_sub(older);
     let mut parts = Vec::new();
     if unplaced > 0 {
         parts.push(format!("{unplaced} of {} not placed yet", counts.desired));

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::ids::{AllocId, JobKey, JobVersion};
+use proto::ids::{JobKey, JobVersion};
 use proto::model::{AllocState, Condition, Dependency, Group};
 
 use super::system::{DesiredSlots, desired_slots};
@@ -102,7 +102,7 @@ fn unmet_for_dependency(state: &State, record: &JobRecord, dependency: &Dependen
     let open: Vec<Progress> = selected
         .iter()
         .filter(|(_, group)| group.count > 0)
-        .map(|(name, _)| Progress::new(state, other, name, dependency.condition))
+        .map(|(name, _)| Progress::new(state, other, name, dependency))
         .collect();
     if open.is_empty() {
         return vec![Unmet::new(format!("waiting for {dependency}, which is scaled to 0"))];
@@ -130,29 +130,28 @@ struct Progress {
 }
 
 impl Progress {
-    /// Counts only the current spec version, because outdated allocations are about to be replaced.
-    fn new(state: &State, record: &JobRecord, name: &str, condition: Condition) -> Self {
-        let spec_version = record.current().spec_version.get(name);
-        let is_ready = |alloc: &Alloc| match condition {
+    /// Counts only the current spec version, because outdated allocations are about to be replaced. Another job
+    /// does not wait for a deployment that needs an operator.
+    fn new(state: &State, record: &JobRecord, name: &str, dependency: &Dependency) -> Self {
+        let current = record.current();
+        let deployment = &current.deployment;
+        let has_canaries = deployment.groups.values().any(|group| group.canaries > 0);
+        let is_stalled = deployment.failure.is_some() || deployment.is_paused() || has_canaries;
+        let accepts_outdated = is_stalled && dependency.job.is_some();
+        let is_ready = |alloc: &Alloc| match dependency.condition {
             Condition::Started => alloc.state == AllocState::Running,
             Condition::Healthy => alloc.healthy,
             Condition::Completed => false,
         };
         let filled = record.filled.get(name).into_iter().flat_map(|slots| slots.iter());
-        let get_alloc = |id: AllocId| state.allocs.get(id);
         let counts = |alloc: &&Alloc| {
-            alloc.is_active() && Some(&alloc.spec_version) == spec_version && is_ready(alloc)
-        };
-        // During a migration, the slot is ready if either of its allocations is.
-        let is_slot_ready = |(index, id): &(&u32, &AllocId)| {
-            let old = record.migrating_from(name, **index);
-            [Some(**id), old].into_iter().flatten().filter_map(get_alloc).any(|alloc| counts(&alloc))
+            alloc.is_active() && (accepts_outdated || current.is_run_by(alloc)) && is_ready(alloc)
         };
         let memory = record.group(name);
         let DesiredSlots { slots, done } = desired_slots(state, record, name);
         let exhausted =
             memory.map_or(0, |memory| memory.failed.values().filter(|slot| slot.due.is_none()).count());
-        let ready = filled.filter(is_slot_ready).count() + done as usize;
+        let ready = filled.filter_map(|(_, id)| state.allocs.get(*id)).filter(counts).count() + done as usize;
         Self { group: name.to_owned(), desired: slots as usize, ready, exhausted }
     }
 

@@ -1,22 +1,34 @@
 //! Dry run of a job submission: runs the real commands and decisions on a copy of the state.
 //!
-//! Allocations that must be replaced are assumed to stop immediately.
+//! Agents are assumed to react immediately, and the new version is assumed to work.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
-use proto::model::{AllocState, AllocStatus, Desired, Job, StopReason};
-use proto::time::Timestamp;
+use proto::model::{
+    AllocState, AllocStatus, Desired, Group, Job, Order, StopFirstReason, StopReason, TaskPhase, TaskStatus,
+};
+use proto::time::{Timestamp, millis};
+use proto::view::RolloutPlan;
 
 use super::explain::advice::{Shortage, advice};
 use super::scheduler_state::SchedulerState;
-use super::{Decision, PlacementInfo, desired_slots, schedule_scored, with_progress};
-use crate::state::{Alloc, Command, Kind, Outcome, Plan, Rejection, State, Wait};
+use super::{Decision, PlacementInfo, desired_slots, has_unmet_dependency, schedule_scored, with_progress};
+use crate::state::{
+    Alloc, Cause, Command, DeploymentAction, Kind, MIN_HEALTHY_TIME, Outcome, Plan, PlanItem, Rejection,
+    RolloutStep, State, Wait,
+};
 
-/// The maximum number of scheduler runs in a simulation. Normally one stops old allocations, one places new
-/// ones, and one finds nothing to do.
+/// The maximum number of scheduler runs in a simulation without a rollout. Normally one stops old allocations,
+/// one places new ones, and one finds nothing to do.
 pub(super) const ROUNDS: usize = 4;
+
+/// Limits the scheduler runs of a simulated rollout, times the job's allocations. The rest of a longer rollout is
+/// simulated as if it replaced everything at once.
+const ROLLOUT_BUDGET: usize = 50_000;
+
 /// The number of placements per group for which scores are reported.
 const CHOICES: usize = 8;
 
@@ -50,6 +62,8 @@ pub struct GroupDryRun {
     pub placed: BTreeMap<NodeId, u32>,
     /// The allocations that could not be placed.
     pub waiting: Option<Shortage>,
+    /// How the running allocations are replaced, if any are.
+    pub rollout: Option<RolloutPlan>,
     /// The explanations of the first few placements.
     pub choices: Vec<PlacementInfo>,
 }
@@ -68,24 +82,62 @@ pub fn dry_run(state: &State, job: Job, now: Timestamp) -> Result<DryRun, Reject
         _ => (false, JobVersion(0)),
     };
     let mut result = DryRun { changed, version, ..DryRun::default() };
-    if let Some(record) = after.jobs.get(&key) {
-        for name in record.current().job.groups.keys() {
-            result.group(name).desired = desired_slots(&after, record, name).slots;
-        }
+    let Some(record) = after.jobs.get(&key).cloned() else { return Ok(result) };
+    for name in record.current().job.groups.keys() {
+        result.group(name).desired = desired_slots(&after, &record, name).slots;
     }
-    for alloc in active(state, &key) {
-        result.group(&alloc.group).unchanged += 1;
-    }
+    let first_new = AllocId(state.next_id);
     if changed {
-        force_at_once(&mut after, &key);
-        for _ in 0..ROUNDS {
-            if !result.step(&mut after, &key, now) {
-                break;
-            }
+        let rounds = ROLLOUT_BUDGET / (record.live.len() + 10);
+        let is_settled = record.current().deployment.is_gated()
+            && (0..rounds)
+                .any(|_| !(result.step(&mut after, &key) | simulate_starts(&mut after, &key, first_new)));
+        if !is_settled {
+            force_at_once(&mut after, &key);
+            (0..ROUNDS).all(|_| result.step(&mut after, &key));
         }
-        result.collect_results(&after, &key, AllocId(state.next_id));
+        result.collect_placements(&after, &key, first_new);
+        reject_unplaced_canaries(&after, &key)?;
+    }
+    for before in allocs(state, &key).filter(|alloc| alloc.is_active() && alloc.is_occupant()) {
+        let group = result.group(&before.group);
+        match after.allocs.get(before.id).map(|alloc| (alloc.desired, alloc.version)) {
+            Some((Desired::Run, version)) if version == before.version => group.unchanged += 1,
+            Some((Desired::Run, _)) => group.in_place += 1,
+            Some((Desired::Stop(StopReason::Replaced), _)) => group.replaced += 1,
+            _ => group.stopped += 1,
+        }
     }
     Ok(result)
+}
+
+/// Checks that the canaries of `job` could be placed if it were submitted now.
+///
+/// # Errors
+/// Returns the rejection of [`dry_run`].
+pub fn check_canaries(state: &State, job: &Job, now: Timestamp) -> Result<(), Rejection> {
+    let has_canaries = job.groups.values().any(|group| group.update.canary > 0);
+    if has_canaries && state.jobs.get(&job.key).is_some() {
+        dry_run(state, job.clone(), now)?;
+    }
+    Ok(())
+}
+
+/// Fails if a simulated deployment was never promoted because no node could take a canary.
+fn reject_unplaced_canaries(state: &State, key: &JobKey) -> Result<(), Rejection> {
+    let Some(record) = state.jobs.get(key) else { return Ok(()) };
+    for (name, group) in &record.groups {
+        let is_short = state.updated_counts(record, name, state.now).1 < record.canaries(name);
+        if let Some(wait) =
+            group.wait.as_ref().filter(|_| is_short && !has_unmet_dependency(state, record, name))
+        {
+            let name = proto::names::group_name(&key.name, name);
+            let message = format!("a canary of {name} cannot be placed: {}", wait.message);
+            let hint = "a canary runs beside the old allocations: make room for it, or lower `update.canary`";
+            return Err(Rejection::new(ErrorKind::Refused, message).hint(hint));
+        }
+    }
+    Ok(())
 }
 
 impl DryRun {
@@ -94,50 +146,46 @@ impl DryRun {
     }
 
     /// Runs the scheduler once and applies its plan. Returns whether the plan had any changes.
-    fn step(&mut self, state: &mut State, key: &JobKey, now: Timestamp) -> bool {
-        let jobs = std::slice::from_ref(key);
-        let Decision { plan, placements, .. } =
+    fn step(&mut self, state: &mut State, key: &JobKey) -> bool {
+        let (jobs, now) = (std::slice::from_ref(key), state.now);
+        let Decision { mut plan, placements, .. } =
             schedule_scored(state, jobs, now, &mut SchedulerState::default(), CHOICES);
-        if plan.is_empty() {
-            return false;
-        }
+        // The simulated clock jumps, so its deadlines mean nothing.
+        plan.steps.retain(|it| !matches!(it.step, RolloutStep::TimeOut(_) | RolloutStep::Fail(_)));
+        let Some(leader_epoch) = state.leader_epoch.filter(|_| !plan.is_empty()) else { return false };
         for item in placements.into_iter().filter(|item| !item.scores.is_empty()) {
             let choices = &mut self.group(&item.group.clone()).choices;
             choices.extend((choices.len() < CHOICES).then_some(item));
         }
-        let of_job = |id: AllocId| state.allocs.get(id).filter(|alloc| *alloc.job == *key);
-        let group_of = |id: AllocId| of_job(id).map(|alloc| alloc.group.clone());
         let others = plan.stops.iter().filter_map(|stop| state.allocs.get(stop.alloc));
         let others: Vec<JobKey> =
             others.map(|alloc| alloc.job.as_ref().clone()).filter(|other| other != key).collect();
         for other in &others {
             *self.preempted.entry(other.clone()).or_default() += 1;
         }
-        for stop in &plan.stops {
-            let Some(group) = group_of(stop.alloc) else { continue };
-            let group = self.group(&group);
-            group.unchanged = group.unchanged.saturating_sub(1);
-            match stop.reason {
-                StopReason::Replaced => group.replaced += 1,
-                _ => group.stopped += 1,
+        for item in &plan.items {
+            let known = &mut self.group(&item.group).rollout;
+            if let Some(rollout) = rollout_plan(state, item)
+                && known.as_ref().is_none_or(|known| known.order < rollout.order)
+            {
+                *known = Some(rollout);
             }
         }
-        for update in &plan.updates {
-            let Some(group) = group_of(update.alloc) else { continue };
-            let group = self.group(&group);
-            group.unchanged = group.unchanged.saturating_sub(1);
-            group.in_place += 1;
-        }
-        let Some(leader_epoch) = state.leader_epoch else { return false };
         let plan = Plan { leader_epoch: leader_epoch.epoch, seq: state.last_plan_seq + 1, ..plan };
         state.apply(Command::internal(now, Kind::ApplyPlan(plan)));
+        for (name, progress) in state.jobs.get(key).iter().flat_map(|it| &it.current().deployment.groups) {
+            if let Some(rollout) = &mut self.group(name).rollout {
+                rollout.downtime |= progress.down_since.is_some();
+            }
+        }
         simulate_stops(state, key, now);
         others.iter().for_each(|other| simulate_stops(state, other, now));
         true
     }
 
-    fn collect_results(&mut self, state: &State, key: &JobKey, first_new: AllocId) {
-        for alloc in active(state, key).filter(|alloc| alloc.id >= first_new) {
+    fn collect_placements(&mut self, state: &State, key: &JobKey, first_new: AllocId) {
+        let is_placed = |alloc: &&Alloc| alloc.id >= first_new && alloc.desired == Desired::Run;
+        for alloc in allocs(state, key).filter(is_placed) {
             *self.group(&alloc.group).placed.entry(alloc.node).or_default() += 1;
         }
         let Some(record) = state.jobs.get(key) else { return };
@@ -152,13 +200,52 @@ impl DryRun {
     }
 }
 
-fn active<'s>(state: &'s State, key: &JobKey) -> impl Iterator<Item = &'s Alloc> {
-    let live = state.jobs.get(key).into_iter().flat_map(|record| record.live.iter());
-    live.filter_map(|id| state.allocs.get(*id)).filter(|alloc| alloc.is_active())
+/// Describes the rollout that `item` is part of, if it replaces an allocation with the new version.
+fn rollout_plan(state: &State, item: &PlanItem) -> Option<RolloutPlan> {
+    let order = item.replacement.filter(|it| it.cause == Cause::Deployment)?.order;
+    let record = state.jobs.get(&item.job)?;
+    let spec = record.current().job.groups.get(&item.group)?;
+    let old = state.allocs.get(record.occupant_of(&item.group, item.runs.first()?.first_index)?)?;
+    let old_spec = record.spec_of(old)?;
+    let default_delay = Some(old_spec.default_shutdown_delay()).filter(|_| order == Order::StartFirst);
+    let delay = old_spec.shutdown_delay.or(default_delay).unwrap_or_default();
+    Some(RolloutPlan {
+        order,
+        reason: if order == Order::StopFirst {
+            stop_first_reason(spec, old_spec, old)
+        } else {
+            String::new()
+        },
+        downtime: false,
+        max_parallel: spec.update.max_parallel,
+        min_healthy_time_ms: millis(spec.update.min_healthy_time),
+        canaries: record.canaries(&item.group),
+        shutdown_delay_ms: millis(delay),
+        traefik_delay: old_spec.shutdown_delay.is_none() && !delay.is_zero(),
+    })
+}
+
+fn stop_first_reason(spec: &Group, old_spec: &Group, old: &Alloc) -> String {
+    let of_old = old_spec.stop_first_reason();
+    let of_old = of_old.filter(|it| matches!(it, StopFirstReason::Fenced | StopFirstReason::WritableVolume));
+    let port = spec.ports.values().filter_map(|port| port.number).find(|port| old.holds_port(*port));
+    match (spec.stop_first_reason().or(of_old), port) {
+        (Some(reason), _) => reason.to_string(),
+        (None, Some(port)) => {
+            format!("the old copy holds static port {port}, and no other node can take the new one")
+        }
+        (None, None) => "no node can take an additional copy".to_owned(),
+    }
+}
+
+/// Returns all allocations of a job, including terminal ones.
+fn allocs<'s>(state: &'s State, key: &JobKey) -> impl Iterator<Item = &'s Alloc> {
+    let ids = state.jobs.get(key).into_iter().flat_map(|record| record.live.iter().chain(&record.terminal));
+    ids.filter_map(|id| state.allocs.get(*id))
 }
 
 /// Makes the current version replace its outdated allocations all at once.
-fn force_at_once(state: &mut State, key: &JobKey) {
+pub(super) fn force_at_once(state: &mut State, key: &JobKey) {
     let version = state.jobs.get_mut(key).and_then(|record| record.versions.last_mut());
     if let Some(version) = version {
         Arc::make_mut(version).at_once = true;
@@ -167,17 +254,59 @@ fn force_at_once(state: &mut State, key: &JobKey) {
 
 /// Simulates the agents by reporting every stopping allocation of the job as stopped.
 pub(super) fn simulate_stops(state: &mut State, key: &JobKey, now: Timestamp) {
-    let live = state.jobs.get(key).map(|record| record.live.clone()).unwrap_or_default();
-    let stopping = live.iter().filter_map(|id| state.allocs.get(*id));
-    let stopping: Vec<(AllocId, NodeId)> = stopping
-        .filter(|alloc| !alloc.lost && alloc.desired != Desired::Run)
-        .map(|alloc| (alloc.id, alloc.node))
-        .collect();
-    for (id, node) in stopping {
-        let Some(generation) = state.nodes.get(&node).map(|node| node.generation) else { continue };
-        let status = AllocStatus { id, seq: u64::MAX, state: AllocState::Stopped, tasks: Vec::new() };
-        state.apply(Command::internal(now, Kind::AllocStatus { node, generation, statuses: vec![status] }));
-    }
+    let stopping =
+        allocs(state, key).filter(|it| !it.is_terminal() && !it.lost && it.desired != Desired::Run);
+    let stopping: Vec<AllocId> = stopping.map(|alloc| alloc.id).collect();
+    stopping.into_iter().for_each(|id| report(state, id, AllocState::Stopped, now));
+}
+
+/// Simulates the agents and the operator: the new allocations become healthy, the steps complete, and the
+/// canaries are promoted. Returns whether anything changed.
+fn simulate_starts(state: &mut State, key: &JobKey, first_new: AllocId) -> bool {
+    let Some(record) = state.jobs.get(key).cloned() else { return false };
+    let current = record.current();
+    let next_state = |alloc: &Alloc| match record.spec_of(alloc) {
+        _ if alloc.is_held() => AllocState::Prepared,
+        Some(spec) if spec.kind.is_batch() => AllocState::Complete,
+        _ => AllocState::Running,
+    };
+    let is_new = |alloc: &&Alloc| alloc.id >= first_new || (current.is_run_by(alloc) && !alloc.healthy);
+    let new = allocs(state, key).filter(|it| it.is_active()).filter(is_new).map(|it| (it, next_state(it)));
+    let changed: Vec<_> = new.filter(|(it, next)| it.state < *next).map(|(it, next)| (it.id, next)).collect();
+    changed.iter().for_each(|(id, next)| report(state, *id, *next, state.now));
+
+    let longest = current.job.groups.values().map(|group| group.update.min_healthy_time).max();
+    let later = state.now.plus(longest.unwrap_or_default().max(MIN_HEALTHY_TIME));
+    let healthy = changed.iter().map(|(id, _)| *id).collect();
+    state.apply(Command::internal(later, Kind::PutHealth { healthy }));
+    let promote =
+        Kind::ChangeDeployment { key: key.clone(), version: None, action: DeploymentAction::Promote };
+    let is_promoted =
+        matches!(state.apply(Command::internal(later, promote)).outcome, Outcome::Written { .. });
+    is_promoted || !changed.is_empty()
+}
+
+fn report(state: &mut State, id: AllocId, next: AllocState, now: Timestamp) {
+    let Some(alloc) = state.allocs.get(id) else { return };
+    let Some(generation) = state.nodes.get(&alloc.node).map(|node| node.generation) else { return };
+    let task = (next == AllocState::Running).then(|| TaskStatus {
+        name: String::new(),
+        phase: TaskPhase::Running,
+        attempt: 1,
+        restart_attempt: 1,
+        max_attempts: None,
+        pid: 0,
+        started_at: None,
+        last_exit: None,
+        health: None,
+        templates_changed: false,
+    });
+    let seq = alloc.reported.1.saturating_add(1);
+    let status = AllocStatus { id, seq, state: next, tasks: task.into_iter().collect() };
+    state.apply(Command::internal(
+        now,
+        Kind::AllocStatus { node: alloc.node, generation, statuses: vec![status] },
+    ));
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ mod dry_run;
 mod explain;
 mod filter;
 mod place;
-mod place_system;
 pub mod plan_split;
 mod precedence;
 mod preemption;
@@ -23,7 +22,7 @@ mod system;
 
 pub use decision::{Decision, NodeScore, PlacementInfo};
 pub use dependencies::{has_unmet_dependency, with_progress};
-pub use dry_run::{DryRun, GroupDryRun, dry_run};
+pub use dry_run::{DryRun, GroupDryRun, check_canaries, dry_run};
 pub use explain::advice::{Shortage, advice};
 pub use explain::next_reschedule::{NextReschedule, next_reschedule};
 pub use precedence::Precedence;
@@ -32,20 +31,19 @@ pub use scheduler_state::SchedulerState;
 pub use simulate_loss::{GroupLoss, Loss, simulate_loss};
 pub use system::{DesiredSlots, desired_slots};
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proto::ids::{JobKey, NodeId};
-use proto::model::StopReason;
+use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::time::Timestamp;
 
-use crate::state::{JobRecord, PlanItem, PlanStop, PlanWait, State};
+use crate::state::{Cause, JobRecord, PlanItem, PlanStep, PlanWait, State};
 use capacity::ProposedCapacity;
 use filter::Request;
 use filter::cache::FeasibilityCache;
-use place::{PlacementResult, place_slots};
+use place::{PlacementResult, Placer};
 use preemption::Preemptions;
-use reconcile::{GroupDiff, SlotRequest, continue_system_update, reconcile};
+use reconcile::{GroupDiff, SlotRequest, reconcile};
 use runs::runs_of;
 
 /// Schedules `jobs` in the given order without any state from earlier runs. See [`schedule_with`].
@@ -91,6 +89,12 @@ pub fn schedule_scored(
     let mut capacity = ProposedCapacity::with_reservations(state, reservations);
     for (record, diff) in diffs {
         decision.plan.updates.extend(&diff.update);
+        decision.plan.steps.extend(diff.steps.iter().map(|step| PlanStep {
+            job: record.key.as_ref().clone(),
+            version: record.current().version,
+            seen: state.revision,
+            step: step.clone(),
+        }));
         if let Some(due) = diff.wake_at {
             let at = decision.wake_at.entry(record.key.as_ref().clone()).or_insert(due);
             *at = due.min(*at);
@@ -98,10 +102,6 @@ pub fn schedule_scored(
         let result = place_group(state, record, &diff, &mut capacity, cache, scores, &mut decision);
         if !result.slots.is_empty() && state.settings.preemption {
             preemptions.preempt_for(state, record, &diff, &result, &mut capacity, cache);
-        }
-        if diff.update_deferred {
-            let stops = continue_system_update(state, record, &diff.group, result.slots.len(), cache);
-            decision.plan.stops.extend(preemptions.add_stops(stops));
         }
     }
     decision.plan.stops.extend(preemptions.into_stops(state, &capacity));
@@ -125,85 +125,99 @@ pub fn may_fit(
     let capacity = ProposedCapacity::with_reservations(state, reservations);
     let diffs = reconcile(state, record, now, fences, cache);
     diffs.iter().filter(|diff| !diff.place.is_empty()).any(|diff| {
-        let Some(request) = Request::new(state, record, &diff.group, cache) else { return false };
-        if place_system::may_fit(state, &request, &capacity, &diff.place, freed_nodes) {
+        // These have requirements of their own, and only a full decision can tell.
+        if diff.place.iter().any(|slot| slot.replaces.is_some() || slot.fallback.is_some()) {
             return true;
         }
-        if diff.place.iter().all(|slot_request| slot_request.only.is_some()) {
-            return false;
-        }
-        let mut row_indexes = freed_nodes.iter().filter_map(|id| capacity.table.index_of(*id));
-        row_indexes.any(|row_index| request.fits(state, row_index, &capacity))
+        let Some(request) = Request::new(state, record, &diff.group, cache) else { return false };
+        let only = reconcile::only_nodes(&diff.place);
+        let nodes = freed_nodes.iter().filter(|node| only.as_ref().is_none_or(|only| only.contains(node)));
+        nodes.filter_map(|node| capacity.table.index_of(*node)).any(|row| request.fits(state, row, &capacity))
     })
 }
 
 /// The result of placing one group, as input for preemption.
+#[derive(Default)]
 struct Unplaced {
     slots: Vec<SlotRequest>,
     /// The nodes that received the group's other allocations.
     placed: Vec<NodeId>,
 }
 
-/// Places a group's missing allocations, and records a wait for those that cannot be placed.
-fn place_group(
-    state: &State,
-    record: &JobRecord,
+/// Places a group's missing allocations and replacements, and records a wait for those that cannot be placed.
+/// Returns the unplaced slots of the current version.
+fn place_group<'s>(
+    state: &'s State,
+    record: &'s JobRecord,
     diff: &GroupDiff,
-    capacity: &mut ProposedCapacity<'_>,
+    capacity: &mut ProposedCapacity<'s>,
     cache: &mut FeasibilityCache,
     scores: usize,
     decision: &mut Decision,
 ) -> Unplaced {
-    if !record.current().job.groups.contains_key(&diff.group) {
-        return Unplaced { slots: Vec::new(), placed: Vec::new() };
+    let (key, current) = (record.key.as_ref(), record.current());
+    let mut left = Unplaced::default();
+    if record.stopped || !current.job.groups.contains_key(&diff.group) {
+        return left;
     }
-    let key = record.key.as_ref();
-    let PlacementResult { placed, mut details, unplaced, message: capacity_message } =
-        place_slots(state, record, diff, capacity, cache, scores);
-    let unplaced_count = u32::try_from(unplaced.len()).unwrap_or(u32::MAX);
-    // A fenced allocation must stop before its replacement starts. When a migration finds a node, stop the
-    // old allocation instead of placing.
-    let (stops_first, placed): (Vec<_>, Vec<_>) =
-        placed.into_iter().partition(|(_, index, _)| diff.stop_first.contains_key(index));
-    details.truncate(placed.len());
-    let stops_first = stops_first.iter().filter_map(|(_, index, _)| diff.stop_first.get(index));
-    let stops_first = stops_first.map(|old| PlanStop { alloc: *old, reason: StopReason::Drained });
-    decision.plan.stops.extend(stops_first);
-    let capacity_message = match unplaced_count as usize <= diff.migrations && unplaced_count > 0 {
-        true => format!("its node is draining, and no other node can take it: {capacity_message}"),
-        false => capacity_message,
-    };
-    let reason = [diff.dependency_wait.as_str(), &diff.fence_wait, &diff.pause_wait, &capacity_message]
-        .into_iter()
-        .filter(|reason| !reason.is_empty());
-    let message = reason.collect::<Vec<_>>().join("; ");
-    decision.placements.extend(details);
-    let lost = Unplaced { slots: unplaced, placed: placed.iter().map(|(node, ..)| *node).collect() };
-    if !placed.is_empty() {
-        let runs = runs_of(state, placed);
-        let version = record.current().version;
-        decision.plan.items.push(PlanItem { job: key.clone(), version, group: diff.group.clone(), runs });
+    let mut by_version: BTreeMap<JobVersion, Vec<SlotRequest>> = BTreeMap::new();
+    for slot in &diff.place {
+        by_version.entry(slot.fallback.unwrap_or(current.version)).or_default().push(*slot);
     }
-    if unplaced_count > 0 {
-        decision.blocked.insert(key.clone());
-    }
+    let waits = [&diff.dependency_wait, &diff.failure_wait, &diff.fence_wait, &diff.pause_wait];
+    let mut reasons: Vec<String> = waits.into_iter().filter(|wait| !wait.is_empty()).cloned().collect();
     // Slots that are blocked for other reasons are reported too, but freed capacity does not wake them.
-    let unplaced_count = unplaced_count + diff.blocked;
-    let before = record.group(&diff.group).and_then(|group| group.wait.as_ref());
-    let unchanged = before.map_or(("", 0), |wait| (wait.message.as_str(), wait.count))
-        == (message.as_str(), unplaced_count);
-    if !unchanged && !record.stopped {
-        let version = record.current().version;
-        let group = diff.group.clone();
-        decision.plan.waits.push(PlanWait {
-            job: key.clone(),
-            version,
-            group,
-            count: unplaced_count,
-            message,
-        });
+    let mut count = diff.blocked;
+    for (version, slots) in by_version {
+        let request = record
+            .version(version)
+            .and_then(|it| Request::for_version(state, record, (it, &diff.group), cache));
+        let Some(mut request) = request else { continue };
+        left.placed.iter().for_each(|node| request.constraints.record_placement(state, *node));
+        let placer = Placer { state, record, request, capacity, cache, result: PlacementResult::default() };
+        let PlacementResult { filled, replacing, details, unplaced, message } = placer.place(slots, scores);
+        left.placed.extend(details.iter().map(|item| item.node));
+        decision.placements.extend(details);
+        let fallback = Some(version).filter(|version| *version != current.version);
+        let filled = (!filled.is_empty()).then_some((None, filled));
+        let replacing = replacing.into_iter().map(|(replacement, placed)| (Some(replacement), vec![placed]));
+        decision.plan.items.extend(filled.into_iter().chain(replacing).map(|(replacement, placed)| {
+            PlanItem {
+                job: key.clone(),
+                version: current.version,
+                group: diff.group.clone(),
+                fallback,
+                replacement,
+                runs: runs_of(state, placed),
+            }
+        }));
+        if !unplaced.is_empty() {
+            decision.blocked.insert(key.clone());
+            count += u32::try_from(unplaced.len()).unwrap_or(u32::MAX);
+            let is_drain =
+                |slot: &SlotRequest| slot.replaces.is_some_and(|it| it.replacement.cause == Cause::Drain);
+            let prefix = "its node is draining, and no other node can take it";
+            reasons.push(if unplaced.iter().all(is_drain) {
+                format!("{prefix}: {message}")
+            } else {
+                message
+            });
+        }
+        left.slots = if fallback.is_none() { unplaced } else { Vec::new() };
     }
-    lost
+    if let Some(request) =
+        diff.has_no_nodes.then(|| Request::new(state, record, &diff.group, cache)).flatten()
+    {
+        reasons.push(explain::explain_unplaced(state, &request, capacity));
+    }
+    reasons.dedup();
+    let message = reasons.join("; ");
+    let before = record.group(&diff.group).and_then(|group| group.wait.as_ref());
+    if before.map_or(("", 0), |wait| (wait.message.as_str(), wait.count)) != (message.as_str(), count) {
+        let (job, group) = (key.clone(), diff.group.clone());
+        decision.plan.waits.push(PlanWait { job, version: current.version, group, count, message });
+    }
+    left
 }
 
 #[cfg(test)]

@@ -1,90 +1,154 @@
-//! Finds nodes for the missing allocations of a group.
+//! Finds nodes for the missing allocations and the replacements of a group.
 
-use proto::ids::NodeId;
+use std::collections::BTreeSet;
+
+use proto::ids::{AllocId, NodeId};
+use proto::model::Order;
 
 use super::capacity::ProposedCapacity;
 use super::decision::PlacementInfo;
-use super::explain::volumes;
+use super::explain::{self, volumes};
 use super::filter::cache::FeasibilityCache;
 use super::filter::{Request, group_allocs};
-use super::place_system;
-use super::reconcile::{GroupDiff, SlotRequest};
-use super::score::{Candidates, Selection};
-use crate::state::{JobRecord, PlaceReason, State};
+use super::reconcile::SlotRequest;
+use super::score::{Candidates, Choice, Selection};
+use crate::state::{Alloc, Cause, JobRecord, PlaceReason, Replacement, Role, State};
 
 /// The result of searching nodes for a group's open slots.
 #[derive(Default)]
 pub(super) struct PlacementResult {
-    pub(super) placed: Vec<(NodeId, u32, PlaceReason)>,
+    /// The placements that fill a slot.
+    pub(super) filled: Vec<(NodeId, u32, PlaceReason)>,
+    /// The placements that replace an occupant, each with the order that turned out to be possible.
+    pub(super) replacing: Vec<(Replacement, (NodeId, u32, PlaceReason))>,
     pub(super) details: Vec<PlacementInfo>,
     /// The slots for which no node was found.
     pub(super) unplaced: Vec<SlotRequest>,
-    /// Why those slots are unplaced, or why a system group has no eligible node.
+    /// Why those slots are unplaced.
     pub(super) message: String,
 }
 
-/// Chooses a node for each open slot and subtracts the resources from `capacity`.
-pub(super) fn place_slots(
-    state: &State,
-    record: &JobRecord,
-    diff: &GroupDiff,
-    capacity: &mut ProposedCapacity<'_>,
-    cache: &mut FeasibilityCache,
-    scores: usize,
-) -> PlacementResult {
-    // Usually no slot is open, so skip building the request.
-    if diff.place.is_empty() && !diff.has_no_nodes {
-        return PlacementResult::default();
-    }
-    let Some(mut request) = Request::new(state, record, &diff.group, cache) else {
-        return PlacementResult::default();
-    };
-    if request.spec().kind.is_per_node() {
-        return place_system::place_slots(state, &request, diff, capacity);
-    }
-    let mut outcome = PlacementResult::default();
-    let existing = group_allocs(state, record, &diff.group);
-    let mut candidates = Candidates::collect(state, &request, capacity, existing, diff.place.len());
-    for slot_request in &diff.place {
-        let scores = match outcome.details.len() < scores {
-            true => candidates.scores(&request, capacity, slot_request),
-            false => Vec::new(),
-        };
-        match candidates.take_best(&mut request, capacity, slot_request) {
-            Some(taken) => {
-                outcome.record(state, &request, slot_request, &taken, capacity, candidates.feasible());
-                outcome.details.last_mut().into_iter().for_each(|details| details.scores.clone_from(&scores));
-            }
-            None => outcome.unplaced.push(*slot_request),
-        }
-    }
-    if !outcome.unplaced.is_empty() {
-        outcome.message = volumes::explain_unplaced_slots(state, &request, capacity, &outcome.unplaced);
-    }
-    outcome
+/// Places allocations of one group and version, and subtracts their resources from `capacity`.
+pub(super) struct Placer<'a, 's> {
+    pub(super) state: &'s State,
+    pub(super) record: &'s JobRecord,
+    pub(super) request: Request,
+    pub(super) capacity: &'a mut ProposedCapacity<'s>,
+    pub(super) cache: &'a mut FeasibilityCache,
+    pub(super) result: PlacementResult,
 }
 
-impl PlacementResult {
-    /// Records a placement.
-    pub(super) fn record(
-        &mut self,
-        state: &State,
-        request: &Request,
-        slot_request: &SlotRequest,
-        taken: &Selection,
-        capacity: &ProposedCapacity<'_>,
-        feasible: usize,
-    ) {
-        let choice = taken.choice;
-        let item = PlacementInfo::new(
-            &request.job,
-            &request.group,
-            slot_request,
-            taken,
-            choice.utilization_permille(capacity),
-            feasible,
-        );
-        self.placed.push((choice.node, slot_request.index, item.reason(state.nodes.len())));
-        self.details.push(item);
+impl<'s> Placer<'_, 's> {
+    /// Chooses a node for each slot, and records the scores of the first `scores` choices.
+    pub(super) fn place(mut self, mut slots: Vec<SlotRequest>, scores: usize) -> PlacementResult {
+        slots.retain(|slot| !(self.prefers_own_node(slot) && self.place_over_occupant(slot)));
+        let mut unplaced = match self.request.spec().kind.is_per_node() {
+            true => slots.into_iter().filter(|slot| !self.place_on_fixed_node(slot)).collect(),
+            false => self.place_by_score(slots, scores),
+        };
+        unplaced.retain(|slot| !self.place_over_occupant(slot));
+        if !unplaced.is_empty() {
+            let (state, request, capacity) = (self.state, &self.request, &*self.capacity);
+            let nodes: BTreeSet<NodeId> = unplaced.iter().filter_map(|slot| slot.only).collect();
+            self.result.message = match request.spec().kind.is_per_node() {
+                true => explain::explain_unplaced_on(state, request, capacity, |node| nodes.contains(&node)),
+                false => volumes::explain_unplaced_slots(state, request, capacity, &unplaced),
+            };
+        }
+        PlacementResult { unplaced, ..self.result }
     }
+
+    /// Returns the slots for which no node was found.
+    fn place_by_score(&mut self, mut slots: Vec<SlotRequest>, scores: usize) -> Vec<SlotRequest> {
+        if slots.is_empty() {
+            return slots;
+        }
+        // Rank the nodes by the allocations that remain after the rollout, or it would unbalance the group.
+        let (state, record, group) = (self.state, self.record, self.request.group.clone());
+        let replaced: BTreeSet<AllocId> = slots.iter().filter_map(|slot| Some(slot.replaces?.old)).collect();
+        let remains = |alloc: &&Alloc| match alloc.role {
+            Role::Occupant => {
+                !replaced.contains(&alloc.id) && record.replacement_of(&group, alloc.index).is_none()
+            }
+            Role::Replacement(_) => true,
+            Role::Leaving => false,
+        };
+        let others = group_allocs(state, record, &group).filter(remains);
+        let mut candidates = Candidates::collect(state, &self.request, self.capacity, others, slots.len());
+        slots.retain(|slot| {
+            let scores = match self.result.details.len() < scores {
+                true => candidates.scores(&self.request, self.capacity, slot),
+                false => Vec::new(),
+            };
+            let Some(taken) = candidates.take_best(&mut self.request, self.capacity, slot) else {
+                return true;
+            };
+            self.record(slot, &taken, candidates.feasible()).scores = scores;
+            false
+        });
+        slots
+    }
+
+    /// Places a system allocation on its node. Returns whether it fits.
+    fn place_on_fixed_node(&mut self, slot: &SlotRequest) -> bool {
+        let choice = slot.only.and_then(|node| take_node(self.state, &self.request, self.capacity, node));
+        choice.map(|choice| self.record(slot, &Selection { choice, runner_up: None }, 1)).is_some()
+    }
+
+    /// Returns whether a replacement that stops first should stay on its node, which keeps its address and its
+    /// cached images.
+    fn prefers_own_node(&self, slot: &SlotRequest) -> bool {
+        let Some((replace, old)) = slot.replaces.and_then(|it| Some((it, self.state.allocs.get(it.old)?)))
+        else {
+            return false;
+        };
+        let placement = &self.request.spec().placement;
+        replace.replacement.order == Order::StopFirst
+            && slot.avoid != Some(old.node)
+            && self.record.spec_of(old).is_some_and(|spec| spec.placement == *placement)
+    }
+
+    /// Places a replacement on hold on the node of the occupant, whose resources and ports it takes over. Returns
+    /// whether that is allowed and fits.
+    fn place_over_occupant(&mut self, slot: &SlotRequest) -> bool {
+        let Some(mut replace) =
+            slot.replaces.filter(|it| it.may_stop_first && it.replacement.cause != Cause::Drain)
+        else {
+            return false;
+        };
+        let old = self.state.allocs.get(replace.old);
+        let Some(old) = old.filter(|old| slot.only.is_none_or(|only| only == old.node)) else { return false };
+        let request = self.request.instead_of(self.state, self.record, old, self.cache);
+        let Some(choice) = take_node(self.state, &request, self.capacity, old.node) else { return false };
+        replace.replacement.order = Order::StopFirst;
+        let slot = SlotRequest { replaces: Some(replace), prefer: Some(old.node), ..*slot };
+        self.record(&slot, &Selection { choice, runner_up: None }, 1);
+        true
+    }
+
+    fn record(&mut self, slot: &SlotRequest, taken: &Selection, feasible: usize) -> &mut PlacementInfo {
+        let (request, choice) = (&self.request, taken.choice);
+        let utilization = choice.utilization_permille(self.capacity);
+        let item = PlacementInfo::new(&request.job, &request.group, slot, taken, utilization, feasible);
+        let placed = (choice.node, slot.index, item.reason(self.state.nodes.len()));
+        match slot.replaces {
+            Some(replace) => self.result.replacing.push((replace.replacement, placed)),
+            None => self.result.filled.push(placed),
+        }
+        let at = self.result.details.len();
+        self.result.details.push(item);
+        &mut self.result.details[at]
+    }
+}
+
+/// Subtracts the request from a node if it fits there.
+fn take_node(
+    state: &State,
+    request: &Request,
+    capacity: &mut ProposedCapacity<'_>,
+    node: NodeId,
+) -> Option<Choice> {
+    let row_index = capacity.table.index_of(node).filter(|row| request.fits(state, *row, capacity))?;
+    capacity.take(row_index, node, request);
+    Some(Choice::only(node, row_index))
 }

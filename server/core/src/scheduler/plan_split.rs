@@ -1,13 +1,13 @@
 //! Splits a plan that is too large for one command into several that are applied in order.
 
-use crate::state::{Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait};
+use crate::state::{Plan, PlanItem, PlanRun, PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep};
 
 // Upper bounds of the encoded size of each plan element, including its field names.
 const RUN_BYTES: usize = 224;
 const STOP_BYTES: usize = 56;
 const UPDATE_BYTES: usize = 40;
-/// The size of an item or a wait without its strings and runs.
-const HEAD_BYTES: usize = 96;
+/// The size of an item, a step or a wait without its strings and runs.
+const HEAD_BYTES: usize = 192;
 
 /// Splits a plan into parts that encode to at most `max_bytes` each. Stops come first, before any placement.
 ///
@@ -18,6 +18,9 @@ pub fn split(plan: Plan, max_bytes: usize) -> Vec<Plan> {
     let mut parts = Parts { done: Vec::new(), open: Plan::default(), bytes: 0, max_bytes };
     for stop in plan.stops {
         parts.add_stop(stop);
+    }
+    for step in plan.steps {
+        parts.add_step(step);
     }
     for update in plan.updates {
         parts.add_update(update);
@@ -43,6 +46,12 @@ impl Parts {
     fn add_stop(&mut self, stop: PlanStop) {
         self.reserve(STOP_BYTES);
         self.open.stops.push(stop);
+    }
+
+    fn add_step(&mut self, step: PlanStep) {
+        let message = if let RolloutStep::Fail(message) = &step.step { message.len() } else { 0 };
+        self.reserve(HEAD_BYTES + step.job.namespace.len() + step.job.name.len() + message);
+        self.open.steps.push(step);
     }
 
     fn add_update(&mut self, update: PlanUpdate) {
@@ -131,6 +140,8 @@ mod tests {
             version: JobVersion(u64::MAX),
             group: "g".repeat(63),
             runs: (0..1000).map(run).collect(),
+            fallback: None,
+            replacement: None,
         };
         let stop = |at| PlanStop { alloc: AllocId(u64::MAX - at), reason: StopReason::NodeUnsuitable };
         let update = |at| PlanUpdate { alloc: AllocId(u64::MAX - at), version: JobVersion(u64::MAX) };

@@ -36,11 +36,6 @@ impl Preemptions {
         Self { planned: Vec::new(), stopping: stops.iter().map(|stop| stop.alloc).collect() }
     }
 
-    /// Records further stops, and returns those that are not already stopped or preempted.
-    pub(super) fn add_stops(&mut self, stops: Vec<PlanStop>) -> impl Iterator<Item = PlanStop> {
-        stops.into_iter().filter(|stop| self.stopping.insert(stop.alloc))
-    }
-
     /// Selects victims for a group's unplaced slots and reserves their nodes.
     pub(super) fn preempt_for(
         &mut self,

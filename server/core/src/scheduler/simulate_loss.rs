@@ -8,7 +8,7 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Job, Liveness};
 use proto::time::Timestamp;
 
-use super::dry_run::{ROUNDS, simulate_stops};
+use super::dry_run::{ROUNDS, force_at_once, simulate_stops};
 use super::explain::advice::{Shortage, advice};
 use super::schedule_with;
 use super::scheduler_state::SchedulerState;
@@ -64,10 +64,12 @@ pub fn simulate_loss(
 ) -> Result<Loss, Rejection> {
     let mut world = Simulation { state: state.clone(), now, memory: SchedulerState::default() };
     for job in first {
+        let key = job.key.clone();
         let put = Kind::PutJob { job: Box::new(job), expected: None, message: String::new() };
         if let Outcome::Rejected(rejection) = world.apply(put) {
             return Err(rejection);
         }
+        force_at_once(&mut world.state, &key);
     }
     let keys: Vec<JobKey> = state_keys(&world.state);
     world.settle(&keys);

@@ -14,7 +14,9 @@ use proto::model::{
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{AlertChange, Authority, OperatorToken, Revocation, SettingChange, Settings};
+use super::{
+    AlertChange, Authority, DeploymentAction, OperatorToken, Replacement, Revocation, SettingChange, Settings,
+};
 use crate::state::codec::stored;
 use crate::state::images::{self, Digests};
 
@@ -83,7 +85,18 @@ pub enum Kind {
     /// Starts a stopped job with its current specification.
     StartJob { key: JobKey },
     /// Rolls back by copying an earlier version into a new version.
-    RevertJob { key: JobKey, to: JobVersion },
+    RevertJob {
+        key: JobKey,
+        /// `None` selects the newest stable version whose specification differs, and keeps the current counts.
+        to: Option<JobVersion>,
+    },
+    /// Promotes, pauses, resumes or fails the deployment of the current version.
+    ChangeDeployment {
+        key: JobKey,
+        /// If set, the command is rejected unless this is the current version.
+        version: Option<JobVersion>,
+        action: DeploymentAction,
+    },
     /// Creates a new version that replaces all allocations with identical ones.
     RestartJob {
         key: JobKey,
@@ -100,9 +113,6 @@ pub enum Kind {
     },
     /// Stops an allocation, unless it is already terminal, and places a new one in its slot.
     RestartAlloc { alloc: AllocId },
-    /// Restarts allocations whose rendered templates changed. Allocations that are no longer active are
-    /// skipped.
-    RestartForTemplates(Vec<AllocId>),
     /// Replaces the external services and node conditions that a node monitors.
     PutMonitored {
         node: NodeId,
@@ -267,6 +277,8 @@ pub struct Plan {
     pub items: Vec<PlanItem>,
     /// Allocations to stop.
     pub stops: Vec<PlanStop>,
+    /// Steps of rollouts and deployments.
+    pub steps: Vec<PlanStep>,
     /// Allocations to update in place.
     pub updates: Vec<PlanUpdate>,
     /// Groups that became blocked or unblocked.
@@ -277,7 +289,11 @@ impl Plan {
     /// Returns whether the plan contains no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.items.is_empty() && self.stops.is_empty() && self.updates.is_empty() && self.waits.is_empty()
+        self.items.is_empty()
+            && self.stops.is_empty()
+            && self.steps.is_empty()
+            && self.updates.is_empty()
+            && self.waits.is_empty()
     }
 }
 
@@ -288,6 +304,12 @@ pub struct PlanItem {
     /// The job version that was scheduled. All placements are rejected if the job has a newer version.
     pub version: JobVersion,
     pub group: String,
+    /// The older version to place instead, while the deployment of `version` is unfinished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<JobVersion>,
+    /// Set if the placements are replacements for the occupants of their slots. Each run then has one slot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replacement: Option<Replacement>,
     /// The placements, as runs of consecutive slots.
     pub runs: Vec<PlanRun>,
 }
@@ -355,6 +377,30 @@ pub enum DecidingScore {
 pub struct PlanStop {
     pub alloc: AllocId,
     pub reason: StopReason,
+}
+
+/// A step of a job's rollout or deployment. It is dropped if the job has had a setback or a new version since.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanStep {
+    pub job: JobKey,
+    /// The job version that was evaluated.
+    pub version: JobVersion,
+    /// The revision of the state that was evaluated.
+    pub seen: Revision,
+    pub step: RolloutStep,
+}
+
+/// What a [`PlanStep`] does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutStep {
+    /// This replacement is ready, so the occupant of its slot stops.
+    HandOver(AllocId),
+    /// This allocation has missed its `healthy_deadline`.
+    TimeOut(AllocId),
+    Promote,
+    Succeed,
+    /// The deployment has missed its `progress_deadline`, for the given reason.
+    Fail(String),
 }
 
 /// An in-place update: the allocation moves to a newer job version without a restart.

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use proto::ids::{AllocId, NodeId};
-use proto::model::{Group, Resources};
+use proto::model::{Desired, Group, Resources};
 
 use super::nodes::row;
-use super::{Alloc, Dependents, JobRecord, NodeRecord, State};
+use super::{Alloc, Dependents, JobRecord, NodeRecord, Role, State};
 
 /// The description of a violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,35 +97,43 @@ impl State {
         });
     }
 
-    /// I2: a slot has at most one live allocation that is not lost, plus one older allocation that is
-    /// migrating off a draining node.
+    /// I2: a slot has at most one occupant that is not lost, and at most one replacement.
     fn check_job(&self, job: &JobRecord, violations: &mut Vec<String>) {
-        let (mut slots, mut moves) = (BTreeSet::new(), 0);
+        let (mut slots, mut replacements) = (BTreeSet::new(), 0);
         for id in &job.live {
             let Some(alloc) = self.allocs.get(*id) else {
                 violations.push(format!("job {} lists {id}, which does not exist", job.key));
                 continue;
             };
             ensure(violations, !alloc.is_terminal(), || format!("{id} is terminal but listed as live"));
-            let occupant = job.occupant_of(&alloc.group, alloc.index);
-            let leaves = job.is_migrating(alloc);
-            moves += usize::from(leaves);
-            let slot = (alloc.group.clone(), alloc.index);
-            ensure(violations, alloc.lost || leaves || slots.insert(slot), || {
+            let fills = alloc.is_occupant() && !alloc.lost;
+            ensure(violations, !fills || slots.insert((alloc.group.clone(), alloc.index)), || {
                 format!("I2: slot {} is filled twice, also by {id}", alloc.name())
             });
-            ensure(violations, (occupant == Some(*id)) != (alloc.lost || leaves), || {
+            ensure(violations, (job.occupant_of(&alloc.group, alloc.index) == Some(*id)) == fills, || {
                 format!("the index of filled slots is inconsistent for {}", alloc.name())
             });
-            ensure(violations, !leaves || (!alloc.lost && occupant > Some(*id)), || {
-                format!("I2: {id} is migrating from slot {}, which has no newer allocation", alloc.name())
+            let replaces = alloc.replacement().is_some();
+            replacements += usize::from(replaces);
+            let is_listed = job.replacement_of(&alloc.group, alloc.index) == Some(*id);
+            ensure(violations, is_listed == replaces && (!replaces || alloc.is_active()), || {
+                format!("I2: the replacement {id} of slot {} is inconsistent", alloc.name())
+            });
+            ensure(violations, alloc.role != Role::Leaving || alloc.desired != Desired::Run, || {
+                format!("I2: {id} has left slot {}, but is not stopping", alloc.name())
             });
         }
         ensure(violations, job.filled.values().map(imbl::OrdMap::len).sum::<usize>() == slots.len(), || {
             format!("job {} lists empty slots as filled", job.key)
         });
-        ensure(violations, job.migrating.values().map(imbl::OrdMap::len).sum::<usize>() == moves, || {
-            format!("job {} lists migrations that have no allocation", job.key)
+        ensure(
+            violations,
+            job.replacements.values().map(imbl::OrdMap::len).sum::<usize>() == replacements,
+            || format!("job {} lists replacements that have no allocation", job.key),
+        );
+        let deployment = &job.current().deployment;
+        ensure(violations, deployment.referenced_versions().all(|it| job.version(it).is_some()), || {
+            format!("the deployment of job {} needs a version that is no longer stored", job.key)
         });
         self.check_system_groups(job, violations);
         self.check_volume_bindings(job, violations);
@@ -168,7 +176,11 @@ impl State {
         ensure(violations, listed == current.job.groups.values().any(|group| is_system(group)), || {
             format!("the system job index is inconsistent for {}", job.key)
         });
-        let live = job.live.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| !alloc.lost);
+        let live = job
+            .live
+            .iter()
+            .filter_map(|id| self.allocs.get(*id))
+            .filter(|alloc| !alloc.lost && alloc.is_occupant());
         let up_to_date =
             live.filter(|alloc| current.spec_version.get(&*alloc.group) == Some(&alloc.spec_version));
         let system_allocs = up_to_date

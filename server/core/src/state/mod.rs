@@ -11,6 +11,7 @@ mod codec;
 mod command;
 mod dedup;
 mod dependents;
+mod deployment;
 mod drain;
 mod events;
 pub mod images;
@@ -24,6 +25,7 @@ pub mod passwords;
 mod ports;
 mod records;
 mod reschedule_pause;
+mod role;
 mod settings;
 mod staging;
 mod table;
@@ -47,10 +49,11 @@ pub use codec::{
 pub use command::COMMAND_BYTES_MAX;
 pub use command::{
     Command, DecidingScore, DrainStep, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun,
-    PlanStop, PlanUpdate, PlanWait, RunnerUp,
+    PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep, RunnerUp,
 };
 pub use dedup::DedupCache;
 pub use dependents::Dependents;
+pub use deployment::{Deployment, DeploymentAction, GroupDeployment, steps};
 pub use drain::{Drain, DrainAction};
 pub use events::{EventLog, RecentEvents};
 pub use invariants::Violation;
@@ -65,6 +68,7 @@ pub use ports::{DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST};
 pub use records::MIN_HEALTHY_TIME;
 pub use records::{Alloc, FailedSlot, GroupState, JobRecord, NodeRecord, Restarting, VersionRecord, Wait};
 pub use reschedule_pause::ReschedulePause;
+pub use role::{Cause, Halt, Replacement, Role};
 pub use settings::{Setting, SettingChange, SettingRange, SettingValue, Settings};
 pub use staging::RESTORE_BYTES_MAX;
 pub use staging::Staging;

@@ -7,13 +7,13 @@ use std::time::Duration;
 use imbl::OrdSet;
 use proto::ids::{AllocId, Generation, JobKey, JobVersion, NodeId, Revision};
 use proto::model::{
-    AllocState, Desired, Eligibility, HealthInterval, Job, Liveness, MonitoredResource, NodeIdentity, Port,
-    Resources, TaskStatus,
+    AllocState, Desired, Eligibility, Group, HealthInterval, Job, Liveness, MonitoredResource, NodeIdentity,
+    Port, Resources, TaskStatus,
 };
 use proto::names::alloc_name;
 use proto::time::Timestamp;
 
-use super::{Drain, NodeSlots, PlaceReason, Ports, RecentEvents, VolumeBindings};
+use super::{Deployment, Drain, Halt, NodeSlots, PlaceReason, Ports, RecentEvents, Role, VolumeBindings};
 
 /// How long all tasks must run and pass their checks before the allocation counts as healthy.
 pub const MIN_HEALTHY_TIME: Duration = Duration::from_secs(1);
@@ -40,10 +40,9 @@ pub struct JobRecord {
     pub terminal: OrdSet<AllocId>,
     /// The occupant of each slot: an allocation that is neither terminal nor lost.
     pub filled: Slots,
-    /// The old allocation of each slot that is migrating off a draining node. It runs until the new occupant
-    /// is healthy, and becomes the occupant again if the new one terminates.
-    pub migrating: Slots,
-    /// Lost allocations, by slot. One slot can have several after repeated node losses.
+    /// The replacement of each slot that is being rolled over.
+    pub replacements: Slots,
+    /// Lost occupants, by slot. One slot can have several after repeated node losses.
     pub lost: OrdSet<(Arc<str>, u32, AllocId)>,
     /// Per-group state that outlives individual allocations.
     pub groups: BTreeMap<String, Box<GroupState>>,
@@ -55,23 +54,30 @@ pub struct JobRecord {
     pub events: RecentEvents,
     /// The completion event of a batch job has been recorded.
     pub completion_recorded: bool,
+    /// The last revision at which an allocation stopped serving unexpectedly or the deployment changed. Rollout
+    /// decisions from an older state are dropped.
+    pub setback: Revision,
+    /// The version whose failed deployment still needs the operator's attention.
+    pub failed_version: Option<JobVersion>,
 }
 
 /// Maps a group name and a slot index to an allocation.
 pub type Slots = BTreeMap<Arc<str>, imbl::OrdMap<u32, AllocId>>;
 
-/// Removes `id` from its slot and returns whether it was there. A different allocation in the slot is left
-/// alone. A group's entry is removed with its last slot.
-fn vacate(list: &mut Slots, group: &Arc<str>, index: u32, id: AllocId) -> bool {
-    let Some(slots) = list.get_mut(group) else { return false };
-    let found = slots.get(&index) == Some(&id);
-    if found {
-        slots.remove(&index);
+/// Enters `alloc` in its slot or removes it. A different allocation in the slot is never removed. A group's
+/// entry is removed with its last slot.
+fn set_slot(list: &mut Slots, alloc: &Alloc, is_present: bool) {
+    if is_present {
+        list.entry(alloc.group.clone()).or_default().insert(alloc.index, alloc.id);
+        return;
+    }
+    let Some(slots) = list.get_mut(&alloc.group) else { return };
+    if slots.get(&alloc.index) == Some(&alloc.id) {
+        slots.remove(&alloc.index);
     }
     if slots.is_empty() {
-        list.remove(group);
+        list.remove(&alloc.group);
     }
-    found
 }
 
 /// One submitted version.
@@ -92,6 +98,7 @@ pub struct VersionRecord {
     pub spec_version: BTreeMap<String, JobVersion>,
     /// Outdated allocations are replaced all at once instead of rolling.
     pub at_once: bool,
+    pub deployment: Deployment,
 }
 
 /// The state of a group that must survive the garbage collection of its allocations.
@@ -109,6 +116,8 @@ pub struct GroupState {
     pub avoid: BTreeSet<NodeId>,
     /// Set while some allocations of the group cannot be placed.
     pub wait: Option<Wait>,
+    /// The rollouts whose last replacement failed, at most one per cause. See [`super::State::halts`].
+    pub halts: Vec<Halt>,
 }
 
 impl GroupState {
@@ -201,43 +210,17 @@ impl JobRecord {
         self.versions.iter().rev().find(|record| record.version == version)
     }
 
-    /// Updates the slot indexes for `alloc`. Must be called whenever its state or its `lost` flag changes.
+    /// Updates the slot indexes for `alloc`. Must be called whenever its state, role or `lost` flag changes.
     pub(super) fn sync_slot(&mut self, alloc: &Alloc) {
         let lost = (alloc.group.clone(), alloc.index, alloc.id);
-        if !alloc.is_terminal() && alloc.lost {
+        if !alloc.is_terminal() && alloc.lost && alloc.is_occupant() {
             self.lost.insert(lost);
         } else {
             self.lost.remove(&lost);
         }
-        if !alloc.is_terminal() && !alloc.lost {
-            self.fill(alloc);
-        } else {
-            self.vacate(alloc);
-        }
-    }
-
-    /// Makes the newest allocation of a slot its occupant, and marks an older one as migrating.
-    fn fill(&mut self, alloc: &Alloc) {
-        let filled = self.filled.entry(alloc.group.clone()).or_default();
-        let other = filled.insert(alloc.index, alloc.id).filter(|other| *other != alloc.id);
-        let Some(other) = other else { return };
-        filled.insert(alloc.index, other.max(alloc.id));
-        let older = other.min(alloc.id);
-        self.migrating.entry(alloc.group.clone()).or_default().insert(alloc.index, older);
-    }
-
-    /// Removes `alloc` from its slot. If it was the occupant, the slot's migrating allocation becomes the
-    /// occupant again.
-    fn vacate(&mut self, alloc: &Alloc) {
-        let (group, index) = (&alloc.group, alloc.index);
-        vacate(&mut self.migrating, group, index, alloc.id);
-        if !vacate(&mut self.filled, group, index, alloc.id) {
-            return;
-        }
-        if let Some(previous) = self.migrating_from(group, index) {
-            vacate(&mut self.migrating, group, index, previous);
-            self.filled.entry(group.clone()).or_default().insert(index, previous);
-        }
+        let is_present = !alloc.is_terminal() && !alloc.lost;
+        set_slot(&mut self.filled, alloc, is_present && alloc.is_occupant());
+        set_slot(&mut self.replacements, alloc, is_present && alloc.replacement().is_some());
     }
 
     /// Returns the allocation that occupies a slot.
@@ -246,16 +229,10 @@ impl JobRecord {
         self.filled.get(group)?.get(&index).copied()
     }
 
-    /// Returns the slot's old allocation, which runs until the new occupant is healthy.
+    /// Returns the allocation that is meant to take a slot over.
     #[must_use]
-    pub fn migrating_from(&self, group: &str, index: u32) -> Option<AllocId> {
-        self.migrating.get(group)?.get(&index).copied()
-    }
-
-    /// Returns whether `alloc` runs only until its replacement is healthy.
-    #[must_use]
-    pub fn is_migrating(&self, alloc: &Alloc) -> bool {
-        self.migrating_from(&alloc.group, alloc.index) == Some(alloc.id)
+    pub fn replacement_of(&self, group: &str, index: u32) -> Option<AllocId> {
+        self.replacements.get(group)?.get(&index).copied()
     }
 
     /// Returns the newest lost allocation of a slot.
@@ -279,7 +256,8 @@ impl JobRecord {
     pub(super) fn remove_alloc(&mut self, alloc: &Alloc) {
         self.live.remove(&alloc.id);
         self.terminal.remove(&alloc.id);
-        self.vacate(alloc);
+        set_slot(&mut self.filled, alloc, false);
+        set_slot(&mut self.replacements, alloc, false);
         self.lost.remove(&(alloc.group.clone(), alloc.index, alloc.id));
     }
 
@@ -363,6 +341,7 @@ pub struct Alloc {
     pub index: u32,
     /// The node, which never changes.
     pub node: NodeId,
+    pub role: Role,
     /// The status that the servers want.
     pub desired: Desired,
     /// The state that the agent last reported.
@@ -382,11 +361,15 @@ pub struct Alloc {
     /// Since when all tasks have been running and passing their checks. Equals `running_since` if there are
     /// no checks.
     pub passing_since: Option<Timestamp>,
+    /// The time from which `healthy_deadline` counts: when the allocation was allowed to start, or when it last
+    /// stopped being healthy.
+    pub awaited_since: Timestamp,
     /// Whether the allocation counts toward its node's usage. True until it is reported terminal or its node
     /// is lost.
     pub holds_resources: bool,
+    /// The reserved resources. A replacement on hold omits those that the occupant holds on the same node.
     pub resources: Resources,
-    /// The host ports, sorted by name.
+    /// The reserved host ports, sorted by name, with the same exception. See [`Self::host_ports`].
     pub ports: Arc<[(String, u16)]>,
     /// When the allocation was placed.
     pub created_at: Timestamp,
@@ -419,6 +402,25 @@ impl Alloc {
     #[must_use]
     pub fn is_terminal(&self) -> bool {
         self.state.is_terminal()
+    }
+
+    /// Returns the part of `needed` that exceeds the allocation's own resources.
+    #[must_use]
+    pub fn additional(&self, needed: Resources) -> Resources {
+        needed.max_each(self.resources).minus(self.resources).unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn holds_port(&self, port: u16) -> bool {
+        self.ports.iter().any(|(_, own)| *own == port)
+    }
+
+    /// Returns all host ports by name, including the static ones that the allocation does not hold yet.
+    #[must_use]
+    pub fn host_ports(&self, spec: &Group) -> Vec<(String, u16)> {
+        let reserved = |name: &String| self.ports.iter().find(|(own, _)| own == name).map(|(_, port)| *port);
+        let ports = spec.ports.iter();
+        ports.filter_map(|(name, port)| Some((name.clone(), reserved(name).or(port.number)?))).collect()
     }
 
     /// Returns the name, such as `web.0` or `shop.api.0`.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use imbl::OrdMap;
 use proto::ids::NodeId;
-use proto::model::{ExitReason, TaskPhase};
+use proto::model::{ExitReason, TaskPhase, TaskStatus};
 
 use super::{Alloc, JobRecord, State};
 
@@ -84,11 +84,14 @@ impl Alloc {
     /// Returns whether any task has ever run, according to the last report.
     #[must_use]
     pub fn has_started(&self) -> bool {
-        self.tasks.iter().any(|task| {
-            let has_run = |reason: &ExitReason| !matches!(reason, ExitReason::StartFailed { .. });
-            task.phase == TaskPhase::Running
-                || task.started_at.is_some()
-                || task.last_exit.as_ref().is_some_and(|end| has_run(&end.reason))
-        })
+        self.tasks.iter().any(has_run)
     }
+}
+
+/// Returns whether a task has ever run. One that was stopped while it was waiting has not.
+pub(super) fn has_run(task: &TaskStatus) -> bool {
+    let has_exited = |reason: &ExitReason| !matches!(reason, ExitReason::StartFailed { .. });
+    task.phase == TaskPhase::Running
+        || task.started_at.is_some()
+        || task.last_exit.as_ref().is_some_and(|end| task.attempt > 0 && has_exited(&end.reason))
 }

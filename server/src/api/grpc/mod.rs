@@ -1,28 +1,26 @@
 //! The gRPC `Control` service, which the CLI uses. Each method decodes its request, calls a handler and
 //! encodes the result.
 
+mod codec;
 mod exec;
 mod restore;
 
 use std::pin::Pin;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use proto::error::{Error, Kind};
-use proto::ids::{JobKey, JobVersion, RequestId, Revision};
+use proto::ids::{JobKey, JobVersion, Revision};
 use proto::model::{Eligibility, ServiceOverlay};
-use proto::view::WriteResult;
 use proto::wire::job::from_wire;
 use proto::wire::v1;
-use serde::Serialize;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Context;
-use crate::api::handlers::logs::{LogChunk, LogRange, LogsQuery};
-use crate::api::handlers::{self, Caller, EventsQuery, PutJob, TaskQuery, Wait};
+use crate::api::handlers::logs::{LogRange, LogsQuery};
+use crate::api::handlers::{self, EventsQuery, PutJob, TaskQuery};
+use codec::{Reply, chunk, deployment_action, document, json, reply, request_id, split_request, wait};
 
-type Reply<T> = Result<Response<T>, Status>;
 type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 pub(super) struct Control {
@@ -88,7 +86,31 @@ impl v1::control_server::Control for Control {
     async fn revert_job(&self, request: Request<v1::RevertJobRequest>) -> Reply<v1::WriteReply> {
         let (caller, body) = split_request(request)?;
         let (id, key) = (request_id(&body.request_id)?, JobKey::new(body.namespace, body.name));
-        reply(handlers::revert_job(&self.context.cluster, &caller, id, &key, JobVersion(body.version)).await?)
+        reply(
+            handlers::revert_job(&self.context.cluster, &caller, id, &key, body.version.map(JobVersion))
+                .await?,
+        )
+    }
+
+    async fn change_deployment(
+        &self,
+        request: Request<v1::ChangeDeploymentRequest>,
+    ) -> Reply<v1::WriteReply> {
+        let (caller, body) = split_request(request)?;
+        let (version, action) = (body.version.map(JobVersion), deployment_action(body.action())?);
+        let (id, key) = (request_id(&body.request_id)?, JobKey::new(body.namespace, body.name));
+        reply(handlers::change_deployment(&self.context.cluster, &caller, id, &key, version, action).await?)
+    }
+
+    async fn list_deployments(&self, request: Request<v1::ListDeploymentsRequest>) -> Reply<v1::Document> {
+        let (caller, body) = split_request(request)?;
+        document(&handlers::list_deployments(&self.context.cluster, &caller, &body.namespace, &body.name)?)
+    }
+
+    async fn get_deployment(&self, request: Request<v1::GetDeploymentRequest>) -> Reply<v1::Document> {
+        let (caller, body) = split_request(request)?;
+        let key = JobKey::new(body.namespace, body.name);
+        document(&handlers::deployment(&self.context.cluster, &caller, &key, body.version.map(JobVersion))?)
     }
 
     async fn restart_job(&self, request: Request<v1::RestartJobRequest>) -> Reply<v1::WriteReply> {
@@ -419,67 +441,5 @@ impl v1::control_server::Control for Control {
     ) -> Reply<v1::WriteReply> {
         let (caller, inbound) = split_request(request)?;
         reply(restore::restore(&self.context.cluster, &caller, inbound).await?)
-    }
-}
-
-fn reply(result: WriteResult) -> Reply<v1::WriteReply> {
-    let placement_json = result.placement.as_ref().map(json).transpose()?.unwrap_or_default();
-    Ok(Response::new(v1::WriteReply {
-        changed: result.changed,
-        version: result.version.0,
-        revision: result.revision.0,
-        placement_json,
-    }))
-}
-
-/// Splits a request into its caller and its message.
-fn split_request<T>(request: Request<T>) -> Result<(Caller, T), Status> {
-    let (_, extensions, message) = request.into_parts();
-    // The access middleware adds the caller. Deny the request if it is missing.
-    let caller = extensions.get::<Caller>().cloned();
-    let caller =
-        caller.ok_or_else(|| Error::new(Kind::Forbidden, "the request has no authenticated caller"))?;
-    Ok((caller, message))
-}
-
-/// Parses a request ID. Empty input means that the write has no ID.
-fn request_id(bytes: &[u8]) -> Result<RequestId, Error> {
-    if bytes.is_empty() {
-        return Ok(RequestId::default());
-    }
-    let id = <[u8; 16]>::try_from(bytes).map_err(|_| {
-        Error::new(Kind::Invalid, format!("`request_id` must have 16 bytes, but has {}", bytes.len()))
-    })?;
-    Ok(RequestId(u128::from_be_bytes(id)))
-}
-
-fn wait(wait: Option<v1::Wait>) -> Wait {
-    wait.map_or(Wait::NONE, |wait| Wait {
-        after: Revision(wait.revision),
-        timeout: Duration::from_millis(wait.wait_ms),
-    })
-}
-
-fn document(document: &impl Serialize) -> Reply<v1::Document> {
-    Ok(Response::new(v1::Document { json: json(document)? }))
-}
-
-fn json(document: &impl Serialize) -> Result<Bytes, Error> {
-    let encoded = serde_json::to_vec(document);
-    encoded.map(Bytes::from).map_err(|error| Error::new(Kind::Internal, error.to_string()))
-}
-
-fn chunk(piece: LogChunk) -> v1::LogChunk {
-    v1::LogChunk {
-        alloc_id: piece.alloc.0,
-        group: piece.group,
-        index: piece.index,
-        task: piece.task,
-        stderr: piece.stderr,
-        data: piece.data,
-        notice: piece.notice,
-        at_ms: piece.time.map(|time| time.0),
-        node: piece.node,
-        missing: piece.missing,
     }
 }

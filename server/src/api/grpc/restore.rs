@@ -8,7 +8,7 @@ use proto::wire::v1;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-use super::request_id;
+use super::codec::request_id;
 use crate::api::handlers::RESTORE_PART_TIMEOUT;
 use crate::api::handlers::{self, Caller};
 use crate::cluster::Cluster;

@@ -7,7 +7,8 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, JobVersion, RequestId};
 use proto::model::Job;
 use proto::view::{JobList, JobStatus, Placement, WriteResult};
-use server_core::state::{JobRecord, Kind, Outcome, State, images, passwords};
+use server_core::scheduler::check_canaries;
+use server_core::state::{JobRecord, Kind, Outcome, Rejection, State, images, passwords};
 
 use super::images::resolve_digests;
 use super::{Caller, Capability, Wait, resolve};
@@ -40,7 +41,7 @@ pub struct PutJob {
 ///
 /// # Errors
 /// `forbidden`, `invalid` or `too_large` if the job fails validation, `conflict` if it is not at the expected
-/// version, or an error of [`Cluster::write`].
+/// version, a rejection if a canary cannot be placed, or an error of [`Cluster::write`].
 pub async fn put_job(
     (cluster, hub): (&Cluster, &Hub),
     caller: &Caller,
@@ -52,10 +53,20 @@ pub async fn put_job(
         return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {max} bytes")));
     }
     let unpinned_images = pin_images(cluster, hub, &mut job).await;
+    let (state, now) = (cluster.snapshot(), cluster.now());
+    let job = simulate(move || check_canaries(&state, &job, now).map(|()| job)).await?;
     let key = job.key.clone();
     let kind = Kind::PutJob { job: Box::new(job), expected: put.expected, message: put.message };
     let result = write_result(cluster.write(&caller.actor, put.request, kind).await?)?;
     Ok(with_placement(cluster, &key, WriteResult { unpinned_images, ..result }).await)
+}
+
+/// Runs a dry run of the scheduler off the async threads, because placing a large job on many nodes is slow.
+pub(super) async fn simulate<T: Send + 'static>(
+    dry_run: impl FnOnce() -> Result<T, Rejection> + Send + 'static,
+) -> Result<T, Error> {
+    let stopped = |_| Error::new(ErrorKind::Unavailable, "the server is stopping");
+    Ok(tokio::task::spawn_blocking(dry_run).await.map_err(stopped)??)
 }
 
 /// Pins the job's new images to their current digests. Returns the images that could not be resolved, each

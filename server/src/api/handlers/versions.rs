@@ -10,7 +10,7 @@ use server_core::state::Kind;
 use server_core::state::images::carry_over;
 use server_core::state::passwords::unredact;
 
-use super::jobs::{check_job, with_placement, write_job};
+use super::jobs::{check_job, simulate, with_placement, write_job};
 use super::{Caller, Capability, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
@@ -40,32 +40,22 @@ pub fn export_job(
     let key = resolve_key(caller, key)?;
     let state = cluster.snapshot();
     let record = resolve::job(&state, caller, &key)?;
-    match views::version_of(record, version) {
-        Some(version) => Ok(views::export(record, version)),
-        None => {
-            let requested = version.unwrap_or_default();
-            let message = format!(
-                "version {requested} of job `{key}` not found; available versions: {}",
-                views::retained_versions(record)
-            );
-            let hint = format!("run `minijob history {}` to see what each version changed", key.name);
-            Err(Error::new(ErrorKind::NotFound, message).hint(hint))
-        }
-    }
+    Ok(views::export(record, resolve::version(record, version)?))
 }
 
 /// Rolls a job back by submitting the spec of an earlier version as a new version. Changes nothing if that
-/// spec is already current and running.
+/// spec is already current and running. Without `to`, selects the newest stable version whose spec differs
+/// apart from counts, and keeps the current counts.
 ///
 /// # Errors
-/// `forbidden`, `not_found` if the job does not exist or the version is not retained, or an error of
-/// [`Cluster::write`].
+/// `forbidden`, `not_found` if the job does not exist or the version is not retained, a rejection if there is
+/// no stable version to select, or an error of [`Cluster::write`].
 pub async fn revert_job(
     cluster: &Cluster,
     caller: &Caller,
     request: RequestId,
     key: &JobKey,
-    to: JobVersion,
+    to: Option<JobVersion>,
 ) -> Result<WriteResult, Error> {
     change(cluster, caller, request, key, |key| Kind::RevertJob { key, to }).await
 }
@@ -143,16 +133,14 @@ pub async fn plan_job(cluster: &Cluster, caller: &Caller, job: Job) -> Result<Pl
     let mut job = check_job(caller, job)?;
     let (state, now) = (cluster.snapshot(), cluster.now());
     carry_over(state.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
-    // Placing a large job on many nodes is slow, so keep it off the async threads.
-    let simulation = tokio::task::spawn_blocking(move || {
+    simulate(move || {
         // Restore hidden passwords as a real submission would, so that they do not appear as changes.
         let current = state.jobs.get(&job.key).map(|record| record.current().job.clone());
         let job = unredact(job, current.as_deref())?;
         let outcome = dry_run(&state, job.clone(), now)?;
         Ok(views::plan(&state, &job, &outcome))
-    });
-    let stopped = |_| Error::new(ErrorKind::Unavailable, "the server is stopping");
-    simulation.await.map_err(stopped)?.map_err(|refusal: server_core::state::Rejection| refusal.into())
+    })
+    .await
 }
 
 pub(super) fn resolve_key(caller: &Caller, key: &JobKey) -> Result<JobKey, Error> {

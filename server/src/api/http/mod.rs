@@ -1,6 +1,7 @@
 //! The HTTP/JSON endpoints of `docs/reference/api.md`. Each one decodes its request, calls a handler and encodes the result.
 
 pub(super) mod alerts;
+pub(super) mod deployments;
 mod failure;
 pub(super) mod jobs;
 pub(super) mod members;

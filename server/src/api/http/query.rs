@@ -87,6 +87,26 @@ pub(crate) struct NamespaceParams {
     pub(super) namespace: String,
 }
 
+/// Restricts a list to one namespace or one job.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct JobFilterParams {
+    #[serde(default)]
+    pub(super) namespace: String,
+    #[serde(default)]
+    pub(super) job: String,
+}
+
+/// Selects a version of a job.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct VersionParams {
+    #[serde(default)]
+    pub(super) namespace: String,
+    #[serde(default)]
+    pub(super) version: Option<u64>,
+}
+
 /// A duration with its unit.
 #[derive(Debug)]
 pub(crate) struct DurationParam(pub(super) Duration);

@@ -3,10 +3,9 @@
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
 use proto::view::{AllocView, Explanation, ScrapeGroup, UptimeList, Version, WriteResult};
-use serde::Deserialize;
 
 use super::HttpError;
-use super::query::{Body, NamespaceParams, Params, request_id};
+use super::query::{Body, JobFilterParams, NamespaceParams, Params, request_id};
 use super::versions::PlainBody;
 use crate::api::Context;
 use crate::api::handlers::{self, Caller};
@@ -41,19 +40,10 @@ pub(crate) async fn why(
     Ok(Json(handlers::why(&context.cluster, &caller, &params.namespace, &target)?))
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct UptimeParams {
-    #[serde(default)]
-    namespace: String,
-    #[serde(default)]
-    job: String,
-}
-
 pub(crate) async fn uptime(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-    Params(params): Params<UptimeParams>,
+    Params(params): Params<JobFilterParams>,
 ) -> Result<Json<UptimeList>, HttpError> {
     Ok(Json(handlers::list_uptime(&context.cluster, &caller, &params.namespace, &params.job)?))
 }

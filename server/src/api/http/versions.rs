@@ -9,18 +9,9 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::HttpError;
-use super::query::{Body, NamespaceParams, Params, request_id};
+use super::query::{Body, NamespaceParams, Params, VersionParams, request_id};
 use crate::api::Context;
 use crate::api::handlers::{self, Caller};
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ExportParams {
-    #[serde(default)]
-    namespace: String,
-    #[serde(default)]
-    version: Option<u64>,
-}
 
 /// The new count of a group.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -40,8 +31,10 @@ pub(crate) struct ScaleBody {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RevertBody {
-    /// The version whose spec is submitted as a new version.
-    version: u64,
+    /// The version whose spec is submitted as a new version. Defaults to the newest stable version whose spec
+    /// differs from the current one, ignoring counts.
+    #[serde(default)]
+    version: Option<u64>,
     /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     request_id: Option<String>,
@@ -96,7 +89,7 @@ pub(crate) async fn export(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Params(params): Params<ExportParams>,
+    Params(params): Params<VersionParams>,
 ) -> Result<Json<Export>, HttpError> {
     let key = JobKey::new(params.namespace, name);
     Ok(Json(handlers::export_job(&context.cluster, &caller, &key, params.version.map(JobVersion))?))
@@ -132,7 +125,7 @@ pub(crate) async fn revert(
     Body(body): Body<RevertBody>,
 ) -> Result<Json<WriteResult>, HttpError> {
     let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(params.namespace, name));
-    Ok(Json(handlers::revert_job(&context.cluster, &caller, id, &key, JobVersion(body.version)).await?))
+    Ok(Json(handlers::revert_job(&context.cluster, &caller, id, &key, body.version.map(JobVersion)).await?))
 }
 
 pub(crate) async fn restart(

@@ -1,16 +1,19 @@
 //! The rows of the route table.
 
+use axum::Extension;
+use axum::handler::Handler as _;
 use axum::routing::{delete, get, post};
 use proto::view;
 use schemars::{JsonSchema, SchemaGenerator};
+use server_core::state::DeploymentAction::{Fail, Pause, Promote, Resume};
 
 use super::Access::{ClusterKey, Enrollment, Needs, NeedsOrKey, Public};
 use super::Mode::{LeaderRead, LeaderWrite, LocalRead, LocalWrite};
 use super::{Endpoint, MakeSchema, Param, ResponseBody, Rpc};
 use crate::api::handlers::Capability::{Exec, Node, Operator, Peer, Read, Submit};
 use crate::api::http::{
-    alerts, jobs, members, nodes, openapi, probes, reads, reschedule_pause, settings, streams, tasks,
-    versions, volumes,
+    alerts, deployments, jobs, members, nodes, openapi, probes, reads, reschedule_pause, settings, streams,
+    tasks, versions, volumes,
 };
 
 /// All gRPC methods.
@@ -39,6 +42,10 @@ pub(in crate::api) const RPCS: &[Rpc] = &[
     ("Control/ListVolumes", Needs(Read), LeaderRead),
     ("Control/Events", Needs(Read), LeaderRead),
     ("Control/Logs", Needs(Read), LeaderRead),
+    // Deployments.
+    ("Control/ChangeDeployment", Needs(Submit), LeaderWrite),
+    ("Control/ListDeployments", Needs(Read), LeaderRead),
+    ("Control/GetDeployment", Needs(Read), LeaderRead),
     // Nodes.
     ("Control/SetEligibility", Needs(Operator), LeaderWrite),
     ("Control/PurgeNode", Needs(Operator), LeaderWrite),
@@ -112,7 +119,7 @@ macro_rules! endpoint {
 
 /// All HTTP endpoints, in the order of the documentation.
 pub(in crate::api) fn endpoints() -> impl Iterator<Item = Endpoint> {
-    job_endpoints().into_iter().chain(cluster_endpoints())
+    job_endpoints().into_iter().chain(deployment_endpoints()).chain(cluster_endpoints())
 }
 
 fn job_endpoints() -> Vec<Endpoint> {
@@ -124,7 +131,7 @@ fn job_endpoints() -> Vec<Endpoint> {
         endpoint!(get "/v1/jobs/{name}", Needs(Read), LeaderRead, "Get the status of a job", READ, json::<JobStatus>(), jobs::show),
         endpoint!(delete "/v1/jobs/{name}", Needs(Submit), LeaderWrite, "Stop a job", STOP, json::<WriteResult>(), jobs::stop),
         endpoint!(get "/v1/jobs/{name}/history", Needs(Read), LeaderRead, "List the retained versions of a job, newest first", IN_NAMESPACE, json::<History>(), versions::history),
-        endpoint!(get "/v1/jobs/{name}/export", Needs(Read), LeaderRead, "Export a job version as a job file", EXPORT, json::<Export>(), versions::export),
+        endpoint!(get "/v1/jobs/{name}/export", Needs(Read), LeaderRead, "Export a job version as a job file", JOB_VERSION, json::<Export>(), versions::export),
         endpoint!(post "/v1/jobs/{name}/scale", Needs(Submit), LeaderWrite, "Change the count of a group", IN_NAMESPACE, ScaleBody, json::<WriteResult>(), versions::scale),
         endpoint!(post "/v1/jobs/{name}/start", Needs(Submit), LeaderWrite, "Start a stopped job", IN_NAMESPACE, PlainBody, json::<WriteResult>(), versions::start),
         endpoint!(post "/v1/jobs/{name}/restart", Needs(Submit), LeaderWrite, "Restart all allocations of a job", IN_NAMESPACE, RestartBody, json::<WriteResult>(), versions::restart),
@@ -140,6 +147,19 @@ fn job_endpoints() -> Vec<Endpoint> {
         endpoint!(get "/v1/volumes", Needs(Read), LeaderRead, "List the bindings of slots to node-local volumes", IN_NAMESPACE, json::<view::VolumeList>(), volumes::list),
         endpoint!(post "/v1/volumes/{target}/release", Needs(Submit), LeaderWrite, "Release the volume bindings of a job or slot", IN_NAMESPACE, PlainBody, json::<WriteResult>(), volumes::release),
         endpoint!(post "/v1/volumes/{target}/move", Needs(Submit), LeaderWrite, "Bind a job or slot to the node to which its data was moved", IN_NAMESPACE, volumes::MoveBody, json::<WriteResult>(), volumes::relocate),
+    ]
+}
+
+fn deployment_endpoints() -> Vec<Endpoint> {
+    use deployments::{DeploymentBody, change};
+    use view::{DeploymentList, DeploymentView, WriteResult};
+    vec![
+        endpoint!(get "/v1/deployments", Needs(Read), LeaderRead, "List deployments, newest first", DEPLOYMENTS, json::<DeploymentList>(), deployments::list),
+        endpoint!(get "/v1/jobs/{name}/deployment", Needs(Read), LeaderRead, "Get the deployment of a job version", JOB_VERSION, json::<DeploymentView>(), deployments::show),
+        endpoint!(post "/v1/jobs/{name}/deployment/promote", Needs(Submit), LeaderWrite, "Promote the canaries of a deployment", IN_NAMESPACE, DeploymentBody, json::<WriteResult>(), change.layer(Extension(Promote))),
+        endpoint!(post "/v1/jobs/{name}/deployment/pause", Needs(Submit), LeaderWrite, "Pause a deployment", IN_NAMESPACE, DeploymentBody, json::<WriteResult>(), change.layer(Extension(Pause))),
+        endpoint!(post "/v1/jobs/{name}/deployment/resume", Needs(Submit), LeaderWrite, "Resume a paused deployment", IN_NAMESPACE, DeploymentBody, json::<WriteResult>(), change.layer(Extension(Resume))),
+        endpoint!(post "/v1/jobs/{name}/deployment/fail", Needs(Submit), LeaderWrite, "Mark a deployment as failed", IN_NAMESPACE, DeploymentBody, json::<WriteResult>(), change.layer(Extension(Fail))),
     ]
 }
 
@@ -188,7 +208,7 @@ const REVISION: Param =
 const REQUEST_ID: Param = Param("request_id", "string", "An idempotency key of 32 hexadecimal digits.");
 const IN_NAMESPACE: &[Param] = &[NAMESPACE];
 const READ: &[Param] = &[NAMESPACE, WAIT, REVISION];
-const EXPORT: &[Param] =
+const JOB_VERSION: &[Param] =
     &[NAMESPACE, Param("version", "integer", "The job version. Defaults to the current version.")];
 const STOP: &[Param] = &[
     NAMESPACE,
@@ -219,6 +239,9 @@ const EVENTS: &[Param] = &[
 
 const UPTIME: &[Param] =
     &[NAMESPACE, Param("job", "string", "Return only this job, including its health history.")];
+
+const DEPLOYMENTS: &[Param] =
+    &[NAMESPACE, Param("job", "string", "Return the deployments of all retained versions of this job.")];
 
 const LOSS: &[Param] = &[
     Param("nodes", "string", "A comma-separated list of node names or IDs."),

@@ -125,6 +125,7 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
     let version = web.current();
     BTreeMap::from([
         ("history", value(&views::history(state, web))),
+        ("deployment", value(&server_core::health::deployment_view(state, web, version, world.now))),
         ("export", value(&views::export(web, version))),
         ("loss", value(&views::loss(state, &lost, &outcome, |_| true))),
         (

@@ -2,6 +2,7 @@
 
 mod access;
 mod control;
+mod deployments;
 mod docs;
 mod hostile;
 mod http;

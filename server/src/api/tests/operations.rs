@@ -111,7 +111,7 @@ async fn restarted_allocation_keeps_slot_and_is_explained() {
     };
     assert_eq!((&after["node_name"], &after["replaces"]), (&node, &before));
     let explanation = rig.request("GET /v1/why/web.0").await.json().to_string();
-    assert!(explanation.contains("it was restarted on its previous node"), "{explanation}");
+    assert!(explanation.contains("it stays on its previous node"), "{explanation}");
     assert!(
         rig.request("GET /v1/why/web").await.json()["headline"]
             .as_str()

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use jobspec::alertfile;
 use proto::ids::JobKey;
 use proto::view::{AlertList, ChannelView};
-use server_core::alerts::conditions::{SubjectStatus, evaluate_job};
+use server_core::alerts::conditions::{SubjectStatus, evaluate_job, subject_of_job};
 use server_core::state::State;
 
 use crate::alerts::no_channel_warning;
@@ -22,7 +22,9 @@ pub fn alert_list(state: &State) -> AlertList {
             .as_ref()
             .zip(alert.job.as_ref())
             .map(|(namespace, job)| JobKey::new(namespace, job));
-        let record = key.and_then(|key| state.jobs.get(&key));
+        // The alerts of a deployment or a rollout do not depend on the health of the job.
+        let record =
+            key.filter(|key| alert.subject == subject_of_job(key)).and_then(|key| state.jobs.get(&key));
         if record.is_some_and(|record| {
             matches!(evaluate_job(state, record, state.now), SubjectStatus::Resolved(_))
         }) {

@@ -1,10 +1,10 @@
 //! The allocation document.
 
 use proto::model::{Desired, ExitReason, TaskExit, TaskPhase, TaskStatus};
-use proto::view::{AllocView, TaskView};
+use proto::view::{AllocRole, AllocView, TaskView};
 use server_core::format::{approx_duration, node_name};
 use server_core::health::{RescheduleInfo, after_failure};
-use server_core::state::{Alloc, State, stop_reason_code};
+use server_core::state::{Alloc, Role, State, stop_reason_code};
 
 /// Builds the view of an allocation.
 #[must_use]
@@ -29,6 +29,13 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&Resched
         version: alloc.version,
         group: alloc.group.to_string(),
         index: alloc.index,
+        role: match alloc.role {
+            Role::Occupant => AllocRole::Occupant,
+            Role::Replacement(_) => AllocRole::Replacement,
+            Role::Leaving => AllocRole::Leaving,
+        },
+        canary: alloc.is_canary(),
+        held: alloc.is_held(),
         node: alloc.node,
         node_name: node_name(state, alloc.node).into_owned(),
         desired: desired.to_owned(),

@@ -7,18 +7,20 @@ use proto::ids::Revision;
 use proto::model::Desired;
 use proto::time::Timestamp;
 use proto::view::{
-    AllocView, GroupPlacement, GroupStatus, JobList, JobStatus, JobSummary, Placement, Waiting,
+    AllocView, GroupPlacement, GroupStatus, Health, JobList, JobStatus, JobSummary, Placement, Waiting,
 };
 use server_core::controllers::mass_loss::pause_warning;
 use server_core::format::node_name;
 use server_core::health::{
-    GroupCounts, JobHealth, RescheduleInfo, group_counts, is_current, job_health, live, waiting,
+    GroupCounts, JobHealth, RescheduleInfo, deployment_view, group_counts, is_current, job_health, live,
+    waiting,
 };
 use server_core::scheduler::{advice, desired_slots};
 use server_core::state::images::all;
 use server_core::state::{Alloc, JobRecord, State};
 
 use super::alloc::alloc_of;
+use super::deployment::{latest_failure, rolled_back, with_cause};
 use crate::alerts::no_channel_warning;
 
 /// Maximum allocations in a job document. Each takes up to 1 KiB, and a message is limited to 8 MiB.
@@ -54,13 +56,16 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         submitted_at: record.current().at,
         revision: state.revision,
         images: all(&record.current().job),
+        deployment: deployment_view(state, record, record.current(), now),
+        rolled_back: rolled_back(state, record, now),
         groups: counts.iter().map(shown).collect(),
         allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
     }
 }
 
 /// Builds the placement of a job's current version. The unchanged and stopped counts are relative to the
-/// revision `write`.
+/// revision `write`. The allocations that a rollout adds and stops are left out, because the deployment reports
+/// them.
 #[must_use]
 pub fn placement(state: &State, record: &JobRecord, write: Revision) -> Placement {
     let mut groups: BTreeMap<String, GroupPlacement> = BTreeMap::new();
@@ -72,7 +77,8 @@ pub fn placement(state: &State, record: &JobRecord, write: Revision) -> Placemen
         let waiting = wait.map(advised);
         groups.insert(name.clone(), GroupPlacement { desired, waiting, ..GroupPlacement::default() });
     }
-    for alloc in live(state, record).filter(|alloc| alloc.is_active() && is_current(record, alloc)) {
+    let occupants = live(state, record).filter(|alloc| alloc.is_occupant());
+    for alloc in occupants.filter(|alloc| alloc.is_active() && is_current(record, alloc)) {
         if let Some(group) = groups.get_mut(&*alloc.group) {
             *group.placed.entry(node_name(state, alloc.node).into_owned()).or_default() += 1;
             group.unchanged += u32::from(alloc.created <= write);
@@ -81,7 +87,7 @@ pub fn placement(state: &State, record: &JobRecord, write: Revision) -> Placemen
     // Allocations that the write stopped may already be terminal.
     let all = record.live.iter().chain(&record.terminal).filter_map(|id| state.allocs.get(*id));
     let stopped = all.filter(|alloc| alloc.desired != Desired::Run && !alloc.lost && alloc.modified > write);
-    for alloc in stopped {
+    for alloc in stopped.filter(|alloc| alloc.is_occupant()) {
         if let Some(group) = groups.get_mut(&*alloc.group) {
             group.stopped += 1;
         }
@@ -93,7 +99,13 @@ pub fn placement(state: &State, record: &JobRecord, write: Revision) -> Placemen
 fn brief_summary(state: &State, record: &JobRecord, now: Timestamp) -> JobSummary {
     let counts = group_counts(state, record);
     let health_info = job_health(state, record, &counts, now);
-    JobSummary { message: health_info.summary.clone(), ..summary(record, &counts, health_info) }
+    // A failed deployment leaves the job healthy, so the list would otherwise not show its cause.
+    let failed = latest_failure(state, record, now).filter(|failed| {
+        let is_current = failed.version == record.current().version;
+        health_info.health == Health::Healthy && (is_current || health_info.summary.is_empty())
+    });
+    let message = failed.as_ref().map_or_else(|| health_info.summary.clone(), with_cause);
+    JobSummary { message, ..summary(record, &counts, health_info) }
 }
 
 fn summary(record: &JobRecord, counts: &BTreeMap<&str, GroupCounts>, health_info: JobHealth) -> JobSummary {

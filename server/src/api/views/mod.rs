@@ -2,6 +2,7 @@
 
 mod alerts;
 mod alloc;
+mod deployment;
 mod event;
 mod explain;
 mod fence;
@@ -15,6 +16,7 @@ mod volume;
 
 pub use alerts::alert_list;
 pub use alloc::alloc;
+pub use deployment::{deployments_of_job, latest_deployments};
 pub use event::event;
 pub use explain::{of_alloc, of_job, of_node};
 pub use job::{job_list, job_status, placement};
@@ -22,7 +24,7 @@ pub use loss::loss;
 pub use node::{node, node_list, node_status};
 pub use prometheus::{NAMESPACE, targets};
 pub use uptime::uptime;
-pub use versions::{export, history, plan, retained_versions, version_of};
+pub use versions::{export, history, plan};
 pub use volume::volume_list;
 
 #[cfg(test)]

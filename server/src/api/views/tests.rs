@@ -74,11 +74,17 @@ fn healthy_job_serializes_to_expected_json() {
             "group": "web", "index": 0, "node": "NODE", "node_name": "n1",
             "desired": "run", "state": "running", "healthy": true, "lost": false,
             "created_at": "2023-11-14T22:13:20.000Z", "ports": {"http": 20000}, "replacements": 0,
+            "role": "occupant",
             "tasks": [{
                 "name": "web", "phase": "running", "attempt": 1, "restart_attempt": 1, "max_attempts": 4, "pid": 4711,
                 "started_at": "2023-11-14T22:13:20.000Z", "last_exit_text": ""
             }]
-        }]
+        }],
+        "deployment": {
+            "namespace": "default", "job": "web", "version": 1, "status": "running", "health_gated": false,
+            "message": "deploying v1: 0 of 1 updated", "started_at": "2023-11-14T22:13:20.000Z", "awaiting_promotion": false,
+            "groups": {"web": {"desired": 1, "updated": 0, "canaries": 0, "healthy_canaries": 0, "downtime_ms": 0, "down": false}}
+        }
     }"#;
     let expected = expected.replace("ALLOC", &id.to_string()).replace("NODE", &NodeId(1).to_string());
     let expected: Value = serde_json::from_str(&expected).expect("JSON");
@@ -234,7 +240,7 @@ fn failed_slot_reports_reschedule_time() {
 /// Returns a task that failed to start.
 fn cannot_start(world: &World, name: &str) -> TaskStatus {
     let message = "/no/such: No such file or directory".to_owned();
-    let reason = ExitReason::StartFailed { step: "exec".into(), errno: 2, message };
+    let reason = ExitReason::StartFailed { job_fault: true, step: "exec".into(), errno: 2, message };
     TaskStatus { phase: TaskPhase::Ended, ..backoff(world, name, reason, 1) }
 }
 
@@ -469,7 +475,7 @@ fn job_is_failing_when_docker_is_unavailable() {
 }
 
 #[test]
-fn outdated_allocation_does_not_count_as_healthy() {
+fn old_allocation_keeps_the_job_healthy_during_a_deployment() {
     let mut world = World::new(1);
     let mut work = job("web", 1);
     world.put(&work);
@@ -480,8 +486,8 @@ fn outdated_allocation_does_not_count_as_healthy() {
     }
     world.put(&work);
     let shown = status(&world, "web");
-    assert_eq!((shown.summary.version.0, shown.summary.health), (2, Health::Pending));
-    assert_eq!(shown.summary.message, "web: 1 of 1 not placed yet, 1 on an older version");
+    assert_eq!((shown.summary.version.0, shown.summary.health), (2, Health::Healthy));
+    assert_eq!(shown.summary.message, "deploying v2: 0 of 1 updated");
     let record = world.state.jobs.get(&JobKey::new("default", "web")).expect("the job");
     assert!(
         placement(&world.state, record, world.state.revision).groups["web"].placed.is_empty(),

@@ -1,7 +1,7 @@
 //! The history, export and plan documents of a job.
 
 use jobspec::jobfile::explain;
-use proto::ids::{JobVersion, NodeId};
+use proto::ids::NodeId;
 use proto::names::alloc_name;
 use proto::view::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
 use server_core::format::{node_name, runner_up_reason};
@@ -27,6 +27,8 @@ pub fn history(state: &State, record: &JobRecord) -> History {
             VersionView {
                 version: version.version,
                 current: version.version == record.current().version,
+                deployment: version.deployment.status,
+                stable: version.is_stable(),
                 at: version.at,
                 actor: version.actor.clone(),
                 message: version.message.clone(),
@@ -81,6 +83,7 @@ fn group_plan(state: &State, group: &GroupDryRun) -> GroupPlan {
         stopped: group.stopped,
         placed: group.placed.iter().map(place).collect(),
         waiting: group.waiting.clone().map(shortage),
+        rollout: group.rollout.clone(),
         choices: group.choices.iter().map(|one| choice(state, one)).collect(),
     }
 }
@@ -119,20 +122,4 @@ fn change(difference: &Difference) -> Change {
 
 fn omitted_count(changes: &[Difference], max: usize) -> u32 {
     u32::try_from(changes.len().saturating_sub(max)).unwrap_or(u32::MAX)
-}
-
-/// Formats the retained version numbers for a message, such as `1, 2, 3`.
-#[must_use]
-pub fn retained_versions(record: &JobRecord) -> String {
-    let numbers: Vec<String> = record.versions.iter().map(|kept| kept.version.to_string()).collect();
-    numbers.join(", ")
-}
-
-/// Returns the requested version if it is retained. Defaults to the current version.
-#[must_use]
-pub fn version_of(record: &JobRecord, requested: Option<JobVersion>) -> Option<&VersionRecord> {
-    match requested {
-        Some(version) => record.version(version).map(AsRef::as_ref),
-        None => Some(record.current().as_ref()),
-    }
 }

@@ -9,12 +9,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{controller_loop, external_services, job_health, liveness, scheduler_loop, template_restarts};
+use super::{controller_loop, external_services, job_health, liveness, scheduler_loop};
 use crate::alerts::{self, Alerting};
 use crate::backup::scheduled::{self, ScheduledBackups};
 use crate::cluster::Cluster;
 use crate::raft::Leadership;
-use crate::sessions::{ExternalServiceReports, LeaseTable, PendingRestarts};
+use crate::sessions::{ExternalServiceReports, LeaseTable};
 
 /// Delay between leader epochs, so that epochs that keep failing do not flood the log.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,8 +25,6 @@ pub struct LeaderContext {
     pub cluster: Cluster,
     /// Node leases, renewed by agent sessions.
     pub leases: LeaseTable,
-    /// Allocations that wait for a template restart.
-    pub pending_restarts: PendingRestarts,
     /// The external services and node conditions that agents report.
     pub monitored: ExternalServiceReports,
     /// Settings to apply at the start of each leader epoch.
@@ -109,7 +107,6 @@ fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()
     loops.spawn(controller_loop::run(cluster(), "gc", GcController));
     loops.spawn(controller_loop::run(cluster(), "drain", DrainController));
     loops.spawn(controller_loop::run(cluster(), "mass_loss", MassLossController));
-    loops.spawn(template_restarts::run(cluster(), context.pending_restarts.clone()));
     loops.spawn(external_services::run(cluster(), context.monitored.clone()));
     loops.spawn(job_health::run(cluster()));
     alerts::spawn(&mut loops, &context.alerts, context.snapshots.as_ref());

@@ -40,18 +40,10 @@ async fn losing_leadership_stops_loops_and_regaining_starts_new_epoch() {
     let cluster = cluster(dir.path()).await;
     let leases = LeaseTable::default();
     let overrides = Overrides { heartbeat: None, node_timeout: Some(Duration::from_secs(9)) };
-    let pending_restarts = crate::sessions::PendingRestarts::default();
     let monitored = crate::sessions::ExternalServiceReports::default();
     let alerts = Alerting::standalone(cluster.clone());
-    let context = LeaderContext {
-        cluster: cluster.clone(),
-        leases,
-        pending_restarts,
-        monitored,
-        overrides,
-        snapshots: None,
-        alerts,
-    };
+    let context =
+        LeaderContext { cluster: cluster.clone(), leases, monitored, overrides, snapshots: None, alerts };
     let (leadership_tx, leadership) = watch::channel(leading(1, false));
     let stop = CancellationToken::new();
     let running = tokio::spawn(run(context, leadership, stop.clone()));
@@ -94,7 +86,6 @@ async fn epoch_of_another_server_ends_ours() {
     let context = LeaderContext {
         cluster: cluster.clone(),
         leases: LeaseTable::default(),
-        pending_restarts: crate::sessions::PendingRestarts::default(),
         monitored: crate::sessions::ExternalServiceReports::default(),
         overrides: Overrides::default(),
         snapshots: None,

@@ -134,26 +134,6 @@ async fn job_is_placed_and_assigned_to_agents() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn agent_can_request_restarts_only_for_its_own_allocations() {
-    let fixture = PlainServer::start().await;
-    let (one, _two) = (fixture.agent(1).await, fixture.agent(2).await);
-    fixture.put("web", 2).await;
-    fixture.until("both are placed", |state| active(state).len() == 2).await;
-    let state = fixture.state();
-    let all = state.allocs.iter().map(|(_, alloc)| alloc);
-    let (own, foreign): (Vec<_>, Vec<_>) = all.partition(|alloc| alloc.node == one.identity.id);
-    assert_eq!((own.len(), foreign.len()), (1, 1));
-    let alloc_ids = vec![foreign[0].id.0, own[0].id.0];
-    one.send(agent_message::Kind::PendingRestarts(v1::PendingRestarts { alloc_ids })).await;
-    let mut waiting = fixture.server.hub().pending_restarts().watch();
-    let waiting = tokio::time::timeout(TIMEOUT, waiting.wait_for(|all| !all.is_empty())).await;
-    let waiting = waiting.expect("the request arrives").expect("the server is running").clone();
-    let reported: Vec<_> = waiting.values().map(|(_, stale)| stale.clone()).collect();
-    assert_eq!(reported, [[own[0].id].into()]);
-    fixture.server.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_acknowledged_report_is_in_the_state() {
     let fixture = PlainServer::start().await;
     let mut agent = fixture.agent(1).await;

@@ -2,13 +2,15 @@
 //!
 //! Omitting an allocation never stops it. Stops and releases are always explicit.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use proto::ids::{AllocId, ClusterEpoch, JobVersion, NodeId};
-use proto::model::{AllocStatus, Desired};
+use proto::model::{AllocStatus, Desired, Group, StopReason};
 use proto::time::millis;
 use proto::wire::{job, v1};
-use server_core::state::{Alloc, State, Touched};
+use server_core::state::{Alloc, Role, State, Touched};
 
 /// Tracks the allocations that an agent has reported and the assignments sent to it in one session.
 #[derive(Clone, Debug)]
@@ -21,7 +23,8 @@ pub struct DesiredSet {
 /// An assignment that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SentAlloc {
-    Run(JobVersion),
+    /// The role decides whether the allocation is on hold or a canary.
+    Run(JobVersion, Role),
     Stop,
 }
 
@@ -122,7 +125,11 @@ impl DesiredSet {
         match self.reported.get(&id).copied() {
             // It was placed in this cluster epoch and then garbage collected, so it was terminal.
             Some(reported) if reported.is_current_epoch && !known && id.0 < state.next_id => {
-                if reported.is_terminal { self.release(id, delta) } else { self.stop(id, delta) }
+                if reported.is_terminal {
+                    self.release(id, delta)
+                } else {
+                    self.stop(id, Duration::ZERO, delta)
+                }
             }
             Some(_) => {}
             None if !known => drop(self.sent.remove(&id)),
@@ -134,18 +141,18 @@ impl DesiredSet {
         match (alloc.is_terminal(), self.reported.get(&alloc.id)) {
             (true, Some(reported)) if reported.is_terminal => self.release(alloc.id, delta),
             // The state has it as terminal and may have replaced it, but the agent still runs it.
-            (true, Some(_)) => self.stop(alloc.id, delta),
+            (true, Some(_)) => self.stop(alloc.id, Duration::ZERO, delta),
             (true, None) => {}
             (false, _) => match alloc.desired {
                 Desired::Run if !alloc.lost => self.run(state, alloc, delta),
                 Desired::Run => {}
-                Desired::Stop(_) => self.stop(alloc.id, delta),
+                Desired::Stop(_) => self.stop(alloc.id, default_shutdown_delay(state, alloc), delta),
             },
         }
     }
 
     fn run(&mut self, state: &State, alloc: &Alloc, delta: &mut Delta) {
-        let sent = SentAlloc::Run(alloc.version);
+        let sent = SentAlloc::Run(alloc.version, alloc.role);
         if self.sent.get(&alloc.id) == Some(&sent) {
             return;
         }
@@ -155,13 +162,24 @@ impl DesiredSet {
         };
         self.sent.insert(alloc.id, sent);
         let desired_status = v1::DesiredStatus::Run.into();
-        delta.assignments.push(v1::Assignment { alloc_id: alloc.id.0, desired_status, spec: Some(spec) });
+        let (alloc_id, spec) = (alloc.id.0, Some(spec));
+        delta.assignments.push(v1::Assignment {
+            alloc_id,
+            desired_status,
+            spec,
+            default_shutdown_delay_ms: 0,
+        });
     }
 
-    fn stop(&mut self, id: AllocId, delta: &mut Delta) {
+    fn stop(&mut self, id: AllocId, default_delay: Duration, delta: &mut Delta) {
         if self.sent.insert(id, SentAlloc::Stop) != Some(SentAlloc::Stop) {
             let desired_status = v1::DesiredStatus::Stop.into();
-            delta.assignments.push(v1::Assignment { alloc_id: id.0, desired_status, spec: None });
+            delta.assignments.push(v1::Assignment {
+                alloc_id: id.0,
+                desired_status,
+                spec: None,
+                default_shutdown_delay_ms: millis(default_delay),
+            });
         }
     }
 
@@ -184,11 +202,30 @@ fn spec(state: &State, alloc: &Alloc) -> Option<v1::AllocSpec> {
         group: alloc.group.to_string(),
         index: alloc.index,
         meta: described.meta.clone(),
-        spec: Some(job::group_to_wire(group)),
-        ports: alloc.ports.iter().map(|(name, port)| (name.clone(), u32::from(*port))).collect(),
+        spec: Some(job::group_to_wire(&with_canary_tags(group, alloc))),
+        ports: alloc.host_ports(group).into_iter().map(|(name, port)| (name, u32::from(port))).collect(),
         fence_ms: alloc.fence.map_or(0, millis),
         fence_token: alloc.created.0,
+        hold: alloc.is_held(),
     })
+}
+
+/// Gives the services of a canary their `canary_tags`.
+fn with_canary_tags<'g>(group: &'g Group, alloc: &Alloc) -> Cow<'g, Group> {
+    let mut group = Cow::Borrowed(group);
+    if alloc.is_canary() {
+        let tagged = group.to_mut().services.iter_mut().filter(|service| !service.canary_tags.is_empty());
+        tagged.for_each(|service| service.tags = service.canary_tags.clone());
+    }
+    group
+}
+
+/// Returns the delay for a group that sets no `shutdown_delay`. It applies only if other allocations serve in
+/// the meantime, because it would otherwise just prolong the outage.
+fn default_shutdown_delay(state: &State, alloc: &Alloc) -> Duration {
+    let is_surplus = alloc.role == Role::Leaving || alloc.desired == Desired::Stop(StopReason::ScaledDown);
+    let spec = state.jobs.get(&alloc.job).and_then(|record| record.spec_of(alloc));
+    spec.filter(|_| is_surplus).map(Group::default_shutdown_delay).unwrap_or_default()
 }
 
 #[cfg(test)]

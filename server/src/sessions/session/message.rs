@@ -115,7 +115,12 @@ mod tests {
     fn large(id: u64) -> v1::Assignment {
         let meta = BTreeMap::from([("text".to_owned(), "x".repeat(SESSION_MESSAGE_BYTES * 2 / 3))]);
         let spec = v1::AllocSpec { meta, ..Default::default() };
-        v1::Assignment { alloc_id: id, desired_status: v1::DesiredStatus::Run.into(), spec: Some(spec) }
+        v1::Assignment {
+            alloc_id: id,
+            desired_status: v1::DesiredStatus::Run.into(),
+            spec: Some(spec),
+            ..Default::default()
+        }
     }
 
     #[test]

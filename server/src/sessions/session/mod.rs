@@ -11,7 +11,7 @@ use std::pin::pin;
 
 use pki::Member;
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{AllocId, Generation, LeaderEpoch, NodeId, Revision};
+use proto::ids::{Generation, LeaderEpoch, NodeId, Revision};
 use proto::model::Liveness;
 use proto::wire::monitored;
 use proto::wire::v1::{self, agent_message, server_message};
@@ -132,14 +132,6 @@ impl Session {
             }
             Some(agent_message::Kind::Register(_)) => {
                 Err(Error::new(ErrorKind::Invalid, "an agent registers once per session").into())
-            }
-            Some(agent_message::Kind::PendingRestarts(stale)) => {
-                let state = self.hub.cluster().snapshot();
-                // Ignore allocations of other nodes.
-                let is_own = |id: &AllocId| state.allocs.get(*id).is_some_and(|it| it.node == self.node);
-                let stale = stale.alloc_ids.into_iter().map(AllocId).filter(is_own).collect();
-                self.hub.pending_restarts().put(self.node, self.generation, stale);
-                Ok(())
             }
             Some(agent_message::Kind::Monitored(report)) => {
                 // Skip resources of a kind that this version does not know.

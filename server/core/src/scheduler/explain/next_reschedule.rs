@@ -69,8 +69,12 @@ mod tests {
     fn cannot_start(world: &mut World) {
         let id = world.live("web")[0];
         let node = world.alloc(id).node;
-        let reason =
-            ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
+        let reason = ExitReason::StartFailed {
+            step: "exec".into(),
+            errno: 2,
+            message: "no such file".into(),
+            job_fault: true,
+        };
         let last_exit =
             Some(TaskExit { reason, at: Timestamp(1), ran: Default::default(), tail: String::new() });
         let task = TaskStatus {
@@ -83,6 +87,7 @@ mod tests {
             started_at: None,
             last_exit,
             health: None,
+            templates_changed: false,
         };
         let status = AllocStatus { id, seq: 9, state: AllocState::Failed, tasks: vec![task] };
         world.report_on(node, status);

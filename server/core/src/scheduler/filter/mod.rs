@@ -43,7 +43,18 @@ impl Request {
         group: &str,
         cache: &mut FeasibilityCache,
     ) -> Option<Self> {
-        let spec = record.current().job.groups.get(group)?;
+        Self::for_version(state, record, (record.current(), group), cache)
+    }
+
+    /// Like `new`, for any version of the job.
+    pub(super) fn for_version(
+        state: &State,
+        record: &JobRecord,
+        (version, group): (&Arc<VersionRecord>, &str),
+        cache: &mut FeasibilityCache,
+    ) -> Option<Self> {
+        let spec = version.job.groups.get(group)?;
+        let own_state = record.group(group).filter(|_| version.version == record.current().version);
         let fixed = |port: &Port| port.number;
         let static_ports: Vec<u16> = spec.ports.values().filter_map(fixed).collect();
         let Resources { cpu_millis, memory_bytes } = spec.resources();
@@ -53,11 +64,29 @@ impl Request {
             group: group.to_owned(),
             need: ResourceRequest { cpu_millis, memory_bytes, dynamic_ports },
             static_ports,
-            avoid: record.group(group).map(|state| state.avoid.clone()).unwrap_or_default(),
+            avoid: own_state.map(|state| state.avoid.clone()).unwrap_or_default(),
             precedence: Precedence::of(record),
             constraints: Constraints::new(state, spec, group_allocs(state, record, group), cache),
-            version: record.current().clone(),
+            version: version.clone(),
         })
+    }
+
+    /// Returns what an allocation needs on the node of `old`, beyond what it takes over when `old` has stopped.
+    pub(super) fn instead_of(
+        &self,
+        state: &State,
+        record: &JobRecord,
+        old: &Alloc,
+        cache: &mut FeasibilityCache,
+    ) -> Self {
+        let Resources { cpu_millis, memory_bytes } = old.additional(self.spec().resources());
+        let others = group_allocs(state, record, &self.group).filter(|alloc| alloc.index != old.index);
+        Self {
+            need: ResourceRequest { cpu_millis, memory_bytes, ..self.need },
+            static_ports: self.static_ports.iter().copied().filter(|port| !old.holds_port(*port)).collect(),
+            constraints: Constraints::new(state, self.spec(), others, cache),
+            ..self.clone()
+        }
     }
 
     /// Returns whether capacity is the only requirement. This is the common case and skips the per-node

@@ -18,21 +18,20 @@ impl GroupView<'_> {
     /// Computes the changes that bring the group to its count.
     pub(super) fn diff(mut self, state: &State, now: Timestamp) -> GroupDiff {
         let mut diff = GroupDiff { group: self.name.to_owned(), ..GroupDiff::default() };
-        self.stop_duplicates(&mut diff);
         self.stop_done(&mut diff);
         self.scale_down(state, &mut diff);
-        self.finish_migrations(state, &mut diff, now);
-        let waits_for = self.replace_unless_blocked(state, |_| true, &mut diff);
-        self.update_in_place(&mut diff);
+        let waits_for = self.update_directly(state, &mut diff);
+        self.advance_replacements(state, &mut diff, now);
         self.fill(state, &mut diff, now);
+        let may_deploy = waits_for.is_empty();
+        self.filter_fills(waits_for, &mut diff, state);
+        self.begin_replacements(state, may_deploy, &mut diff, now);
         self.apply_volume_bindings(&mut diff);
-        self.block_first_starts(waits_for, &mut diff, state);
-        self.start_migrations(state, &mut diff, now);
+        self.report_progress(state, self.target.saturating_sub(self.active.len()), &mut diff, now);
         diff
     }
 
-    /// Stops an allocation whose slot has already completed. This happens when one side of a migration
-    /// finishes.
+    /// Stops an allocation whose slot has already completed. This happens when a rollback skips a step.
     fn stop_done(&mut self, diff: &mut GroupDiff) {
         if self.group_state.done.is_empty() {
             return;
@@ -49,9 +48,10 @@ impl GroupView<'_> {
         if surplus == 0 {
             return;
         }
-        let drained = self.on_draining_nodes(state);
+        // While the new version is on trial, its allocations are not worth more than the old ones.
+        let is_proven = !self.deployment.keeps_fallback();
         let is_outdated =
-            |alloc: &Alloc| alloc.spec_version != self.spec_version || drained.contains(&alloc.id);
+            |alloc: &Alloc| (is_proven && !self.is_current(alloc)) || state.nodes.is_draining(alloc.node);
         let mut first: Vec<&Alloc> =
             self.active.iter().copied().filter(|alloc| !alloc.healthy || is_outdated(alloc)).collect();
         first.sort_by_key(|alloc| (alloc.healthy, Reverse(is_outdated(alloc)), Reverse(alloc.index)));
@@ -80,9 +80,12 @@ impl GroupView<'_> {
     /// first, so that other slots do not use up that node's capacity.
     fn apply_volume_bindings(&self, diff: &mut GroupDiff) {
         for slot_request in &mut diff.place {
-            if let Some(bound_node) = self.record.bound_node(self.name, slot_request.index) {
+            let version = slot_request.fallback.and_then(|version| self.record.version(version));
+            let spec = version.and_then(|it| it.job.groups.get(self.name)).map_or(self.group, |spec| spec);
+            let only = self.record.volume_bindings.get(self.name, slot_request.index);
+            if only.is_some() && spec.has_local_data() {
                 *slot_request =
-                    SlotRequest { has_data: true, ..SlotRequest::only(slot_request.index, bound_node) };
+                    SlotRequest { only, has_data: true, avoid: None, prefer: None, ..*slot_request };
             }
         }
         diff.place.sort_by_key(|slot_request| slot_request.only.is_none());
@@ -113,7 +116,10 @@ impl GroupView<'_> {
                 None => {}
             }
         }
-        let free = (0u32..).filter(|index| !used.contains(index)).take(missing);
+        // A slot that has a replacement is refilled first, so that the rollout can continue there.
+        let rolling: BTreeSet<u32> = self.replacements.iter().map(|new| new.index).collect();
+        let others = (0u32..).filter(|index| !rolling.contains(index));
+        let free = rolling.iter().copied().chain(others).filter(|index| !used.contains(index)).take(missing);
         let restarts = &self.group_state.restarts;
         let prefer = |index: &u32| restarts.get(index).map(|item| item.node);
         diff.place

@@ -23,7 +23,7 @@ pub(super) struct Fenced<'a> {
 impl<'a> GroupView<'a> {
     /// Finds the lost allocations whose fence has not expired.
     pub(super) fn with_fences(mut self, allocs: &[&'a Alloc], fences: &Fences) -> Self {
-        let lost = allocs.iter().copied().filter(|alloc| alloc.lost);
+        let lost = allocs.iter().copied().filter(|alloc| alloc.lost && alloc.is_occupant());
         self.fences = lost
             .filter_map(|alloc| {
                 let fence = alloc.fence?;

@@ -1,5 +1,5 @@
-//! Steps shared by all group types: stops duplicates, replaces outdated allocations and applies in-place
-//! updates.
+//! Steps shared by all group types: sorts the allocations by role, stops outdated ones that need no rollout,
+//! and applies in-place updates.
 
 use std::collections::BTreeSet;
 
@@ -10,32 +10,29 @@ use proto::time::Timestamp;
 use super::GroupDiff;
 use super::fenced::Fenced;
 use crate::scheduler::dependencies;
-use crate::state::{Alloc, GroupState, JobRecord, PlanStop, PlanUpdate, State};
-
-/// The maximum number of allocations that may be unavailable during a rolling update.
-const MAX_PARALLEL: usize = 1;
+use crate::state::{
+    Alloc, Cause, Deployment, GroupState, JobRecord, PlanStop, PlanUpdate, Role, State, steps,
+};
 
 /// A group of a running job, with its non-terminal allocations.
 pub(super) struct GroupView<'a> {
     pub(super) record: &'a JobRecord,
     pub(super) group: &'a Group,
     pub(super) name: &'a str,
-    version: JobVersion,
-    pub(super) spec_version: JobVersion,
-    /// Whether outdated allocations are replaced all at once.
-    at_once: bool,
+    spec_version: JobVersion,
+    pub(super) deployment: &'a Deployment,
     pub(super) group_state: &'a GroupState,
     /// The desired count minus the completed slots.
     pub(super) target: usize,
     /// The slot occupants that should keep running.
     pub(super) active: Vec<&'a Alloc>,
-    /// The slot occupants that were asked to stop and have not exited yet.
+    /// The slot occupants that are expected to exit.
     pub(super) stopping: Vec<&'a Alloc>,
-    /// The old allocations of migrating slots, including those that are already stopping.
-    pub(super) migrating: Vec<&'a Alloc>,
-    /// The slots of lost allocations.
+    pub(super) replacements: Vec<&'a Alloc>,
+    pub(super) leaving: Vec<&'a Alloc>,
+    /// The slots of the occupants that are lost or otherwise set aside.
     pub(super) lost: Vec<u32>,
-    /// The lost allocations whose fence has not expired.
+    /// The lost occupants whose fence has not expired.
     pub(super) fences: Vec<Fenced<'a>>,
     /// The lost slots that the reschedule pause blocks, each with its release time.
     pub(super) paused: Vec<(u32, Timestamp)>,
@@ -47,129 +44,144 @@ impl<'a> GroupView<'a> {
     pub(super) fn new(record: &'a JobRecord, name: &'a str, group: &'a Group, allocs: &[&'a Alloc]) -> Self {
         let version = record.current();
         let group_state = record.group(name).unwrap_or(&EMPTY_GROUP_STATE);
-        let present = allocs.iter().copied().filter(|alloc| !alloc.lost);
-        let (migrating, filling): (Vec<&Alloc>, Vec<&Alloc>) =
-            present.partition(|alloc| !record.migrating.is_empty() && record.is_migrating(alloc));
-        let (active, stopping) = filling.into_iter().partition(|alloc| alloc.desired == Desired::Run);
-        Self {
+        let mut view = Self {
             record,
             group,
             name,
-            version: version.version,
             spec_version: version.spec_version.get(name).copied().unwrap_or(version.version),
-            at_once: group.kind.is_batch() || version.at_once,
+            deployment: &version.deployment,
             group_state,
             target: (group.count as usize).saturating_sub(group_state.done.len()),
-            active,
-            stopping,
-            migrating,
-            lost: allocs.iter().filter(|alloc| alloc.lost).map(|alloc| alloc.index).collect(),
+            active: Vec::with_capacity(allocs.len()),
+            stopping: Vec::new(),
+            replacements: Vec::new(),
+            leaving: Vec::new(),
+            lost: Vec::new(),
             fences: Vec::new(),
             paused: Vec::new(),
+        };
+        for alloc in allocs.iter().copied() {
+            match alloc.role {
+                Role::Occupant if alloc.lost => view.lost.push(alloc.index),
+                _ if alloc.lost => {}
+                Role::Occupant if alloc.desired != Desired::Run || view.is_unfinished_step(alloc) => {
+                    view.stopping.push(alloc);
+                }
+                Role::Occupant => view.active.push(alloc),
+                Role::Replacement(_) => view.replacements.push(alloc),
+                Role::Leaving => view.leaving.push(alloc),
+            }
         }
+        view
     }
 
-    /// Stops the newer allocation if two active ones have the same slot.
-    pub(super) fn stop_duplicates(&mut self, diff: &mut GroupDiff) {
-        let mut seen = BTreeSet::new();
-        let duplicates: BTreeSet<AllocId> =
-            self.active.iter().filter(|alloc| !seen.insert(alloc.index)).map(|alloc| alloc.id).collect();
-        self.stop_all(&duplicates, StopReason::ScaledDown, diff);
+    /// Returns whether `alloc` runs a step of an earlier deployment. It is left to finish, because a migration
+    /// that is killed halfway can damage data.
+    fn is_unfinished_step(&self, alloc: &Alloc) -> bool {
+        self.group.kind.is_batch()
+            && !self.is_current(alloc)
+            && alloc.running_since.is_some()
+            && self.record.version(alloc.version).is_some_and(|it| steps(&it.job).contains(self.name))
+    }
+
+    pub(super) fn is_current(&self, alloc: &Alloc) -> bool {
+        alloc.spec_version == self.spec_version
+    }
+
+    /// Returns false for a system allocation on an unschedulable node. It is kept, because no replacement could
+    /// start there.
+    pub(super) fn can_replace(&self, state: &State, alloc: &Alloc) -> bool {
+        !self.group.kind.is_per_node()
+            || state.nodes.get(&alloc.node).is_some_and(|node| node.is_schedulable())
+    }
+
+    /// Returns false for an allocation of a system group that is not in the slot of its node.
+    pub(super) fn fits_slot(&self, alloc: &Alloc) -> bool {
+        !self.group.kind.is_per_node() || self.group_state.node_slots.accepts(alloc.node, alloc.index)
     }
 
     /// Moves `victims` from the active to the stopping allocations and adds their stops to the diff.
     pub(super) fn stop_all(&mut self, victims: &BTreeSet<AllocId>, reason: StopReason, diff: &mut GroupDiff) {
-        let (gone, active) = self.active.iter().partition(|alloc| victims.contains(&alloc.id));
-        self.active = active;
-        let gone: Vec<&Alloc> = gone;
+        let gone: Vec<&Alloc> = self.active.extract_if(.., |alloc| victims.contains(&alloc.id)).collect();
         diff.stop.extend(gone.iter().map(|alloc| PlanStop { alloc: alloc.id, reason }));
         self.stopping.extend(gone);
     }
 
-    /// Stops outdated allocations for which `can_replace` is true.
-    ///
-    /// Unhealthy ones stop immediately. Healthy ones stop one at a time, and only while no other slot is
-    /// unhealthy or stopping. All stop together in batch jobs and when the user requested that.
-    pub(super) fn replace_outdated(&mut self, can_replace: impl Fn(&Alloc) -> bool, diff: &mut GroupDiff) {
-        let outdated: Vec<&Alloc> = self
-            .active
-            .iter()
-            .copied()
-            .filter(|alloc| alloc.spec_version != self.spec_version && can_replace(alloc))
-            .collect();
-        let healthy = self.active.iter().filter(|alloc| alloc.healthy).count();
-        let down = self.target.saturating_sub(healthy).max(self.stopping.len());
-        let mut budget = MAX_PARALLEL.saturating_sub(down);
-        let mut victims = BTreeSet::new();
-        for alloc in outdated {
-            let at_once = self.at_once || !alloc.healthy;
-            if at_once || budget > 0 {
-                budget -= usize::from(!at_once);
-                victims.insert(alloc.id);
-            }
+    /// Updates the allocations to the current version where no rollout is needed, unless a dependency is unmet.
+    /// Returns the dependency message, or an empty string.
+    pub(super) fn update_directly(&mut self, state: &State, diff: &mut GroupDiff) -> String {
+        if self.group.kind.is_batch() {
+            let is_changed = |alloc: &&&Alloc| state.needs_replacement(self.record, alloc, Cause::Template);
+            let changed = self.active.iter().filter(is_changed).map(|alloc| alloc.id).collect();
+            self.stop_all(&changed, StopReason::TemplateChanged, diff);
         }
-        self.stop_all(&victims, StopReason::Replaced, diff);
-    }
-
-    /// Replaces outdated allocations unless a dependency is unmet. Returns the dependency message, or an
-    /// empty string.
-    pub(super) fn replace_unless_blocked(
-        &mut self,
-        state: &State,
-        can_replace: impl Fn(&Alloc) -> bool,
-        diff: &mut GroupDiff,
-    ) -> String {
-        let waits_for = self.block_outdated(state, diff);
-        if waits_for.is_empty() {
-            self.replace_outdated(can_replace, diff);
-        }
-        waits_for
-    }
-
-    /// Counts the outdated allocations as blocked if a dependency is unmet. Returns the dependency message,
-    /// or an empty string.
-    pub(super) fn block_outdated(&self, state: &State, diff: &mut GroupDiff) -> String {
+        self.update_in_place(diff);
         let waits_for = self.dependency_wait(state);
+        let outdated = self.active.iter().filter(|alloc| !self.is_current(alloc));
         if !waits_for.is_empty() {
-            let outdated = self.active.iter().filter(|alloc| alloc.spec_version != self.spec_version).count();
-            diff.blocked = u32::try_from(outdated).unwrap_or(u32::MAX);
+            diff.blocked = u32::try_from(outdated.count()).unwrap_or(u32::MAX);
+            return waits_for;
         }
+        let is_live = self.deployment.failure.is_none() && !self.deployment.is_paused();
+        let at_once = self.group.kind.is_batch() || (self.record.current().at_once && is_live);
+        let has_nothing_to_lose = !self.deployment.is_gated() && !self.deployment.is_successful();
+        let is_direct = |alloc: &&&Alloc| {
+            self.can_replace(state, alloc) && (at_once || (has_nothing_to_lose && !alloc.healthy))
+        };
+        let victims = outdated.filter(is_direct).map(|alloc| alloc.id).collect();
+        self.stop_all(&victims, StopReason::Replaced, diff);
         waits_for
     }
 
-    /// Describes the unmet dependencies. Returns an empty string if there are none or if no allocation needs
-    /// to start.
+    /// Describes the unmet dependencies. Returns an empty string if there are none, if no allocation needs to
+    /// start, or during a rollback, which must not wait.
     fn dependency_wait(&self, state: &State) -> String {
-        let is_complete = self.active.len() >= self.target
-            && self.active.iter().all(|alloc| alloc.spec_version == self.spec_version);
-        if self.group.depends_on.is_empty() || is_complete {
+        if self.group.depends_on.is_empty() {
+            return String::new();
+        }
+        let is_complete =
+            self.active.len() >= self.target && self.active.iter().all(|it| self.is_current(it));
+        if is_complete || (self.deployment.rollback_of.is_some() && !self.deployment.is_successful()) {
             return String::new();
         }
         dependencies::wait_message(state, self.record, self.group)
     }
 
-    /// Removes the placements that would be a slot's first start while a dependency is unmet.
-    pub(super) fn block_first_starts(&self, waits_for: String, diff: &mut GroupDiff, state: &State) {
-        if waits_for.is_empty() {
-            return;
-        }
-        let begun = dependencies::started_slots(state, self.record, self.name, self.spec_version);
+    /// Selects the version of each empty slot, and removes the placements that may not happen yet: those of a
+    /// failed version, and a slot's first start while a dependency is unmet.
+    pub(super) fn filter_fills(&self, waits_for: String, diff: &mut GroupDiff, state: &State) {
         let before = diff.place.len();
-        diff.place.retain(|slot_request| {
-            self.group_state.failed.contains_key(&slot_request.index) || begun.contains(&slot_request.index)
-        });
-        diff.blocked += u32::try_from(before - diff.place.len()).unwrap_or(u32::MAX);
-        if diff.blocked > 0 {
-            diff.dependency_wait = waits_for;
+        if self.deployment.keeps_fallback() {
+            let current = self.record.current().version;
+            diff.place.retain_mut(|request| {
+                let version = self.record.slot_version(self.name, request.index).map(|it| it.version);
+                request.fallback = version.filter(|version| *version != current);
+                version.is_some()
+            });
+            if diff.place.len() < before {
+                diff.failure_wait = format!(
+                    "version {current} has failed and is not started again; run `minijob revert {}` or submit a corrected job file",
+                    self.record.key
+                );
+            }
         }
+        let allowed = diff.place.len();
+        if !waits_for.is_empty() {
+            let begun = dependencies::started_slots(state, self.record, self.name, self.spec_version);
+            let has_run = |index: &u32| self.group_state.failed.contains_key(index) || begun.contains(index);
+            diff.place.retain(|request| request.fallback.is_some() || has_run(&request.index));
+            if diff.blocked > 0 || diff.place.len() < allowed {
+                diff.dependency_wait = waits_for;
+            }
+        }
+        diff.blocked += u32::try_from(before - diff.place.len()).unwrap_or(u32::MAX);
     }
 
     /// Updates allocations in place if the job version changed but their spec version did not.
-    pub(super) fn update_in_place(&self, diff: &mut GroupDiff) {
-        let running =
-            self.active.iter().chain(self.migrating.iter().filter(|old| old.desired == Desired::Run));
-        let older =
-            running.filter(|alloc| alloc.spec_version == self.spec_version && alloc.version < self.version);
-        diff.update.extend(older.map(|alloc| PlanUpdate { alloc: alloc.id, version: self.version }));
+    fn update_in_place(&self, diff: &mut GroupDiff) {
+        let version = self.record.current().version;
+        let running = self.active.iter().chain(&self.replacements);
+        let older = running.filter(|alloc| self.is_current(alloc) && alloc.version < version);
+        diff.update.extend(older.map(|alloc| PlanUpdate { alloc: alloc.id, version }));
     }
 }

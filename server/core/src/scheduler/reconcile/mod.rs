@@ -2,35 +2,37 @@
 //! choosing nodes.
 //!
 //! A slot is an index of a group. A stopping allocation fills its slot until it has exited, so a group never
-//! exceeds its count, except for migrations. A lost allocation is replaced immediately, or after its fence
+//! exceeds its count, except for the replacements of a rollout. A lost allocation is replaced immediately, or after its fence
 //! has expired, or when the reschedule pause ends.
 
 mod count;
 mod fenced;
 mod group;
-mod migrations;
+mod outcome;
 mod paused;
+mod rollout;
 mod system;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use proto::ids::{AllocId, NodeId};
-use proto::model::{Desired, StopReason};
+use proto::ids::{AllocId, JobVersion, NodeId};
+use proto::model::{Desired, Group, StopReason};
 use proto::time::Timestamp;
 
 use super::filter::cache::FeasibilityCache;
 use super::system::SystemGroup;
 use crate::fence::Fences;
-use crate::state::{Alloc, JobRecord, PlanStop, PlanUpdate, State};
+use crate::state::{Alloc, JobRecord, PlanStop, PlanUpdate, Replacement, RolloutStep, State};
 use group::GroupView;
+use outcome::Progress;
 
 /// The changes that one group needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupDiff {
     pub(super) group: String,
     pub(super) place: Vec<SlotRequest>,
-    /// How many entries at the end of `place` are migrations off draining nodes.
-    pub(super) migrations: usize,
+    pub(super) steps: Vec<RolloutStep>,
+    progress: Progress,
     pub(super) stop: Vec<PlanStop>,
     pub(super) update: Vec<PlanUpdate>,
     /// When the group must be reevaluated, for example because a failed slot is due.
@@ -43,11 +45,8 @@ pub(super) struct GroupDiff {
     pub(super) fence_wait: String,
     /// The message about the reschedule pause, or empty. Those slots count toward `blocked`.
     pub(super) pause_wait: String,
-    /// The fenced allocations, by slot, that must stop before their migration can place a replacement.
-    pub(super) stop_first: BTreeMap<u32, AllocId>,
-    /// The rolling update of this system group is decided after placement, when the number of full nodes is
-    /// known. See [`continue_system_update`].
-    pub(super) update_deferred: bool,
+    /// The message about slots whose version has failed, or empty. Those slots count toward `blocked`.
+    pub(super) failure_wait: String,
     /// This system group has no eligible node.
     pub(super) has_no_nodes: bool,
 }
@@ -70,6 +69,18 @@ pub(super) struct SlotRequest {
     pub(super) only: Option<NodeId>,
     /// Whether `only` is set because of a volume binding.
     pub(super) has_data: bool,
+    /// The older version to place while a deployment is unfinished.
+    pub(super) fallback: Option<JobVersion>,
+    pub(super) replaces: Option<Replace>,
+}
+
+/// The occupant that a placement replaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Replace {
+    pub(super) old: AllocId,
+    pub(super) replacement: Replacement,
+    /// Whether the replacement may wait for the occupant's own resources and ports.
+    pub(super) may_stop_first: bool,
 }
 
 /// Returns the nodes that the slots are tied to, or `None` if any slot can run anywhere.
@@ -79,7 +90,7 @@ pub(super) fn only_nodes(slot_requests: &[SlotRequest]) -> Option<BTreeSet<NodeI
 
 impl SlotRequest {
     const fn new(index: u32) -> Self {
-        Self { index, avoid: None, prefer: None, only: None, has_data: false }
+        Self { index, avoid: None, prefer: None, only: None, has_data: false, fallback: None, replaces: None }
     }
 
     const fn only(index: u32, node: NodeId) -> Self {
@@ -112,26 +123,33 @@ pub(super) fn reconcile(
                 }
             }
             Some(_) => stop_all(name, &allocs, StopReason::JobStopped),
-            None => stop_all(name, &allocs, StopReason::ScaledDown),
+            None => {
+                let surplus = allocs.iter().filter(|alloc| !outlives_group(record, alloc));
+                stop_all(name, &surplus.copied().collect::<Vec<_>>(), StopReason::ScaledDown)
+            }
         }
     };
-    groups.into_iter().map(&mut diff_group).collect()
+    let mut diffs: Vec<GroupDiff> = groups.into_iter().map(&mut diff_group).collect();
+    outcome::decide(state, record, &mut diffs, now);
+    diffs
 }
 
-/// Returns the outdated allocations of a system group to stop, given that `unplaced_count` nodes have no
-/// capacity for the group.
-pub(super) fn continue_system_update(
-    state: &State,
-    record: &JobRecord,
-    name: &str,
-    unplaced_count: usize,
-    cache: &mut FeasibilityCache,
-) -> Vec<PlanStop> {
-    let Some(group) = record.current().job.groups.get(name) else { return Vec::new() };
-    let live = record.live.iter().filter_map(|id| state.allocs.get(*id));
-    let allocs: Vec<&Alloc> = live.filter(|alloc| alloc.group.as_ref() == name).collect();
-    let system_group = SystemGroup::new(state, group, cache);
-    GroupView::new(record, name, group, &allocs).system_update_stops(state, &system_group, unplaced_count)
+/// Returns whether an allocation of a removed group keeps running for now, because the group may only have been
+/// renamed. It runs until the deployment has succeeded, or until its steps have if it cannot overlap with a copy.
+fn outlives_group(record: &JobRecord, alloc: &Alloc) -> bool {
+    let current = record.current();
+    let Some(spec) = record.spec_of(alloc) else { return false };
+    if record.stopped || !current.deployment.keeps_fallback() || !alloc.is_occupant() {
+        return false;
+    }
+    let mut groups = current.job.groups.iter().map(|(name, group)| (name, &**group));
+    let is_unfinished_step = |(name, step): (&String, &Group)| {
+        let done = record.group(name).map_or(0, |group| group.done.len());
+        step.kind.is_batch() && current.deployment.groups.contains_key(name) && done < step.count as usize
+    };
+    let mut ports = groups.clone().flat_map(|(_, group)| group.ports.values()).filter_map(|port| port.number);
+    groups.any(is_unfinished_step)
+        || (spec.stop_first_reason().is_none() && !ports.any(|it| alloc.holds_port(it)))
 }
 
 fn stop_all(name: &str, allocs: &[&Alloc], reason: StopReason) -> GroupDiff {

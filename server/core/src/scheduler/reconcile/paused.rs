@@ -14,7 +14,7 @@ impl<'a> GroupView<'a> {
         let Some(pause) = &state.reschedule_pause else { return self };
         let paused_slot = |alloc: &&'a Alloc| {
             let until = pause.resumes_at(alloc.node, state.settings.reschedule_pause)?;
-            Some((alloc.index, until)).filter(|_| alloc.lost && until > now)
+            Some((alloc.index, until)).filter(|_| alloc.lost && alloc.is_occupant() && until > now)
         };
         self.paused = allocs.iter().filter_map(paused_slot).collect();
         self

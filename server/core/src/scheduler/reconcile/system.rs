@@ -3,18 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{AllocId, NodeId};
-use proto::model::{Desired, StopReason};
+use proto::model::StopReason;
 use proto::time::Timestamp;
 
 use super::group::GroupView;
 use super::{GroupDiff, SlotRequest};
 use crate::scheduler::system::SystemGroup;
-use crate::state::{Alloc, PlanStop, State};
-
-/// An outdated allocation on an unschedulable node is kept, because no replacement could start there.
-fn is_replaceable(state: &State) -> impl Fn(&Alloc) -> bool {
-    |alloc| state.nodes.get(&alloc.node).is_some_and(|node| node.is_schedulable())
-}
+use crate::state::{Alloc, State};
 
 impl GroupView<'_> {
     /// Computes the changes that give each eligible node one allocation.
@@ -25,68 +20,58 @@ impl GroupView<'_> {
         now: Timestamp,
     ) -> GroupDiff {
         let mut diff = GroupDiff { group: self.name.to_owned(), ..GroupDiff::default() };
-        self.absorb_migrating();
-        self.stop_unsuitable(system_group, &mut diff);
+        let spared = self.stop_unsuitable(system_group, &mut diff);
         self.stop_node_duplicates(&mut diff);
+        // A node that has no capacity for the group must not stall its rollout.
+        let slots = &self.group_state.node_slots;
         let lacking = self.missing_nodes(system_group);
-        self.target = self.active.len() + self.stopping.len() + lacking.len();
-        let waits_for = match lacking.is_empty() {
-            true => self.replace_unless_blocked(state, is_replaceable(state), &mut diff),
-            false => self.block_outdated(state, &mut diff),
+        let has_failed = |node: &&NodeId| {
+            slots.slot_of(**node).is_some_and(|it| self.group_state.failed.contains_key(&it))
         };
-        // Full nodes must not stall the rolling update, but their number is known only after placement.
-        let is_rollout = self.active.iter().any(|alloc| alloc.spec_version != self.spec_version);
-        diff.update_deferred = is_rollout && !lacking.is_empty() && waits_for.is_empty();
-        self.update_in_place(&mut diff);
+        let failed = lacking.iter().filter(has_failed).count();
+        let occupied = self.active.len() + self.stopping.len();
+        self.target = occupied + lacking.len();
+        let waits_for = self.update_directly(state, &mut diff);
+        self.target = occupied + failed;
+        self.advance_replacements(state, &mut diff, now);
+        let lacking = if diff.steps.is_empty() { lacking } else { self.missing_nodes(system_group) };
         diff.has_no_nodes = self.active.is_empty()
             && self.stopping.is_empty()
             && self.group_state.done.is_empty()
             && lacking.is_empty();
         self.fill_nodes(state, &lacking, &mut diff, now);
-        self.block_first_starts(waits_for, &mut diff, state);
+        let may_deploy = waits_for.is_empty();
+        self.filter_fills(waits_for, &mut diff, state);
+        self.begin_replacements(state, may_deploy, &mut diff, now);
+        let unplaceable =
+            self.group_state.wait.as_ref().filter(|_| may_deploy).map_or(0, |it| it.count as usize);
+        let missing = match self.active.is_empty() && !self.group.kind.is_batch() {
+            true => lacking.len() + spared,
+            false => lacking.len().saturating_sub(unplaceable).max(failed),
+        };
+        self.report_progress(state, missing + self.stopping.len().min(1), &mut diff, now);
         diff
     }
 
-    /// Returns the outdated allocations to stop, given that `unplaced_count` nodes have no capacity for the
-    /// group.
-    pub(super) fn system_update_stops(
-        mut self,
-        state: &State,
-        system_group: &SystemGroup<'_>,
-        unplaced_count: usize,
-    ) -> Vec<PlanStop> {
-        self.absorb_migrating();
-        let mut already_planned = GroupDiff::default();
-        self.stop_unsuitable(system_group, &mut already_planned);
-        self.stop_node_duplicates(&mut already_planned);
-        let filled = self.active.len() + self.stopping.len();
-        self.target = (filled + self.missing_nodes(system_group).len()).saturating_sub(unplaced_count);
-        let mut diff = GroupDiff::default();
-        self.replace_outdated(is_replaceable(state), &mut diff);
-        diff.stop
-    }
-
-    /// System groups do not migrate. Allocations that were migrating before the job type changed are treated
-    /// as normal ones.
-    fn absorb_migrating(&mut self) {
-        let leaving = std::mem::take(&mut self.migrating);
-        let (run, stop): (Vec<&Alloc>, Vec<&Alloc>) =
-            leaving.into_iter().partition(|alloc| alloc.desired == Desired::Run);
-        self.active.extend(run);
-        self.stopping.extend(stop);
-    }
-
-    fn stop_unsuitable(&mut self, system_group: &SystemGroup<'_>, diff: &mut GroupDiff) {
+    /// Stops the allocations on nodes that do not meet the constraints. Outdated ones are spared until the
+    /// deployment has succeeded, because the new constraints may be a mistake. Returns their number.
+    fn stop_unsuitable(&mut self, system_group: &SystemGroup<'_>, diff: &mut GroupDiff) -> usize {
+        let is_spared = |alloc: &Alloc| self.deployment.keeps_fallback() && !self.is_current(alloc);
         let unsuitable = self.active.iter().filter(|alloc| !system_group.matches(alloc.node));
-        let unsuitable: BTreeSet<AllocId> = unsuitable.map(|alloc| alloc.id).collect();
-        self.stop_all(&unsuitable, StopReason::NodeUnsuitable, diff);
+        let (spared, unsuitable): (Vec<&Alloc>, Vec<&Alloc>) = unsuitable.partition(|alloc| is_spared(alloc));
+        let ids = |allocs: &[&Alloc]| allocs.iter().map(|alloc| alloc.id).collect::<BTreeSet<AllocId>>();
+        self.stop_all(&ids(&unsuitable), StopReason::NodeUnsuitable, diff);
+        let spared_ids = ids(&spared);
+        self.active.retain(|alloc| !spared_ids.contains(&alloc.id));
+        self.lost.extend(spared.iter().map(|alloc| alloc.index));
+        spared.len()
     }
 
     /// Stops duplicates on one node, which remain after a change of the job type. Keeps the up-to-date
     /// allocation, or else the older one.
     fn stop_node_duplicates(&mut self, diff: &mut GroupDiff) {
         let mut order: Vec<&Alloc> = self.active.clone();
-        order.sort_by_key(|alloc| (alloc.spec_version != self.spec_version, alloc.id));
+        order.sort_by_key(|alloc| (!self.is_current(alloc), alloc.id));
         let mut nodes = BTreeSet::new();
         let duplicates =
             order.iter().filter(|alloc| !nodes.insert(alloc.node)).map(|alloc| alloc.id).collect();

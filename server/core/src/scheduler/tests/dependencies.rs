@@ -1,7 +1,7 @@
 //! Dependencies delay the first start and do not affect running allocations.
 
 use proto::ids::JobVersion;
-use proto::model::{Condition, Dependency, Group, JobType, StopReason};
+use proto::model::{Condition, Dependency, Group, JobType};
 
 use super::*;
 use crate::scheduler::{Shortage, dry_run, with_progress};
@@ -44,6 +44,7 @@ fn report_running(world: &mut World, id: AllocId) {
         started_at: None,
         last_exit: None,
         health: None,
+        templates_changed: false,
     };
     world.report_on(alloc.node, AllocStatus { id, seq: 1, state: AllocState::Running, tasks: vec![task] });
 }
@@ -233,9 +234,9 @@ fn update_replaces_dependency_first_and_keeps_dependent_running() {
     let web = alloc_of_group(&world, "shop", "web");
     assert!(world.alloc(web).is_active(), "an allocation keeps running until its replacement can start");
     assert_eq!(wait_message(&world, "shop", "web"), "waiting for group `db` to be healthy: 0 of 1 ready");
-    let stopping = world.alloc(alloc_of_group(&world, "shop", "db")).desired;
-    assert_eq!(stopping, proto::model::Desired::Stop(StopReason::Replaced));
-    (0..5).for_each(|_| world.settle_healthy());
+    let replacements = &world.state.jobs.iter().next().expect("job").1.replacements;
+    assert_eq!(replacements.keys().map(|group| &**group).collect::<Vec<_>>(), ["db"]);
+    (0..7).for_each(|_| world.settle_healthy());
     assert_eq!(active(&world, "shop"), ["db.0", "web.0"]);
     assert_eq!(world.alloc(alloc_of_group(&world, "shop", "web")).spec_version, JobVersion(2));
 }
@@ -283,7 +284,7 @@ fn dependents_index_tracks_job_changes_and_survives_snapshots() {
     assert_eq!((dependents(&read), read.check()), (vec![key("api"), key("web")], vec![]));
     world.put(job("web", 1));
     assert_eq!(dependents(&world.state), [key("api")]);
-    world.apply(Kind::RevertJob { key: key("web"), to: JobVersion(1) });
+    world.apply(Kind::RevertJob { key: key("web"), to: Some(JobVersion(1)) });
     world.apply(Kind::StopJob { key: key("api"), purge: true });
     assert_eq!(dependents(&world.state), [key("web")]);
     world.put(job("db", 1));

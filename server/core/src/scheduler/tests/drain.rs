@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::ids::AllocId;
 use proto::model::{
     AllocState, AllocStatus, Desired, Eligibility, EventKind, Group, Job, JobType, Migrate, NodeIdentity,
-    Resources, StopReason,
+    Port, Resources, StopReason,
 };
 
 use crate::state::{DrainStep, Kind, Outcome};
@@ -31,6 +31,7 @@ fn with_groups(mut job: Job, change: impl Fn(&mut Group)) -> Job {
 
 fn with_migrate(name: &str, count: u32, max_parallel: u32, healthy: u32, deadline: u32) -> Job {
     with_groups(job(name, count), |group| {
+        group.ports.insert("http".into(), Port::DYNAMIC);
         group.migrate =
             Migrate { max_parallel, min_healthy_time: healthy * SECOND, healthy_deadline: deadline * SECOND };
     })
@@ -118,7 +119,7 @@ fn unhealthy_replacement_is_retried_on_another_node() {
     assert_eq!(world.alloc(first).previous, Some(old));
     world.advance(31_000);
     world.settle();
-    assert_eq!(world.alloc(first).desired, Desired::Stop(StopReason::MigrationAborted));
+    assert_eq!(world.alloc(first).desired, Desired::Stop(StopReason::Abandoned));
     assert!(world.alloc(old).is_active(), "the original allocation keeps running");
     let status = AllocStatus { id: first, seq: 1, state: AllocState::Stopped, tasks: vec![] };
     world.report_on(world.alloc(first).node, status);
@@ -155,7 +156,8 @@ fn lost_or_failed_replacement_keeps_the_original() {
     assert!(world.alloc(old).is_active());
     let record = world.state.jobs.iter().next().expect("job").1;
     assert_eq!(record.occupant_of("web", 0), Some(old));
-    assert!(record.group("web").expect("group").failed.contains_key(&0), "the next attempt is delayed");
+    assert_eq!(world.state.halts(record, "web").count(), 1);
+    assert_eq!(world.decide().items, [], "the next attempt is delayed");
 }
 
 #[test]
@@ -321,7 +323,7 @@ fn scale_to_zero_stops_original_and_replacement_together() {
     world.put(with_migrate("web", 0, 1, 5, 300));
     world.settle();
     let desired: Vec<Desired> = both.iter().map(|id| world.alloc(*id).desired).collect();
-    assert_eq!(desired, [Desired::Stop(StopReason::ScaledDown); 2]);
+    assert_eq!(desired, [StopReason::ScaledDown, StopReason::Abandoned].map(Desired::Stop));
 }
 
 #[test]

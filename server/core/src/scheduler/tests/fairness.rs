@@ -402,7 +402,7 @@ fn sibling_group_cannot_take_reserved_capacity() {
 }
 
 #[test]
-fn no_preemption_when_a_rolling_update_frees_enough() {
+fn no_preemption_when_the_same_decision_frees_enough() {
     let system = |cores: &[(&str, u64)]| {
         let mut system = system("agents", JobType::System);
         system.priority = 50;
@@ -427,13 +427,9 @@ fn no_preemption_when_a_rolling_update_frees_enough() {
         (1, 1),
         "both jobs run on the node with free capacity"
     );
-    leader.world.put(system(&[("a", 1), ("b", 1)]));
+    leader.world.put(system(&[("a", 2)]));
     leader.run_scheduler([key].into(), BTreeSet::new());
-    assert_eq!(
-        preempted_jobs(&leader),
-        [] as [String; 0],
-        "stopping the old `b` frees enough for both groups"
-    );
+    assert_eq!(preempted_jobs(&leader), [] as [String; 0], "stopping `b` frees enough for `a`");
 }
 
 #[test]

@@ -63,6 +63,7 @@ fn report_fenced(world: &mut World, id: AllocId) {
         started_at: None,
         last_exit: Some(end),
         health: None,
+        templates_changed: false,
     };
     let node = world.alloc(id).node;
     world.report_on(node, AllocStatus { id, seq: 99, state: AllocState::Failed, tasks: vec![task] });
@@ -210,12 +211,12 @@ fn drain_stops_fenced_allocation_before_replacing_it() {
     let old = world.live("web")[0];
     let original_node = world.index_of(world.alloc(old).node);
     world.drain(original_node, None);
-    world.settle();
+    world.settle_healthy();
     assert_eq!(world.alloc(old).desired, Desired::Stop(StopReason::Drained));
-    assert_eq!(world.live("web"), [old], "no replacement runs at the same time");
     for _ in 0..4 {
+        let may_run = world.live("web").into_iter().filter(|id| !world.alloc(*id).is_held());
+        assert_eq!(may_run.count(), 1, "no replacement runs at the same time");
         world.settle_healthy();
-        assert!(world.live("web").len() <= 1);
     }
     let new = world.live("web")[0];
     assert_ne!((new, world.alloc(new).node), (old, world.node(original_node)));

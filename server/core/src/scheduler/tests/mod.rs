@@ -2,6 +2,7 @@
 
 mod advice;
 mod dependencies;
+mod deployments;
 mod domains;
 mod drain;
 mod fairness;
@@ -93,6 +94,7 @@ fn report_exit(world: &mut World, id: AllocId, reason: ExitReason) {
         started_at: None,
         last_exit,
         health: None,
+        templates_changed: false,
     };
     world.report_on(alloc.node, AllocStatus { id, seq: 99, state, tasks: vec![task] });
 }
@@ -224,7 +226,11 @@ fn permanent_start_failure_excludes_the_node() {
     world.settle_healthy();
     let id = world.live("web")[0];
     let message = "/opt/web: no such file".to_owned();
-    report_exit(&mut world, id, ExitReason::StartFailed { step: "exec".into(), errno: 2, message });
+    report_exit(
+        &mut world,
+        id,
+        ExitReason::StartFailed { step: "exec".into(), errno: 2, message, job_fault: true },
+    );
     world.advance(5000);
     check(
         &world,
@@ -262,15 +268,6 @@ fn scale_down_stops_the_highest_index() {
 }
 
 #[test]
-fn destructive_update_replaces_one_allocation_at_a_time() {
-    let mut world = World::new(2);
-    world.put(job("web", 2));
-    world.settle_healthy();
-    world.put(with_resources(job("web", 2), 200, 1 << 20));
-    check(&world, "stop web.0: replaced");
-}
-
-#[test]
 fn update_with_scale_down_stops_highest_index_first() {
     let mut world = World::new(1);
     world.put(job("web", 3));
@@ -281,20 +278,22 @@ fn update_with_scale_down_stops_highest_index_first() {
     world.advance(5000);
     world.settle_healthy();
     world.put(with_resources(job("web", 2), 200, 1 << 20));
-    check(&world, "stop web.2: scaled_down");
+    let deadline = format!("reevaluate web at {}", world.state.now.0 + 600_000);
+    check(&world, &format!("stop web.2: scaled_down\n{deadline}"));
     let plan = decide(&world.state).plan;
     world.plan(plan);
-    check(&world, "");
+    check(&world, &deadline);
     let mut replaced = Vec::new();
     for _ in 0..20 {
-        let stops = decide(&world.state).plan.stops;
-        assert!(stops.len() <= 1, "expected at most one stop at a time: {stops:?}");
-        replaced.extend(stops.iter().map(|stop| world.alloc(stop.alloc).index));
+        let slots = world.state.jobs.iter().flat_map(|(_, record)| record.replacements.values());
+        let slots: Vec<u32> = slots.flat_map(|slots| slots.keys().copied()).collect();
+        assert!(slots.len() <= 1, "expected at most one replacement at a time: {slots:?}");
+        replaced.extend(slots);
         world.settle_healthy();
     }
     let indexes: Vec<u32> = world.live("web").iter().map(|id| world.alloc(*id).index).collect();
     assert_eq!(indexes.iter().collect::<std::collections::BTreeSet<_>>(), [0, 1].iter().collect());
-    assert!(!replaced.contains(&2), "{replaced:?}");
+    assert!(replaced.contains(&1) && !replaced.contains(&2), "{replaced:?}");
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn node_in(world: &mut World, number: u64, rack: &str) {
 /// Returns the slot of each active `web` allocation by node index.
 fn slots(world: &World) -> BTreeMap<u64, u32> {
     let live = world.live("web").into_iter().map(|id| world.alloc(id));
-    let wanted = live.filter(|alloc| alloc.is_active());
+    let wanted = live.filter(|alloc| alloc.is_active() && !alloc.is_held());
     let slots: Vec<(u64, u32)> = wanted.map(|alloc| (world.index_of(alloc.node), alloc.index)).collect();
     let by_node: BTreeMap<u64, u32> = slots.iter().copied().collect();
     assert_eq!(by_node.len(), slots.len(), "two on one node: {slots:?}");
@@ -219,8 +219,7 @@ fn new_version_rolls_out_node_by_node() {
         world.settle();
         let active = slots(&world).len();
         assert!(active >= 3, "{active} of 4 run while {replaced} are replaced");
-        world.settle_healthy();
-        world.settle_healthy();
+        (0..3).for_each(|_| world.settle_healthy());
     }
     world.settle_healthy();
     let versions: Vec<u64> = world.live("web").iter().map(|id| world.alloc(*id).version.0).collect();
@@ -236,14 +235,10 @@ fn full_node_does_not_block_the_rolling_update() {
     world.put(daemon());
     world.settle_healthy();
     world.put(next_release(daemon()));
-    let now = world.state.now;
-    let plan = schedule(&world.state, &[key()], now).plan;
-    let stops: Vec<StopReason> = plan.stops.iter().map(|stop| stop.reason).collect();
-    assert_eq!(
-        stops,
-        [StopReason::Replaced],
-        "one of two allocations is replaced although the third node is full"
-    );
+    (0..8).for_each(|_| world.settle_healthy());
+    let versions: Vec<u64> = world.live("web").iter().map(|id| world.alloc(*id).version.0).collect();
+    assert_eq!(versions, [2, 2], "both allocations are replaced although the third node is full");
+    assert!(world.state.jobs.get(&key()).expect("the job").current().deployment.is_successful());
 }
 
 #[test]
@@ -253,9 +248,12 @@ fn rolling_update_waits_for_placement_on_new_node() {
     world.settle_healthy();
     world.put(next_release(daemon()));
     node_in(&mut world, 5, "r1");
-    let plan = schedule(&world.state, &[key()], world.state.now).plan;
-    let placed: u32 = plan.items.iter().flat_map(|item| &item.runs).map(|run| run.count).sum();
-    assert_eq!((placed, plan.stops.len()), (1, 0), "{plan:?}");
+    world.settle();
+    let held = world.live("web").into_iter().find(|id| world.alloc(*id).is_held()).expect("a replacement");
+    let prepared = AllocStatus { id: held, seq: 1, state: AllocState::Prepared, tasks: vec![] };
+    world.report_on(world.alloc(held).node, prepared);
+    world.settle();
+    assert_eq!(slots(&world).len(), 4, "nothing stops while the new node's allocation is not healthy");
 }
 
 #[test]

@@ -181,7 +181,12 @@ fn allocation_that_never_started_is_not_bound() {
     world.put(db(1));
     world.settle();
     let first = world.alloc(world.live("db")[0]).clone();
-    let failed = ExitReason::StartFailed { step: "image".into(), errno: 2, message: "no such image".into() };
+    let failed = ExitReason::StartFailed {
+        step: "image".into(),
+        errno: 2,
+        message: "no such image".into(),
+        job_fault: true,
+    };
     report_failed(&mut world, &first, failed);
     world.advance(60_000);
     world.settle();
@@ -205,7 +210,7 @@ fn failed_allocation_is_rescheduled_on_the_bound_node() {
     report_failed(
         &mut world,
         &alloc,
-        ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "gone".into() },
+        ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "gone".into(), job_fault: true },
     );
     world.advance(600_000);
     world.settle();
@@ -234,6 +239,7 @@ fn report_failed(world: &mut World, alloc: &Alloc, reason: ExitReason) {
         started_at: None,
         last_exit: Some(last_end),
         health: None,
+        templates_changed: false,
     };
     let status = AllocStatus { id: alloc.id, seq: 99_999, state: AllocState::Failed, tasks: vec![task] };
     world.report_on(alloc.node, status);

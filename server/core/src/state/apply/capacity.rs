@@ -1,12 +1,33 @@
 //! Accounts for node capacity: taken at placement, and released when the allocation ends or its node is lost.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use proto::ids::{AllocId, NodeId};
 use proto::model::{Group, Port, Resources};
 
 use crate::state::records::static_ports;
-use crate::state::{ALLOCS_PER_NODE, Changes, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST, NodeRecord, State};
+use crate::state::{
+    ALLOCS_PER_NODE, Alloc, Changes, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST, NodeRecord, State,
+};
+
+/// The resources and ports that one allocation reserves.
+pub(super) struct Footprint<'g> {
+    pub(super) resources: Resources,
+    pub(super) ports: Cow<'g, BTreeMap<String, Port>>,
+}
+
+impl<'g> Footprint<'g> {
+    /// `shared` is the allocation on the same node whose resources and ports are taken over later.
+    pub(super) fn new(group: &'g Group, shared: Option<&Alloc>) -> Self {
+        let mut footprint = Self { resources: group.resources(), ports: Cow::Borrowed(&group.ports) };
+        if let Some(old) = shared {
+            footprint.resources = old.additional(footprint.resources);
+            footprint.ports.to_mut().retain(|_, port| !port.number.is_some_and(|it| old.holds_port(it)));
+        }
+        footprint
+    }
+}
 
 impl State {
     /// Adds an allocation's resources to its node's usage. Does nothing if they are already counted.
@@ -38,14 +59,19 @@ impl State {
         }
     }
 
-    /// Returns the resource that the node lacks for `count` more allocations of `group`, or `None` if they
+    /// Returns the resource that the node lacks for `count` more allocations, or `None` if they
     /// fit.
-    pub(super) fn exhausted_resource(&self, node: NodeId, group: &Group, count: u32) -> Option<&'static str> {
+    pub(super) fn exhausted_resource(
+        &self,
+        node: NodeId,
+        footprint: &Footprint<'_>,
+        count: u32,
+    ) -> Option<&'static str> {
         let record = self.nodes.get(&node)?;
         if record.alloc_count + count as usize > ALLOCS_PER_NODE {
             return Some("allocations");
         }
-        let (requested, free) = (group.resources(), record.free());
+        let (requested, free) = (footprint.resources, record.free());
         let count = u64::from(count);
         if requested.cpu_millis.saturating_mul(count) > free.cpu_millis {
             return Some("cpu");
@@ -53,11 +79,11 @@ impl State {
         if requested.memory_bytes.saturating_mul(count) > free.memory_bytes {
             return Some("memory");
         }
-        let mut fixed = static_ports(&group.ports).peekable();
+        let mut fixed = static_ports(&footprint.ports).peekable();
         if fixed.peek().is_some() && (count > 1 || fixed.any(|port| record.ports.contains(port))) {
             return Some("ports");
         }
-        let dynamic = group.ports.values().filter(|port| port.number.is_none()).count() as u64;
+        let dynamic = footprint.ports.values().filter(|port| port.number.is_none()).count() as u64;
         (dynamic.saturating_mul(count) > u64::from(record.ports.free_dynamic())).then_some("ports")
     }
 }

@@ -8,7 +8,7 @@ use proto::units::show_duration;
 
 use super::node_admin::node_not_found;
 use crate::state::events::EventDraft;
-use crate::state::{Changes, Drain, DrainAction, DrainStep, Outcome, PlanStop, State};
+use crate::state::{Cause, Changes, Drain, DrainAction, DrainStep, Outcome, PlanStop, State};
 
 impl State {
     /// Applies one drain step. Repeating a step changes nothing.
@@ -114,7 +114,7 @@ impl State {
         }
         let name = node.identity.name.clone();
         drop(node);
-        self.clear_migration_failures(id);
+        self.clear_drain_halts(id);
         self.mark_jobs_of(id, changes);
         self.mark_node_available(id, changes);
         let text = format!("{actor} canceled the drain of node {name}");
@@ -122,16 +122,14 @@ impl State {
         true
     }
 
-    /// Clears the failures of slots whose allocation stays on the node. Only their replacements failed.
-    fn clear_migration_failures(&mut self, id: NodeId) {
+    /// Forgets the failed replacements of the node's allocations, so that a later drain starts afresh.
+    fn clear_drain_halts(&mut self, id: NodeId) {
         let Some(node) = self.nodes.get(&id) else { return };
         let here: Vec<AllocId> = node.allocs.iter().copied().collect();
         for alloc in here.into_iter().filter_map(|id| self.allocs.get(id)) {
-            let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { continue };
-            if record.occupant_of(&alloc.group, alloc.index) == Some(alloc.id)
-                && let Some(group) = record.groups.get_mut(alloc.group.as_ref())
-            {
-                group.failed.remove(&alloc.index);
+            let record = self.jobs.get_mut(alloc.job.as_ref());
+            if let Some(group) = record.and_then(|record| record.groups.get_mut(alloc.group.as_ref())) {
+                group.halts.retain(|halt| (halt.cause, halt.occupant) != (Cause::Drain, alloc.id));
             }
         }
     }

@@ -1,21 +1,24 @@
 //! Submits and stops jobs.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
-use proto::model::{EventKind, Job, Subject};
+use proto::model::{DeploymentStatus, EventKind, Job, Subject};
 
+use super::deployments::Origin;
 use crate::state::events::EventDraft;
 use crate::state::passwords::{has_redacted, unredact};
-use crate::state::{Changes, JobRecord, NodeSlots, Outcome, Rejection, State, VersionRecord};
+use crate::state::{
+    Changes, Deployment, JobRecord, NodeSlots, Outcome, Rejection, State, VersionRecord, steps,
+};
 
 /// The `reason` of the event for a version that a submit, scale or rollback created.
 pub const SPEC_CHANGED: &str = "spec_changed";
 
 impl State {
-    pub(super) fn put_job(
+    pub(super) fn submit_job(
         &mut self,
         job: Job,
         expected: Option<JobVersion>,
@@ -40,21 +43,41 @@ impl State {
         } else {
             job
         };
-        let same = existing.as_ref().is_some_and(|record| *record.current().job == job);
         match existing {
-            Some(record) if same && !record.stopped => self.job_written(&key, false),
-            Some(record) => {
-                let target = format!("to version {}", record.current().version.next());
-                let next = (!same).then(|| self.new_version(Some(record.current()), job, actor, message));
-                let text = match (record.stopped, same) {
-                    (true, true) => "started again".to_owned(),
-                    (true, false) => format!("started again and updated {target}"),
-                    _ => format!("updated {target}"),
-                };
-                self.update_job(&record, next, if same { "started" } else { SPEC_CHANGED }, &text, changes)
-            }
+            Some(record) => self.put_job(&record, job, Origin::Submit, actor, message, changes),
             None => self.create_job(job, actor, message, changes),
         }
+    }
+
+    /// Makes `job` the current version, unless it is already. Submitting a failed version again retries it.
+    pub(super) fn put_job(
+        &mut self,
+        record: &JobRecord,
+        job: Job,
+        origin: Origin,
+        actor: String,
+        message: String,
+        changes: &mut Changes,
+    ) -> Outcome {
+        let has_failed = record.current().deployment.failure.is_some();
+        let is_retry = has_failed && origin != Origin::Scale && !record.stopped;
+        let same = *record.current().job == job && !is_retry;
+        if same && !record.stopped {
+            return self.job_written(&record.key, false);
+        }
+        let target = format!("to version {}", record.current().version.next());
+        let text = match (record.stopped, same) {
+            (true, true) => "started again".to_owned(),
+            (true, false) => format!("started again and updated {target}"),
+            _ => format!("updated {target}"),
+        };
+        let next = (!same).then(|| {
+            let skips_steps = origin == Origin::Revert && !steps(&job).is_empty();
+            let mut next = self.new_version(Some(record), job, actor, message);
+            next.deployment.skips_steps = skips_steps;
+            (next, origin)
+        });
+        self.update_job(record, next, if same { "started" } else { SPEC_CHANGED }, &text, changes)
     }
 
     fn create_job(&mut self, job: Job, actor: String, message: String, changes: &mut Changes) -> Outcome {
@@ -71,13 +94,15 @@ impl State {
             versions: vec![Arc::new(first)],
             live: Default::default(),
             terminal: Default::default(),
-            migrating: Default::default(),
+            replacements: Default::default(),
             filled: Default::default(),
             lost: Default::default(),
             volume_bindings: Default::default(),
             health: Default::default(),
             events: Default::default(),
             completion_recorded: false,
+            setback: Default::default(),
+            failed_version: None,
         };
         self.dependents.replace(None, Some(&record.current().job));
         self.jobs.insert(record);
@@ -88,50 +113,44 @@ impl State {
         self.job_written(&key, true)
     }
 
-    /// Makes `next` the current version, or starts a stopped job unchanged if `next` is `None`. A group's
-    /// failure state is reset if its spec version changed or the job was stopped.
+    /// Makes `next` the current version and begins its deployment, or starts a stopped job unchanged if `next`
+    /// is `None`.
     pub(super) fn update_job(
         &mut self,
         before: &JobRecord,
-        next: Option<VersionRecord>,
+        next: Option<(VersionRecord, Origin)>,
         reason: &'static str,
         text: &str,
         changes: &mut Changes,
     ) -> Outcome {
         let key = before.key.as_ref().clone();
-        let was_stopped = before.stopped;
-        let next = next.map(Arc::new);
-        let (at, history_limit) = (self.current_revision(), self.settings.job_history_limit);
+        let (was_stopped, previous) = (before.stopped, before.current());
+        let origin = next.as_ref().map(|(_, origin)| *origin);
+        let next = next.map(|(next, origin)| {
+            Arc::new(VersionRecord { deployment: self.begin_deployment(before, &next, origin), ..next })
+        });
+        if next.is_some() && previous.deployment.status.is_active() {
+            let is_rollback = origin == Some(Origin::Rollback);
+            let status =
+                if is_rollback { DeploymentStatus::RolledBack } else { DeploymentStatus::Superseded };
+            self.end_deployment(&key, status);
+        }
+        let (now, at, history_limit) = (self.now, self.current_revision(), self.settings.job_history_limit);
         let in_use = self.versions_in_use(before);
         if let Some(record) = self.jobs.get_mut(&key) {
             (record.stopped, record.purge, record.completion_recorded) = (false, false, false);
-            record.modified = at;
-            let previous = record.current().clone();
-            if let Some(next) = next {
-                self.dependents.replace(Some(&previous.job), Some(&next.job));
-                record.versions.push(next);
-            }
-            prune_versions(record, history_limit, &in_use);
-            let current = record.current().clone();
-            let versions = &record.versions;
-            record
-                .volume_bindings
-                .retain_groups(|name| versions.iter().any(|version| version.job.groups.contains_key(name)));
-            record.groups.retain(|name, _| current.spec_version.contains_key(name));
-            for (name, spec_version) in &current.spec_version {
-                let group = record.groups.entry(name.clone()).or_default();
-                if was_stopped || previous.spec_version.get(name) != Some(spec_version) {
-                    group.reset();
+            (record.modified, record.setback) = (at, at);
+            match next {
+                Some(next) => {
+                    self.dependents.replace(Some(&previous.job), Some(&next.job));
+                    record.versions.push(next);
                 }
-                match current.job.groups.get(name) {
-                    Some(spec) if spec.kind.is_per_node() => {}
-                    spec => {
-                        group.node_slots = NodeSlots::default();
-                        let filled = record.filled.get(name.as_str()).map_or(0, imbl::OrdMap::len);
-                        group.shrink(spec.map_or(0, |spec| spec.count), filled);
-                    }
-                }
+                None if !previous.deployment.is_successful() => Self::continue_deployment(record, now),
+                None => {}
             }
+            prune_versions(record, history_limit, in_use);
+            let is_retry = previous.deployment.failure.is_some() && origin != Some(Origin::Scale);
+            sync_groups(record, previous, was_stopped, is_retry);
         }
         self.sync_system_jobs(&key);
         let kind = if was_stopped { EventKind::JobSubmitted } else { EventKind::JobUpdated };
@@ -153,24 +172,22 @@ impl State {
         }
     }
 
+    /// Returns the version that follows those of `before`, with a deployment that is not health-gated yet.
     pub(super) fn new_version(
         &self,
-        before: Option<&Arc<VersionRecord>>,
+        before: Option<&JobRecord>,
         job: Job,
         actor: String,
         message: String,
     ) -> VersionRecord {
-        let version = before.map_or(JobVersion(1), |before| before.version.next());
-        let spec_version_of = |name: &String| {
-            let before = before?;
-            let same = before.job.meta == job.meta
-                && before.job.groups.get(name)?.can_update_in_place(job.groups.get(name)?);
-            same.then(|| before.spec_version.get(name).copied()).flatten()
+        let version = before.map_or(JobVersion(1), |before| before.current().version.next());
+        let spec_version = match before {
+            Some(before) => self.spec_versions(before, &job),
+            None => job.groups.keys().map(|name| (name.clone(), version)).collect(),
         };
-        let spec_version: BTreeMap<String, JobVersion> =
-            job.groups.keys().map(|name| (name.clone(), spec_version_of(name).unwrap_or(version))).collect();
         VersionRecord {
             version,
+            deployment: Deployment::first(job.is_batch(), self.now),
             job: Arc::new(job),
             at: self.now,
             actor,
@@ -181,7 +198,7 @@ impl State {
         }
     }
 
-    fn versions_in_use(&self, record: &JobRecord) -> Vec<JobVersion> {
+    fn versions_in_use(&self, record: &JobRecord) -> BTreeSet<JobVersion> {
         record.live.iter().filter_map(|id| self.allocs.get(*id)).map(|alloc| alloc.version).collect()
     }
 
@@ -199,9 +216,14 @@ impl State {
             return self.job_written(key, false);
         }
         let was_running = !record.stopped;
+        let deployment = &record.current().deployment;
+        if deployment.status.is_active() && deployment.failure.is_none() {
+            self.end_deployment(key, DeploymentStatus::Superseded);
+        }
         let at = self.current_revision();
         if let Some(record) = self.jobs.get_mut(key) {
             (record.stopped, record.purge, record.modified) = (true, purge, at);
+            record.failed_version = None;
             record.groups.values_mut().for_each(|group| group.wait = None);
         }
         if was_running {
@@ -232,8 +254,33 @@ fn version_mismatch(key: &JobKey, current: JobVersion, expected: JobVersion) -> 
     }
 }
 
-/// Drops all but the newest `limit` versions, except those that allocations still run.
-fn prune_versions(record: &mut JobRecord, limit: usize, in_use: &[JobVersion]) {
+/// Adapts the state of the groups to the current version. A group's failure state is reset if its spec version
+/// changed, if the job was stopped, or if the group is deployed again after a failure.
+fn sync_groups(record: &mut JobRecord, previous: &VersionRecord, was_stopped: bool, is_retry: bool) {
+    let current = record.current().clone();
+    let versions = &record.versions;
+    record.volume_bindings.retain_groups(|name| versions.iter().any(|it| it.job.groups.contains_key(name)));
+    record.groups.retain(|name, _| current.spec_version.contains_key(name));
+    for (name, spec) in &current.job.groups {
+        let group = record.groups.entry(name.clone()).or_default();
+        let is_retried = is_retry && current.deployment.groups.contains_key(name);
+        if was_stopped || is_retried || previous.spec_version.get(name) != current.spec_version.get(name) {
+            group.reset();
+        }
+        if !spec.kind.is_per_node() {
+            group.node_slots = NodeSlots::default();
+            group.shrink(spec.count, record.filled.get(name.as_str()).map_or(0, imbl::OrdMap::len));
+        }
+    }
+}
+
+/// Drops all but the newest `limit` versions, except those that allocations run or that a rollback may need.
+fn prune_versions(record: &mut JobRecord, limit: usize, mut in_use: BTreeSet<JobVersion>) {
+    if record.versions.len() <= limit {
+        return;
+    }
+    in_use.extend([record.last_stable(), record.revert_target()].into_iter().flatten().map(|it| it.version));
+    in_use.extend(record.current().deployment.referenced_versions().chain(record.failed_version));
     let excess = record.versions.len().saturating_sub(limit.max(1));
     let mut at = 0;
     record.versions.retain(|version| {

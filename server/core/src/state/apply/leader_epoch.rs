@@ -17,6 +17,7 @@ impl State {
         self.cluster_epoch.get_or_insert(cluster_epoch);
         self.leader_epoch = Some(LeaderEpochRecord { epoch: self.current_revision(), server, boot_nonce });
         self.last_plan_seq = 0;
+        self.restart_deadlines();
         changes.jobs.extend(self.jobs.iter().map(|(key, _)| key.clone()));
         let message = format!("server {server} became the leader");
         self.record(changes, EventDraft::info(EventKind::LeaderElected, Subject::default(), message));

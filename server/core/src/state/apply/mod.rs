@@ -4,6 +4,7 @@
 mod alerts;
 mod capacity;
 mod cluster_version;
+mod deployments;
 mod drain;
 mod external_services;
 mod gc;
@@ -14,6 +15,7 @@ mod members;
 mod node_admin;
 mod nodes;
 mod plans;
+mod replacements;
 mod reschedule_pause;
 mod restart;
 mod restore;
@@ -83,7 +85,7 @@ impl State {
             Kind::PutJob { mut job, expected, message } => {
                 // Another command may have updated the digests since this one was proposed.
                 images::carry_over(self.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
-                self.put_job(*job, expected, command.actor, message, changes)
+                self.submit_job(*job, expected, command.actor, message, changes)
             }
             Kind::StopJob { key, purge } => self.stop_job(&key, purge, &command.actor, changes),
             Kind::ScaleJob { key, group, count } => {
@@ -91,14 +93,14 @@ impl State {
             }
             Kind::StartJob { key } => self.start_job(&key, &command.actor, changes),
             Kind::RevertJob { key, to } => self.revert_job(&key, to, command.actor, changes),
-            Kind::RestartJob { key, at_once: batch_size } => {
-                self.restart_job(&key, batch_size, command.actor, changes)
-            }
-            Kind::RenewImages { key, at_once: batch_size, digests } => {
-                self.renew_images(&key, batch_size, &digests, command.actor, changes)
+            Kind::RestartJob { key, at_once } => self.restart_job(&key, at_once, command.actor, changes),
+            Kind::RenewImages { key, at_once, digests } => {
+                self.renew_images(&key, at_once, &digests, command.actor, changes)
             }
             Kind::RestartAlloc { alloc } => self.restart_alloc(alloc, &command.actor, changes),
-            Kind::RestartForTemplates(allocs) => self.restart_for_templates(&allocs, changes),
+            Kind::ChangeDeployment { key, version, action } => {
+                self.change_deployment(&key, version, action, &command.actor, changes)
+            }
             Kind::PutMonitored { node, generation, resources } => {
                 self.put_monitored(node, generation, resources, changes)
             }

@@ -12,7 +12,8 @@ use proto::model::{
 use super::plans::subject_of;
 use crate::state::events::EventDraft;
 use crate::state::{
-    Alloc, Changes, DYNAMIC_PORT_FIRST, JobRecord, LivenessChange, NodeRecord, Outcome, Rejection, State,
+    Alloc, Changes, DYNAMIC_PORT_FIRST, JobRecord, LivenessChange, NodeRecord, Outcome, Rejection, Role,
+    State,
 };
 
 /// An allocation that an agent reports when it registers.
@@ -135,7 +136,7 @@ impl State {
         if !alloc.lost {
             return;
         }
-        let replaced = self.is_replaced(&alloc);
+        let replaced = !alloc.is_occupant() || self.is_replaced(&alloc);
         let at = self.current_revision();
         let Some(found) = self.allocs.get_mut(id) else { return };
         found.modified = at;
@@ -147,6 +148,7 @@ impl State {
             return;
         }
         (found.lost, found.lost_at) = (false, None);
+        self.record_setback(&alloc.job);
         self.sync_slot(id);
         let text = format!("{} was found running when its node came back", alloc.name());
         self.record(changes, EventDraft::info(EventKind::AllocFound, subject_of(&alloc), text));
@@ -171,7 +173,7 @@ impl State {
     /// the higher fencing token.
     fn has_fenced_successor(&self, record: &JobRecord, lost: &Alloc) -> bool {
         let is_successor = |id: &AllocId| {
-            let successor = self.allocs.get(*id).filter(|successor| successor.fence.is_some());
+            let successor = self.allocs.get(*id).filter(|it| it.fence.is_some() && it.is_occupant());
             successor
                 .is_some_and(|successor| (&successor.group, successor.index) == (&lost.group, lost.index))
         };
@@ -227,6 +229,8 @@ impl State {
             (alloc.running_since, alloc.passing_since) = (None, None);
         }
         if was_desired {
+            self.record_regression(&before);
+            self.track_downtime(&before.job, &before.group);
             let text = format!("{} is missing from its node", before.name());
             let draft = EventDraft::info(EventKind::AllocLost, subject_of(&before), text)
                 .severity(Severity::Critical);
@@ -287,8 +291,14 @@ impl State {
         if let Some(alloc) = self.allocs.get_mut(id) {
             (alloc.lost, alloc.lost_at, alloc.healthy) = (true, Some(now), false);
             (alloc.running_since, alloc.passing_since) = (None, None);
+            // The rollout begins another replacement, so this one stops if its node returns.
+            if alloc.replacement().is_some() {
+                (alloc.role, alloc.desired) = (Role::Leaving, Desired::Stop(StopReason::NodeLost));
+            }
         }
         self.sync_slot(id);
+        self.record_regression(&before);
+        self.track_downtime(&before.job, &before.group);
         let text = format!("{} was lost with node {node_name}", before.name());
         let draft =
             EventDraft::info(EventKind::AllocLost, subject_of(&before), text).severity(Severity::Critical);

@@ -3,18 +3,17 @@
 //! The state may have changed since the scheduler read it. Each run of placements is checked again and can be
 //! rejected without affecting the rest of the plan.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
-use proto::ids::{AllocId, JobVersion};
-use proto::model::{AllocState, Desired, EventKind, Group, Severity, StopReason, Subject, SubjectJob};
+use proto::ids::AllocId;
+use proto::model::{AllocState, Desired, EventKind, Order, Severity, StopReason, Subject, SubjectJob};
 
-use super::capacity::{add_usage, pick_ports};
+use super::capacity::{Footprint, add_usage, pick_ports};
 use crate::state::events::EventDraft;
 use crate::state::{
-    Alloc, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait,
-    RejectedRun, Rejection, State, VersionRecord, Wait,
+    Alloc, Cause, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate,
+    PlanWait, RejectedRun, Rejection, Replacement, Role, State, VersionRecord, Wait,
 };
 
 impl State {
@@ -27,6 +26,9 @@ impl State {
         self.last_plan_seq = plan.seq;
         for stop in &plan.stops {
             self.request_stop(stop, changes);
+        }
+        for step in plan.steps {
+            self.apply_step(step, changes);
         }
         for update in &plan.updates {
             self.update_in_place(update, changes);
@@ -59,13 +61,15 @@ impl State {
         changes: &mut Changes,
     ) -> Result<(), &'static str> {
         let record = self.jobs.get(&item.job).ok_or("job not found")?;
-        let version = record.current().clone();
         if record.stopped {
             return Err("job is stopped");
         }
-        if version.version != item.version {
+        if record.current().version != item.version {
             return Err("version is stale");
         }
+        let count = record.current().job.groups.get(&item.group).ok_or("group not found")?.count;
+        let version =
+            record.version(item.fallback.unwrap_or(item.version)).ok_or("version not found")?.clone();
         let group = version.job.groups.get(&item.group).ok_or("group not found")?;
         let node = self.nodes.get(&run.node).ok_or("node not found")?;
         if node.generation != run.generation {
@@ -76,63 +80,73 @@ impl State {
         }
         let slots = run.first_index..run.first_index.saturating_add(run.count);
         let filled = record.filled.get(item.group.as_str());
-        let is_filled = |index: &u32| filled.is_some_and(|slots| slots.contains_key(index));
-        let migrations = match slots.clone().any(|index| is_filled(&index)) {
-            false => 0,
-            true => self.count_migrations(record, &item.group, group, slots.clone())?,
-        };
+        let receives = |index: u32| record.slot_version(&item.group, index).map(|it| it.version);
+        let is_deployed = item.replacement.is_some_and(|it| it.cause == Cause::Deployment);
+        if !is_deployed && !slots.clone().all(|index| receives(index) == Some(version.version)) {
+            return Err("slot needs another version");
+        }
         let group_state = record.group(&item.group);
-        let can_place = |index: u32| group_state.is_none_or(|group| group.can_place(index, self.now));
-        if !slots.clone().all(can_place) {
+        let mut shared = None;
+        if let Some(replacement) = item.replacement {
+            let old = self.check_replacement(record, &item.group, run, replacement)?;
+            shared = Some(old).filter(|old| replacement.order == Order::StopFirst && old.node == run.node);
+        } else if slots.clone().any(|index| filled.is_some_and(|slots| slots.contains_key(&index))) {
+            return Err("slot is filled");
+        } else if !slots.clone().all(|index| group_state.is_none_or(|group| group.can_place(index, self.now)))
+        {
             return Err("slot is done or has failed");
         }
-        if !slots.clone().all(|index| {
-            record.bound_node(&item.group, index).is_none_or(|bound_node| bound_node == run.node)
-        }) {
+        let bound_node = |index: u32| record.volume_bindings.get(&item.group, index);
+        if group.has_local_data() && slots.clone().filter_map(bound_node).any(|node| node != run.node) {
             return Err("volumes are bound to another node");
         }
-        if let Some(resource) = self.exhausted_resource(run.node, group, run.count) {
+        let footprint = Footprint::new(group, shared);
+        if let Some(resource) = self.exhausted_resource(run.node, &footprint, run.count) {
             return Err(resource);
         }
+        let filled = filled.map_or(0, imbl::OrdMap::len);
         if group.kind.is_per_node() {
             let accepts = group_state.is_none_or(|group| group.node_slots.accepts(run.node, run.first_index));
             if run.count != 1 || !accepts {
                 return Err("slot belongs to another node");
             }
-        } else if filled.map_or(0, imbl::OrdMap::len) + run.count as usize > group.count as usize + migrations
-        {
+        } else if item.replacement.is_none() && filled + run.count as usize > count as usize {
             // An allocation that was lost when the plan was made has returned in a different slot.
             return Err("group is full");
         }
         for index in slots {
-            self.place(item, &version, run, index, changes);
+            self.place(item, &version, run, (index, &footprint), changes);
         }
         Ok(())
     }
 
-    /// Counts the slots of a run whose occupants would migrate off a draining node. Fails if an occupant
-    /// cannot migrate or if `migrate.max_parallel` would be exceeded.
-    fn count_migrations(
+    /// Checks that the slot of `run` can take a replacement, and returns its occupant.
+    fn check_replacement(
         &self,
         record: &JobRecord,
-        name: &str,
-        group: &Group,
-        mut slots: Range<u32>,
-    ) -> Result<usize, &'static str> {
-        let occupants = slots.clone().filter_map(|index| record.occupant_of(name, index));
-        let occupants: Vec<&Alloc> = occupants.filter_map(|id| self.allocs.get(id)).collect();
-        let may_move = |alloc: &&Alloc| alloc.is_active() && self.nodes.is_draining(alloc.node);
-        if group.kind.is_per_node() || group.has_local_data() || !occupants.iter().all(may_move) {
-            return Err("slot is filled");
+        group: &str,
+        run: &PlanRun,
+        replacement: Replacement,
+    ) -> Result<&Alloc, &'static str> {
+        let old = record.occupant_of(group, run.first_index).and_then(|id| self.allocs.get(id));
+        let old = old.filter(|old| old.is_active() && run.count == 1).ok_or("slot has no occupant")?;
+        let deployment = &record.current().deployment;
+        if record.replacement_of(group, run.first_index).is_some() {
+            return Err("slot already has a replacement");
         }
-        if slots.any(|index| record.migrating_from(name, index).is_some()) {
-            return Err("slot is already migrating");
+        if !self.needs_replacement(record, old, replacement.cause) {
+            return Err("occupant needs no replacement");
         }
-        let migrating = record.migrating.get(name).map_or(0, imbl::OrdMap::len);
-        if migrating + occupants.len() > group.migrate.max_parallel as usize {
-            return Err("too many parallel migrations");
+        if replacement.cause == Cause::Deployment
+            && deployment.keeps_fallback()
+            && deployment.failure.is_some()
+        {
+            return Err("version has failed");
         }
-        Ok(occupants.len())
+        if replacement.is_canary && record.canaries(group) == 0 {
+            return Err("deployment was promoted");
+        }
+        Ok(old)
     }
 
     fn place(
@@ -140,17 +154,17 @@ impl State {
         item: &PlanItem,
         version: &VersionRecord,
         run: &PlanRun,
-        index: u32,
+        (index, footprint): (u32, &Footprint<'_>),
         changes: &mut Changes,
     ) {
         let Some(group) = version.job.groups.get(&item.group) else { return };
         let Some(mut node) = self.nodes.get_mut(&run.node) else { return };
         // `exhausted_resource` has checked the ports, so this cannot fail.
-        let Some(ports) = pick_ports(&mut node, &group.ports) else { return };
+        let Some(ports) = pick_ports(&mut node, &footprint.ports) else { return };
         let id = AllocId(self.next_id);
         self.next_id += 1;
         node.allocs.insert(id);
-        let (resources, fence) = (group.resources(), group.fence(self.settings.node_timeout));
+        let (resources, fence) = (footprint.resources, group.fence(self.settings.node_timeout));
         add_usage(&mut node, resources, &ports);
         let identity = node.identity.clone();
         drop(node);
@@ -162,15 +176,15 @@ impl State {
         if group.kind.is_per_node() {
             record.groups.entry(item.group.clone()).or_default().node_slots.assign(run.node, index);
         }
-        let (job, group) = (record.key.clone(), record.group_name(&item.group));
         let alloc = Alloc {
             id,
-            job,
+            job: record.key.clone(),
             version: version.version,
             spec_version: version.spec_version.get(&item.group).copied().unwrap_or(version.version),
-            group,
+            group: record.group_name(&item.group),
             index,
             node: run.node,
+            role: item.replacement.map_or(Role::Occupant, Role::Replacement),
             desired: Desired::Run,
             state: AllocState::Pending,
             tasks: Arc::default(),
@@ -180,6 +194,7 @@ impl State {
             healthy: false,
             running_since: None,
             passing_since: None,
+            awaited_since: now,
             holds_resources: true,
             resources,
             // The default `Arc` is shared, which avoids a heap allocation when there are no ports.
@@ -197,17 +212,30 @@ impl State {
             fence,
         };
         record.sync_slot(&alloc);
-        let draft = EventDraft::info(
-            EventKind::AllocPlaced,
-            subject_of(&alloc),
-            format!("{} was placed on {}", alloc.name(), identity.name),
-        );
+        let text = format!("{} was placed on {}", alloc.name(), identity.name);
+        let draft = EventDraft::info(EventKind::AllocPlaced, subject_of(&alloc), text);
         self.allocs.insert(id, alloc);
         changes.nodes.alloc(run.node, id);
         self.record(changes, draft);
     }
 
+    /// Stops an allocation outside of a handover.
     pub(super) fn request_stop(&mut self, stop: &PlanStop, changes: &mut Changes) {
+        let alloc = self.allocs.get(stop.alloc).filter(|it| !it.is_terminal() && it.desired == Desired::Run);
+        let Some(alloc) = alloc.cloned() else { return };
+        if !alloc.is_occupant() {
+            self.set_role(alloc.id, Role::Leaving);
+        }
+        if alloc.healthy {
+            self.record_regression(&alloc);
+        }
+        if stop.reason == StopReason::Replaced {
+            self.open_slot(&alloc);
+        }
+        self.mark_stopping(stop, changes);
+    }
+
+    pub(super) fn mark_stopping(&mut self, stop: &PlanStop, changes: &mut Changes) {
         let at = self.current_revision();
         let Some(alloc) = self.allocs.get_mut(stop.alloc) else { return };
         if alloc.is_terminal() || alloc.desired != Desired::Run {
@@ -220,6 +248,8 @@ impl State {
         let text = format!("stopping {}: {}", alloc.name(), stop_reason_text(stop.reason));
         let draft = EventDraft::info(EventKind::AllocStopRequested, subject_of(alloc), text)
             .reason(stop_reason_code(stop.reason));
+        let (job, group) = (alloc.job.clone(), alloc.group.clone());
+        self.track_downtime(&job, &group);
         self.record(changes, draft);
     }
 
@@ -298,7 +328,7 @@ pub const fn stop_reason_code(reason: StopReason) -> &'static str {
         StopReason::NodeUnsuitable => "node_unsuitable",
         StopReason::Preempted => "preempted",
         StopReason::Drained => "drained",
-        StopReason::MigrationAborted => "not_moved",
+        StopReason::Abandoned => "abandoned",
         StopReason::TemplateChanged => "refreshed",
     }
 }
@@ -313,16 +343,11 @@ const fn stop_reason_text(reason: StopReason) -> &'static str {
         StopReason::NodeUnsuitable => "its node no longer meets the constraints",
         StopReason::Preempted => "preempted by a higher-priority job",
         StopReason::Drained => "its node is draining",
-        StopReason::MigrationAborted => "the migration was abandoned",
+        StopReason::Abandoned => "it failed or is no longer needed as a replacement",
         StopReason::TemplateChanged => "its rendered templates changed",
     }
 }
 
 fn alloc_count_text(count: u32) -> String {
     if count == 1 { "1 allocation".to_owned() } else { format!("{count} allocations") }
-}
-
-/// Returns whether `spec_version` is the group's spec version in this job version.
-pub(super) fn is_current_spec(version: &VersionRecord, group: &str, spec_version: JobVersion) -> bool {
-    version.spec_version.get(group) == Some(&spec_version)
 }

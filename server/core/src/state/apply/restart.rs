@@ -4,7 +4,7 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::AllocId;
 use proto::model::{Desired, EventKind, StopReason};
 
-use super::plans::{is_current_spec, subject_of};
+use super::plans::subject_of;
 use super::versions::job_stopped;
 use crate::state::events::EventDraft;
 use crate::state::{Alloc, Changes, GroupState, Outcome, PlanStop, Rejection, Restarting, State};
@@ -34,17 +34,6 @@ impl State {
         }
     }
 
-    /// Restarts allocations whose rendered templates changed. Skips those that are no longer active.
-    pub(super) fn restart_for_templates(&mut self, allocs: &[AllocId], changes: &mut Changes) -> Outcome {
-        for id in allocs {
-            let alloc = self.allocs.get(*id).filter(|alloc| alloc.is_active());
-            if alloc.is_some_and(|alloc| self.check_restart(alloc).is_ok()) {
-                self.request_stop(&PlanStop { alloc: *id, reason: StopReason::TemplateChanged }, changes);
-            }
-        }
-        Outcome::Done
-    }
-
     /// Rejects a restart if the job is stopped, the slot was removed, or another allocation occupies the
     /// slot.
     fn check_restart(&self, alloc: &Alloc) -> Result<(), Rejection> {
@@ -58,6 +47,10 @@ impl State {
         let Some(group) = record.current().job.groups.get(alloc.group.as_ref()) else {
             return Err(reject(format!("job `{}` no longer has a group `{}`", alloc.job, alloc.group)));
         };
+        if alloc.replacement().is_some() && alloc.is_active() {
+            let error = reject(format!("this allocation is about to replace {name} and cannot be restarted"));
+            return Err(error.hint(format!("see `minijob status {}`", alloc.job)));
+        }
         let current = record.filled.get(&alloc.group).and_then(|slots| slots.get(&alloc.index));
         if let Some(current) = current.filter(|current| **current != alloc.id) {
             let error = reject(format!("{name} was replaced by {current}"));
@@ -103,7 +96,7 @@ impl State {
         let version = record.current().clone();
         let has_slot =
             version.job.groups.get(alloc.group.as_ref()).is_some_and(|group| group.has_slot(alloc.index));
-        if record.stopped || !has_slot || !is_current_spec(&version, &alloc.group, alloc.spec_version) {
+        if record.stopped || !has_slot || !record.matches_slot(alloc) {
             return false;
         }
         let state = record.groups.entry(alloc.group.to_string()).or_default();

@@ -1,10 +1,9 @@
 //! Records slot failures: the reschedule time, the number of attempts and the nodes to avoid.
 
 use proto::ids::{AllocId, JobKey};
-use proto::model::{AllocState, Desired, ExitReason, OnExhausted, StopReason};
+use proto::model::{AllocState, ExitReason, OnExhausted};
 use proto::time::Timestamp;
 
-use super::plans::is_current_spec;
 use super::statuses::failed_task;
 use crate::state::{Alloc, FailedSlot, State};
 
@@ -14,7 +13,7 @@ impl State {
         let Some(alloc) = self.allocs.get(id) else { return };
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
         record.sync_slot(alloc);
-        // A migrating allocation may have become the occupant again.
+        // A replacement may have become the occupant.
         if let Some(occupant) = record.occupant_of(&alloc.group, alloc.index) {
             self.bind_volumes(occupant);
         }
@@ -24,6 +23,9 @@ impl State {
     /// reschedule count.
     pub(super) fn begin_slot(&mut self, job: &JobKey, group: &str, index: u32) -> (Option<AllocId>, u32) {
         let Some(record) = self.jobs.get_mut(job) else { return (None, 0) };
+        if let Some(occupant) = record.occupant_of(group, index) {
+            return (Some(occupant), 0);
+        }
         let state = record.groups.get_mut(group);
         let (restart, failed) =
             state.map_or((None, None), |state| (state.restarts.remove(&index), state.failed.remove(&index)));
@@ -34,20 +36,14 @@ impl State {
         if let Some(slot) = failed {
             return (Some(slot.last), slot.replacements + 1);
         }
-        // The slot can still have an occupant only if that one is migrating off a draining node.
-        let migrating =
-            if self.nodes.draining().is_empty() { None } else { record.occupant_of(group, index) };
-        if let Some(migrating) = migrating.and_then(|id| self.allocs.get(id)) {
-            return (Some(migrating.id), migrating.replacements);
-        }
         let lost = record.lost_of(group, index);
         let lost = lost.and_then(|id| self.allocs.get(id)).map(|alloc| (alloc.id, alloc.replacements));
         // Replacing a lost allocation does not use an attempt.
         lost.map_or((None, 0), |(id, replacements)| (Some(id), replacements))
     }
 
-    /// Records a terminal allocation's outcome in its slot. Allocations of an old spec version or a stopped
-    /// job, and lost ones, are ignored.
+    /// Records a terminal allocation's outcome in its slot. It is ignored if the job is stopped, if it was
+    /// lost, or if the slot now receives another specification.
     pub(super) fn end_slot(&mut self, alloc: &Alloc) {
         if self.record_restart(alloc) {
             return;
@@ -55,17 +51,11 @@ impl State {
         let now = self.now;
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
         let version = record.current().clone();
-        if record.stopped || alloc.lost || !is_current_spec(&version, &alloc.group, alloc.spec_version) {
+        let is_current = version.is_run_by(alloc);
+        if record.stopped || alloc.lost || !(is_current || record.matches_slot(alloc)) {
             return;
         }
         let Some(group) = version.job.groups.get(alloc.group.as_ref()) else { return };
-        // A migrating allocation already has a replacement, so its failure does not need another.
-        let is_migrating = record.is_migrating(alloc);
-        let migration_abandoned = alloc.desired == Desired::Stop(StopReason::MigrationAborted)
-            && record
-                .migrating_from(&alloc.group, alloc.index)
-                .and_then(|id| self.allocs.get(id))
-                .is_some_and(|old| self.nodes.is_draining(old.node));
         let state = record.groups.entry(alloc.group.to_string()).or_default();
         match alloc.state {
             // This includes a service that restarts only on failure: after a successful exit it is not
@@ -73,13 +63,12 @@ impl State {
             AllocState::Complete => {
                 state.done.insert(alloc.index);
             }
-            AllocState::Failed if is_migrating => {}
             // A stop by the fence is not a fault of the task or the node, so the slot is refilled
             // immediately.
             AllocState::Failed if is_fenced_off(alloc) => {}
             AllocState::Failed => {
                 let is_permanent = is_permanent_start_failure(alloc);
-                if is_permanent {
+                if is_permanent && is_current {
                     state.avoid.insert(alloc.node);
                 }
                 let ran = alloc.running_since.map_or(Default::default(), |since: Timestamp| now.since(since));
@@ -89,16 +78,6 @@ impl State {
                     group.reschedule.attempts.is_none_or(|attempts| replacements < attempts);
                 let due = (reschedules && has_attempts_left)
                     .then(|| now.plus(group.reschedule.delay_after(replacements)));
-                let slot = FailedSlot { last: alloc.id, node: alloc.node, replacements, failed_at: now, due };
-                state.failed.insert(alloc.index, slot);
-            }
-            // The replacement in a migration did not become healthy in time. Try another node after the
-            // reschedule delay.
-            AllocState::Stopped if migration_abandoned => {
-                let replacements = alloc.replacements;
-                let has_attempts_left =
-                    group.reschedule.attempts.is_none_or(|attempts| replacements < attempts);
-                let due = has_attempts_left.then(|| now.plus(group.reschedule.delay_after(replacements)));
                 let slot = FailedSlot { last: alloc.id, node: alloc.node, replacements, failed_at: now, due };
                 state.failed.insert(alloc.index, slot);
             }
@@ -118,7 +97,7 @@ fn is_fenced_off(alloc: &Alloc) -> bool {
 /// Returns whether a task failed to start with a permanent error.
 fn is_permanent_start_failure(alloc: &Alloc) -> bool {
     failed_task(alloc).is_some_and(|(_, exit)| match exit.reason {
-        ExitReason::StartFailed { errno, .. } => !TRANSIENT_ERRNOS.contains(&errno),
+        ExitReason::StartFailed { errno, job_fault, .. } => job_fault && !TRANSIENT_ERRNOS.contains(&errno),
         _ => false,
     })
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, Generation, NodeId};
 use proto::model::{
-    AllocState, AllocStatus, CheckResult, CheckStatus, EventKind, ExitReason, Group, Severity, Subject,
-    TaskExit, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, CheckResult, CheckStatus, Desired, EventKind, ExitReason, Group, Severity,
+    Subject, TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
 
@@ -16,7 +16,7 @@ use super::plans::subject_of;
 use crate::duration::approx_duration;
 use crate::state::MIN_HEALTHY_TIME;
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, GroupState, Outcome, Rejection, State};
+use crate::state::{Alloc, Changes, GroupState, Outcome, Rejection, Role, State};
 
 impl State {
     pub(super) fn alloc_status(
@@ -83,6 +83,13 @@ impl State {
             self.bind_volumes(id);
         }
         self.record_task_events(&before, &after, changes);
+        if before.passing_since != after.passing_since && before.desired == Desired::Run {
+            if after.passing_since.is_none() {
+                self.record_regression(&before);
+            }
+            self.track_downtime(&after.job, &after.group);
+        }
+        self.judge_report(&before, &after, changes);
         if after.is_terminal() {
             self.finish_alloc(&before, after, changes);
         }
@@ -117,7 +124,9 @@ impl State {
         // `end_slot` needs the run time, but the final report has already cleared `running_since`.
         after.running_since = before.running_since;
         self.release_resources(after.id, changes);
-        self.end_slot(&after);
+        if after.is_occupant() {
+            self.end_slot(&after);
+        }
         if let Some(alloc) = self.allocs.get_mut(after.id) {
             (alloc.ended_at, alloc.modified, alloc.healthy) = (Some(now), at, false);
         }
@@ -129,6 +138,11 @@ impl State {
         changes.nodes.alloc(after.node, after.id);
         changes.jobs.insert(after.job.as_ref().clone());
         self.record(changes, terminal_event(&after));
+        match after.role {
+            Role::Occupant => self.release_hold(&after, changes),
+            Role::Replacement(_) if !after.lost => self.end_replacement(&after, changes),
+            Role::Replacement(_) | Role::Leaving => {}
+        }
         self.record_completion(&after, changes);
         self.purge_if_stopped(&after.job, changes);
     }
@@ -274,7 +288,7 @@ pub(super) fn failed_task(alloc: &Alloc) -> Option<(&str, &TaskExit)> {
 }
 
 /// Returns the last task that exited without being stopped.
-fn last_exit(alloc: &Alloc) -> Option<(&str, &TaskExit)> {
+pub(super) fn last_exit(alloc: &Alloc) -> Option<(&str, &TaskExit)> {
     let exits = alloc.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.last_exit.as_ref()?)));
     exits.filter(|(_, exit)| exit.reason != ExitReason::Stopped).max_by_key(|(_, exit)| exit.at)
 }
@@ -306,6 +320,13 @@ impl State {
             // A rolling update waits for the replacement to become healthy.
             changes.jobs.insert(alloc.job.as_ref().clone());
             self.stabilizing.remove(&(since, *id));
+            // A handover that was decided while the occupant was unhealthy has ignored the healthy minimum.
+            let alloc = alloc.clone();
+            let replacement =
+                self.jobs.get(&alloc.job).and_then(|it| it.replacement_of(&alloc.group, alloc.index));
+            if alloc.is_occupant() && replacement.is_some() {
+                self.record_setback(&alloc.job);
+            }
         }
         Outcome::Done
     }

@@ -6,8 +6,10 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
 use proto::model::Job;
 
+use super::deployments::Origin;
+use crate::state::deployment::with_counts_of;
 use crate::state::images::{self, Digests};
-use crate::state::{Changes, JobRecord, Outcome, Rejection, State, VersionRecord};
+use crate::state::{Changes, JobRecord, Outcome, Rejection, State, VersionRecord, steps};
 
 impl State {
     /// Changes the count of one group. Setting the current count changes nothing.
@@ -42,7 +44,7 @@ impl State {
         }
         let message = format!("{name} scaled from {} to {count}", group.count);
         group.count = count;
-        self.put_job(job, None, actor, message, changes)
+        self.put_job(&record, job, Origin::Scale, actor, message, changes)
     }
 
     /// Starts a stopped job with its current specification. Does nothing if the job is not stopped.
@@ -57,25 +59,30 @@ impl State {
     }
 
     /// Copies a retained version into a new version. Does nothing if the job is running with an identical
-    /// specification.
+    /// specification. The steps of a stable version have already run, and do not run again.
     pub(super) fn revert_job(
         &mut self,
         key: &JobKey,
-        to: JobVersion,
+        to: Option<JobVersion>,
         actor: String,
         changes: &mut Changes,
     ) -> Outcome {
-        let Some(record) = self.jobs.get(key) else { return Outcome::Rejected(job_not_found(key)) };
-        let Some(version) = record.version(to) else {
-            let retained: Vec<String> =
-                record.versions.iter().map(|retained| retained.version.to_string()).collect();
-            let message =
-                format!("version {to} of job `{key}` not found; available versions: {}", retained.join(", "));
-            let hint = format!("list the versions with `minijob history {}`", key.name);
-            return Outcome::Rejected(Rejection::new(ErrorKind::NotFound, message).hint(hint));
+        let Some(record) = self.jobs.get(key).cloned() else { return Outcome::Rejected(job_not_found(key)) };
+        let Some(version) = to.map_or_else(|| record.revert_target(), |to| record.version(to)) else {
+            return Outcome::Rejected(version_not_found(&record, to));
         };
-        let job = version.job.as_ref().clone();
-        self.put_job(job, None, actor, format!("reverted to version {to}"), changes)
+        let job = match to {
+            Some(_) => version.job.as_ref().clone(),
+            None => with_counts_of(&version.job, &record.current().job),
+        };
+        let origin = if version.is_stable() { Origin::Revert } else { Origin::Submit };
+        let message = format!("reverted to version {}", version.version);
+        let outcome = self.put_job(&record, job, origin, actor, message, changes);
+        let is_new = self.jobs.get(key).is_some_and(|now| now.current().version != record.current().version);
+        if is_new && origin == Origin::Revert {
+            self.skip_groups(key, &steps(&version.job).into_iter().map(str::to_owned).collect::<Vec<_>>());
+        }
+        outcome
     }
 
     /// Replaces all allocations of a job, rolling or all at once. Completed batch slots run again.
@@ -92,11 +99,11 @@ impl State {
         };
         let text = format!("restarted by {actor}");
         let job = record.current().job.as_ref().clone();
-        let mut next = self.new_version(Some(record.current()), job, actor, "restarted".to_owned());
+        let mut next = self.new_version(Some(&record), job, actor, "restarted".to_owned());
         let version = next.version;
         next.spec_version.values_mut().for_each(|spec_version| *spec_version = version);
         next.at_once = at_once;
-        self.update_job(&record, Some(next), "restarted", &text, changes)
+        self.update_job(&record, Some((next, Origin::Submit)), "restarted", &text, changes)
     }
 
     /// Pins the job to new image digests and deploys the result. Does nothing if no digest changed.
@@ -118,8 +125,14 @@ impl State {
             return self.job_written(key, false);
         }
         let text = format!("updated to the latest images by {actor}");
-        let next = self.new_version(Some(record.current()), job, actor, "images updated".to_owned());
-        self.update_job(&record, Some(VersionRecord { at_once, ..next }), "images_updated", &text, changes)
+        let next = self.new_version(Some(&record), job, actor, "images updated".to_owned());
+        self.update_job(
+            &record,
+            Some((VersionRecord { at_once, ..next }, Origin::Submit)),
+            "images_updated",
+            &text,
+            changes,
+        )
     }
 
     fn require_running_job(&self, key: &JobKey, verb: &str) -> Result<Arc<JobRecord>, Rejection> {
@@ -133,8 +146,19 @@ pub(super) fn job_stopped(key: &JobKey, verb: &str) -> Rejection {
     Rejection::new(ErrorKind::Refused, message).hint(format!("start it with `minijob start {}`", key.name))
 }
 
-fn job_not_found(key: &JobKey) -> Rejection {
+pub(super) fn job_not_found(key: &JobKey) -> Rejection {
     Rejection::new(ErrorKind::NotFound, format!("job `{key}` not found"))
+}
+
+fn version_not_found(record: &JobRecord, version: Option<JobVersion>) -> Rejection {
+    let key = &record.key;
+    let retained: Vec<String> = record.versions.iter().map(|retained| retained.version.to_string()).collect();
+    let problem = match version {
+        Some(version) => format!("version {version} of job `{key}` not found"),
+        None => format!("job `{key}` has no stable version that differs from the current one"),
+    };
+    Rejection::new(ErrorKind::NotFound, format!("{problem}; available versions: {}", retained.join(", ")))
+        .hint(format!("list the versions with `minijob history {}`", key.name))
 }
 
 /// Resolves a group name. An empty name selects the job's only group.

@@ -13,7 +13,7 @@ use super::{RecordError, check_version};
 use crate::state::{Command, Kind, MAX_CLUSTER_VERSION};
 
 /// Limits the recursion of the decoder. The deepest command, a plan, has eight levels.
-const MAX_DEPTH: usize = 32;
+pub(super) const MAX_DEPTH: usize = 32;
 
 /// Encodes a command for the log.
 #[must_use]

@@ -69,6 +69,17 @@ fn from_json<T: serde::de::DeserializeOwned>(json: &[u8], field: &'static str) -
     serde_json::from_slice(json).map_err(|_| BadMessage { field })
 }
 
+/// Encodes a value as MessagePack with field names, like a command.
+fn to_msgpack(value: &impl serde::Serialize) -> bytes::Bytes {
+    rmp_serde::to_vec_named(value).expect("writing a record to memory cannot fail").into()
+}
+
+fn from_msgpack<T: serde::de::DeserializeOwned>(bytes: &[u8], field: &'static str) -> Result<T, BadMessage> {
+    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
+    reader.set_max_depth(command::MAX_DEPTH);
+    T::deserialize(&mut reader).map_err(|_| BadMessage { field })
+}
+
 /// Rejects a cluster version that the reader does not support.
 const fn check_version(found: u32, supported: u32) -> Result<(), RecordError> {
     if found > supported { Err(RecordError::Newer { found, supported }) } else { Ok(()) }

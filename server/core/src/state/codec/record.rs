@@ -12,10 +12,10 @@ use proto::time::{Timestamp, millis};
 use proto::wire::{BadMessage, agent, job, monitored, status, v1};
 
 use super::stops::{stop_from_wire, stop_to_wire};
-use super::{health, require};
+use super::{from_msgpack, health, require, to_msgpack};
 use crate::state::{
     Alloc, DecidingScore, Drain, FailedSlot, GroupState, JobRecord, NodeRecord, PlaceReason, Restarting,
-    RunnerUp, VersionRecord, Wait,
+    Role, RunnerUp, VersionRecord, Wait,
 };
 
 pub(super) fn job_to_wire(record: &JobRecord) -> v1::JobRecord {
@@ -32,6 +32,7 @@ pub(super) fn job_to_wire(record: &JobRecord) -> v1::JobRecord {
             .map(|(name, spec_version)| (name.clone(), spec_version.0))
             .collect(),
         at_once: version.at_once,
+        deployment: to_msgpack(&version.deployment),
     };
     v1::JobRecord {
         namespace: record.key.namespace.clone(),
@@ -44,6 +45,8 @@ pub(super) fn job_to_wire(record: &JobRecord) -> v1::JobRecord {
         versions: record.versions.iter().map(version).collect(),
         groups: record.groups.iter().map(|(name, group)| (name.clone(), group_to_wire(group))).collect(),
         completion_announced: record.completion_recorded,
+        setback_revision: record.setback.0,
+        failed_version: record.failed_version.map_or(0, |version| version.0),
         volume_bindings: record.volume_bindings.iter().map(volume_binding_to_wire).collect(),
         health: record.health.iter().map(health::to_wire).collect(),
     }
@@ -69,6 +72,7 @@ pub(super) fn job_from_wire(record: v1::JobRecord) -> Result<JobRecord, BadMessa
                 .map(|(name, spec_version)| (name, JobVersion(spec_version)))
                 .collect(),
             at_once: version.at_once,
+            deployment: from_msgpack(&version.deployment, "deployment")?,
         }))
     };
     let versions: Vec<_> = record.versions.into_iter().map(version).collect::<Result<_, BadMessage>>()?;
@@ -85,13 +89,15 @@ pub(super) fn job_from_wire(record: v1::JobRecord) -> Result<JobRecord, BadMessa
         live: Default::default(),
         terminal: Default::default(),
         filled: Default::default(),
-        migrating: Default::default(),
+        replacements: Default::default(),
+        setback: Revision(record.setback_revision),
+        failed_version: Some(JobVersion(record.failed_version)).filter(|version| version.0 != 0),
         lost: Default::default(),
         groups: record
             .groups
             .into_iter()
-            .map(|(name, group)| (name, Box::new(group_from_wire(group))))
-            .collect(),
+            .map(|(name, group)| Ok((name, Box::new(group_from_wire(group)?))))
+            .collect::<Result<_, BadMessage>>()?,
         completion_recorded: record.completion_announced,
         volume_bindings: record
             .volume_bindings
@@ -126,13 +132,14 @@ fn group_to_wire(group: &GroupState) -> v1::GroupRecord {
         failed: group.failed.iter().map(|(index, failed)| (*index, slot(failed))).collect(),
         node_slots: group.node_slots.iter().map(|(node, slot)| (node.0, slot)).collect(),
         avoid: group.avoid.iter().map(|node| node.0).collect(),
+        halts: group.halts.iter().map(to_msgpack).collect(),
         waiting_count: wait.map_or(0, |wait| wait.count),
         waiting_message: wait.map_or(String::new(), |wait| wait.message.clone()),
         waiting_since_ms: wait.map_or(0, |wait| wait.since.0),
     }
 }
 
-fn group_from_wire(group: v1::GroupRecord) -> GroupState {
+fn group_from_wire(group: v1::GroupRecord) -> Result<GroupState, BadMessage> {
     let slot = |slot: v1::SlotRecord| FailedSlot {
         last: AllocId(slot.last),
         node: NodeId(slot.node),
@@ -146,7 +153,8 @@ fn group_from_wire(group: v1::GroupRecord) -> GroupState {
     };
     let since = Timestamp(group.waiting_since_ms);
     let wait = Wait { count: group.waiting_count, message: group.waiting_message, since };
-    GroupState {
+    Ok(GroupState {
+        halts: group.halts.iter().map(|halt| from_msgpack(halt, "halts")).collect::<Result<_, _>>()?,
         done: group.done.into_iter().collect(),
         failed: group.failed.into_iter().map(|(index, failed)| (index, slot(failed))).collect(),
         restarts: group
@@ -157,7 +165,7 @@ fn group_from_wire(group: v1::GroupRecord) -> GroupState {
         node_slots: group.node_slots.into_iter().map(|(node, slot)| (NodeId(node), slot)).collect(),
         avoid: group.avoid.into_iter().map(NodeId).collect(),
         wait: Some(wait).filter(|wait| !wait.message.is_empty()),
-    }
+    })
 }
 
 pub(super) fn node_to_wire(node: &NodeRecord) -> v1::NodeRecord {
@@ -271,6 +279,8 @@ pub(super) fn alloc_to_wire(alloc: &Alloc) -> v1::AllocRecord {
         holds_resources: alloc.holds_resources,
         reason: reason_to_wire(alloc.reason),
         fence_ms: alloc.fence.map_or(0, millis),
+        role: if alloc.is_occupant() { Default::default() } else { to_msgpack(&alloc.role) },
+        awaited_since_ms: alloc.awaited_since.0,
     }
 }
 
@@ -296,6 +306,8 @@ pub(super) fn alloc_from_wire(record: v1::AllocRecord) -> Result<Alloc, BadMessa
         running_since: some(record.running_since_ms),
         passing_since: some(record.passing_since_ms),
         holds_resources: record.holds_resources,
+        role: if record.role.is_empty() { Role::Occupant } else { from_msgpack(&record.role, "role")? },
+        awaited_since: Timestamp(record.awaited_since_ms),
         resources: job::resources_from_wire(require(record.resources, "resources")?),
         ports: record.ports.into_iter().map(port).collect::<Result<Vec<_>, BadMessage>>()?.into(),
         created_at: Timestamp(record.created_ms),

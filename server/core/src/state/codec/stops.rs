@@ -13,7 +13,7 @@ pub(super) fn stop_to_wire(reason: StopReason) -> v1::StopReason {
         StopReason::NodeUnsuitable => v1::StopReason::NodeUnsuitable,
         StopReason::Preempted => v1::StopReason::Preempted,
         StopReason::Drained => v1::StopReason::Drained,
-        StopReason::MigrationAborted => v1::StopReason::MigrationAborted,
+        StopReason::Abandoned => v1::StopReason::Abandoned,
         StopReason::TemplateChanged => v1::StopReason::TemplateChanged,
     }
 }
@@ -29,7 +29,7 @@ pub(super) fn stop_from_wire(reason: i32) -> Result<StopReason, BadMessage> {
         Ok(v1::StopReason::NodeUnsuitable) => StopReason::NodeUnsuitable,
         Ok(v1::StopReason::Preempted) => StopReason::Preempted,
         Ok(v1::StopReason::Drained) => StopReason::Drained,
-        Ok(v1::StopReason::MigrationAborted) => StopReason::MigrationAborted,
+        Ok(v1::StopReason::Abandoned) => StopReason::Abandoned,
         Ok(v1::StopReason::TemplateChanged) => StopReason::TemplateChanged,
         _ => return Err(BadMessage { field: "stop_reason" }),
     })

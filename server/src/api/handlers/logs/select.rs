@@ -17,7 +17,7 @@ pub(super) struct Source<'s> {
     alloc: &'s Alloc,
     task: &'s str,
     streams: Streams,
-    /// Whether a newer allocation occupies the slot.
+    /// Whether another allocation occupies the slot.
     pub(super) superseded: bool,
 }
 
@@ -100,7 +100,7 @@ pub(super) fn sources<'s>(state: &'s State, target: &Target, query: &LogsQuery) 
 enum Choice {
     /// Read as the newest allocation of its slot.
     Newest,
-    /// Read in addition to a newer allocation.
+    /// Read in addition to the newest occupant.
     Older,
     /// Not read.
     Omitted,
@@ -125,19 +125,28 @@ fn allocs<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Vec<(&'s 
     }
     slots.retain(|of, _| slot.is_none_or(|slot| slot == *of));
     let mut found = Vec::new();
-    for ((group, index), mut allocs) in slots {
-        allocs.sort_unstable_by_key(|alloc| alloc.id);
+    for ((group, index), mut all) in slots {
+        all.sort_unstable_by_key(|alloc| alloc.id);
+        let (allocs, replacements): (Vec<&Alloc>, Vec<&Alloc>) =
+            all.into_iter().partition(|alloc| resolve::has_occupied_slot(alloc));
         let newest = allocs.last().map(|alloc| alloc.desired);
         let is_removed =
             matches!(newest, Some(Desired::Stop(StopReason::ScaledDown | StopReason::NodeUnsuitable)));
         let is_desired = slot.is_some() || (has_slot(group, index) && !is_removed);
         let choices = choose(&allocs, is_desired, query);
+        let first = found.len();
         found.extend(allocs.into_iter().zip(choices));
+        // A slot name means the occupant. The output of an abandoned replacement belongs to a failed attempt.
+        found.extend(replacements.into_iter().map(|alloc| {
+            let is_read = query.all || (slot.is_none() && alloc.is_active());
+            (alloc, if is_read { Choice::Older } else { Choice::Omitted })
+        }));
+        found[first..].sort_unstable_by_key(|(alloc, _)| alloc.id);
     }
     found
 }
 
-/// Selects among the allocations of a slot, which are given oldest first.
+/// Selects among the current and former occupants of a slot, which are given oldest first.
 ///
 /// Reads the newest allocation. Unless following, also reads its predecessor if that ran the same spec,
 /// because its output shows why it was replaced. For a slot that is no longer desired, reads only allocations
@@ -196,7 +205,8 @@ pub(super) fn check_task(state: &State, target: &Target, task: &str) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use proto::model::AllocState;
+    use proto::model::{AllocState, Order};
+    use server_core::state::{Cause, Plan, PlanItem, PlanRun, Replacement};
 
     use super::*;
     use crate::testing::{World, batch, job};
@@ -269,6 +279,9 @@ mod tests {
         let task = changed.groups.get_mut("web").and_then(|group| group.tasks.get_mut("web"));
         task.expect("the task").env.insert("NEW".into(), "1".into());
         world.put(&changed);
+        // The rollout takes the slot, which then receives the new version.
+        let stop = server_core::state::PlanStop { alloc: first, reason: proto::model::StopReason::Replaced };
+        world.plan(server_core::state::Plan { stops: vec![stop], ..Default::default() });
         let tasks = world.state.allocs.get(first).expect("it").tasks.to_vec();
         world.report(first, AllocState::Failed, tasks);
         let query = LogsQuery::default();
@@ -276,6 +289,39 @@ mod tests {
         let third = world.place("web", 0, 1);
         world.healthy(third);
         assert_eq!(found(&world, &target, &query), (vec![third.0, second.0], 1));
+    }
+
+    #[test]
+    fn slot_means_its_occupant_and_failed_replacement_is_omitted() {
+        let (mut world, target, [first, second]) = two_slots();
+        let mut changed = job("web", 2);
+        changed.groups.values_mut().flat_map(|group| group.tasks.values_mut()).for_each(|task| {
+            task.env.insert("NEW".into(), "1".into());
+        });
+        world.put(&changed);
+        let (new, node) = (AllocId(world.state.next_id), NodeId(3));
+        let generation = world.state.nodes.get(&node).expect("the node").generation;
+        let item = PlanItem {
+            job: changed.key.clone(),
+            version: proto::ids::JobVersion(2),
+            group: "web".into(),
+            fallback: None,
+            replacement: Some(Replacement {
+                cause: Cause::Deployment,
+                order: Order::StartFirst,
+                is_canary: false,
+            }),
+            runs: vec![PlanRun { node, generation, first_index: 0, count: 1, reason: Default::default() }],
+        };
+        world.plan(Plan { items: vec![item], ..Plan::default() });
+        world.healthy(new);
+        let (query, slot) = (LogsQuery::default(), Target::Slot(changed.key, "web".into(), 0));
+        assert_eq!(found(&world, &slot, &query), (vec![first.0], 1));
+        assert_eq!(found(&world, &target, &query), (vec![first.0, new.0, second.0], 0));
+        let tasks = world.state.allocs.get(new).expect("it").tasks.to_vec();
+        world.report(new, AllocState::Failed, tasks);
+        assert_eq!(found(&world, &target, &query), (vec![first.0, second.0], 1));
+        assert_eq!(found(&world, &slot, &LogsQuery { all: true, ..query }).0, [first.0, new.0]);
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Resolves a name or an id prefix to a job, allocation or node, and suggests a similar name if nothing
 //! matches.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proto::error::{Error, Kind};
-use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::TaskPhase;
+use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
+use proto::model::{Desired, StopReason, TaskPhase};
 use server_core::format::node_name;
-use server_core::state::{Alloc, JobRecord, NodeRecord, State};
+use server_core::state::{Alloc, JobRecord, NodeRecord, Role, State, VersionRecord};
 
 use super::Caller;
 
@@ -31,6 +32,21 @@ pub enum Target {
 /// `not_found`. The hint names a similar job, or another namespace that has a job of this name.
 pub fn job<'s>(state: &'s State, caller: &Caller, key: &JobKey) -> Result<&'s Arc<JobRecord>, Error> {
     state.jobs.get(key).ok_or_else(|| no_job(state, caller, key))
+}
+
+/// Returns the requested version of a job. Defaults to the current version.
+///
+/// # Errors
+/// `not_found`, with the retained versions.
+pub fn version(record: &JobRecord, requested: Option<JobVersion>) -> Result<&Arc<VersionRecord>, Error> {
+    let Some(requested) = requested else { return Ok(record.current()) };
+    record.version(requested).ok_or_else(|| {
+        let retained: Vec<String> = record.versions.iter().map(|kept| kept.version.to_string()).collect();
+        let (key, retained) = (&record.key, retained.join(", "));
+        let message = format!("version {requested} of job `{key}` not found; available versions: {retained}");
+        let hint = format!("run `minijob history {}` to see what each version changed", key.name);
+        Error::new(Kind::NotFound, message).hint(hint)
+    })
 }
 
 /// Returns the `not_found` error for a job, with a suggestion as the hint.
@@ -123,8 +139,8 @@ pub fn node<'s>(state: &'s State, text: &str) -> Result<&'s NodeRecord, Error> {
     }
 }
 
-/// Resolves `text` to a single allocation. A slot resolves to its current allocation, or else its most recent
-/// one. A job must have exactly one.
+/// Resolves `text` to a single allocation. A slot resolves to its occupant, or else its most recent one. A job
+/// must have exactly one allocation, not counting replacements.
 ///
 /// # Errors
 /// As for [`target`], or `invalid` with the candidates if a job has several allocations.
@@ -139,7 +155,8 @@ pub fn one_alloc<'s>(
         Target::Slot(key, group, index) => {
             let of_slot = |alloc: &&Alloc| *alloc.group == *group && alloc.index == index;
             let all = allocs_of(state, &key).filter(of_slot);
-            all.max_by_key(|alloc| (alloc.is_active(), alloc.id)).ok_or_else(|| no_alloc(text))
+            all.max_by_key(|alloc| (has_occupied_slot(alloc), alloc.is_active(), alloc.id))
+                .ok_or_else(|| no_alloc(text))
         }
         Target::Job(key) => only_one(state, &key),
     }
@@ -163,7 +180,7 @@ pub fn running_alloc<'s>(
     let runs = |alloc: &&Alloc| {
         alloc.tasks.iter().any(|task| matches!(task.phase, TaskPhase::Running | TaskPhase::Stopping))
     };
-    let live: Vec<&Alloc> = allocs_of(state, &key).filter(|alloc| !alloc.is_terminal()).collect();
+    let live = live_allocs(state, &key);
     let running: Vec<&Alloc> = live.iter().copied().filter(runs).collect();
     match if running.is_empty() { &live } else { &running }.as_slice() {
         [one] => Ok(one),
@@ -182,7 +199,7 @@ fn ambiguous_job(state: &State, key: &JobKey, several: &[&Alloc]) -> Error {
 
 fn only_one<'s>(state: &'s State, key: &JobKey) -> Result<&'s Alloc, Error> {
     let all: Vec<&Alloc> = allocs_of(state, key).collect();
-    let live: Vec<&Alloc> = all.iter().copied().filter(|alloc| !alloc.is_terminal()).collect();
+    let live = live_allocs(state, key);
     match (live.as_slice(), all.as_slice()) {
         ([one], _) | ([], [one]) => Ok(one),
         ([], []) => {
@@ -191,6 +208,27 @@ fn only_one<'s>(state: &'s State, key: &JobKey) -> Result<&'s Alloc, Error> {
         }
         ([], several) | (several, _) => Err(ambiguous_job(state, key, several)),
     }
+}
+
+/// Returns whether an allocation is or was the occupant of its slot. This is false for a replacement, even an
+/// abandoned one.
+pub fn has_occupied_slot(alloc: &Alloc) -> bool {
+    match alloc.role {
+        Role::Occupant => true,
+        Role::Replacement(_) => false,
+        Role::Leaving => matches!(alloc.desired, Desired::Stop(reason) if reason != StopReason::Abandoned),
+    }
+}
+
+/// Returns the non-terminal allocations of a job that are not on hold. Of a slot with an occupant, returns only
+/// the occupant.
+fn live_allocs<'s>(state: &'s State, key: &JobKey) -> Vec<&'s Alloc> {
+    let mut live: Vec<&Alloc> =
+        allocs_of(state, key).filter(|one| !one.is_terminal() && !one.is_held()).collect();
+    let slot = |alloc: &'s Alloc| (&*alloc.group, alloc.index);
+    let occupied: BTreeSet<_> = live.iter().copied().filter(|alloc| alloc.is_occupant()).map(slot).collect();
+    live.retain(|alloc| alloc.is_occupant() || !occupied.contains(&slot(alloc)));
+    live
 }
 
 /// Returns all allocations of a job, including terminal ones.

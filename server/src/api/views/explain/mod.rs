@@ -4,6 +4,7 @@
 
 mod next;
 mod node;
+mod rollout;
 
 use std::sync::Arc;
 
@@ -40,6 +41,7 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
     let detail =
         if health_info.message.is_empty() { String::new() } else { format!(": {}", health_info.message) };
     let mut present = vec![version(record)];
+    present.extend(rollout::failure(state, record, now));
     present.extend(record.groups.iter().filter_map(|(group, group_state)| {
         let wait = group_state.wait.as_ref()?;
         let unplaced = RescheduleInfo::new(state, record, group)?.waiting()?;
@@ -58,7 +60,7 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
     rows.truncate(MAX_ALLOCS_EXPLAINED);
     for alloc in &rows {
         present.push(placed(state, alloc));
-        present.extend(status_lines(alloc));
+        present.extend(status_lines(state, alloc));
     }
     if omitted > 0 {
         present.push(ExplanationLine::new(
@@ -66,8 +68,9 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
             format!("and {omitted} more; `minijob status {name}` lists them"),
         ));
     }
-    let next = next_of_job(state, record);
-    let past = past(state, record.events.iter(), |event| is_notable_for_job(event.kind));
+    let mut next = next_of_job(state, record);
+    next.extend(rollout::notes(state, record, now));
+    let past = past(state, Some(record), record.events.iter(), |event| is_notable_for_job(event.kind));
     Explanation {
         headline: format!("{name} is {word}{detail}"),
         past: dedup_output(&present, past),
@@ -85,10 +88,10 @@ pub fn of_alloc(state: &State, alloc: &Alloc) -> Explanation {
     let node = node_name(state, alloc.node);
     let mut present = vec![placed(state, alloc)];
     present.extend(replaced(state, alloc));
-    present.extend(status_lines(alloc));
+    present.extend(status_lines(state, alloc));
     present.extend(drained(state, alloc));
     let next = next_of_alloc(state, alloc);
-    let past = past(state, state.events_of_job(&alloc.job), |event| {
+    let past = past(state, None, state.events_of_job(&alloc.job), |event| {
         event.subject.alloc == Some(alloc.id) && event.kind != EventKind::AllocPlaced
     });
     Explanation {
@@ -140,18 +143,20 @@ fn dedup_output(present: &[ExplanationLine], mut past: Vec<ExplanationLine>) -> 
     past
 }
 
-/// Returns the most recent events that `include` accepts, oldest first.
+/// Returns the most recent events that `include` accepts, oldest first. With `job`, output of its earlier versions
+/// is labeled.
 fn past<'e>(
     state: &State,
+    job: Option<&JobRecord>,
     events: impl Iterator<Item = &'e Arc<Event>>,
     include: impl Fn(&Event) -> bool,
 ) -> Vec<ExplanationLine> {
     let included: Vec<&Arc<Event>> = events.filter(|event| include(event)).collect();
     let skipped = included.len().saturating_sub(MAX_PAST_EVENTS);
-    let line = |event: &Arc<Event>| ExplanationLine {
-        at: Some(event.time),
-        text: super::event(state, event).message,
-        tail: event.tail.clone(),
+    let line = |event: &Arc<Event>| {
+        let version = job.and_then(|job| rollout::output_version(state, job, event)).unwrap_or_default();
+        let text = format!("{}{version}", super::event(state, event).message);
+        ExplanationLine { at: Some(event.time), text, tail: event.tail.clone() }
     };
     included.into_iter().skip(skipped).map(line).collect()
 }
@@ -201,11 +206,11 @@ fn placed(state: &State, alloc: &Alloc) -> ExplanationLine {
     };
     let of = match (reason.has_data, reason.preferred) {
         (true, _) => "; its data is on that node".to_owned(),
-        (_, true) => "; it was restarted on its previous node".to_owned(),
+        (_, true) => "; it stays on its previous node".to_owned(),
         _ => of,
     };
     let again = if reason.same_node { "; it had failed there, and no other node fits" } else { "" };
-    let text = format!("{} was placed on {node}{of}{again}", alloc.name());
+    let text = format!("{} was placed on {node}{of}{again}", rollout::label(state, alloc));
     ExplanationLine::new(Some(alloc.created_at), text)
 }
 
@@ -226,7 +231,14 @@ fn replaced(state: &State, alloc: &Alloc) -> Option<ExplanationLine> {
     let how = match (before.desired, before.state) {
         _ if before.lost => format!("was lost with node {node}"),
         (Desired::Run, _) if !before.is_terminal() => {
-            format!("keeps running on the draining node {node} until this allocation is healthy")
+            let on = if state.nodes.is_draining(before.node) { "the draining node " } else { "" };
+            match alloc.is_active() {
+                true => format!(
+                    "keeps running on {on}{node} until this allocation is {}",
+                    rollout::awaited_state(alloc)
+                ),
+                false => format!("keeps running on {on}{node}"),
+            }
         }
         (Desired::Stop(StopReason::Drained), _) => format!("was stopped because node {node} was drained"),
         (Desired::Stop(reason), _) => {
@@ -251,18 +263,12 @@ fn drained(state: &State, alloc: &Alloc) -> Option<ExplanationLine> {
     Some(ExplanationLine::new(Some(drain.started_at), text))
 }
 
-/// Describes what happens next to an allocation that is migrating or on a draining node.
+/// Describes what happens next to an allocation that is on a draining node.
 fn next_for_drain(state: &State, record: Option<&Arc<JobRecord>>, alloc: &Alloc) -> Option<ExplanationLine> {
     if !alloc.is_active() {
         return None;
     }
     let record = record?;
-    let replacement = record.occupant_of(&alloc.group, alloc.index).filter(|id| *id != alloc.id);
-    if let Some(new) = replacement.and_then(|id| state.allocs.get(id)) {
-        let node = node_name(state, new.node);
-        let text = format!("it will stop when its replacement {} on {node} is healthy", new.id);
-        return Some(ExplanationLine::new(None, text));
-    }
     let node = state.nodes.get(&alloc.node)?;
     let drain = node.drain.as_ref().filter(|_| node.is_draining())?;
     let group = record.current().job.groups.get(&*alloc.group)?;
@@ -298,8 +304,8 @@ fn cause(alloc: &Alloc) -> String {
 }
 
 /// Describes the current state of an allocation and its tasks.
-fn status_lines(alloc: &Alloc) -> Vec<ExplanationLine> {
-    let name = alloc.name();
+fn status_lines(state: &State, alloc: &Alloc) -> Vec<ExplanationLine> {
+    let name = rollout::label(state, alloc);
     let mut lines = Vec::new();
     if let Desired::Stop(reason) = alloc.desired {
         let text =

@@ -7,7 +7,7 @@ use server_core::health::{NextAttempt, RescheduleInfo, live};
 use server_core::state::{Alloc, FailedSlot, GroupState, JobRecord, State};
 
 use super::super::fence;
-use super::{MAX_ALLOCS_EXPLAINED, attempt_label, next_for_drain};
+use super::{MAX_ALLOCS_EXPLAINED, attempt_label, next_for_drain, rollout};
 
 pub(super) fn next_of_job(state: &State, record: &JobRecord) -> Vec<ExplanationLine> {
     let name = &record.key.name;
@@ -55,6 +55,9 @@ pub(super) fn next_of_alloc(state: &State, alloc: &Alloc) -> Vec<ExplanationLine
         return vec![ExplanationLine::new(None, start)];
     }
     let present = record.and_then(|record| record.filled.get(&alloc.group)?.get(&alloc.index).copied());
+    if let Some(text) = record.and_then(|record| rollout::next_in_slot(state, record, alloc)) {
+        return vec![ExplanationLine::new(None, text)];
+    }
     if let Some(next) = next_for_drain(state, record, alloc) {
         return vec![next];
     }

@@ -64,7 +64,7 @@ pub fn of_node(state: &State, record: &NodeRecord, now: Timestamp) -> Explanatio
         )],
     };
     let events = state.events.of_node(record.identity.id);
-    let past = past(state, events, |_: &Event| true);
+    let past = past(state, None, events, |_: &Event| true);
     Explanation { name, headline, past, present, next, revision: state.revision }
 }
 

@@ -150,7 +150,12 @@ fn start_failure_on_only_node_shows_no_retry() {
     let mut world = World::new(1);
     world.put(&job("web", 1));
     let id = world.place("web", 0, 1);
-    let reason = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
+    let reason = ExitReason::StartFailed {
+        job_fault: true,
+        step: "exec".into(),
+        errno: 2,
+        message: "no such file".into(),
+    };
     let last_exit = Some(task_exit(reason, world.now, Duration::ZERO));
     world.report(id, AllocState::Failed, vec![TaskStatus { last_exit, ..failed(&world, TaskPhase::Ended) }]);
     world.advance(60);

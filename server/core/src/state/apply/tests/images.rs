@@ -71,7 +71,7 @@ fn image_update_creates_a_revertible_version() {
     assert_eq!(current_digests(&world), digests("web:1", "two"));
     // A submission that resolved the digest before the update does not undo it.
     assert_eq!(apply_write(&mut world, put(pinned_job("web:1", "one"))), (false, 2));
-    assert_eq!(apply_write(&mut world, Kind::RevertJob { key: key(), to: JobVersion(1) }), (true, 3));
+    assert_eq!(apply_write(&mut world, Kind::RevertJob { key: key(), to: Some(JobVersion(1)) }), (true, 3));
     assert_eq!(current_digests(&world), digests("web:1", "one"));
 }
 

@@ -53,6 +53,7 @@ fn status(
         started_at: None,
         last_exit,
         health: None,
+        templates_changed: false,
     };
     AllocStatus { id, seq, state, tasks: vec![task] }
 }

@@ -19,6 +19,8 @@ fn plan_is_rejected_run_by_run() {
             run(a, Generation(1), 0, 1),
             run(b, Generation(1), 1, 200),
         ],
+        fallback: None,
+        replacement: None,
     };
     let applied = world.plan(Plan { items: vec![item], ..Plan::default() });
     let Outcome::Planned { rejected } = &applied.outcome else { panic!("{applied:?}") };
@@ -124,6 +126,8 @@ fn plan_does_not_overfill_group_after_lost_alloc_returns() {
             count: 1,
             reason: PlaceReason::default(),
         }],
+        fallback: None,
+        replacement: None,
     };
     world.register(
         number,

@@ -58,8 +58,12 @@ fn permanent_start_failure_excludes_the_node() {
     world.put(job("web", 1));
     world.settle();
     let id = world.live("web")[0];
-    let failed =
-        ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "/nope: no such file".into() };
+    let failed = ExitReason::StartFailed {
+        step: "exec".into(),
+        errno: 2,
+        message: "/nope: no such file".into(),
+        job_fault: true,
+    };
     world.report(0, status(id, 1, AllocState::Failed, TaskPhase::Ended, Some(failed)));
     world.advance(600_000);
     world.settle();
@@ -92,8 +96,12 @@ fn transient_start_failure_does_not_exclude_the_node() {
     world.put(job("web", 1));
     world.settle();
     let id = world.live("web")[0];
-    let full =
-        ExitReason::StartFailed { step: "log".into(), errno: 28, message: "no space left on device".into() };
+    let full = ExitReason::StartFailed {
+        step: "log".into(),
+        errno: 28,
+        message: "no space left on device".into(),
+        job_fault: true,
+    };
     world.report(0, status(id, 1, AllocState::Failed, TaskPhase::Ended, Some(full)));
     world.advance(6000);
     world.settle();
@@ -111,7 +119,12 @@ fn failure_event_names_the_first_failed_task() {
         let one = status(id, 1, AllocState::Failed, TaskPhase::Ended, None);
         TaskStatus { name: name.into(), last_exit: Some(end), ..one.tasks[0].clone() }
     };
-    let missing = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
+    let missing = ExitReason::StartFailed {
+        step: "exec".into(),
+        errno: 2,
+        message: "no such file".into(),
+        job_fault: true,
+    };
     let tasks = vec![
         end("after", 9, missing),
         end("beside", 6, ExitReason::Stopped),

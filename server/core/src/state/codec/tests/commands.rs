@@ -105,7 +105,7 @@ fn whole_job() -> impl Strategy<Value = Job> {
 fn status() -> impl Strategy<Value = AllocStatus> {
     let state = proptest::sample::select(vec![
         AllocState::Pending,
-        AllocState::Preparing,
+        AllocState::Prepared,
         AllocState::Starting,
         AllocState::Running,
         AllocState::Stopping,
@@ -144,13 +144,14 @@ fn task_status() -> impl Strategy<Value = TaskStatus> {
             started_at: started_at.map(Timestamp),
             last_exit,
             health: None,
+            templates_changed: false,
         },
     )
 }
 
 fn reason() -> impl Strategy<Value = ExitReason> {
     let failed = ("[a-z]{1,5}", any::<i32>(), "\\PC{0,9}")
-        .prop_map(|(step, errno, message)| ExitReason::StartFailed { step, errno, message });
+        .prop_map(|(step, errno, message)| ExitReason::StartFailed { step, errno, message, job_fault: true });
     let plain = vec![
         ExitReason::Oom,
         ExitReason::Stopped,
@@ -167,7 +168,7 @@ fn reason() -> impl Strategy<Value = ExitReason> {
     ]
 }
 
-fn plan() -> impl Strategy<Value = Plan> {
+fn plan_run() -> impl Strategy<Value = PlanRun> {
     let scores = [
         DecidingScore::Affinity,
         DecidingScore::Spread,
@@ -191,7 +192,7 @@ fn plan() -> impl Strategy<Value = Plan> {
             runner_up,
         },
     );
-    let run = (1u64.., any::<u64>(), any::<u32>(), any::<u32>(), reason).prop_map(
+    (1u64.., any::<u64>(), any::<u32>(), any::<u32>(), reason).prop_map(
         |(node, generation, first_index, count, reason)| PlanRun {
             node: NodeId(node),
             generation: Generation(generation),
@@ -199,9 +200,14 @@ fn plan() -> impl Strategy<Value = Plan> {
             count,
             reason,
         },
-    );
-    let item = (key(), any::<u64>(), "[a-z]{1,5}", vec(run, 0..3))
-        .prop_map(|(job, version, group, runs)| PlanItem { job, version: JobVersion(version), group, runs });
+    )
+}
+
+fn plan() -> impl Strategy<Value = Plan> {
+    let item =
+        (key(), any::<u64>(), "[a-z]{1,5}", vec(plan_run(), 0..3)).prop_map(|(job, version, group, runs)| {
+            PlanItem { job, version: JobVersion(version), group, runs, fallback: None, replacement: None }
+        });
     let reasons = [
         StopReason::JobStopped,
         StopReason::ScaledDown,
@@ -209,7 +215,7 @@ fn plan() -> impl Strategy<Value = Plan> {
         StopReason::NodeLost,
         StopReason::Restarted,
         StopReason::Drained,
-        StopReason::MigrationAborted,
+        StopReason::Abandoned,
         StopReason::TemplateChanged,
     ];
     let stop = (1u64.., proptest::sample::select(reasons.to_vec()))
@@ -225,15 +231,24 @@ fn plan() -> impl Strategy<Value = Plan> {
             message,
         },
     );
-    let lists = (vec(item, 0..3), vec(stop, 0..3), vec(update, 0..3), vec(wait, 0..3));
-    (any::<u64>(), any::<u64>(), lists).prop_map(|(leader_epoch, seq, (items, stops, updates, waits))| Plan {
-        leader_epoch: Revision(leader_epoch),
-        seq,
-        items,
-        stops,
-        updates,
-        waits,
-    })
+    let step = (key(), 1u64..).prop_map(|(job, id)| crate::state::PlanStep {
+        job,
+        version: JobVersion(id),
+        seen: Revision(id),
+        step: crate::state::RolloutStep::HandOver(AllocId(id)),
+    });
+    let lists = (vec(step, 0..3), vec(item, 0..3), vec(stop, 0..3), vec(update, 0..3), vec(wait, 0..3));
+    (any::<u64>(), any::<u64>(), lists).prop_map(
+        |(leader_epoch, seq, (steps, items, stops, updates, waits))| Plan {
+            steps,
+            leader_epoch: Revision(leader_epoch),
+            seq,
+            items,
+            stops,
+            updates,
+            waits,
+        },
+    )
 }
 
 fn identity() -> impl Strategy<Value = NodeIdentity> {
@@ -377,12 +392,16 @@ fn operator_command() -> impl Strategy<Value = Kind> {
             count
         }),
         key().prop_map(|key| Kind::StartJob { key }),
-        (key(), any::<u64>()).prop_map(|(key, to)| Kind::RevertJob { key, to: JobVersion(to) }),
+        (key(), any::<Option<u64>>()).prop_map(|(key, to)| Kind::RevertJob { key, to: to.map(JobVersion) }),
         (key(), any::<bool>()).prop_map(|(key, at_once)| Kind::RestartJob { key, at_once }),
         (key(), any::<bool>(), btree_map("[a-z]{1,3}:1", "sha256:[0-9a-f]{4}", 0..3))
             .prop_map(|(key, at_once, digests)| Kind::RenewImages { key, at_once, digests }),
         (1u64..).prop_map(|alloc| Kind::RestartAlloc { alloc: AllocId(alloc) }),
-        vec(1u64.., 0..3).prop_map(|ids| Kind::RestartForTemplates(ids.into_iter().map(AllocId).collect())),
+        (key(), any::<Option<u64>>()).prop_map(|(key, version)| Kind::ChangeDeployment {
+            key,
+            version: version.map(JobVersion),
+            action: crate::state::DeploymentAction::Promote
+        }),
         (key(), option::of("[a-z]{0,5}"), option::of(0u32..3), option::of(1u64..))
             .prop_map(|(key, group, index, to)| Kind::RebindVolume { key, group, index, to: to.map(NodeId) }),
         (1u64.., drain_step()).prop_map(|(node, step)| Kind::DrainNode { node: NodeId(node), step }),

@@ -185,7 +185,7 @@ fn apply_job_command(world: &mut World, name: &str, choice: usize, number: u32) 
     world.apply(match choice {
         0 => Kind::ScaleJob { key, group: String::new(), count: number },
         1 => Kind::StartJob { key },
-        2 => Kind::RevertJob { key, to: proto::ids::JobVersion(u64::from(number)) },
+        2 => Kind::RevertJob { key, to: Some(proto::ids::JobVersion(u64::from(number))) },
         3 => Kind::RestartJob { key, at_once: true },
         _ => Kind::RestartJob { key, at_once: false },
     });
@@ -195,7 +195,12 @@ fn apply_job_command(world: &mut World, name: &str, choice: usize, number: u32) 
 fn end(world: &mut World, at: usize, code: i32, permanent: bool) {
     let live: Vec<AllocId> = world.state.jobs.iter().flat_map(|(_, job)| job.live.iter().copied()).collect();
     let Some(alloc) = live.get(at).and_then(|id| world.state.allocs.get(*id)).cloned() else { return };
-    let failed = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
+    let failed = ExitReason::StartFailed {
+        step: "exec".into(),
+        errno: 2,
+        message: "no such file".into(),
+        job_fault: true,
+    };
     let reason = if permanent { failed } else { ExitReason::Exit(code) };
     let state = if reason.is_success() { AllocState::Complete } else { AllocState::Failed };
     let end = TaskExit { reason, at: Timestamp(7), ran: Default::default(), tail: "last words\n".into() };
@@ -209,6 +214,7 @@ fn end(world: &mut World, at: usize, code: i32, permanent: bool) {
         started_at: Some(Timestamp(5)),
         last_exit: Some(end),
         health: None,
+        templates_changed: false,
     };
     let status = AllocStatus { id: alloc.id, seq: alloc.reported.1 + 1, state, tasks: vec![task] };
     world.report_on(alloc.node, status);

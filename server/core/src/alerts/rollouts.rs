@@ -1,0 +1,57 @@
+//! Alert conditions for failed deployments and halted rollouts.
+//!
+//! They have subjects of their own, so that an open one never hides a later failure of the job itself.
+
+use std::time::Duration;
+
+use proto::model::{Alert, AlertKind, DeploymentStatus};
+use proto::time::Timestamp;
+
+use super::conditions::{Condition, new_alert, truncate_tail};
+use crate::health::{deployment_view, halt_message, reported_halts};
+use crate::state::{Halt, JobRecord, State};
+
+/// How long the alert about a rollback stays open if no later deployment succeeds.
+const ROLLBACK_ALERT_TIME: Duration = Duration::from_secs(24 * 3600);
+
+/// Returns the conditions of a job's deployment and rollouts.
+pub(super) fn conditions<'s>(
+    state: &'s State,
+    record: &'s JobRecord,
+    now: Timestamp,
+) -> impl Iterator<Item = Condition> + 's {
+    let halted = reported_halts(state, record).map(|(group, halt)| halted_rollout(record, group, halt));
+    failed_deployment(state, record, now).into_iter().chain(halted).map(|mut alert| {
+        (alert.namespace, alert.job) = (Some(record.key.namespace.clone()), Some(record.key.name.clone()));
+        Condition { job_alerts: record.current().job.alerts.clone(), ..alert.into() }
+    })
+}
+
+fn failed_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Option<Alert> {
+    let version = record.version(record.failed_version?)?;
+    let (deployment, key) = (&version.deployment, &record.key);
+    let failure = deployment.failure.as_ref()?;
+    let since = deployment.ended_at.unwrap_or(deployment.progress_at);
+    let kind = match deployment.status {
+        DeploymentStatus::RolledBack if now.since(since) >= ROLLBACK_ALERT_TIME => return None,
+        DeploymentStatus::RolledBack => AlertKind::RolledBack,
+        _ => AlertKind::DeploymentFailed,
+    };
+    let view = deployment_view(state, record, version, now);
+    let subject = format!("deployment {}/{} v{}", key.namespace, key.name, version.version);
+    let mut alert = new_alert(kind, subject, since, format!("{key}: {}: {}", view.message, failure.message));
+    alert.details = view.notes;
+    alert.tail = truncate_tail(&failure.tail).to_owned();
+    alert.next = format!("minijob deployment status {key} {}", version.version);
+    Some(alert)
+}
+
+fn halted_rollout(record: &JobRecord, group: &str, halt: &Halt) -> Alert {
+    let key = &record.key;
+    let summary = halt_message(record, group, halt);
+    let subject = format!("rollout {}/{} {group}", key.namespace, key.name);
+    let mut alert = new_alert(AlertKind::RolloutHalted, subject, halt.since, summary);
+    alert.tail = truncate_tail(&halt.failure.tail).to_owned();
+    alert.next = format!("minijob events {key}");
+    alert
+}

@@ -1,0 +1,195 @@
+//! Describes a deployment for users. The API, `status` and alerts share these texts.
+
+use std::collections::BTreeMap;
+
+use proto::model::DeploymentStatus;
+use proto::time::{Timestamp, millis};
+use proto::view::{DeploymentView, GroupDeploymentView};
+
+use crate::format::one_line;
+use crate::scheduler::desired_slots;
+use crate::state::{Cause, GroupDeployment, Halt, JobRecord, State, VersionRecord};
+
+/// Builds the view of a version's deployment. Scans the job's allocations if the deployment is active.
+#[must_use]
+pub fn deployment_view(
+    state: &State,
+    record: &JobRecord,
+    version: &VersionRecord,
+    now: Timestamp,
+) -> DeploymentView {
+    let (deployment, now) = (&version.deployment, now.max(state.now));
+    let is_current = version.version == record.current().version;
+    let covered = version.job.groups.iter().filter(|(name, spec)| {
+        !spec.kind.is_batch() && (!deployment.is_gated() || deployment.groups.contains_key(*name))
+    });
+    let groups = covered.map(|(name, _)| (name.clone(), group_view(state, record, version, name, now)));
+    let mut view = DeploymentView {
+        namespace: record.key.namespace.clone(),
+        job: record.key.name.clone(),
+        version: version.version,
+        status: deployment.status,
+        message: String::new(),
+        health_gated: deployment.is_gated(),
+        started_at: version.at,
+        ended_at: deployment.ended_at,
+        fallback: deployment.fallback,
+        rollback_of: deployment.rollback_of,
+        failure: deployment.failure.clone(),
+        notes: Vec::new(),
+        awaiting_promotion: is_current && state.awaits_promotion(record, now),
+        groups: groups.collect(),
+    };
+    // The following version may have been pruned.
+    let next = record.versions.iter().find(|it| it.version > version.version).map(|it| it.deployment.status);
+    view.message = message(&view, next);
+    if deployment.is_gated() && deployment.status == DeploymentStatus::Running {
+        // The job stays healthy while its new version waits, so nothing else would show the reason.
+        let mut waits = deployment.groups.keys().filter_map(|name| record.group(name)?.wait.as_ref());
+        view.message.extend(waits.next().map(|wait| format!("; {}", one_line(&wait.message))));
+    }
+    view.notes = notes(state, record, version, &view);
+    view
+}
+
+fn group_view(
+    state: &State,
+    record: &JobRecord,
+    version: &VersionRecord,
+    name: &str,
+    now: Timestamp,
+) -> GroupDeploymentView {
+    let (deployment, none) = (&version.deployment, GroupDeployment::default());
+    let progress = deployment.groups.get(name).unwrap_or(&none);
+    let is_current = version.version == record.current().version;
+    let spec = version.job.groups.get(name);
+    let desired = match spec {
+        Some(spec) if !spec.kind.is_per_node() => spec.count,
+        _ if is_current => desired_slots(state, record, name).slots,
+        _ => progress.healthy_at_start.max(progress.updated),
+    };
+    let (updated, healthy_canaries) = match deployment.status {
+        status if status.is_active() => state.updated_counts(record, name, now),
+        DeploymentStatus::Successful if !deployment.is_gated() => (desired, 0),
+        _ => (progress.updated, 0),
+    };
+    // A failed deployment stops counting when the next version is submitted.
+    let until = record.version(version.version.next()).map_or(now, |next| next.at);
+    let ongoing = progress.down_since.map(|since| until.since(since)).unwrap_or_default();
+    GroupDeploymentView {
+        desired,
+        updated,
+        canaries: if deployment.status.is_active() { record.canaries(name) } else { progress.canaries },
+        healthy_canaries,
+        downtime_ms: millis(progress.downtime + ongoing),
+        down: is_current && !record.stopped && progress.down_since.is_some(),
+    }
+}
+
+/// `next` is the status of the following version, if there is one.
+fn message(view: &DeploymentView, next: Option<DeploymentStatus>) -> String {
+    let sum = |count: fn(&GroupDeploymentView) -> u32| total(&view.groups, count);
+    let version = view.version;
+    let progress = match sum(|group| group.canaries) {
+        0 => format!("{} of {} updated", sum(|group| group.updated), sum(|group| group.desired)),
+        canaries => format!("{} of {canaries} canaries healthy", sum(|group| group.healthy_canaries)),
+    };
+    match (view.status, view.rollback_of) {
+        (DeploymentStatus::Running, _) if view.awaiting_promotion => {
+            format!("deploying v{version}: {progress}, waiting for promotion")
+        }
+        (DeploymentStatus::Running, Some(failed)) => format!("rolling back v{failed}: {progress}"),
+        (DeploymentStatus::Running, None) => format!("deploying v{version}: {progress}"),
+        (DeploymentStatus::Paused, _) if view.failure.is_some() => format!("v{version} failed and is paused"),
+        (DeploymentStatus::Paused, _) => format!("deployment of v{version} is paused: {progress}"),
+        (DeploymentStatus::Successful, Some(failed)) => {
+            format!("v{version} is stable; it rolled back v{failed}")
+        }
+        (DeploymentStatus::Successful, None) => format!("v{version} is stable"),
+        (DeploymentStatus::Failed, Some(failed)) => format!("the rollback of v{failed} failed and is halted"),
+        (DeploymentStatus::Failed, None) => format!("v{version} failed and is halted"),
+        (DeploymentStatus::RolledBack, _) => {
+            let fallback = view.fallback.unwrap_or_default();
+            match next {
+                Some(DeploymentStatus::Failed) => {
+                    format!("v{version} failed, and so did its rollback to v{fallback}")
+                }
+                _ => format!("v{version} failed and was rolled back to v{fallback}"),
+            }
+        }
+        (DeploymentStatus::Superseded, _) if next.is_none() => {
+            format!("v{version} was stopped before it was stable")
+        }
+        (DeploymentStatus::Superseded, _) => format!("v{version} was superseded by v{}", version.next()),
+    }
+}
+
+fn total(groups: &BTreeMap<String, GroupDeploymentView>, count: fn(&GroupDeploymentView) -> u32) -> u32 {
+    groups.values().map(count).fold(0, u32::saturating_add)
+}
+
+fn notes(state: &State, record: &JobRecord, version: &VersionRecord, view: &DeploymentView) -> Vec<String> {
+    let (deployment, key) = (&version.deployment, &record.key);
+    let is_current = version.version == record.current().version;
+    let is_step = |name: &&String| version.job.groups.get(*name).is_some_and(|spec| spec.kind.is_batch());
+    let steps: Vec<String> =
+        deployment.groups.keys().filter(is_step).map(|name| format!("`{name}`")).collect();
+    let mut notes = Vec::new();
+    if view.failure.is_some() && !steps.is_empty() {
+        notes
+            .push(format!("A rollback does not undo what the migration step {} has done.", steps.join(", ")));
+    } else if deployment.skips_steps && deployment.rollback_of.is_none() {
+        notes.push(
+            "A rollback does not undo migrations, and does not run the migration steps again.".to_owned(),
+        );
+    }
+    if view.failure.is_some() && deployment.has_written_data && deployment.fallback.is_some() {
+        notes.push(match view.status {
+            DeploymentStatus::RolledBack => "The failed version ran on a writable volume. The rollback does not undo its changes there.",
+            _ => "The new version has run on a writable volume and may have upgraded the data, so it was not rolled back.",
+        }.to_owned());
+    }
+    if !is_current || record.stopped {
+        return notes;
+    }
+    let halts = view.groups.keys().flat_map(|name| state.halts(record, name));
+    let halts = halts.filter(|halt| halt.cause == Cause::Deployment && view.status.is_active());
+    notes.extend(halts.map(|halt| format!("Retrying after a failed attempt: {}.", halt.failure.message)));
+    let resume = format!("`minijob deployment resume {key}`");
+    notes.extend(match view.status {
+        DeploymentStatus::Paused if view.failure.is_some() => {
+            Some(format!("Submit a corrected job file, roll back with `minijob revert {key}`, or try again with {resume}."))
+        }
+        DeploymentStatus::Paused => Some(format!("Continue with {resume}.")),
+        DeploymentStatus::Failed if view.fallback.is_some() => {
+            Some(format!("Submit a corrected job file, or roll back with `minijob revert {key}`."))
+        }
+        DeploymentStatus::Failed => Some(format!("Fix the cause, then run `minijob restart {key}`.")),
+        _ if view.awaiting_promotion => Some(format!(
+            "Continue with `minijob deployment promote {key}`, or roll back with `minijob deployment fail {key}`."
+        )),
+        _ => None,
+    });
+    notes
+}
+
+/// Returns the first halted rollout of each group that no deployment reports.
+pub(crate) fn reported_halts<'s>(
+    state: &'s State,
+    record: &'s JobRecord,
+) -> impl Iterator<Item = (&'s str, &'s Halt)> {
+    let is_reported =
+        |halt: &&Halt| halt.cause != Cause::Deployment || record.current().deployment.is_successful();
+    let groups = record.groups.keys();
+    groups.filter_map(move |group| Some((group.as_str(), state.halts(record, group).find(is_reported)?)))
+}
+
+pub(crate) fn halt_message(record: &JobRecord, group: &str, halt: &Halt) -> String {
+    let purpose = match halt.cause {
+        Cause::Drain => "move off a draining node",
+        Cause::Deployment => "be updated",
+        Cause::Template => "be restarted for a changed template",
+    };
+    let name = proto::names::group_name(&record.key.to_string(), group);
+    format!("{name} cannot {purpose}, so the old allocations keep running: {}", halt.failure.message)
+}

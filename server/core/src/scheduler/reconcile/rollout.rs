@@ -1,0 +1,390 @@
+//! Replaces running allocations a few at a time, for a new version, a drain or a changed template.
+//!
+//! `docs/design/deployments.md` describes the roles, the two orders and the healthy minimum.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::ids::AllocId;
+use proto::model::{AllocState, DeploymentStatus, Desired, Migrate, Order, StopReason};
+use proto::time::Timestamp;
+
+use super::group::GroupView;
+use super::{GroupDiff, Replace, SlotRequest};
+use crate::state::{Alloc, Cause, PlanStop, Replacement, RolloutStep, State};
+
+/// The next step for a replacement.
+enum Verdict {
+    HandOver,
+    Abandon,
+    Wait,
+}
+
+impl<'a> GroupView<'a> {
+    /// Hands over the slots whose replacement is ready, and abandons the replacements that are no longer needed.
+    pub(super) fn advance_replacements(&mut self, state: &State, diff: &mut GroupDiff, now: Timestamp) {
+        if self.replacements.is_empty() {
+            return;
+        }
+        let mut counted =
+            self.active.iter().filter(|it| self.counts(state, it, Cause::Deployment, now)).count();
+        let occupants = self.active.iter().chain(&self.stopping);
+        let occupants: BTreeMap<u32, &'a Alloc> = occupants.map(|alloc| (alloc.index, *alloc)).collect();
+        let active: BTreeSet<AllocId> = self.active.iter().map(|alloc| alloc.id).collect();
+        let mut replaced = BTreeSet::new();
+        for new in std::mem::take(&mut self.replacements) {
+            let Some(replacement) = new.replacement() else { continue };
+            let occupant = occupants.get(&new.index).copied();
+            let old = occupant.filter(|old| active.contains(&old.id));
+            let verdict = match old {
+                _ if !self.is_wanted(state, new, replacement) => Verdict::Abandon,
+                Some(old) => self.verdict_beside(state, (old, new), replacement, counted, now),
+                None => self.verdict_alone(state, occupant, new, replacement, now),
+            };
+            match verdict {
+                Verdict::Wait => {
+                    self.watch_deadline(state, new, replacement.cause, diff, now);
+                    self.replacements.push(new);
+                }
+                Verdict::Abandon => {
+                    diff.stop.push(PlanStop { alloc: new.id, reason: StopReason::Abandoned });
+                    self.leaving.push(new);
+                }
+                Verdict::HandOver => {
+                    diff.steps.push(RolloutStep::HandOver(new.id));
+                    counted -=
+                        usize::from(old.is_some_and(|old| self.counts(state, old, Cause::Deployment, now)));
+                    replaced.extend(occupant.map(|old| old.id));
+                    if new.is_held() {
+                        self.replacements.push(new);
+                    } else {
+                        counted += usize::from(self.counts(state, new, Cause::Deployment, now));
+                        self.active.push(new);
+                    }
+                }
+            }
+        }
+        let held: BTreeSet<u32> = self.replacements.iter().map(|new| new.index).collect();
+        let gone: Vec<&Alloc> = self.active.extract_if(.., |old| replaced.contains(&old.id)).collect();
+        self.stopping.retain(|old| !replaced.contains(&old.id));
+        for old in gone {
+            if held.contains(&old.index) { self.stopping.push(old) } else { self.leaving.push(old) }
+        }
+    }
+
+    /// Returns whether a replacement still has the specification that its slot should get.
+    fn is_wanted(&self, state: &State, new: &Alloc, replacement: Replacement) -> bool {
+        let has_version = match replacement.cause {
+            Cause::Deployment => self.is_current(new),
+            Cause::Drain | Cause::Template => self.record.matches_slot(new),
+        };
+        // A fresh attempt renders the templates again, and avoids a node that has begun to drain. It is not
+        // worth it for a replacement that is about to take over.
+        let is_waiting = !new.healthy || replacement.is_canary || self.is_paused(replacement.cause);
+        let is_stale = |cause| is_waiting && state.needs_replacement(self.record, new, cause);
+        let is_done = self.group_state.done.contains(&new.index);
+        has_version && !is_done && !is_stale(Cause::Template) && (new.is_held() || !is_stale(Cause::Drain))
+    }
+
+    /// Decides about a replacement whose slot has an active occupant. `counted` occupants count as healthy.
+    fn verdict_beside(
+        &self,
+        state: &State,
+        (old, new): (&Alloc, &Alloc),
+        Replacement { cause, order, is_canary }: Replacement,
+        counted: usize,
+        now: Timestamp,
+    ) -> Verdict {
+        let is_needed = state.needs_replacement(self.record, old, cause);
+        let is_held = order == Order::StopFirst;
+        let has_other_occupant = new.previous != Some(old.id) && (is_held || old.fence.is_some());
+        // A healthy replacement may as well finish, even if its drain was canceled.
+        if has_other_occupant || !(is_needed || (cause == Cause::Drain && new.healthy)) {
+            return Verdict::Abandon;
+        }
+        if cause == Cause::Deployment && self.deployment.failure.is_some() && old.healthy {
+            return Verdict::Abandon;
+        }
+        let is_ready = match order {
+            Order::StopFirst => new.state == AllocState::Prepared,
+            Order::StartFirst if !old.healthy && self.is_expendable(old, cause) => new.healthy,
+            Order::StartFirst => self.is_proven(state, new, cause, now),
+        };
+        let others = counted - usize::from(self.counts(state, old, Cause::Deployment, now));
+        let keeps_minimum = match order {
+            _ if !old.healthy => true,
+            Order::StartFirst => cause != Cause::Deployment || others + 1 >= self.target,
+            Order::StopFirst => others + self.policy(cause).max_parallel as usize >= self.target,
+        };
+        let is_allowed = !is_canary && !self.is_paused(cause);
+        if is_ready && keeps_minimum && is_allowed { Verdict::HandOver } else { Verdict::Wait }
+    }
+
+    /// Decides about a replacement whose slot is empty or has the `stopping` occupant.
+    fn verdict_alone(
+        &self,
+        state: &State,
+        stopping: Option<&Alloc>,
+        new: &Alloc,
+        Replacement { cause, order, is_canary }: Replacement,
+        now: Timestamp,
+    ) -> Verdict {
+        if order == Order::StopFirst {
+            let is_handed_over = |old: &Alloc| {
+                new.previous == Some(old.id) && old.desired == Desired::Stop(cause.stop_reason())
+            };
+            return if stopping.is_some_and(is_handed_over) { Verdict::Wait } else { Verdict::Abandon };
+        }
+        // `Run` means that this decision stops the occupant.
+        let is_removed = |old: &Alloc| {
+            let is_surplus =
+                matches!(old.desired, Desired::Stop(StopReason::ScaledDown | StopReason::NodeUnsuitable));
+            is_surplus || old.desired == Desired::Run || old.fence.is_some()
+        };
+        let others = self.active.len() + self.stopping.len() - usize::from(stopping.is_some());
+        let is_full = !self.group.kind.is_per_node() && others >= self.target;
+        if is_full || stopping.is_some_and(is_removed) {
+            return Verdict::Abandon;
+        }
+        let has_won = self.is_proven(state, new, cause, now) && !self.is_paused(cause);
+        if !is_canary && (has_won || self.record.matches_slot(new)) {
+            Verdict::HandOver
+        } else {
+            Verdict::Wait
+        }
+    }
+
+    /// Times out an allocation that has missed its `healthy_deadline`, or wakes the group when it is due.
+    pub(super) fn watch_deadline(
+        &self,
+        state: &State,
+        alloc: &Alloc,
+        cause: Cause,
+        diff: &mut GroupDiff,
+        now: Timestamp,
+    ) {
+        let policy = self.policy(cause);
+        if let Some(at) = state.proven_at(alloc, policy.min_healthy_time).filter(|at| *at > now) {
+            diff.wake_by(at);
+        }
+        let has_passed = alloc.passing_since.is_some_and(|since| since.plus(policy.min_healthy_time) <= now);
+        if has_passed || (alloc.is_held() && alloc.state == AllocState::Prepared) || self.is_paused(cause) {
+            return;
+        }
+        let deadline = alloc.awaited_since.max(self.deployment.resumed_at).plus(policy.healthy_deadline);
+        if deadline > now {
+            diff.wake_by(deadline);
+        } else if !alloc.is_occupant() || alloc.has_started() {
+            diff.steps.push(RolloutStep::TimeOut(alloc.id));
+        }
+    }
+
+    /// Requests replacements for the occupants that need one, as far as the limits allow. `may_deploy` is false
+    /// while the new version waits for a dependency.
+    pub(super) fn begin_replacements(
+        &self,
+        state: &State,
+        may_deploy: bool,
+        diff: &mut GroupDiff,
+        now: Timestamp,
+    ) {
+        let mut candidates: BTreeMap<Cause, Vec<&Alloc>> = BTreeMap::new();
+        for old in self.active.iter().copied().filter(|old| old.is_occupant()) {
+            if let Some(cause) = self.cause_of(state, old, may_deploy)
+                && self.record.replacement_of(self.name, old.index).is_none()
+            {
+                candidates.entry(cause).or_default().push(old);
+            }
+        }
+        let canaries = self.record.canaries(self.name) as usize;
+        if canaries > 0 && may_deploy && self.deployment.status == DeploymentStatus::Running {
+            self.begin_canaries(state, canaries, diff, now);
+        }
+        for (cause, mut occupants) in candidates {
+            let drain_began =
+                |old: &Alloc| state.nodes.get(&old.node)?.drain.as_ref().map(|it| it.started_at);
+            occupants.sort_by_key(|old| (old.healthy, drain_began(old), old.index));
+            let (mut busy, mut replacing) = self.busy_slots(state, cause, diff, now);
+            let has_unproven = self.has_unproven(state, now);
+            for old in occupants {
+                let is_swap = cause != Cause::Deployment && self.order_for(old) == Order::StartFirst;
+                let in_progress = if is_swap { replacing } else { busy };
+                let is_allowed = match old.healthy || cause == Cause::Drain {
+                    true => in_progress < self.policy(cause).max_parallel as usize,
+                    false => self.is_expendable(old, cause) || !has_unproven,
+                };
+                if is_allowed && self.request_replacement(state, old, (cause, false), diff, now) {
+                    (busy, replacing) =
+                        (busy + usize::from(old.healthy || cause == Cause::Drain), replacing + 1);
+                }
+            }
+        }
+    }
+
+    fn begin_canaries(&self, state: &State, wanted: usize, diff: &mut GroupDiff, now: Timestamp) {
+        let is_free = |old: &&Alloc| {
+            let is_taken = self.record.replacement_of(self.name, old.index).is_some();
+            !is_taken
+                && !self.is_current(old)
+                && self.can_replace(state, old)
+                && !state.nodes.is_draining(old.node)
+        };
+        let mut occupants: Vec<&Alloc> = self.active.iter().copied().filter(is_free).collect();
+        occupants.sort_by_key(|old| (old.healthy, old.index));
+        let running = self.replacements.iter().filter(|new| new.is_canary()).count();
+        for old in occupants.into_iter().take(wanted.saturating_sub(running)) {
+            self.request_replacement(state, old, (Cause::Deployment, true), diff, now);
+        }
+    }
+
+    /// Returns why an occupant should be replaced now. A drain goes first, because it has a deadline.
+    fn cause_of(&self, state: &State, old: &Alloc, may_deploy: bool) -> Option<Cause> {
+        let needs = |cause| state.needs_replacement(self.record, old, cause);
+        if self.group.kind.is_batch() {
+            return None;
+        }
+        // System allocations and those with local volumes cannot move. The drain stops them last.
+        let has_data = || self.record.spec_of(old).is_some_and(|spec| spec.has_local_data());
+        if needs(Cause::Drain) && !self.group.kind.is_per_node() && !has_data() {
+            return Some(Cause::Drain);
+        }
+        let may_deploy = may_deploy
+            && self.record.canaries(self.name) == 0
+            && match self.deployment.status {
+                DeploymentStatus::Running | DeploymentStatus::Successful => true,
+                // A restart or a rollback that has halted still replaces what is broken.
+                DeploymentStatus::Failed => self.deployment.fallback.is_none() && !old.healthy,
+                _ => false,
+            };
+        let cause = match () {
+            () if may_deploy && needs(Cause::Deployment) => Cause::Deployment,
+            () if needs(Cause::Template) => Cause::Template,
+            () => return None,
+        };
+        self.can_replace(state, old).then_some(cause)
+    }
+
+    /// Adds the placement of a replacement to the diff. Returns false if the rollout is halted or the slot's
+    /// version has failed.
+    fn request_replacement(
+        &self,
+        state: &State,
+        old: &Alloc,
+        (cause, is_canary): (Cause, bool),
+        diff: &mut GroupDiff,
+        now: Timestamp,
+    ) -> bool {
+        let halt = state.halts(self.record, self.name).find(|halt| halt.cause == cause);
+        match halt.map(|halt| halt.retry_at) {
+            Some(None) => return false,
+            Some(Some(at)) if at > now => {
+                diff.wake_by(at);
+                return false;
+            }
+            _ => {}
+        }
+        let version = match cause {
+            Cause::Deployment => Some(self.record.current()),
+            Cause::Drain | Cause::Template => self.record.slot_version(self.name, old.index),
+        };
+        let is_taken =
+            diff.place.iter().rev().take_while(|it| it.replaces.is_some()).any(|it| it.index == old.index);
+        let Some(version) = version.filter(|_| !is_taken) else { return false };
+        // A service and a system group number their slots differently, so the slot cannot be handed over.
+        if self.record.spec_of(old).is_some_and(|spec| spec.kind != self.group.kind) || !self.fits_slot(old) {
+            diff.stop.push(PlanStop { alloc: old.id, reason: cause.stop_reason() });
+            return true;
+        }
+        let order = self.order_for(old);
+        // Capacity that leaving allocations are about to free is worth waiting for.
+        let may_stop_first = !is_canary && self.group.update.order.is_none() && self.leaving.is_empty();
+        diff.place.push(SlotRequest {
+            fallback: Some(version.version).filter(|_| version.version != self.record.current().version),
+            avoid: halt.map(|halt| halt.node),
+            only: self.group.kind.is_per_node().then_some(old.node),
+            replaces: Some(Replace {
+                old: old.id,
+                replacement: Replacement { cause, order, is_canary },
+                may_stop_first: may_stop_first || order == Order::StopFirst,
+            }),
+            ..SlotRequest::new(old.index)
+        });
+        true
+    }
+
+    /// Returns the number of busy slots, and the number of replacements for `cause` that are in progress.
+    fn busy_slots(
+        &self,
+        state: &State,
+        cause: Cause,
+        diff: &mut GroupDiff,
+        now: Timestamp,
+    ) -> (usize, usize) {
+        let rolling = self.replacements.iter().chain(&self.leaving).map(|alloc| alloc.index);
+        let begun = diff.place.iter().filter(|it| it.replaces.is_some()).map(|it| it.index);
+        let rolling: BTreeSet<u32> = rolling.chain(begun).collect();
+        let mut settled = 0;
+        for alloc in self.active.iter().filter(|alloc| !rolling.contains(&alloc.index)) {
+            if self.counts(state, alloc, cause, now) {
+                settled += 1;
+            } else if let Some(at) = state.proven_at(alloc, self.policy(cause).min_healthy_time) {
+                diff.wake_by(at);
+            }
+        }
+        let same =
+            self.replacements.iter().filter(|new| new.replacement().is_some_and(|it| it.cause == cause));
+        let surplus = (self.active.len() + self.stopping.len()).saturating_sub(self.target);
+        let busy = self.target.saturating_sub(settled).max(rolling.len()) + surplus;
+        (busy, same.count() + self.leaving.len())
+    }
+
+    /// Returns whether an allocation of the new version is still on trial.
+    fn has_unproven(&self, state: &State, now: Timestamp) -> bool {
+        let mut all = self.active.iter().chain(&self.replacements);
+        all.any(|alloc| self.is_current(alloc) && !self.is_proven(state, alloc, Cause::Deployment, now))
+    }
+
+    /// Returns whether an unhealthy occupant may be replaced without regard to the new version's record. That
+    /// holds unless it was healthy when the deployment began.
+    fn is_expendable(&self, old: &Alloc, cause: Cause) -> bool {
+        let progress = self.deployment.groups.get(self.name).filter(|_| self.deployment.keeps_fallback());
+        cause != Cause::Deployment || progress.is_none_or(|progress| progress.refill_of(old.index).is_none())
+    }
+
+    /// Returns whether an occupant counts toward the healthy minimum.
+    fn counts(&self, state: &State, alloc: &Alloc, cause: Cause, now: Timestamp) -> bool {
+        let is_old = [Cause::Drain, Cause::Deployment, Cause::Template]
+            .into_iter()
+            .any(|cause| state.needs_replacement(self.record, alloc, cause));
+        let is_on_trial = self.record.current().is_judged_by(alloc);
+        alloc.healthy && ((is_old && !is_on_trial) || self.is_proven(state, alloc, cause, now))
+    }
+
+    pub(super) fn is_proven(&self, state: &State, alloc: &Alloc, cause: Cause, now: Timestamp) -> bool {
+        state.proven_at(alloc, self.policy(cause).min_healthy_time).is_some_and(|at| at <= now)
+    }
+
+    fn is_paused(&self, cause: Cause) -> bool {
+        cause == Cause::Deployment && self.deployment.is_paused()
+    }
+
+    fn order_for(&self, old: &Alloc) -> Order {
+        let must_stop = old.fence.is_some()
+            || self.group.stop_first_reason().is_some()
+            || (self.group.update.order.is_none()
+                && self.record.spec_of(old).is_some_and(|spec| spec.has_writable_volume()));
+        if must_stop { Order::StopFirst } else { Order::StartFirst }
+    }
+
+    /// Returns the limits of a rollout: `migrate` for a drain, and `update` otherwise.
+    fn policy(&self, cause: Cause) -> Migrate {
+        let update = self.group.update;
+        match cause {
+            Cause::Drain => self.group.migrate,
+            Cause::Deployment | Cause::Template => Migrate {
+                max_parallel: update.max_parallel,
+                min_healthy_time: update.min_healthy_time,
+                healthy_deadline: update.healthy_deadline,
+            },
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Creates the deployment of a new version.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use proto::ids::{JobVersion, Revision};
+use proto::model::{DeploymentStatus, Group};
+
+use crate::state::deployment::{is_same_spec, steps_of};
+use crate::state::{Alloc, Deployment, GroupDeployment, JobRecord, State, VersionRecord};
+
+/// The command that creates a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::state::apply) enum Origin {
+    Submit,
+    /// Only a count changes, so an unfinished or failed deployment carries over unchanged.
+    Scale,
+    /// A user restores a stable version.
+    Revert,
+    /// The current deployment has failed.
+    Rollback,
+}
+
+impl State {
+    /// Returns the deployment for `next`, which is about to become the current version of `record`.
+    pub(in crate::state::apply) fn begin_deployment(
+        &self,
+        record: &JobRecord,
+        next: &VersionRecord,
+        origin: Origin,
+    ) -> Deployment {
+        let previous = record.current();
+        if origin == Origin::Scale && !previous.deployment.is_successful() {
+            return previous.deployment.clone();
+        }
+        let mut deployment = next.deployment.clone();
+        deployment.rollback_of = (origin == Origin::Rollback).then_some(previous.version);
+        let Some(base) = self.base_version(record).filter(|_| !record.stopped) else { return deployment };
+        let is_restart = origin == Origin::Rollback || is_same_spec(&base.job, &next.job);
+        let fallback = Some(base).filter(|_| !is_restart);
+        deployment.has_written_data =
+            !is_same_spec(&base.job, &previous.job) && self.has_written_data(record);
+        for (name, spec) in next.job.groups.iter().filter(|(_, spec)| !spec.kind.is_batch()) {
+            let occupants: Vec<&Alloc> =
+                self.active_allocs(record, name).filter(|it| it.is_occupant()).collect();
+            let is_stable_spec = base.spec_version.get(name) == next.spec_version.get(name);
+            // After a failure, the group may have no allocation left to replace.
+            let is_down = previous.deployment.groups.get(name).is_some_and(|it| it.down_since.is_some());
+            if is_stable_spec && !is_down && occupants.iter().all(|alloc| next.is_run_by(alloc)) {
+                continue;
+            }
+            let healthy: Vec<&Alloc> = occupants.iter().copied().filter(|alloc| alloc.healthy).collect();
+            let mut group = GroupDeployment {
+                since: if is_stable_spec { next.revision } else { Revision(0) },
+                healthy_at_start: u32::try_from(healthy.len()).unwrap_or(u32::MAX),
+                ..GroupDeployment::default()
+            };
+            let can_refill = |old: &Group| old.kind == spec.kind;
+            if let Some(old) =
+                fallback.filter(|old| old.job.groups.get(name).is_some_and(|it| can_refill(it)))
+            {
+                let outdated = healthy.iter().filter(|alloc| !next.is_run_by(alloc)).count();
+                group.canaries = spec.update.canary.min(u32::try_from(outdated).unwrap_or(u32::MAX));
+                // A slot whose data a newer version has opened must not go back to the fallback.
+                let keeps_own = deployment.has_written_data && spec.has_writable_volume();
+                group.protect(spec, old.version, &occupants, keeps_own);
+                let updated = occupants.iter().filter(|alloc| next.is_run_by(alloc));
+                group.slots.extend(updated.map(|alloc| (alloc.index, None)));
+            }
+            deployment.groups.insert(name.clone(), group);
+            if !deployment.skips_steps {
+                let steps = steps_of(&next.job, name).into_iter();
+                deployment.groups.extend(steps.map(|step| (step.to_owned(), GroupDeployment::default())));
+            }
+        }
+        deployment.fallback = fallback.map(|old| old.version).filter(|_| deployment.is_gated());
+        if origin == Origin::Rollback {
+            inherit_downtime(&mut deployment.groups, &previous.deployment.groups);
+        }
+        deployment
+    }
+
+    /// Returns the last stable version, or else the version that was running healthily.
+    fn base_version<'r>(&self, record: &'r JobRecord) -> Option<&'r Arc<VersionRecord>> {
+        let healthy = || {
+            let live = record.live.iter().filter_map(|id| self.allocs.get(*id));
+            let serving = live.filter(|alloc| alloc.is_active() && alloc.is_occupant() && alloc.healthy);
+            let is_service = |alloc: &&Alloc| record.spec_of(alloc).is_some_and(|spec| !spec.kind.is_batch());
+            let is_rejected = |version: &JobVersion| {
+                let deployment = record.version(*version).map(|it| &it.deployment);
+                deployment.is_some_and(|it| it.failure.is_some() && it.fallback.is_some())
+            };
+            serving.filter(is_service).map(|alloc| alloc.version).filter(|it| !is_rejected(it)).min()
+        };
+        // During a rollback, the oldest healthy allocations may be those of the failed version.
+        let current = record.current();
+        let restored = current.deployment.rollback_of.map(|_| current.version);
+        let unstable = || record.version(current.deployment.fallback.or(restored).or_else(healthy)?);
+        record.last_stable().filter(|stable| !stable.job.is_batch()).or_else(unstable)
+    }
+}
+
+impl GroupDeployment {
+    /// Makes `fallback` the version for empty slots, except for those that have nothing to lose now.
+    fn protect(&mut self, spec: &Group, fallback: JobVersion, occupants: &[&Alloc], keeps_own: bool) {
+        // A node that is new to a system group may not meet the constraints of the fallback.
+        self.refill = (!spec.kind.is_per_node()).then_some(fallback);
+        let is_open = self.canaries == 0 || keeps_own;
+        for alloc in occupants {
+            let version = if keeps_own { alloc.version } else { fallback };
+            let version = (alloc.healthy || !is_open).then_some(version);
+            if version != self.refill {
+                self.slots.insert(alloc.index, version);
+            }
+        }
+        if is_open && !spec.kind.is_per_node() {
+            let filled: BTreeSet<u32> = occupants.iter().map(|alloc| alloc.index).collect();
+            let missing = (spec.count as usize).saturating_sub(filled.len());
+            self.slots
+                .extend((0..).filter(|index| !filled.contains(index)).take(missing).map(|it| (it, None)));
+        }
+    }
+}
+
+/// Lets a rollback report the downtime of the whole incident.
+fn inherit_downtime(
+    groups: &mut BTreeMap<String, GroupDeployment>,
+    failed: &BTreeMap<String, GroupDeployment>,
+) {
+    for (group, before) in groups.iter_mut().filter_map(|(name, group)| Some((group, failed.get(name)?))) {
+        (group.downtime, group.down_since) = (before.downtime, before.down_since);
+        group.healthy_at_start = before.healthy_at_start;
+    }
+}
+
+impl Deployment {
+    /// Returns the deployment of a version that has nothing to protect. A batch job is stable at once.
+    pub(in crate::state::apply) fn first(is_batch: bool, now: proto::time::Timestamp) -> Self {
+        match is_batch {
+            true => Self { status: DeploymentStatus::Successful, ended_at: Some(now), ..Self::new(now) },
+            false => Self::new(now),
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! Fails a deployment, and rolls it back or pauses it.
+
+use std::collections::BTreeSet;
+
+use proto::ids::{AllocId, JobKey};
+use proto::model::{
+    DeploymentStatus, Desired, EventKind, ExitReason, Group, RolloutFailure, Severity, StopReason, Subject,
+    TaskExit, TaskPhase, TaskStatus,
+};
+
+use super::Origin;
+use crate::state::deployment::{steps, with_counts_of};
+use crate::state::events::EventDraft;
+use crate::state::volume_bindings::has_run;
+use crate::state::{Alloc, Cause, Changes, JobRecord, PlanStop, State};
+
+impl State {
+    /// Updates the deployment after a status report. A new crash of the new version fails it.
+    pub(in crate::state::apply) fn judge_report(
+        &mut self,
+        before: &Alloc,
+        after: &Alloc,
+        changes: &mut Changes,
+    ) {
+        let Some(record) = self.jobs.get(&after.job) else { return };
+        let deployment = &record.current().deployment;
+        if deployment.is_successful() {
+            return;
+        }
+        let is_judged = record.current().is_judged_by(after) && after.desired == Desired::Run && !after.lost;
+        let is_batch = record.spec_of(after).is_some_and(|spec| spec.kind.is_batch());
+        if !deployment.has_written_data && has_run_on_volume(record, after) {
+            self.jobs
+                .get_mut(&after.job)
+                .into_iter()
+                .for_each(|it| it.deployment_mut().has_written_data = true);
+        }
+        if !is_judged {
+            return;
+        }
+        let is_new = |task: &&TaskStatus| {
+            before
+                .tasks
+                .iter()
+                .all(|earlier| earlier.name != task.name || earlier.last_exit != task.last_exit)
+        };
+        // A service that completes has no replacement to hand its slot to.
+        let must_run = !is_batch && after.is_terminal() && !after.is_occupant();
+        let crashes =
+            after.tasks.iter().filter(is_new).filter_map(|task| Some((task, crash_of(task, must_run)?)));
+        match crashes.min_by_key(|(_, exit)| exit.at) {
+            Some((task, exit)) => {
+                let failure = self.exit_failure(after, task, exit);
+                if is_batch {
+                    // A step that has failed halfway must not be retried without an operator.
+                    self.request_stop(&PlanStop { alloc: after.id, reason: StopReason::Abandoned }, changes);
+                }
+                self.fail_deployment(&after.job, failure, changes);
+            }
+            None if is_batch && after.is_terminal() => self.record_progress(&after.job),
+            None => {}
+        }
+    }
+
+    /// Describes the exit of a task.
+    pub(in crate::state::apply) fn exit_failure(
+        &self,
+        alloc: &Alloc,
+        task: &TaskStatus,
+        exit: &TaskExit,
+    ) -> RolloutFailure {
+        let task = if alloc.tasks.len() > 1 { format!("task {}: ", task.name) } else { String::new() };
+        let remark = if exit.reason.is_success() { ", but a service must keep running" } else { "" };
+        let node = self.node_display_name(alloc.node);
+        let message = format!("{} on {node}: {task}{}{remark}", alloc.name(), exit.reason);
+        RolloutFailure { message, tail: exit.tail.clone() }
+    }
+
+    /// Returns whether a version newer than the fallback has run on a writable volume, or may have without
+    /// reporting it yet.
+    pub(super) fn has_written_data(&self, record: &JobRecord) -> bool {
+        let may_have_run = |alloc: &Alloc| {
+            let is_silent = alloc
+                .tasks
+                .iter()
+                .all(|task| task.last_exit.as_ref().is_none_or(|it| it.reason.is_success()));
+            alloc.is_occupant() && is_silent && may_upgrade_data(record, alloc)
+        };
+        let deployment = &record.current().deployment;
+        let mut live = record.live.iter().filter_map(|id| self.allocs.get(*id));
+        !deployment.is_successful() && (deployment.has_written_data || live.any(may_have_run))
+    }
+
+    /// Fails the current deployment. Rolls it back if that is allowed and safe, and pauses it if it is not safe.
+    pub(in crate::state::apply) fn fail_deployment(
+        &mut self,
+        key: &JobKey,
+        failure: RolloutFailure,
+        changes: &mut Changes,
+    ) {
+        let Some(record) = self.jobs.get(key).cloned() else { return };
+        let (current, has_written_data) = (record.current(), self.has_written_data(&record));
+        let status = status_after_failure(&record, has_written_data);
+        let outcome = match (status, current.deployment.fallback) {
+            (DeploymentStatus::RolledBack, Some(fallback)) => format!("is rolled back to version {fallback}"),
+            (DeploymentStatus::Paused, _) => "is paused, because it may have changed its volumes".to_owned(),
+            _ => "is halted".to_owned(),
+        };
+        let text =
+            format!("version {} of job `{key}` failed and {outcome}: {}", current.version, failure.message);
+        let event = EventDraft::info(EventKind::DeploymentFailed, Subject::job(key), text);
+        self.record(changes, event.severity(Severity::Critical).tail(failure.tail.clone()));
+
+        let is_deployed = |alloc: &Alloc| alloc.replacement().is_some_and(|it| it.cause == Cause::Deployment);
+        let replacements = record.replacements.values().flat_map(imbl::OrdMap::values).copied();
+        let abandoned: Vec<AllocId> =
+            replacements.filter(|id| self.allocs.get(*id).is_some_and(is_deployed)).collect();
+        for alloc in abandoned {
+            self.request_stop(&PlanStop { alloc, reason: StopReason::Abandoned }, changes);
+        }
+        self.record_setback(key);
+        changes.jobs.insert(key.clone());
+        let (now, Some(failed)) = (self.now, self.jobs.get_mut(key)) else { return };
+        failed.failed_version = Some(current.version);
+        failed.groups.values_mut().for_each(|group| group.halts.retain(|it| it.cause != Cause::Deployment));
+        let deployment = failed.deployment_mut();
+        (deployment.failure, deployment.has_written_data) = (Some(failure), has_written_data);
+        match status {
+            DeploymentStatus::RolledBack => self.roll_back(key, changes),
+            DeploymentStatus::Paused => (deployment.status, deployment.progress_at) = (status, now),
+            _ => self.halt_deployment(key),
+        }
+    }
+
+    /// Ends the current deployment as failed. If an updated allocation is lost later, the fallback replaces it,
+    /// unless the data may have been upgraded.
+    pub(super) fn halt_deployment(&mut self, key: &JobKey) {
+        self.end_deployment(key, DeploymentStatus::Failed);
+        let Some(record) = self.jobs.get(key).cloned() else { return };
+        let (current, deployment) = (record.current(), &record.current().deployment);
+        let fallback = deployment.fallback.and_then(|version| record.version(version));
+        let Some(fallback) = fallback.filter(|_| !deployment.has_written_data) else { return };
+        for name in deployment.groups.keys() {
+            let kinds = [fallback, current].map(|version| version.job.groups.get(name).map(|spec| spec.kind));
+            if kinds[0] != kinds[1] || kinds[0].is_none_or(|kind| kind.is_batch()) {
+                continue;
+            }
+            let healthy = self.active_allocs(&record, name).filter(|it| it.is_occupant() && it.healthy);
+            let healthy: BTreeSet<u32> = healthy.map(|alloc| alloc.index).collect();
+            if let Some(group) =
+                self.jobs.get_mut(key).and_then(|it| it.deployment_mut().groups.get_mut(name))
+            {
+                group.refill = Some(fallback.version);
+                group.slots.retain(|index, _| !healthy.contains(index));
+            }
+        }
+    }
+
+    /// Creates a version with the fallback's specification and the current counts.
+    fn roll_back(&mut self, key: &JobKey, changes: &mut Changes) {
+        let Some(record) = self.jobs.get(key).cloned() else { return };
+        let failed = record.current();
+        let Some(fallback) = failed.deployment.fallback.and_then(|it| record.version(it)) else { return };
+        let mut job = with_counts_of(&fallback.job, &failed.job);
+        // Batch groups are not rolled back. Those that are not steps keep their definition and their results.
+        let all_steps = &steps(&fallback.job) | &steps(&failed.job);
+        let is_kept = |name: &String, group: &Group| {
+            let has_dependencies = group.depends_on.iter().any(|dependency| dependency.job.is_none());
+            let is_batch = group.kind.is_batch() && job.groups.get(name).is_some_and(|it| it.kind.is_batch());
+            is_batch && !has_dependencies && !all_steps.contains(name.as_str())
+        };
+        let kept: Vec<_> = failed.job.groups.iter().filter(|(name, group)| is_kept(name, group)).collect();
+        job.groups.extend(kept.iter().map(|(name, group)| ((*name).clone(), (*group).clone())));
+        let batch =
+            job.groups.iter().filter(|(_, group)| group.kind.is_batch()).map(|(name, _)| name.clone());
+        let skipped: Vec<String> =
+            batch.filter(|name| kept.iter().all(|(other, _)| *other != name)).collect();
+
+        let text = format!("rolled back to version {}", fallback.version);
+        let mut next = self.new_version(Some(&record), job, "server".to_owned(), text.clone());
+        let spec_versions = kept.iter().filter_map(|(name, _)| failed.spec_version.get_key_value(*name));
+        next.spec_version.extend(spec_versions.map(|(name, version)| (name.clone(), *version)));
+        next.deployment.skips_steps = !all_steps.is_empty();
+        self.update_job(&record, Some((next, Origin::Rollback)), "rolled_back", &text, changes);
+        self.skip_groups(key, &skipped);
+    }
+
+    /// Marks all slots of batch groups as complete, so that they do not run.
+    pub(in crate::state::apply) fn skip_groups(&mut self, key: &JobKey, names: &[String]) {
+        let Some(record) = self.jobs.get_mut(key) else { return };
+        let job = record.current().job.clone();
+        for (name, spec) in job.groups.iter().filter(|(name, _)| names.contains(name)) {
+            let group = record.groups.entry(name.clone()).or_default();
+            group.reset();
+            group.done = match spec.kind.is_per_node() {
+                true => group.node_slots.iter().map(|(_, slot)| slot).collect(),
+                false => (0..spec.count).collect(),
+            };
+        }
+    }
+}
+
+/// Returns the task's last exit if the job caused it and the task should have kept running.
+fn crash_of(task: &TaskStatus, must_run: bool) -> Option<&TaskExit> {
+    let is_restarted = matches!(task.phase, TaskPhase::Backoff(_) | TaskPhase::Starting | TaskPhase::Running);
+    task.last_exit.as_ref().filter(|exit| match exit.reason {
+        ExitReason::Exit(0) => is_restarted || must_run,
+        ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom => true,
+        ExitReason::Timeout | ExitReason::CheckFailed { .. } => true,
+        ExitReason::StartFailed { job_fault, .. } => job_fault,
+        ExitReason::Stopped | ExitReason::Lease | ExitReason::Unknown | ExitReason::Removed => false,
+    })
+}
+
+/// Returns whether a task of `alloc` has run with a mount through which it may have upgraded the data.
+fn has_run_on_volume(record: &JobRecord, alloc: &Alloc) -> bool {
+    let writes = |task: &TaskStatus| {
+        let spec = record.spec_of(alloc).and_then(|spec| spec.tasks.get(&task.name));
+        spec.is_some_and(|spec| spec.mounts.iter().any(|mount| !mount.read_only))
+    };
+    alloc.tasks.iter().any(|task| has_run(task) && writes(task)) && may_upgrade_data(record, alloc)
+}
+
+/// Returns whether `alloc` runs a specification other than that of the last known good version, and can write
+/// to one of that version's volumes.
+fn may_upgrade_data(record: &JobRecord, alloc: &Alloc) -> bool {
+    let Some(spec) = record.spec_of(alloc).filter(|spec| spec.has_writable_volume()) else { return false };
+    let fallback = record.current().deployment.fallback.and_then(|version| record.version(version));
+    let Some(good) = fallback.or_else(|| record.last_stable()) else { return false };
+    let mut volumes = good.job.groups.values().flat_map(|group| group.volumes.values());
+    let is_same_program = good.job.groups.get(&*alloc.group).is_some_and(|old| old.can_update_in_place(spec));
+    !is_same_program && volumes.any(|old| spec.volumes.values().any(|new| new.source == old.source))
+}
+
+/// Returns `RolledBack`, `Paused` or `Failed`.
+fn status_after_failure(record: &JobRecord, has_written_data: bool) -> DeploymentStatus {
+    let current = record.current();
+    let deployed = current.deployment.groups.keys().filter_map(|name| current.job.groups.get(name));
+    let services: Vec<_> = deployed.filter(|group| !group.kind.is_batch()).collect();
+    let says = |group: &Group, value: bool| group.update.auto_revert == Some(value);
+    if current.deployment.fallback.is_none() || services.iter().any(|group| says(group, false)) {
+        return DeploymentStatus::Failed;
+    }
+    let accepts_risk = services.iter().any(|group| says(group, true))
+        && services.iter().all(|group| says(group, true) || !group.has_writable_volume());
+    if has_written_data && !accepts_risk { DeploymentStatus::Paused } else { DeploymentStatus::RolledBack }
+}

@@ -1,0 +1,170 @@
+//! Creates deployments and applies their transitions.
+
+mod actions;
+mod begin;
+mod failure;
+mod spec_versions;
+
+pub(super) use begin::Origin;
+
+use proto::ids::JobKey;
+use proto::model::{DeploymentStatus, EventKind, RolloutFailure, Subject};
+use proto::time::Timestamp;
+
+use crate::state::events::EventDraft;
+use crate::state::{Alloc, Changes, Deployment, JobRecord, PlanStep, RolloutStep, State};
+
+impl State {
+    /// Applies a rollout decision of the scheduler, unless the job has changed in a way that invalidates it.
+    pub(super) fn apply_step(&mut self, step: PlanStep, changes: &mut Changes) {
+        let Some(record) = self.jobs.get(&step.job) else { return };
+        let is_current = record.current().version == step.version && record.setback <= step.seen;
+        let is_running = record.current().deployment.status == DeploymentStatus::Running;
+        let may_succeed = record.current().deployment.may_succeed();
+        changes.jobs.insert(step.job.clone());
+        if record.stopped || !is_current {
+            return;
+        }
+        match step.step {
+            RolloutStep::HandOver(replacement) => self.hand_over(replacement, changes),
+            RolloutStep::TimeOut(alloc) => self.time_out(alloc, changes),
+            RolloutStep::Succeed if may_succeed => self.succeed(&step.job, changes),
+            RolloutStep::Succeed => {}
+            _ if !is_running => {}
+            RolloutStep::Promote => self.promote(&step.job, "`auto_promote`", changes),
+            RolloutStep::Fail(message) => {
+                self.fail_deployment(&step.job, RolloutFailure { message, tail: String::new() }, changes);
+            }
+        }
+    }
+
+    fn succeed(&mut self, key: &JobKey, changes: &mut Changes) {
+        self.end_deployment(key, DeploymentStatus::Successful);
+        let Some(record) = self.jobs.get_mut(key) else { return };
+        record.deployment_mut().failure = None;
+        let current = record.current().clone();
+        // The alert about a failed version stays open after its own rollback.
+        record.failed_version.take_if(|failed| Some(*failed) != current.deployment.rollback_of);
+        if current.deployment.is_gated() {
+            let text = format!("version {} of job `{key}` was deployed and is stable", current.version);
+            self.record(changes, EventDraft::info(EventKind::DeploymentSucceeded, Subject::job(key), text));
+        }
+    }
+
+    /// Gives the current deployment an outcome, and stores its final progress.
+    pub(super) fn end_deployment(&mut self, key: &JobKey, status: DeploymentStatus) {
+        let (now, Some(record)) = (self.now, self.jobs.get(key)) else { return };
+        let names = record.current().deployment.groups.keys();
+        let updated: Vec<u32> = names.map(|name| self.updated_counts(record, name, now).0).collect();
+        let Some(record) = self.jobs.get_mut(key) else { return };
+        let deployment = record.deployment_mut();
+        (deployment.status, deployment.ended_at) = (status, Some(now));
+        for (group, updated) in deployment.groups.values_mut().zip(updated) {
+            group.updated = updated;
+            if status == DeploymentStatus::Successful {
+                // Unpromoted canaries would keep an old allocation that returns later from being replaced.
+                group.canaries = 0;
+            }
+            if status != DeploymentStatus::Failed {
+                group.downtime += group.down_since.take().map(|since| now.since(since)).unwrap_or_default();
+            }
+        }
+    }
+
+    /// Continues the unfinished deployment of a stopped job that is started again.
+    pub(super) fn continue_deployment(record: &mut JobRecord, now: Timestamp) {
+        let version = record.current().version;
+        let deployment = record.deployment_mut();
+        if !deployment.keeps_fallback() {
+            *deployment =
+                Deployment { has_written_data: deployment.has_written_data, ..Deployment::new(now) };
+        } else if deployment.failure.is_none() {
+            (deployment.status, deployment.ended_at) = (DeploymentStatus::Running, None);
+            (deployment.resumed_at, deployment.progress_at) = (now, now);
+        } else {
+            record.failed_version = Some(version);
+        }
+    }
+
+    /// Invalidates the rollout decisions that the scheduler made before the current command.
+    pub(super) fn record_setback(&mut self, key: &JobKey) {
+        let at = self.current_revision();
+        if let Some(record) = self.jobs.get_mut(key) {
+            record.setback = at;
+        }
+    }
+
+    /// Restarts the deadlines of all running deployments. A new leader must hear from the agents before it can
+    /// tell whether a deployment is late.
+    pub(super) fn restart_deadlines(&mut self) {
+        let is_timed = |it: &Deployment| it.is_gated() && it.status == DeploymentStatus::Running;
+        let timed = self.jobs.iter().filter(|(_, record)| is_timed(&record.current().deployment));
+        for key in timed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            if let Some(deployment) = self.jobs.get_mut(&key).map(JobRecord::deployment_mut) {
+                (deployment.resumed_at, deployment.progress_at) = (self.now, self.now);
+            }
+        }
+    }
+
+    /// Restarts the progress deadline of a health-gated deployment.
+    pub(super) fn record_progress(&mut self, key: &JobKey) {
+        let now = self.now;
+        if let Some(record) = self.jobs.get_mut(key).filter(|it| it.current().deployment.is_gated()) {
+            record.deployment_mut().progress_at = now;
+        }
+    }
+
+    /// Records that an allocation stopped passing its checks, was lost or is being stopped. `before` is its earlier state.
+    pub(super) fn record_regression(&mut self, before: &Alloc) {
+        let (now, Some(record)) = (self.now, self.jobs.get(&before.job)) else { return };
+        let spec = record.current().job.groups.get(&*before.group);
+        let passed = before.passing_since.map(|since| now.since(since));
+        // An allocation that had proven itself gets a new deadline to recover. One that only flaps does not.
+        if spec.zip(passed).is_some_and(|(spec, passed)| passed >= spec.update.min_healthy_time) {
+            if let Some(alloc) = self.allocs.get_mut(before.id) {
+                alloc.awaited_since = now;
+            }
+            if before.is_canary() {
+                self.record_progress(&before.job);
+            }
+        }
+        self.record_setback(&before.job);
+    }
+
+    /// Starts or ends a period of downtime in the deployment. Call it when an allocation of the group starts or
+    /// stops serving.
+    pub(super) fn track_downtime(&mut self, key: &JobKey, group: &str) {
+        let (now, Some(record)) = (self.now, self.jobs.get(key)) else { return };
+        let deployment = &record.current().deployment;
+        let is_tracked = deployment.status.is_active() || deployment.status == DeploymentStatus::Failed;
+        let Some(progress) = deployment.groups.get(group).filter(|it| is_tracked && it.healthy_at_start > 0)
+        else {
+            return;
+        };
+        let is_wanted =
+            !record.stopped && record.current().job.groups.get(group).is_some_and(|spec| spec.count > 0);
+        let is_down = is_wanted && !self.active_allocs(record, group).any(|it| it.passing_since.is_some());
+        if is_down == progress.down_since.is_some() {
+            return;
+        }
+        if let Some(progress) =
+            self.jobs.get_mut(key).and_then(|it| it.deployment_mut().groups.get_mut(group))
+        {
+            progress.downtime += progress.down_since.map(|since| now.since(since)).unwrap_or_default();
+            progress.down_since = is_down.then_some(now);
+        }
+    }
+
+    /// Lets a slot receive the new version from now on, because the deployment has replaced its allocation.
+    pub(super) fn open_slot(&mut self, alloc: &Alloc) {
+        self.record_progress(&alloc.job);
+        let Some(record) =
+            self.jobs.get_mut(&alloc.job).filter(|it| it.current().deployment.keeps_fallback())
+        else {
+            return;
+        };
+        if let Some(progress) = record.deployment_mut().groups.get_mut(&*alloc.group) {
+            progress.slots.insert(alloc.index, None);
+        }
+    }
+}

@@ -1,0 +1,308 @@
+//! The deployment of a job version, and the version that each slot receives while it is unfinished.
+//!
+//! `docs/design/deployments.md` explains the rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::ids::{JobVersion, Revision};
+use proto::model::{Condition, DeploymentStatus, Group, Job, RolloutFailure};
+use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::codec::stored;
+use super::{Alloc, JobRecord, State, VersionRecord};
+
+/// The deployment of one job version. Its snapshot encoding is derived.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deployment {
+    pub status: DeploymentStatus,
+    /// The groups that are replaced and their steps. Empty if the deployment is not health-gated.
+    pub groups: BTreeMap<String, GroupDeployment>,
+    /// The version that a rollback restores. `None` if there is none or if its specification is the same.
+    pub fallback: Option<JobVersion>,
+    /// For an automatic rollback: the version that failed.
+    pub rollback_of: Option<JobVersion>,
+    /// The version restores an earlier one, so its steps were marked as complete without running.
+    pub skips_steps: bool,
+    /// A version newer than the fallback has run on a writable volume, and may have upgraded the data.
+    pub has_written_data: bool,
+    pub failure: Option<RolloutFailure>,
+    /// When the deployment began, was resumed or got a new leader. No deadline counts from an earlier time.
+    #[serde(with = "stored")]
+    pub resumed_at: Timestamp,
+    /// The time from which `progress_deadline` counts.
+    #[serde(with = "stored")]
+    pub progress_at: Timestamp,
+    /// When the deployment succeeded, failed or was superseded.
+    #[serde(with = "stored")]
+    pub ended_at: Option<Timestamp>,
+}
+
+/// The part of a health-gated deployment that concerns one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupDeployment {
+    /// Allocations that were placed before this revision cannot fail the deployment. They already ran the
+    /// stable specification.
+    pub since: Revision,
+    /// The version that an empty slot receives, unless `slots` says otherwise. `None` is the new version.
+    pub refill: Option<JobVersion>,
+    /// The exceptions to `refill`, by slot.
+    pub slots: BTreeMap<u32, Option<JobVersion>>,
+    /// The number of canaries. Zero after the promotion.
+    pub canaries: u32,
+    /// The number of healthy allocations when the deployment began.
+    pub healthy_at_start: u32,
+    /// The number of updated allocations when the deployment ended.
+    pub updated: u32,
+    /// The finished periods without a healthy allocation.
+    #[serde(with = "stored")]
+    pub downtime: Duration,
+    /// The start of the current period without a healthy allocation.
+    #[serde(with = "stored")]
+    pub down_since: Option<Timestamp>,
+}
+
+/// A user's command for a deployment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeploymentAction {
+    /// Let the healthy canaries replace their old allocations, and continue with the others.
+    Promote,
+    Pause,
+    Resume,
+    /// Fail the deployment, which rolls it back like any other failure.
+    Fail,
+}
+
+impl Deployment {
+    /// Returns a running deployment that is not health-gated.
+    #[must_use]
+    pub const fn new(now: Timestamp) -> Self {
+        Self {
+            status: DeploymentStatus::Running,
+            groups: BTreeMap::new(),
+            fallback: None,
+            rollback_of: None,
+            skips_steps: false,
+            has_written_data: false,
+            failure: None,
+            resumed_at: now,
+            progress_at: now,
+            ended_at: None,
+        }
+    }
+
+    /// Returns whether the deployment replaces allocations of a working service and can therefore fail.
+    #[must_use]
+    pub fn is_gated(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    #[must_use]
+    pub fn is_successful(&self) -> bool {
+        self.status == DeploymentStatus::Successful
+    }
+
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.status == DeploymentStatus::Paused
+    }
+
+    /// Returns whether the deployment succeeds once all allocations are updated. A restart or a rollback that has
+    /// halted may still get there, because its allocations are restarted and rescheduled as usual.
+    #[must_use]
+    pub fn may_succeed(&self) -> bool {
+        self.status == DeploymentStatus::Running
+            || (self.status == DeploymentStatus::Failed && self.fallback.is_none())
+    }
+
+    /// Returns whether old allocations must be kept because the job may still be rolled back to them.
+    #[must_use]
+    pub fn keeps_fallback(&self) -> bool {
+        self.fallback.is_some() && !self.is_successful()
+    }
+
+    /// Returns the versions that empty slots may receive instead of this one.
+    pub(super) fn referenced_versions(&self) -> impl Iterator<Item = JobVersion> + '_ {
+        let slots = self.groups.values().flat_map(|group| group.slots.values().copied().flatten());
+        slots.chain(self.fallback).chain(self.rollback_of)
+    }
+}
+
+impl GroupDeployment {
+    /// Returns the older version that an empty slot receives, or `None` if it receives the new version.
+    #[must_use]
+    pub fn refill_of(&self, index: u32) -> Option<JobVersion> {
+        self.slots.get(&index).copied().unwrap_or(self.refill)
+    }
+}
+
+impl VersionRecord {
+    /// Returns whether the deployment has shown that this version works. One that ran nothing has not.
+    #[must_use]
+    pub fn is_stable(&self) -> bool {
+        self.deployment.is_successful() && self.job.groups.values().any(|group| group.count > 0)
+    }
+
+    /// Returns whether `alloc` runs this version's specification of its group.
+    #[must_use]
+    pub fn is_run_by(&self, alloc: &Alloc) -> bool {
+        self.spec_version.get(&*alloc.group) == Some(&alloc.spec_version)
+    }
+
+    /// Returns whether a failure of `alloc` fails this version's deployment.
+    #[must_use]
+    pub fn is_judged_by(&self, alloc: &Alloc) -> bool {
+        let deployment = &self.deployment;
+        let is_new = deployment.groups.get(&*alloc.group).is_some_and(|group| alloc.created >= group.since);
+        is_new && deployment.status.is_active() && deployment.failure.is_none() && self.is_run_by(alloc)
+    }
+}
+
+impl JobRecord {
+    /// Returns the version that an empty slot receives. `None` means that the slot stays empty, because its
+    /// version has failed.
+    #[must_use]
+    pub fn slot_version(&self, group: &str, index: u32) -> Option<&Arc<VersionRecord>> {
+        let current = self.current();
+        let deployment = &current.deployment;
+        match deployment.groups.get(group).filter(|_| deployment.keeps_fallback()) {
+            None => Some(current),
+            Some(progress) => match progress.refill_of(index) {
+                Some(older) => self.version(older),
+                None => deployment.failure.is_none().then_some(current),
+            },
+        }
+    }
+
+    /// Returns whether `alloc` has the specification that its slot would receive if it were empty.
+    #[must_use]
+    pub fn matches_slot(&self, alloc: &Alloc) -> bool {
+        self.slot_version(&alloc.group, alloc.index).is_some_and(|version| version.is_run_by(alloc))
+    }
+
+    /// Returns the specification that an allocation runs, if its version is still retained.
+    #[must_use]
+    pub fn spec_of(&self, alloc: &Alloc) -> Option<&Group> {
+        self.version(alloc.version)?.job.groups.get(&*alloc.group).map(|group| &**group)
+    }
+
+    /// Returns the newest stable version.
+    #[must_use]
+    pub fn last_stable(&self) -> Option<&Arc<VersionRecord>> {
+        self.versions.iter().rev().find(|version| version.is_stable())
+    }
+
+    /// Returns the newest stable version that differs from the current one in more than its counts.
+    #[must_use]
+    pub fn revert_target(&self) -> Option<&Arc<VersionRecord>> {
+        let mut stable = self.versions.iter().rev().filter(|version| version.is_stable());
+        stable.find(|version| !is_same_spec(&version.job, &self.current().job))
+    }
+
+    pub(super) fn deployment_mut(&mut self) -> &mut Deployment {
+        &mut Arc::make_mut(self.versions.last_mut().expect("a job has a version")).deployment
+    }
+}
+
+impl State {
+    /// Returns the allocations of a group that should run and are neither terminal nor lost.
+    pub fn active_allocs<'s>(
+        &'s self,
+        record: &'s JobRecord,
+        group: &'s str,
+    ) -> impl Iterator<Item = &'s Alloc> {
+        let live = record.live.iter().filter_map(|id| self.allocs.get(*id));
+        live.filter(move |alloc| alloc.is_active() && *alloc.group == *group)
+    }
+
+    /// Returns when a healthy allocation has been healthy for `min_healthy_time`.
+    ///
+    /// Returns `None` until its agent has registered with the current leader, because the allocation may have
+    /// failed while the cluster had no leader.
+    #[must_use]
+    pub fn proven_at(&self, alloc: &Alloc, min_healthy_time: Duration) -> Option<Timestamp> {
+        let since = alloc.passing_since.filter(|_| alloc.healthy)?;
+        let registered = self.nodes.get(&alloc.node)?.registered;
+        let is_recent = self.leader_epoch.is_some_and(|leader| registered.0 >= leader.epoch.0);
+        is_recent.then(|| since.plus(min_healthy_time))
+    }
+
+    /// Returns the number of a group's occupants and canaries that run the current version and are proven.
+    #[must_use]
+    pub fn updated_counts(&self, record: &JobRecord, group: &str, now: Timestamp) -> (u32, u32) {
+        let current = record.current();
+        let Some(spec) = current.job.groups.get(group) else { return (0, 0) };
+        let is_proven =
+            |alloc: &Alloc| self.proven_at(alloc, spec.update.min_healthy_time).is_some_and(|at| at <= now);
+        let updated = self.active_allocs(record, group).filter(|it| current.is_run_by(it) && is_proven(it));
+        updated.fold((0, 0), |(occupants, canaries), alloc| {
+            (occupants + u32::from(alloc.is_occupant()), canaries + u32::from(alloc.is_canary()))
+        })
+    }
+
+    /// Returns whether the current deployment has canaries and all of them are proven.
+    #[must_use]
+    pub fn awaits_promotion(&self, record: &JobRecord, now: Timestamp) -> bool {
+        let deployment = &record.current().deployment;
+        let mut groups = deployment.groups.iter().filter(|(_, group)| group.canaries > 0).peekable();
+        deployment.status.is_active()
+            && deployment.failure.is_none()
+            && groups.peek().is_some()
+            && groups.all(|(name, _)| self.updated_counts(record, name, now).1 >= record.canaries(name))
+    }
+}
+
+impl JobRecord {
+    /// Returns the number of canaries that a group needs now. The group may have shrunk since the deployment
+    /// began.
+    #[must_use]
+    pub fn canaries(&self, group: &str) -> u32 {
+        let current = self.current();
+        let (Some(spec), Some(progress)) =
+            (current.job.groups.get(group), current.deployment.groups.get(group))
+        else {
+            return 0;
+        };
+        let nodes = self.filled.get(group).map_or(1, |slots| u32::try_from(slots.len()).unwrap_or(u32::MAX));
+        progress.canaries.min(if spec.kind.is_per_node() { nodes } else { spec.count })
+    }
+}
+
+/// Returns `job` with the counts and the origin of `current`.
+pub(super) fn with_counts_of(job: &Job, current: &Job) -> Job {
+    let mut job = Job { origin: current.origin.clone(), ..job.clone() };
+    for (name, group) in &mut job.groups {
+        let now = current.groups.get(name).filter(|now| now.kind == group.kind);
+        if let Some(now) = now.filter(|now| !group.singleton || now.count <= 1) {
+            group.count = now.count;
+        }
+    }
+    job
+}
+
+/// Returns whether two jobs differ at most in their counts and origin.
+pub(super) fn is_same_spec(job: &Job, other: &Job) -> bool {
+    with_counts_of(job, other) == *other
+}
+
+/// Returns the batch groups of the job that must complete before `group` starts, directly or indirectly.
+#[must_use]
+pub fn steps_of<'j>(job: &'j Job, group: &'j str) -> BTreeSet<&'j str> {
+    let mut steps = BTreeSet::new();
+    let mut unvisited = vec![group];
+    while let Some(name) = unvisited.pop() {
+        let dependencies = job.groups.get(name).into_iter().flat_map(|group| &group.depends_on);
+        let completed = dependencies.filter(|it| it.job.is_none() && it.condition == Condition::Completed);
+        unvisited.extend(completed.filter_map(|it| it.group.as_deref()).filter(|step| steps.insert(*step)));
+    }
+    steps
+}
+
+/// Returns the steps of all service and system groups of the job.
+#[must_use]
+pub fn steps(job: &Job) -> BTreeSet<&str> {
+    let services = job.groups.iter().filter(|(_, group)| !group.kind.is_batch());
+    services.flat_map(|(name, _)| steps_of(job, name)).collect()
+}

@@ -1,0 +1,120 @@
+//! The role of an allocation in its slot, and the record of a rollout whose replacement failed.
+
+use proto::ids::{AllocId, NodeId};
+use proto::model::{Order, RolloutFailure, StopReason};
+use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::codec::stored;
+use super::{Alloc, JobRecord, State};
+
+/// The role of an allocation in its slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// The allocation fills the slot.
+    #[default]
+    Occupant,
+    /// The allocation is meant to take the slot over. Unless it is terminal, it is active.
+    Replacement(Replacement),
+    /// The allocation was replaced or abandoned, and is stopping outside the slot.
+    Leaving,
+}
+
+/// Why and how an allocation replaces the occupant of its slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Replacement {
+    pub cause: Cause,
+    /// With `StopFirst`, the allocation is on hold until the occupant has exited.
+    pub order: Order,
+    /// The allocation does not take over before the deployment is promoted.
+    pub is_canary: bool,
+}
+
+/// The reason for a rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Cause {
+    Drain,
+    /// A new version, including a restart of the job.
+    Deployment,
+    Template,
+}
+
+impl Cause {
+    /// Returns the reason with which the replaced allocation is stopped.
+    #[must_use]
+    pub const fn stop_reason(self) -> StopReason {
+        match self {
+            Self::Drain => StopReason::Drained,
+            Self::Deployment => StopReason::Replaced,
+            Self::Template => StopReason::TemplateChanged,
+        }
+    }
+}
+
+/// A rollout that begins no replacement for a time, because the last one failed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Halt {
+    pub cause: Cause,
+    /// The allocation that was to be replaced. The halt ends when it no longer needs a replacement.
+    pub occupant: AllocId,
+    /// The node of the failed replacement. The next attempt avoids it.
+    pub node: NodeId,
+    pub failure: RolloutFailure,
+    /// The number of consecutive failures.
+    pub attempts: u32,
+    #[serde(with = "stored")]
+    pub since: Timestamp,
+    /// `None` if a drain has exhausted the `reschedule` attempts.
+    #[serde(with = "stored")]
+    pub retry_at: Option<Timestamp>,
+}
+
+impl Alloc {
+    #[must_use]
+    pub fn is_occupant(&self) -> bool {
+        self.role == Role::Occupant
+    }
+
+    #[must_use]
+    pub const fn replacement(&self) -> Option<Replacement> {
+        match self.role {
+            Role::Replacement(replacement) => Some(replacement),
+            Role::Occupant | Role::Leaving => None,
+        }
+    }
+
+    /// Returns whether the agent may only prepare the allocation.
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.replacement().is_some_and(|replacement| replacement.order == Order::StopFirst)
+    }
+
+    #[must_use]
+    pub fn is_canary(&self) -> bool {
+        self.replacement().is_some_and(|replacement| replacement.is_canary)
+    }
+}
+
+impl State {
+    /// Returns whether `cause` applies to an active occupant.
+    #[must_use]
+    pub fn needs_replacement(&self, record: &JobRecord, alloc: &Alloc, cause: Cause) -> bool {
+        match cause {
+            Cause::Drain => self.nodes.is_draining(alloc.node),
+            Cause::Deployment => !record.current().is_run_by(alloc),
+            Cause::Template => alloc.tasks.iter().any(|task| task.templates_changed),
+        }
+    }
+
+    /// Returns the halts of a group that are still in effect, even if their retry is due.
+    pub fn halts<'s>(
+        &'s self,
+        record: &'s JobRecord,
+        group: &str,
+    ) -> impl Iterator<Item = &'s Halt> + use<'s> {
+        record.group(group).into_iter().flat_map(|group| &group.halts).filter(move |halt| {
+            let occupant = self.allocs.get(halt.occupant).filter(|alloc| alloc.is_active());
+            occupant.is_some_and(|alloc| self.needs_replacement(record, alloc, halt.cause))
+        })
+    }
+}
