@@ -176,7 +176,7 @@ fn render(status: &Status) -> String {
 
 const STATES: [AllocState; 8] = [
     AllocState::Pending,
-    AllocState::Preparing,
+    AllocState::Prepared,
     AllocState::Starting,
     AllocState::Running,
     AllocState::Stopping,

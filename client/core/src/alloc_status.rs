@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::model::{AllocState, Group, Lifecycle, Task};
 
-use crate::alloc_lifecycle::AllocLifecycle;
+use crate::alloc_lifecycle::{AllocLifecycle, Hold};
 use crate::lifecycle::{Tasks, has_ended, is_critical};
 use crate::task_machine::{Outcome, Phase, TaskState};
 
@@ -13,8 +13,8 @@ use crate::task_machine::{Outcome, Phase, TaskState};
 ///
 /// An allocation is terminal once all of its tasks have ended. The first matching rule decides the result:
 ///
-/// 1. Failed, if it timed out or a task failed. A task that may fail alone counts only if no main task was
-///    stopped.
+/// 1. Failed, if it timed out, its preparation failed or a task failed. A task that may fail alone counts
+///    only if no main task was stopped.
 /// 2. Complete, if a critical task completed.
 /// 3. Stopped, if a main task was stopped.
 /// 4. Complete otherwise.
@@ -40,6 +40,8 @@ fn current_state(tasks: Tasks<'_>, flags: AllocLifecycle) -> AllocState {
         AllocState::Running
     } else if tasks.states.values().any(|state| state.phase != Phase::Waiting) {
         AllocState::Starting
+    } else if flags.hold == Hold::Prepared {
+        AllocState::Prepared
     } else {
         AllocState::Pending
     }
@@ -55,7 +57,7 @@ fn final_state(tasks: Tasks<'_>, flags: AllocLifecycle) -> AllocState {
     };
     // A task that may fail alone still fails the allocation if no main task was stopped.
     let none_stopped = !tasks.main().any(|state| ended(state, Outcome::Stopped));
-    if failed(false) || (failed(true) && none_stopped) || flags.timed_out {
+    if failed(false) || (failed(true) && none_stopped) || flags.timed_out || tasks.preparation_failed() {
         return AllocState::Failed;
     }
     let critical_completed =

@@ -12,6 +12,7 @@ pub mod alloc_status;
 pub mod assignments;
 pub mod checks;
 pub mod fence;
+pub mod hold;
 pub mod images;
 pub mod lifecycle;
 pub mod node_conditions;

@@ -27,6 +27,8 @@ pub struct Spec {
     pub ports: BTreeMap<String, u16>,
     /// Limits how long the allocation may run without contact with the servers. `None` means no limit.
     pub fence: Option<Fence>,
+    /// Whether the agent only prepares the allocation. See [`crate::hold`].
+    pub hold: bool,
 }
 
 /// Prevents two allocations of the same slot from running at the same time.
@@ -48,8 +50,16 @@ impl Spec {
 
     /// Applies the settings that can change while tasks run: restart, reschedule and logs. Ignores a spec
     /// with any other change, because the servers replace the allocation in that case.
+    ///
+    /// A spec on hold also takes the ports, the fence and the release from `newer`. A release is final.
     pub fn update_in_place(&mut self, newer: &Self) {
-        if self.same_slot(newer) && self.group.can_update_in_place(&newer.group) {
+        if !self.same_slot(newer) {
+            return;
+        }
+        if self.hold {
+            (self.hold, self.fence, self.ports) = (newer.hold, newer.fence, newer.ports.clone());
+        }
+        if self.group.can_update_in_place(&newer.group) {
             self.version = newer.version;
             self.group = newer.group.clone();
         }
@@ -70,6 +80,7 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
         ports: spec.ports.iter().map(|(name, port)| (name.clone(), u32::from(*port))).collect(),
         fence_ms: spec.fence.map_or(0, |fence| millis(fence.after)),
         fence_token: spec.fence.map_or(0, |fence| fence.token),
+        hold: spec.hold,
     }
 }
 
@@ -87,6 +98,7 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
     let after = Duration::from_millis(spec.fence_ms);
     let spec = Spec {
         fence: (!after.is_zero()).then_some(Fence { after, token: spec.fence_token }),
+        hold: spec.hold,
         kind,
         namespace: spec.namespace,
         job: spec.job,
@@ -119,7 +131,7 @@ mod tests {
     #[test]
     fn spec_round_trips() {
         let fence = Some(Fence { after: Duration::from_secs(10), token: 7 });
-        let spec = Spec { fence, ..spec(JobType::Batch, &["web", "log-shipper"]) };
+        let spec = Spec { fence, hold: true, ..spec(JobType::Batch, &["web", "log-shipper"]) };
         assert_eq!(from_wire(to_wire(&spec)), Ok(spec));
     }
 
@@ -128,6 +140,17 @@ mod tests {
         for name in ["..", "a/b", ""] {
             let wire = to_wire(&spec(JobType::Batch, &[name]));
             assert_eq!(from_wire(wire), Err(BadMessage { field: "tasks" }), "{name:?}");
+        }
+    }
+
+    #[test]
+    fn release_is_final() {
+        let released = spec(JobType::Service, &["web"]);
+        let held = Spec { hold: true, ..released.clone() };
+        let mut local = held.clone();
+        for (newer, expected) in [(&held, true), (&released, false), (&held, false)] {
+            local.update_in_place(newer);
+            assert_eq!(local.hold, expected);
         }
     }
 

@@ -24,5 +24,6 @@ pub fn spec(kind: JobType, tasks: &[&str]) -> Spec {
         group: Group { kind, restart, ..Group::new(JobType::Service, tasks) },
         ports: BTreeMap::from([("http".to_owned(), 20_001)]),
         fence: None,
+        hold: false,
     }
 }

@@ -24,7 +24,6 @@ use crate::runner::allocs::manager::{self, AgentStopping, ManagerConfig};
 use crate::runner::allocs::outbox::Outbox;
 use crate::runner::allocs::reattach;
 use crate::runner::allocs::shutdown::ShutdownReason;
-use crate::runner::allocs::template_restarts::PendingRestarts;
 use crate::runner::allocs::view::View;
 use crate::runner::checks::CheckRunner;
 use crate::runner::tasks::node_settings::NodeSettings;
@@ -115,7 +114,7 @@ impl Agent {
 
         let cancel = CancellationToken::new();
         let tracker = TaskTracker::new();
-        let (outbox, restarts) = (Arc::new(Outbox::default()), Arc::new(PendingRestarts::default()));
+        let outbox = Arc::new(Outbox::default());
         let (gate, may_start) = watch::channel(!found.has_rebooted);
         let exits = driver.exits();
         let check_runner = CheckRunner::new(driver.clone(), config.clock);
@@ -128,7 +127,6 @@ impl Agent {
             tasks: tasks.clone(),
             check_runner,
             outbox: outbox.clone(),
-            restarts: restarts.clone(),
             registry: services.clone().map(|services| (identity.id, services)),
             clock: config.clock,
             may_start,
@@ -162,7 +160,6 @@ impl Agent {
             dialer: Dialer::new(config.token.as_deref(), membership.clone()),
             manager: manager.clone(),
             outbox: outbox.clone(),
-            restarts,
             monitored,
             clock: config.clock,
             ops: Arc::new(TaskOps::new(tasks, manager.clone())),

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use proto::model::{self, Protocol};
+use proto::model::{self, Protocol, Pull};
 
 /// A container to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,6 +50,13 @@ impl Container {
     /// Returns a container for `image` with default settings.
     pub fn new(image: impl Into<String>) -> Container {
         Container::from_settings(model::Container::new(image))
+    }
+
+    /// Notes that the allocation has pulled the image, which is all that `pull: always` requires.
+    pub fn mark_pulled(&mut self) {
+        if self.settings.pull == Pull::Always {
+            self.settings.pull = Pull::Missing;
+        }
     }
 
     /// Returns a container with the given settings and no node-specific configuration.

@@ -19,6 +19,7 @@ pub(super) fn to_start_request(spec: StartSpec) -> Result<protocol::Start, Start
             errno: None,
             message: format!("{step}: {} is not UTF-8", path.display()),
             permanent: true,
+            job_fault: false,
         })
     };
     let bind = |bind: Bind| {
@@ -38,6 +39,7 @@ pub(super) fn to_start_request(spec: StartSpec) -> Result<protocol::Start, Start
             errno: None,
             message: "container: this agent does not support containers".into(),
             permanent: true,
+            job_fault: false,
         });
     };
     Ok(protocol::Start {

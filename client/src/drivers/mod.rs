@@ -26,8 +26,8 @@ pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
 pub use exits::ExitStream;
 pub use isolation::{Bind, Isolation};
 use proto::ids::AllocId;
-use proto::model::Auth;
 pub use proto::model::Limits;
+use proto::model::{Auth, ExitReason};
 use proto::view::ImagePull;
 
 /// Initial backoff before retrying a driver that did not answer.
@@ -174,6 +174,15 @@ pub struct StartFailure {
     pub message: String,
     /// Whether a retry would fail the same way.
     pub permanent: bool,
+    /// Whether the job is at fault, and not the node, Docker or a registry. This fails a deployment at once.
+    pub job_fault: bool,
+}
+
+impl From<StartFailure> for ExitReason {
+    fn from(failure: StartFailure) -> Self {
+        let StartFailure { step, errno, message, job_fault, .. } = failure;
+        Self::StartFailed { step, errno: errno.unwrap_or(0), message, job_fault }
+    }
 }
 
 /// The driver did not respond. The request may or may not have taken effect.
@@ -284,6 +293,14 @@ pub trait Driver: Send + Sync {
     /// Starts an attempt. Repeating the call returns the same result until the attempt is collected, even if
     /// it has exited. A failed start leaves no state behind.
     fn start(&self, spec: StartSpec) -> BoxFuture<'_, Reply<Started, StartFailure>>;
+
+    /// Pulls a container's image ahead of its start, if the pull policy calls for it. [`Self::pulls`] shows
+    /// the progress under the task of `id`. Dropping the future cancels the pull, unless a start has joined
+    /// it.
+    fn pull(&self, id: AttemptId, container: Container) -> BoxFuture<'_, Result<(), StartFailure>> {
+        let _ = (id, container);
+        Box::pin(async { Ok(()) })
+    }
 
     /// Cancels a start in progress. A start that is waiting for something slow, such as an image pull, fails
     /// soon. A start that completes anyway returns its normal result.

@@ -127,6 +127,7 @@ impl ProcessDriver {
                 Ok(Ok(Started { pid: started.pid, started_at_ms: started.at_wall_ms }))
             }
             ResponseBody::StartFailed(failed) => Ok(Err(StartFailure {
+                job_fault: is_job_fault(&failed),
                 step: failed.step,
                 errno: (failed.errno != 0).then_some(failed.errno),
                 message: failed.message,
@@ -136,6 +137,7 @@ impl ProcessDriver {
                 step: "executor".into(),
                 errno: None,
                 permanent: refused.kind == "invalid",
+                job_fault: refused.kind == "invalid",
                 message: format!("executor: {}", refused.message),
             })),
             other => Err(unexpected(&other)),
@@ -168,6 +170,12 @@ impl ProcessDriver {
     }
 }
 
+/// A permanent failure is the job's fault, unless this node lacks a cgroup controller, a kernel feature or a
+/// privilege.
+fn is_job_fault(failed: &protocol::StartFailed) -> bool {
+    failed.permanent && failed.step != "cgroup" && ![libc::EPERM, libc::ENOSYS].contains(&failed.errno)
+}
+
 impl Driver for ProcessDriver {
     fn start(&self, spec: StartSpec) -> BoxFuture<'_, Reply<Started, StartFailure>> {
         Box::pin(async move {
@@ -181,6 +189,7 @@ impl Driver for ProcessDriver {
                     errno: Some(libc::E2BIG),
                     message: "args: arguments and environment exceed the kernel's size limit".into(),
                     permanent: true,
+                    job_fault: true,
                 }));
             }
             self.send_start(start).await

@@ -12,8 +12,8 @@ use super::docker::DockerDriver;
 use super::exits::ExitStream;
 use super::process::ProcessDriver;
 use super::{
-    AttemptId, AttemptInfo, BoxFuture, Driver, Health, Program, Reply, StartFailure, StartSpec, Started,
-    Unavailable, Usage,
+    AttemptId, AttemptInfo, BoxFuture, Container, Driver, Health, Program, Reply, StartFailure, StartSpec,
+    Started, Unavailable, Usage,
 };
 
 /// A driver that dispatches to the process driver or the Docker driver.
@@ -40,6 +40,10 @@ impl Driver for DriverRouter {
             Program::Command(_) => self.processes.start(spec),
             Program::Container(_) => self.containers.start(spec),
         }
+    }
+
+    fn pull(&self, id: AttemptId, container: Container) -> BoxFuture<'_, Result<(), StartFailure>> {
+        self.containers.pull(id, container)
     }
 
     fn cancel_start(&self, id: &AttemptId) {

@@ -14,7 +14,6 @@ mod leader_search;
 mod logs;
 mod monitored;
 mod report;
-mod restarts;
 pub mod route;
 mod rpc;
 pub mod task_ops;

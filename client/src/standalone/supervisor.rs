@@ -280,7 +280,7 @@ impl Supervisor {
             match step {
                 Step::Stop(id) => {
                     self.state.retire(id);
-                    desired_statuses.insert(id, assignments::DesiredStatus::Stop);
+                    desired_statuses.insert(id, assignments::DesiredStatus::Stop(Duration::ZERO));
                 }
                 Step::Release(id) => {
                     released.insert(id);

@@ -2,6 +2,7 @@
 //! protobuf body.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use client_core::alloc_lifecycle::AllocLifecycle;
 use client_core::restart::RestartTracker;
@@ -10,7 +11,7 @@ use client_core::task_machine::{Outcome, Phase, TaskState};
 use prost::Message;
 use proto::ids::{AllocId, ClusterEpoch};
 use proto::model::{AllocState, AllocStatus};
-use proto::time::{BootTime, Timestamp};
+use proto::time::{BootTime, Timestamp, millis};
 use proto::wire::{BadMessage, status, v1};
 
 /// The first bytes of every record.
@@ -62,21 +63,21 @@ impl Record {
     #[must_use]
     pub fn new(id: AllocId, cluster_epoch: ClusterEpoch, spec: Spec, boot_id: String) -> Self {
         let tasks = spec.group.tasks.keys().map(|name| (name.clone(), TaskState::default())).collect();
-        let state = AllocState::Pending;
-        Self {
-            id,
-            cluster_epoch,
-            spec,
-            boot_id,
-            state,
-            flags: AllocLifecycle::default(),
-            released_at: None,
-            tasks,
+        let (state, flags) = (AllocState::Pending, AllocLifecycle::new(spec.hold));
+        Self { id, cluster_epoch, spec, boot_id, state, flags, released_at: None, tasks }
+    }
+
+    /// Applies an in-place update of the spec, which may release a hold.
+    pub fn update(&mut self, newer: &Spec) {
+        self.spec.update_in_place(newer);
+        if !self.spec.hold {
+            self.flags.release_hold();
         }
     }
 
-    /// Converts a record from an earlier boot to the current one. Returns whether the host has rebooted.
+    /// Adjusts a loaded record to this agent process and boot. Returns whether the host has rebooted.
     pub fn update_boot(&mut self, boot_id: &str, now: BootTime) -> bool {
+        self.flags = self.flags.after_restart();
         if self.boot_id == boot_id {
             return false;
         }
@@ -156,6 +157,10 @@ struct Stored {
     main_started_boot_ms: Option<u64>,
     #[prost(uint64, optional, tag = "11")]
     poststop_since_boot_ms: Option<u64>,
+    #[prost(bool, tag = "12")]
+    images_pulled: bool,
+    #[prost(uint64, tag = "13")]
+    default_shutdown_delay_ms: u64,
 }
 
 /// The task fields that are not reported to the servers.
@@ -230,6 +235,8 @@ fn to_stored(record: &Record) -> Stored {
         reported: Some(status::to_wire(&reported)),
         stop_requested: record.flags.stop_requested,
         timed_out: record.flags.timed_out,
+        images_pulled: record.flags.images_pulled,
+        default_shutdown_delay_ms: millis(record.flags.default_shutdown_delay),
         main_started_boot_ms: record.flags.main_started.map(|at| at.0),
         poststop_since_boot_ms: record.flags.poststop_since.map(|at| at.0),
         released_at_ms: record.released_at.map(|at| at.0),
@@ -250,6 +257,7 @@ fn reported_status(name: &str, task: &TaskState) -> proto::model::TaskStatus {
         started_at: task.started_at,
         last_exit: task.last_exit.clone(),
         health: None,
+        templates_changed: task.templates_changed,
     }
 }
 
@@ -275,12 +283,14 @@ fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
             last_exit: task.last_exit,
             health: None,
             check_failure: local.check_failure.clone(),
+            templates_changed: task.templates_changed,
         };
         tasks.insert(task.name, state);
     }
     if !tasks.keys().eq(spec.group.tasks.keys()) {
         return Err(invalid("tasks"));
     }
+    let hold = AllocLifecycle::new(spec.hold).hold;
     Ok(Record {
         id: AllocId(stored.id),
         cluster_epoch: ClusterEpoch(stored.cluster_epoch),
@@ -288,7 +298,10 @@ fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
         boot_id: stored.boot_id,
         state: reported.state,
         flags: AllocLifecycle {
+            hold,
+            images_pulled: stored.images_pulled,
             stop_requested: stored.stop_requested,
+            default_shutdown_delay: Duration::from_millis(stored.default_shutdown_delay_ms),
             node_shutdown: false,
             timed_out: stored.timed_out,
             main_started: stored.main_started_boot_ms.map(BootTime),
@@ -301,8 +314,6 @@ fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::time::Duration;
-
     use client_core::testing::spec;
     use proptest::prelude::*;
     use proto::model::{ExitReason, JobType, TaskExit};
@@ -329,6 +340,9 @@ pub(crate) mod tests {
         });
         web.check_failure = Some("GET /health: 503".into());
         record.tasks.get_mut("shipper").expect("the task exists").phase = Phase::Ended(Outcome::Complete);
+        record.tasks.get_mut("web").expect("the task exists").templates_changed = true;
+        record.flags.images_pulled = true;
+        record.flags.request_stop(Duration::from_secs(20));
         record.state = AllocState::Running;
         record.released_at = Some(Timestamp(3));
         record

@@ -153,7 +153,12 @@ fn assignment(id: u64, kind: JobType, task: Task) -> v1::Assignment {
         ports: [("http".to_owned(), 20_001)].into(),
         ..Default::default()
     };
-    v1::Assignment { alloc_id: id, desired_status: v1::DesiredStatus::Run.into(), spec: Some(spec) }
+    v1::Assignment {
+        alloc_id: id,
+        desired_status: v1::DesiredStatus::Run.into(),
+        spec: Some(spec),
+        default_shutdown_delay_ms: 0,
+    }
 }
 
 struct ScriptedServer(Vec<v1::Assignment>);

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::ids::{AllocId, ClusterEpoch, Revision};
 use proto::wire::{BadMessage, v1};
@@ -68,8 +69,8 @@ pub fn accept_position(
 pub enum DesiredStatus {
     /// Run the allocation with this spec.
     Run(Box<Spec>),
-    /// Stop the allocation.
-    Stop,
+    /// Stop the allocation. Holds the shutdown delay for a group that sets none.
+    Stop(Duration),
     /// This version of the agent cannot decode the assignment.
     Unreadable(BadMessage),
 }
@@ -102,7 +103,8 @@ pub enum Action {
     Start(AllocId, Box<Spec>),
     /// Update a running allocation in place.
     Update(AllocId, Box<Spec>),
-    Stop(AllocId),
+    /// Stop an allocation. Holds the shutdown delay for a group that sets none.
+    Stop(AllocId, Duration),
     /// The servers have recorded the final status. Remove the allocation after its log retention.
     Release(AllocId),
     /// Report an allocation that does not exist on this node as stopped, because the servers are waiting for
@@ -190,8 +192,8 @@ fn action_for(
         (DesiredStatus::Run(spec), Some(local)) => {
             (!local.has_ended && *local.spec != *spec).then_some(Action::Update(id, spec))
         }
-        (DesiredStatus::Stop, None) => Some(Action::ReportAbsent(id)),
-        (DesiredStatus::Stop, Some(local)) => (!local.has_ended).then_some(Action::Stop(id)),
+        (DesiredStatus::Stop(_), None) => Some(Action::ReportAbsent(id)),
+        (DesiredStatus::Stop(delay), Some(local)) => (!local.has_ended).then_some(Action::Stop(id, delay)),
         (DesiredStatus::Unreadable(error), None) => Some(Action::ReportUnreadable(id, error)),
         (DesiredStatus::Unreadable(_), Some(_)) => None,
     }
@@ -227,7 +229,9 @@ fn update_from_wire(
         v1::DesiredStatus::try_from(assignment.desired_status),
         assignment.spec,
     ) {
-        (Ok(v1::DesiredStatus::Stop), _) => DesiredStatus::Stop,
+        (Ok(v1::DesiredStatus::Stop), _) => {
+            DesiredStatus::Stop(Duration::from_millis(assignment.default_shutdown_delay_ms))
+        }
         (Ok(v1::DesiredStatus::Run), Some(spec)) => match spec::from_wire(spec) {
             Ok(spec) => DesiredStatus::Run(Box::new(spec)),
             Err(error) => DesiredStatus::Unreadable(error),

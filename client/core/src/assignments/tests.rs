@@ -4,6 +4,7 @@ use proto::model::JobType;
 use super::*;
 use crate::testing::spec;
 
+const DELAY: Duration = Duration::from_secs(20);
 const OURS: ClusterEpoch = ClusterEpoch(77);
 
 fn position(leader_epoch: u64, revision: u64) -> Position {
@@ -46,7 +47,7 @@ fn allocation_missing_from_complete_set_keeps_running() {
 #[test]
 fn stop_from_older_position_is_ignored() {
     for old in [position(1, 4), position(0, 900)] {
-        let set = complete(old, vec![(1, DesiredStatus::Stop)]);
+        let set = complete(old, vec![(1, DesiredStatus::Stop(DELAY))]);
         assert_eq!(decide(position(1, 5), None, &local_allocs(&[(1, false)]), set), Decision::Resync);
     }
 }
@@ -54,9 +55,9 @@ fn stop_from_older_position_is_ignored() {
 #[test]
 fn stop_from_current_or_newer_position_is_applied() {
     for at in [position(1, 5), position(1, 6), position(2, 0)] {
-        let set = complete(at, vec![(1, DesiredStatus::Stop)]);
+        let set = complete(at, vec![(1, DesiredStatus::Stop(DELAY))]);
         let decision = decide(position(1, 5), None, &local_allocs(&[(1, false)]), set);
-        assert_eq!(decision, Decision::Apply(vec![Action::Stop(AllocId(1))]));
+        assert_eq!(decision, Decision::Apply(vec![Action::Stop(AllocId(1), DELAY)]));
     }
 }
 
@@ -80,16 +81,16 @@ fn increment_with_wrong_base_requests_resync() {
 
 #[test]
 fn duplicates_are_harmless() {
-    let message = increment(position(1, 8), 5, vec![(1, run()), (2, DesiredStatus::Stop)]);
+    let message = increment(position(1, 8), 5, vec![(1, run()), (2, DesiredStatus::Stop(DELAY))]);
     assert_eq!(decide(position(1, 8), Some(Revision(8)), &local_allocs(&[]), message), Decision::Duplicate);
-    let set = complete(position(1, 8), vec![(1, run()), (2, DesiredStatus::Stop)]);
+    let set = complete(position(1, 8), vec![(1, run()), (2, DesiredStatus::Stop(DELAY))]);
     let existing = local_allocs(&[(1, false), (2, true)]);
     assert_eq!(decide(position(1, 8), Some(Revision(8)), &existing, set), Decision::Apply(vec![]));
 }
 
 #[test]
 fn stop_of_unknown_allocation_reports_it_absent() {
-    let set = complete(position(1, 8), vec![(3, DesiredStatus::Stop)]);
+    let set = complete(position(1, 8), vec![(3, DesiredStatus::Stop(DELAY))]);
     let decision = decide(position(1, 8), None, &local_allocs(&[]), set);
     assert_eq!(decision, Decision::Apply(vec![Action::ReportAbsent(AllocId(3))]));
 }
@@ -116,15 +117,20 @@ fn unreadable_assignment_does_not_affect_others() {
     let set = v1::CompleteSet {
         position: Some(position_to_wire(position(1, 8))),
         assignments: vec![
-            v1::Assignment { alloc_id: 1, desired_status: 99, spec: None },
-            v1::Assignment { alloc_id: 2, desired_status: v1::DesiredStatus::Stop.into(), spec: None },
+            v1::Assignment { alloc_id: 1, desired_status: 99, ..v1::Assignment::default() },
+            v1::Assignment {
+                alloc_id: 2,
+                desired_status: v1::DesiredStatus::Stop.into(),
+                spec: None,
+                default_shutdown_delay_ms: 20_000,
+            },
         ],
         released: vec![],
         more: false,
     };
     let update = complete_from_wire(set).expect("the set has a position");
     let decision = decide(position(1, 8), None, &local_allocs(&[(1, false), (2, false)]), update);
-    assert_eq!(decision, Decision::Apply(vec![Action::Stop(AllocId(2))]));
+    assert_eq!(decision, Decision::Apply(vec![Action::Stop(AllocId(2), DELAY)]));
 }
 
 #[test]
@@ -160,7 +166,7 @@ proptest! {
             at.cluster_epoch = ClusterEpoch(1);
         }
         let named: Vec<_> =
-            desired.iter().map(|(id, stop)| (*id, if *stop { DesiredStatus::Stop } else { run() })).collect();
+            desired.iter().map(|(id, stop)| (*id, if *stop { DesiredStatus::Stop(DELAY) } else { run() })).collect();
         let update = AssignmentUpdate { base: builds_on.map(Revision), ..complete(at, named) };
         let existing: Vec<_> = existing.into_iter().collect();
         let decision = decide(newest, base.map(Revision), &local_allocs(&existing), update);
@@ -168,7 +174,7 @@ proptest! {
             prop_assert!(at.is_not_older_than(newest));
             prop_assert!(builds_on.is_none() || builds_on == base);
             for action in actions {
-                if let Action::Stop(id) = action {
+                if let Action::Stop(id, _) = action {
                     prop_assert_eq!(desired.get(&id.0), Some(&true));
                     prop_assert!(existing.contains(&(id.0, false)));
                 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use proto::model::{Check, CheckRestart, CheckResult, CheckStatus, Group, Initial, Probe};
+use proto::model::{Check, CheckRestart, CheckResult, CheckStatus, Group, Initial, Lifecycle, Probe};
 use proto::time::BootTime;
 
 use crate::task_machine::Now;
@@ -53,6 +53,41 @@ pub fn task_checks(group: &Group, task: &str, has_docker_check: bool) -> Vec<Tas
         all.push(TaskCheck { check, service: None, port: None, restart: None });
     }
     all
+}
+
+/// The checks of a task, each with its current state.
+pub type CheckStates<'a> = Vec<(&'a TaskCheck, &'a CheckState)>;
+
+/// Returns the state with which `check` continues after an in-place update, or `None` if it probes something
+/// new. Changed timings and thresholds keep the state, and apply from the next result.
+#[must_use]
+pub fn carry_over(before: &CheckStates<'_>, check: &TaskCheck, now: BootTime) -> Option<CheckState> {
+    let same_probe =
+        before.iter().filter(|(old, _)| old.check.probe == check.check.probe && old.port == check.port);
+    let (_, state) =
+        same_probe.max_by_key(|(old, _)| (old.check == check.check, old.service == check.service))?;
+    let interval = check.check.interval;
+    let latest = now.plus(interval);
+    Some(CheckState {
+        next_at: state.next_at.min(latest),
+        counts_from: state.counts_from.min(latest),
+        offset: state.offset.min(interval / 2),
+        ..(*state).clone()
+    })
+}
+
+/// Returns whether clients may be using a running task: one of its services has no check that keeps traffic
+/// away. In a group without services, clients find the main tasks by other means.
+#[must_use]
+pub fn may_receive_traffic(group: &Group, task: &str, checks: &CheckStates<'_>) -> bool {
+    let passes = |service: Option<usize>| {
+        let mut own = checks.iter().filter(|(check, _)| check.service.is_none() || check.service == service);
+        own.all(|(_, state)| matches!(state.status, CheckStatus::Passing | CheckStatus::Unknown))
+    };
+    if group.services.is_empty() {
+        return group.tasks.get(task).is_some_and(|task| task.lifecycle == Lifecycle::Main) && passes(None);
+    }
+    group.services.iter().enumerate().any(|(index, service)| service.task == task && passes(Some(index)))
 }
 
 /// The state of one health check during one attempt of its task.

@@ -17,14 +17,16 @@
 //! poststop task fails permanently, or when a critical task exits permanently. A task that is allowed to fail
 //! alone affects no other task. An allocation also stops when the node shuts down, but poststop tasks do not
 //! run in that case.
+//!
+//! No task starts while the allocation is on hold; see [`crate::hold`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::model::{After, CheckResult, Condition, Group, Lifecycle, Task};
+use proto::model::{After, CheckResult, Condition, ExitReason, Group, Lifecycle, Task};
 use proto::time::{BootTime, Timestamp};
 
-use crate::alloc_lifecycle::AllocLifecycle;
+use crate::alloc_lifecycle::{AllocLifecycle, Hold};
 use crate::task_machine::{Now, Outcome, Phase, TaskEvent, TaskState};
 
 /// How long poststop tasks may run after all other tasks have ended, in addition to their `stop_timeout`.
@@ -119,6 +121,7 @@ pub fn has_ended(states: &BTreeMap<String, TaskState>) -> bool {
 #[allow(clippy::struct_excessive_bools, reason = "each is one condition of the module's diagram")]
 struct Stage {
     must_end: bool,
+    on_hold: bool,
     node_shutdown: bool,
     /// All prestart tasks have completed and all prestart sidecars have started.
     prestart_done: bool,
@@ -140,6 +143,7 @@ impl Stage {
         let is_poststop = |task: &Task| task.lifecycle == Lifecycle::Poststop;
         Self {
             must_end: tasks.must_end(flags),
+            on_hold: flags.hold != Hold::None,
             node_shutdown: flags.node_shutdown,
             prestart_done,
             main_have_started: tasks.main_have_started(),
@@ -157,6 +161,7 @@ impl Stage {
                 return Some(if self.any_attempted { TaskEvent::Start } else { TaskEvent::Stop });
             }
             _ if self.must_end => return Some(TaskEvent::Stop),
+            _ if self.on_hold => false,
             Lifecycle::Poststart { sidecar: true } if self.work_has_ended => return Some(TaskEvent::Stop),
             Lifecycle::Prestart { .. } => true,
             Lifecycle::Main => self.prestart_done,
@@ -248,11 +253,19 @@ impl<'a> Tasks<'a> {
         task.after.iter().map(wait_for).max().unwrap_or(Wait::No)
     }
 
+    /// Returns whether a task failed to start without an attempt, which only happens on hold.
+    pub(super) fn preparation_failed(self) -> bool {
+        let mut exits =
+            self.states.values().filter(|state| state.attempt == 0).flat_map(|state| &state.last_exit);
+        exits.any(|exit| matches!(exit.reason, ExitReason::StartFailed { .. }))
+    }
+
     /// Returns whether the allocation must stop without waiting for its main tasks to exit.
     pub(super) fn must_end(self, flags: AllocLifecycle) -> bool {
         flags.stop_requested
             || flags.node_shutdown
             || flags.timed_out
+            || self.preparation_failed()
             || self.iter().any(|(_, task, state)| ends_siblings(task, state))
     }
 }

@@ -16,7 +16,7 @@ use proto::time::BootTime;
 use registrator::Check;
 
 use crate::alloc_lifecycle::AllocLifecycle;
-use crate::checks::{CheckState, TaskCheck};
+use crate::checks::{CheckState, CheckStates, TaskCheck};
 use crate::lifecycle::{HEALTHY_AFTER, Tasks, to_boot_time};
 use crate::spec::Spec;
 use crate::task_machine::{Now, Phase, TaskState};
@@ -131,9 +131,6 @@ pub struct AllocView<'a> {
     /// Container addresses by task name, for services that are registered at their container's address.
     pub containers: &'a BTreeMap<String, String>,
 }
-
-/// The checks of a task, each with its current state.
-pub type CheckStates<'a> = Vec<(&'a TaskCheck, &'a CheckState)>;
 
 /// Returns the prefix of all service IDs of a node. It keeps IDs distinct when agents of different clusters
 /// share one Consul agent.

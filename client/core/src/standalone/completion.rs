@@ -100,6 +100,7 @@ mod tests {
             started_at: None,
             last_exit: ended.map(|code| end(ExitReason::Exit(code))),
             health: None,
+            templates_changed: false,
         }
     }
 
@@ -152,7 +153,12 @@ mod tests {
 
     #[test]
     fn exit_codes_follow_shell_conventions() {
-        let failed = |errno| ExitReason::StartFailed { step: "exec".into(), errno, message: String::new() };
+        let failed = |errno| ExitReason::StartFailed {
+            step: "exec".into(),
+            errno,
+            message: String::new(),
+            job_fault: true,
+        };
         let codes = [
             (ExitReason::Exit(0), 0),
             (ExitReason::Exit(255), 255),

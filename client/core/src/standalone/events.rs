@@ -191,6 +191,7 @@ mod tests {
             started_at: Some(Timestamp(1)),
             last_exit: None,
             health: None,
+            templates_changed: false,
         }
     }
 
@@ -248,8 +249,12 @@ mod tests {
         );
         assert_eq!(ended(ExitReason::Exit(0), JobType::Batch), "exited with code 0 after 3.2s; done");
         assert_eq!(ended(ExitReason::Stopped, SERVICE), "stopped after running for 3.2s");
-        let permanent =
-            ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such program".into() };
+        let permanent = ExitReason::StartFailed {
+            step: "exec".into(),
+            errno: 2,
+            message: "no such program".into(),
+            job_fault: true,
+        };
         assert_eq!(ended(permanent, SERVICE), "could not start: no such program; gave up after 4 attempts");
     }
 

@@ -52,6 +52,7 @@ pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
                     ports: BTreeMap::new(),
                     // Standalone mode has no servers that could start a replacement, so it needs no fence.
                     fence: None,
+                    hold: false,
                 };
                 slots.insert(Slot::of(&spec), spec);
             }

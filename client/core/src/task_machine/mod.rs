@@ -59,6 +59,8 @@ pub struct TaskState {
     pub health: Option<CheckResult>,
     /// The health check failure for which the current attempt is being stopped and restarted.
     pub check_failure: Option<String>,
+    /// Whether a template with `on_change: restart` renders differently than when the attempt started.
+    pub templates_changed: bool,
 }
 
 impl Default for TaskState {
@@ -72,6 +74,7 @@ impl Default for TaskState {
             last_exit: None,
             health: None,
             check_failure: None,
+            templates_changed: false,
         }
     }
 }
@@ -153,6 +156,10 @@ pub enum TaskEvent {
         /// Whether a retry would fail in the same way.
         permanent: bool,
     },
+    /// The preparation of a held allocation found that the task cannot start. It is not retried.
+    PrepareFailed { reason: ExitReason },
+    /// The templates were rendered again. `changed` is the new value of [`TaskState::templates_changed`].
+    Rendered { attempt: u32, changed: bool },
     /// The attempt has exited and all of its processes are gone.
     Exited(AttemptExit),
     /// A health check reached its restart limit, so the task must be restarted.
@@ -222,6 +229,18 @@ pub fn step(state: TaskState, event: TaskEvent, rules: TaskPolicy<'_>, now: Now)
             }
             let end = AttemptExit { attempt, reason, at: now.wall, ran: Duration::ZERO, tail: String::new() };
             handle_exit(state, end, permanent, rules, now)
+        }
+        TaskEvent::PrepareFailed { reason } => match state.phase {
+            Phase::Waiting => end_without_attempt(state, Phase::Ended(Outcome::Failed), reason, now),
+            _ => unchanged(state),
+        },
+        TaskEvent::Rendered { attempt, changed } => {
+            if attempt != state.attempt || state.phase != Phase::Running || changed == state.templates_changed
+            {
+                return unchanged(state);
+            }
+            // The flag is saved so that an agent restart does not clear it for a moment.
+            (TaskState { templates_changed: changed, ..state }, vec![Effect::Save, Effect::Report])
         }
         TaskEvent::Exited(end) => step_exited(state, end, rules, now),
         TaskEvent::Unknown { attempt } if attempt == state.attempt => handle_unknown(state, rules, now),
@@ -348,6 +367,7 @@ fn handle_exit(
             last_exit,
             health: None,
             check_failure: None,
+            templates_changed: false,
         },
         effects,
     )
@@ -391,18 +411,22 @@ fn handle_unknown(state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskSta
     }
 }
 
+/// Ends a task that has no current attempt.
+fn end_without_attempt(
+    state: TaskState,
+    phase: Phase,
+    reason: ExitReason,
+    now: Now,
+) -> (TaskState, Vec<Effect>) {
+    let end = TaskExit { reason, at: now.wall, ran: Duration::ZERO, tail: String::new() };
+    (TaskState { phase, last_exit: Some(end), ..state }, vec![Effect::Save, Effect::Report])
+}
+
 fn stop(state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskState, Vec<Effect>) {
     let attempt = state.attempt;
     match state.phase {
         Phase::Waiting | Phase::Backoff(_) => {
-            let end = TaskExit {
-                reason: stopped_reason(rules),
-                at: now.wall,
-                ran: Duration::ZERO,
-                tail: String::new(),
-            };
-            let phase = stopped_phase(rules);
-            (TaskState { phase, last_exit: Some(end), ..state }, vec![Effect::Save, Effect::Report])
+            end_without_attempt(state, stopped_phase(rules), stopped_reason(rules), now)
         }
         // A starting attempt may not exist in the driver yet, in which case `started` stops it later. Request
         // the stop now anyway, in case the start response is lost.
@@ -444,6 +468,7 @@ pub fn status(name: &str, state: &TaskState, policy: &Restart, now: Now) -> Task
             .health
             .clone()
             .filter(|_| state.phase == Phase::Running || state.check_failure.is_some()),
+        templates_changed: state.templates_changed,
     }
 }
 

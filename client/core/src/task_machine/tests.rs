@@ -88,7 +88,12 @@ fn failed_service_keeps_output_tail_after_exit_0() {
 #[test]
 fn permanent_start_error_fails_and_transient_one_retries() {
     let failed = |permanent| {
-        let reason = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no /bin/x".into() };
+        let reason = ExitReason::StartFailed {
+            step: "exec".into(),
+            errno: 2,
+            message: "no /bin/x".into(),
+            job_fault: permanent,
+        };
         let event = TaskEvent::StartFailed { attempt: 1, reason, permanent };
         run(JobType::Service, &POLICY, vec![TaskEvent::Start, event]).0
     };
@@ -121,6 +126,18 @@ fn stop_during_backoff_ends_the_task() {
     let (state, effects) = run(JobType::Service, &POLICY, events);
     assert_eq!(state.phase, Phase::Ended(Outcome::Stopped));
     assert_eq!(effects, [], "a pending timer must not start the task");
+}
+
+#[test]
+fn templates_changed_follows_the_current_attempt() {
+    let rendered = |attempt, changed| TaskEvent::Rendered { attempt, changed };
+    let is_changed_after = |event| {
+        let events = vec![TaskEvent::Start, started(1), rendered(1, true), event];
+        status("web", &run(JobType::Service, &POLICY, events).0, &POLICY, at(0)).templates_changed
+    };
+    assert!(is_changed_after(rendered(0, false)), "the result belongs to another attempt");
+    assert!(!is_changed_after(rendered(1, false)));
+    assert!(!is_changed_after(exit(1, 1, 2)), "the next attempt renders the templates again");
 }
 
 #[test]
@@ -228,7 +245,12 @@ fn event_of(step: &Step, state: &TaskState, now: Now) -> TaskEvent {
         }
         Step::StartFailed { permanent } => TaskEvent::StartFailed {
             attempt: state.attempt,
-            reason: ExitReason::StartFailed { step: "fork".into(), errno: 11, message: "again".into() },
+            reason: ExitReason::StartFailed {
+                step: "fork".into(),
+                errno: 11,
+                message: "again".into(),
+                job_fault: false,
+            },
             permanent: *permanent,
         },
         Step::CheckFailed { back } => {

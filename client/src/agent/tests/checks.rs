@@ -96,7 +96,7 @@ async fn stop_during_check_restart_is_final() {
         with_check_restart(scripted(JobType::Service, &[("web", "health bad; ignore-term; run forever")]));
     fixture.run(1, spec).await;
     fixture.until(1, "stopping", |status| task(status, "web").phase == TaskPhase::Stopping).await;
-    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(1, STOP)], vec![]).await;
     let status = fixture.until_ended(1).await;
     assert_eq!((status.state, reason(&status, "web")), (AllocState::Stopped, Some(ExitReason::Stopped)));
     assert_eq!(fixture.attempts(), [1]);
@@ -116,4 +116,41 @@ async fn healthy_dependency_waits_for_passing_check() {
     fixture.until(1, "check output", |status| message(status).as_deref() == Some(expected)).await;
     fixture.until(1, "both running", |status| task(status, "web").phase == TaskPhase::Running).await;
     assert!((40..=46).contains(&started_at.elapsed().as_secs()), "{:?}", started_at.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_place_update_keeps_the_state_of_checks() {
+    let mut fixture = Fixture::new().await;
+    let mut spec = with_check_restart(scripted(JobType::Service, &[("web", "health good; run forever")]));
+    fixture.run(1, spec.clone()).await;
+    let before =
+        fixture.until(1, "healthy", |status| check_status(status, "web") == Some(CheckStatus::Passing)).await;
+    spec.group.services[0].tags = vec!["promoted".into()];
+    spec.group.services[0].checks[0].interval /= 2;
+    spec.group.services.insert(0, Service::new("web"));
+    fixture.run(1, spec).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(fixture.until(1, "status", |_| true).await, before, "no new status is reported");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_delay_applies_only_after_checks_have_passed() {
+    let mut fixture = Fixture::new().await;
+    let cases = [
+        ("health good; run forever", None, 20),
+        ("health good; run forever", Some(Duration::ZERO), 0),
+        ("health good; run 8s; health bad; run forever", Some(Duration::from_secs(7)), 7),
+        ("health bad; run forever", Some(Duration::from_secs(7)), 0),
+        ("run forever", None, 20),
+    ];
+    for (id, (script, delay, expected)) in (1..).zip(cases) {
+        let mut spec = scripted(JobType::Service, &[("web", script)]);
+        spec.group.shutdown_delay = delay;
+        fixture.run(id, spec).await;
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let since = Instant::now();
+        fixture.assign(vec![(id, DesiredStatus::Stop(Duration::from_secs(20)))], vec![]).await;
+        fixture.until_ended(id).await;
+        assert_eq!(since.elapsed().as_secs(), expected, "{script}");
+    }
 }

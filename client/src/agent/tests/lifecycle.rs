@@ -122,7 +122,7 @@ async fn stop_orders_main_then_sidecars_then_time_limited_poststop() {
     ];
     fixture.run(1, with_lifecycles(JobType::Service, &tasks)).await;
     fixture.until(1, "running", |status| status.state == AllocState::Running).await;
-    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(1, STOP)], vec![]).await;
     let stopping = fixture.until_task("web", TaskPhase::Stopping).await;
     assert_eq!(
         task(&stopping, "proxy").phase,

@@ -25,11 +25,14 @@ use crate::runner::tasks::user::DefaultUser;
 
 mod checks;
 mod fences;
+mod hold;
 mod lifecycle;
 mod orphans;
 mod shutdown;
+mod templates;
 
 const CLUSTER: ClusterEpoch = ClusterEpoch(77);
+const STOP: DesiredStatus = DesiredStatus::Stop(Duration::ZERO);
 /// Maximum time to wait for a state, on tokio's clock.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -39,6 +42,9 @@ struct LossyDriver(Mock, Arc<AtomicBool>);
 impl Driver for LossyDriver {
     fn start(&self, spec: StartSpec) -> BoxFuture<'_, Reply<Started, StartFailure>> {
         self.0.start(spec)
+    }
+    fn pull(&self, id: AttemptId, container: drivers::Container) -> BoxFuture<'_, Result<(), StartFailure>> {
+        self.0.pull(id, container)
     }
     fn signal(&self, id: AttemptId, signal: i32) -> BoxFuture<'_, Reply<()>> {
         self.0.signal(id, signal)
@@ -319,7 +325,7 @@ async fn task_ignoring_stop_signal_is_killed_and_reported_stopped() {
     fixture.run(1, scripted(JobType::Service, &[("web", "ignore-term; run forever")])).await;
     fixture.until(1, "running", |status| status.state == AllocState::Running).await;
     let before = Instant::now();
-    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(1, STOP)], vec![]).await;
     let status = fixture.until_ended(1).await;
     assert_eq!((status.state, reason(&status, "web")), (AllocState::Stopped, Some(ExitReason::Stopped)));
     assert!(before.elapsed() >= Duration::from_secs(5), "the kill waits for stop_timeout");
@@ -377,7 +383,7 @@ async fn stop_while_driver_is_unavailable_cancels_start() {
     fixture.mock.set_unavailable(true);
     fixture.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
     fixture.until(1, "starting", |status| task(status, "web").attempt == 1).await;
-    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(1, STOP)], vec![]).await;
     fixture.until(1, "stopping", |status| status.state == AllocState::Stopping).await;
     fixture.mock.set_unavailable(false);
     let status = fixture.until_ended(1).await;
@@ -405,7 +411,7 @@ async fn stop_request_survives_agent_restart() {
     let spec = scripted(JobType::Service, &[("a", "ignore-term; run forever"), ("b", "run forever")]);
     fixture.run(1, spec).await;
     fixture.until(1, "running", |status| status.state == AllocState::Running).await;
-    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(1, STOP)], vec![]).await;
     fixture.until(1, "stopping", |status| status.state == AllocState::Stopping).await;
     fixture.stop().await;
     fixture.start().await;
@@ -431,7 +437,7 @@ async fn tasks_wait_for_assignments_after_reboot() {
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(fixture.attempts(), [0u32; 0], "a partial assignment set is not enough");
 
-    fixture.assign(vec![(2, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(2, STOP)], vec![]).await;
     fixture.until(1, "running again", |status| task(status, "web").phase == TaskPhase::Running).await;
     let first = fixture.until(1, "here", |_| true).await;
     assert_eq!(reason(&first, "web"), Some(ExitReason::Unknown));
@@ -461,7 +467,7 @@ async fn persistently_full_disk_counts_as_failed_start() {
     fixture.run(1, with_attempts(2, scripted(JobType::Service, &[("web", "run forever")]))).await;
     let status = fixture.until_ended(1).await;
     assert_eq!(status.state, AllocState::Failed);
-    let Some(ExitReason::StartFailed { step, errno, message }) = reason(&status, "web") else {
+    let Some(ExitReason::StartFailed { step, errno, message, .. }) = reason(&status, "web") else {
         panic!("{status:?}")
     };
     assert_eq!((step.as_str(), task(&status, "web").attempt), ("save", 3));
@@ -522,7 +528,7 @@ async fn logs_are_deleted_after_retention_period() {
 #[tokio::test(start_paused = true)]
 async fn stop_of_unknown_allocation_is_reported_as_stopped() {
     let mut fixture = Fixture::new().await;
-    fixture.assign(vec![(9, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(9, STOP)], vec![]).await;
     let outbox = fixture.agent.as_ref().expect("agent is running").outbox.clone();
     let changed = tokio::time::timeout(WAIT_TIMEOUT, outbox.changed()).await;
     assert!(changed.is_ok(), "no status was queued");
@@ -601,7 +607,7 @@ async fn unwritable_position_does_not_block_stops() {
     fixture.run(1, scripted(JobType::Service, &[("web", "run 1000s")])).await;
     fixture.until(1, "running", |status| status.state == AllocState::Running).await;
     let path = block_position(&fixture);
-    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(1, STOP)], vec![]).await;
     assert_eq!(fixture.until_ended(1).await.state, AllocState::Stopped);
 
     // Older positions are still rejected, even though the newer position is only in memory.
@@ -635,8 +641,8 @@ async fn unknown_allocation_is_reported_stopped_after_position_is_saved() {
     let mut fixture = Fixture::new().await;
     fixture.assign(vec![], vec![]).await;
     let path = block_position(&fixture);
-    fixture.assign(vec![(7, DesiredStatus::Stop)], vec![]).await;
-    fixture.assign(vec![(7, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(7, STOP)], vec![]).await;
+    fixture.assign(vec![(7, STOP)], vec![]).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let unreported = fixture
         .agent

@@ -25,7 +25,7 @@ async fn orphan_is_detected_reported_and_left_running() {
 
     tokio::time::sleep(Duration::from_secs(600)).await;
     assert_eq!(leftovers().await, [AllocId(1)].into(), "no stop was requested");
-    fixture.assign(vec![(1, DesiredStatus::Stop)], vec![]).await;
+    fixture.assign(vec![(1, STOP)], vec![]).await;
     fixture.until_collected(1).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
     let remaining =

@@ -1,6 +1,7 @@
-//! Classifies Docker errors as transient or permanent.
+//! Classifies Docker errors as transient or permanent, and by whether the job is at fault.
 
 use super::daemon::{ApiError, Unavailable};
+use super::images::ImageError;
 use crate::drivers::StartFailure;
 
 /// An error while starting or inspecting a container.
@@ -11,12 +12,8 @@ pub(super) enum DockerError {
     #[error(transparent)]
     Api(#[from] ApiError),
     /// The image cannot be obtained.
-    #[error("{message}")]
-    Image {
-        message: String,
-        /// Whether a retry would fail the same way.
-        permanent: bool,
-    },
+    #[error(transparent)]
+    Image(ImageError),
     /// The container's program cannot be executed.
     #[error("cannot execute the program")]
     Exec {
@@ -43,6 +40,9 @@ pub(super) enum DockerError {
 /// Fragments of Docker errors which mean that the program is not in the image.
 const NOT_FOUND_PATTERNS: [&str; 3] = ["executable file not found", "no such file or directory", "stat "];
 
+/// Fragments of Docker errors which mean that the job's user or working directory does not fit the image.
+const JOB_PATTERNS: [&str; 3] = ["unable to find user", "unable to find group", "chdir to cwd"];
+
 impl DockerError {
     /// Converts the error to a start failure. `program` is the program that was requested.
     pub(super) fn into_start_failure(self, program: &str) -> StartFailure {
@@ -51,10 +51,14 @@ impl DockerError {
             errno,
             message: format!("{step}: {message}"),
             permanent,
+            job_fault: permanent,
         };
         match self {
             Self::Unavailable(error) => failure("docker", None, error.to_string(), false),
-            Self::Image { message, permanent } => failure("image", None, message, permanent),
+            Self::Image(error) => StartFailure {
+                job_fault: error.is_job_fault(),
+                ..failure("image", None, error.to_string(), matches!(error, ImageError::Permanent(_)))
+            },
             Self::Exec { program: named, errno } => {
                 let program = named.as_deref().unwrap_or(program);
                 let reason = match errno {
@@ -68,9 +72,7 @@ impl DockerError {
             Self::VolumeInUse { .. } => failure("volume", None, self.to_string(), false),
             Self::Api(rejection) => {
                 let text = &rejection.message;
-                let is_exec = text.contains("exec: ")
-                    || text.contains("exec \"")
-                    || text.contains("starting container process");
+                let is_exec = text.contains("exec: ") || text.contains("exec \"");
                 if is_exec && text.contains("permission denied") {
                     return Self::Exec { program: quoted_program(text), errno: libc::EACCES }
                         .into_start_failure(program);
@@ -88,8 +90,13 @@ impl DockerError {
                 ]
                 .iter()
                 .any(|pattern| text.contains(pattern));
-                let permanent = matches!(rejection.status, 400 | 404) && !is_busy;
-                failure("docker", None, rejection.message, permanent)
+                let is_misconfigured = JOB_PATTERNS.iter().any(|pattern| text.contains(pattern));
+                let permanent = is_misconfigured || (matches!(rejection.status, 400 | 404) && !is_busy);
+                // A missing object, such as a network, is missing on this node. Docker also responds with 400
+                // to many errors of the container runtime.
+                let job_fault = is_misconfigured
+                    || (permanent && rejection.status == 400 && !text.contains("OCI runtime"));
+                StartFailure { job_fault, ..failure("docker", None, rejection.message, permanent) }
             }
         }
     }
@@ -121,6 +128,24 @@ mod tests {
                 ("exec", Some(libc::ENOENT), true)
             );
             assert!(failure.message.contains("web: No such file"), "{failure}");
+        }
+    }
+
+    #[test]
+    fn job_is_at_fault_only_for_its_own_settings() {
+        for (status, text, expected) in [
+            (500, "unable to find user web: no matching entries in passwd file", true),
+            (400, "invalid reference format", true),
+            (400, "OCI runtime create failed: exec: \"web\": executable file not found in $PATH", true),
+            (
+                400,
+                "OCI runtime create failed: starting container process caused: open /sys/fs/cgroup/x: no such file or directory",
+                false,
+            ),
+            (404, "network minijob-1 not found", false),
+            (500, "Bind for 0.0.0.0:80 failed: port is already allocated", false),
+        ] {
+            assert_eq!(start_failure(status, text).job_fault, expected, "{text}");
         }
     }
 

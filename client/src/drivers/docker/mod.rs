@@ -17,6 +17,7 @@ mod leaked;
 mod networks;
 mod output;
 mod pause;
+mod pull;
 mod sandbox;
 mod start;
 mod state;
@@ -46,8 +47,8 @@ pub use volume_conflicts::COMPOSE_PROJECT_LABEL;
 use super::exits::{ExitQueue, ExitStream};
 use super::process::ProcessDriver;
 use super::{
-    AttemptId, AttemptInfo, BoxFuture, Driver, Health, Program, Refused, Reply, StartFailure, StartSpec,
-    Started, Unavailable, Usage,
+    AttemptId, AttemptInfo, BoxFuture, Container, Driver, Health, Program, Refused, Reply, StartFailure,
+    StartSpec, Started, Unavailable, Usage,
 };
 
 /// The Docker driver. Dropping it does not affect any container.
@@ -176,9 +177,17 @@ impl Driver for DockerDriver {
                     errno: None,
                     message: "container: the Docker driver cannot run a host program".into(),
                     permanent: true,
+                    job_fault: false,
                 }));
             };
             self.shared.start(&spec, &container).await
+        })
+    }
+
+    fn pull(&self, id: AttemptId, container: Container) -> BoxFuture<'_, Result<(), StartFailure>> {
+        Box::pin(async move {
+            let pulled = self.shared.ensure_image(&id, &container).await;
+            pulled.map_err(|error| error.into_start_failure(&container.settings.image))
         })
     }
 

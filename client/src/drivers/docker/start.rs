@@ -8,14 +8,13 @@ use bollard::models::ContainerInspectResponse;
 use bollard::query_parameters::{CreateContainerOptions, RemoveContainerOptions};
 use executor::protocol::{ExternalProcess, Start};
 use executor::{clock, start_ticks};
-use proto::model::{Auth, ImageName, Pull};
+use proto::model::Pull;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::body::{create_body, has_own_network};
 use super::daemon::ApiError;
 use super::error::DockerError;
-use super::images::{self, PullRequest};
 use super::output::OutputTarget;
 use super::{Shared, SharedResources, TrackedContainer, health, leaked, lock, output, state};
 use crate::drivers::{
@@ -38,7 +37,13 @@ impl Shared {
         if spec.deadline_boot_ms.is_some() && !self.is_root {
             let message = "lease: fencing a container requires an agent that runs as root: run the agent as root, or remove `singleton` and `stop_after` from the job"
                 .to_owned();
-            return Ok(Err(StartFailure { step: "lease".into(), errno: None, message, permanent: true }));
+            return Ok(Err(StartFailure {
+                step: "lease".into(),
+                errno: None,
+                message,
+                permanent: true,
+                job_fault: false,
+            }));
         }
         let token = CancellationToken::new();
         lock(&self.starting).insert(spec.id.clone(), token.clone());
@@ -154,42 +159,6 @@ impl Shared {
             return Err(error);
         }
         Ok(inspected)
-    }
-
-    async fn pull(
-        &self,
-        client: &Docker,
-        id: &AttemptId,
-        container: &Container,
-        token: &CancellationToken,
-    ) -> Result<(), DockerError> {
-        if container.settings.pull == Pull::Never {
-            let message = format!("{} is not on this node, and `pull` is `never`", container.settings.image);
-            return Err(DockerError::Image { message, permanent: true });
-        }
-        let settings = &container.settings;
-        let name = ImageName::parse(&settings.reference()).map_err(|message| DockerError::Image {
-            message: format!("`{}` is {message}", settings.image),
-            permanent: true,
-        })?;
-        if let Some(auth) = settings.auth.as_ref().filter(|auth| auth.password == Auth::HIDDEN) {
-            let message = format!(
-                "the job file contains the placeholder `{}` as the password of `{}`: replace it with the real password",
-                Auth::HIDDEN,
-                auth.username
-            );
-            return Err(DockerError::Image { message, permanent: true });
-        }
-        let request = PullRequest { name, platform: settings.platform.clone(), auth: settings.auth.clone() };
-        let pull = self.images.pull(client, request);
-        lock(&self.pulling).insert(id.clone(), pull.progress());
-        let pulled = token.run_until_cancelled(pull.outcome()).await;
-        lock(&self.pulling).remove(id);
-        pulled.ok_or(DockerError::Canceled)?.map(drop).map_err(|rejection| match rejection {
-            images::ImageError::Permanent(message) => DockerError::Image { message, permanent: true },
-            images::ImageError::Transient(message) => DockerError::Image { message, permanent: false },
-            images::ImageError::Unavailable(message) => self.daemon.mark_unavailable(&message).into(),
-        })
     }
 
     /// Inspects the container of an attempt. Returns `None` if it does not exist.

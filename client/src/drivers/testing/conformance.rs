@@ -110,7 +110,7 @@ pub async fn start_failure_names_step_and_reason(subject: &dyn Subject) {
             failure.message.contains(spec.program.name()) && failure.message.contains("No such file"),
             "{failure:?}"
         );
-        assert!(failure.permanent);
+        assert!(failure.permanent && failure.job_fault);
     }
     let listed = driver.list().await.expect("reached");
     assert!(listed.iter().all(|info| info.id != spec.id), "a failed start is not listed");

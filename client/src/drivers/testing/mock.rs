@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use executor::clock;
 use executor::protocol::TAIL_BYTES_MAX;
+use proto::model::Pull;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use crate::drivers::exits::{ExitQueue, ExitStream};
 use crate::drivers::{
-    AttemptId, AttemptInfo, AttemptState, BoxFuture, Driver, ExitCause, Exited, Health, Refused, Reply,
-    StartFailure, StartSpec, Started, Unavailable, Usage,
+    AttemptId, AttemptInfo, AttemptState, BoxFuture, Container, Driver, ExitCause, Exited, Health, Refused,
+    Reply, StartFailure, StartSpec, Started, Unavailable, Usage,
 };
 
 /// The mock driver. Clones share their attempts, like successive agents on one host.
@@ -34,6 +35,7 @@ struct Shared {
     next_pid: u32,
     /// All start requests in order, excluding repeats for an existing attempt.
     starts: Vec<StartSpec>,
+    pulls: Vec<Pull>,
     unavailable: bool,
 }
 
@@ -51,6 +53,9 @@ struct Attempt {
     health: Health,
     exit: Option<Exited>,
 }
+
+/// The duration of every image pull. The pull of the image `missing` then fails.
+pub const PULL_TIME: Duration = Duration::from_secs(30);
 
 /// Default usage of a script without a `use` statement.
 const IDLE: Usage =
@@ -72,6 +77,11 @@ impl Mock {
     /// Returns all starts that created an attempt or failed, in order.
     pub fn starts(&self) -> Vec<StartSpec> {
         self.lock().starts.clone()
+    }
+
+    /// Returns the policy of each image pull, in order.
+    pub fn pull_policies(&self) -> Vec<Pull> {
+        self.lock().pulls.clone()
     }
 
     /// Returns the signals that an attempt received, including stop signals.
@@ -260,6 +270,18 @@ impl Driver for Mock {
         Box::pin(async move { self.start_attempt(spec) })
     }
 
+    fn pull(&self, _: AttemptId, container: Container) -> BoxFuture<'_, Result<(), StartFailure>> {
+        self.lock().pulls.push(container.settings.pull);
+        Box::pin(async move {
+            tokio::time::sleep(PULL_TIME).await;
+            (container.settings.image != "missing").then_some(()).ok_or(failure(
+                "image",
+                None,
+                "unknown".into(),
+            ))
+        })
+    }
+
     fn signal(&self, id: AttemptId, signal: i32) -> BoxFuture<'_, Reply<()>> {
         Box::pin(async move { self.modify(&id, |attempt| attempt.signals.push(signal)) })
     }
@@ -358,7 +380,8 @@ fn to_instant(boot_ms: u64) -> Instant {
 }
 
 fn failure(step: &str, errno: Option<i32>, message: String) -> StartFailure {
-    StartFailure { step: step.into(), errno, message, permanent: errno != Some(libc::EAGAIN) }
+    let permanent = errno != Some(libc::EAGAIN);
+    StartFailure { step: step.into(), errno, message, permanent, job_fault: permanent }
 }
 
 fn refused(kind: &str, message: String) -> Refused {

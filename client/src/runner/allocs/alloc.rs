@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client_core::alloc_status::alloc_state;
+use client_core::hold::PrepareFailure;
 use client_core::lifecycle::{self, has_ended};
 use client_core::spec::Spec;
 use client_core::task_machine::{self, Effect, Now, Phase, TaskEvent, TaskPolicy};
@@ -15,13 +16,12 @@ use proto::ids::NodeId;
 use proto::model::{AllocStatus, Lifecycle, TaskPhase, TaskStatus};
 use proto::time::BootTime;
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::health::{self, AllocChecks};
 use super::log;
 use super::outbox::Outbox;
-use super::template_restarts::PendingRestarts;
 use super::templates::WatcherGuard;
 use super::view::View;
 use crate::clock::Clock;
@@ -38,12 +38,14 @@ const ALLOC_INBOX: usize = 16;
 pub enum Message {
     /// An event for the named task.
     Task(String, TaskEvent),
-    /// Stop the allocation.
-    Stop,
+    /// Stop the allocation. Holds the shutdown delay for a group that sets none.
+    Stop(Duration),
     /// The host is shutting down. Stop the tasks without reporting or persisting that.
     Halt,
-    /// Apply an in-place update of the spec.
+    /// Apply an in-place update of the spec, which may release a hold.
     Update(Box<Spec>),
+    /// The preparation of a held allocation has finished.
+    Prepared(Result<(), PrepareFailure>),
     /// The servers confirmed the heartbeat that was sent at this time, which extends the fence deadline.
     Confirmed(BootTime),
     /// The servers have recorded that the allocation is terminal.
@@ -58,8 +60,6 @@ pub struct Shared {
     pub check_runner: CheckRunner,
     /// Statuses waiting to be sent to the servers.
     pub outbox: Arc<Outbox>,
-    /// Tasks that are waiting for a template restart.
-    pub restarts: Arc<PendingRestarts>,
     /// The node ID and desired services for registration. `None` if no registry is configured.
     pub registry: Option<(NodeId, Arc<DesiredServices>)>,
     pub clock: Clock,
@@ -133,6 +133,18 @@ impl Handle {
     }
 }
 
+/// Lets an allocation's background tasks send messages without keeping its actor alive.
+#[derive(Clone)]
+pub(super) struct WeakHandle(mpsc::WeakSender<Message>);
+
+impl WeakHandle {
+    pub(super) async fn send(&self, message: Message) {
+        if let Some(inbox) = self.0.upgrade() {
+            let _ = inbox.send(message).await;
+        }
+    }
+}
+
 /// A background operation that may produce an event for a task.
 pub(super) type Operation = BoxFuture<'static, Option<(String, TaskEvent)>>;
 
@@ -146,6 +158,7 @@ pub(super) struct Alloc {
     seq: u64,
     pub(super) reported: Option<AllocStatus>,
     inbox: mpsc::Receiver<Message>,
+    pub(super) sender: WeakHandle,
     pub(super) view: watch::Sender<View>,
     pub(super) operations: FuturesUnordered<Operation>,
     pub(super) timers: BTreeMap<String, BootTime>,
@@ -176,6 +189,10 @@ pub(super) struct Alloc {
     pub(super) guard: BTreeMap<String, WatcherGuard>,
     /// Whether the running tasks were reattached instead of started by this agent process.
     pub(super) is_reattaching: bool,
+    /// Cancels the preparation of a held allocation when dropped.
+    pub(super) preparation: Option<DropGuard>,
+    /// Whether clients may have used the allocation. An earlier agent process may have seen its checks pass.
+    pub(super) may_have_served: bool,
 }
 
 /// Spawns the actor of an allocation. It applies `events` first.
@@ -191,12 +208,14 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         released_at: record.released_at,
     });
     let mut alloc = Alloc {
+        may_have_served: record.tasks.values().any(|task| task.attempt > 0),
         shared,
         record,
         spec,
         seq: 0,
         reported: None,
         inbox,
+        sender: WeakHandle(sender.downgrade()),
         view,
         operations: FuturesUnordered::new(),
         timers: BTreeMap::new(),
@@ -213,10 +232,11 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         health: None,
         guard: BTreeMap::new(),
         is_reattaching: true,
+        preparation: None,
     };
     // Publish the first status before returning, and include the checks so that running tasks do not appear
     // unchecked.
-    alloc.reset_checks();
+    alloc.update_checks();
     alloc.report();
     let tracker = alloc.shared.tracker.clone();
     tracker.spawn(alloc.run(events));
@@ -257,10 +277,9 @@ impl Alloc {
     async fn handle_message(&mut self, message: Message) {
         match message {
             Message::Task(task, event) => self.apply_events(vec![(task, event)]).await,
-            Message::Stop => {
-                if !self.record.flags.stop_requested {
+            Message::Stop(default_shutdown_delay) => {
+                if self.record.flags.request_stop(default_shutdown_delay) {
                     tracing::info!(alloc = %self.record.id, "stop requested");
-                    self.record.flags.stop_requested = true;
                     self.lifecycle_dirty = true;
                 }
                 self.apply_events(Vec::new()).await;
@@ -270,12 +289,14 @@ impl Alloc {
                 self.apply_events(Vec::new()).await;
             }
             Message::Update(newer) => {
-                self.record.spec.update_in_place(&newer);
+                self.record.update(&newer);
                 self.spec = Arc::new(self.record.spec.clone());
-                self.reset_checks();
-                self.save().await;
-                self.report();
+                self.update_checks();
+                // After a release, the save that precedes the first start also saves the spec.
+                self.lifecycle_dirty = true;
+                self.apply_events(Vec::new()).await;
             }
+            Message::Prepared(result) => self.finish_preparation(result).await,
             Message::Confirmed(sent) => self.renew_fence(sent),
             Message::Release => {
                 if self.record.released_at.is_none() {
@@ -345,6 +366,7 @@ impl Alloc {
             self.save().await;
         }
         self.report();
+        self.sync_preparation();
     }
 
     /// Evaluates the lifecycle, updates the allocation's lifecycle state, and returns the resulting task

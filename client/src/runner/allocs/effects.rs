@@ -93,7 +93,12 @@ impl Alloc {
         for (task, effect, _) in self.unsaved.extract_if(.., has_waited) {
             let Effect::Start(attempt) = effect else { continue };
             self.save_timeouts.insert(task.clone(), attempt);
-            let reason = ExitReason::StartFailed { step: "save".into(), errno, message: message.clone() };
+            let reason = ExitReason::StartFailed {
+                step: "save".into(),
+                errno,
+                message: message.clone(),
+                job_fault: false,
+            };
             let failed = TaskEvent::StartFailed { attempt, reason, permanent: false };
             self.operations.push(Box::pin(async move { Some((task, failed)) }));
         }
@@ -125,7 +130,8 @@ impl Alloc {
         let token = CancellationToken::new();
         self.starting.insert(task.clone(), token.clone());
         let id = attempt_id(self.record.id, &task, attempt);
-        let start = perform::start(self.shared.tasks.clone(), self.spec.clone(), id, deadline, token);
+        let (tasks, is_pulled) = (self.shared.tasks.clone(), self.record.flags.images_pulled);
+        let start = perform::start(tasks, self.spec.clone(), id, deadline, is_pulled, token);
         self.operations.push(Box::pin(async move { Some((task, start.await)) }));
     }
 

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use client_core::checks::{CheckAction, CheckState, TaskCheck, aggregate, task_checks};
+use client_core::checks::{
+    CheckAction, CheckState, CheckStates, TaskCheck, aggregate, carry_over, may_receive_traffic, task_checks,
+};
+use client_core::restart;
 use client_core::task_machine::{Phase, TaskEvent};
-use client_core::{registry, restart};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -47,7 +49,7 @@ pub(super) struct FinishedCheck {
 
 impl AllocChecks {
     /// Returns the checks of a task with their current state.
-    pub(super) fn check_states(&self, task: &str) -> registry::CheckStates<'_> {
+    pub(super) fn check_states(&self, task: &str) -> CheckStates<'_> {
         let checks = self.tasks.get(task).into_iter().flat_map(|task_checks| &task_checks.checks);
         checks.map(|entry| (&*entry.spec, &entry.state)).collect()
     }
@@ -84,9 +86,19 @@ impl Alloc {
             }
             return;
         }
-        if checked_attempt == Some(task.attempt) {
-            return;
+        if checked_attempt != Some(task.attempt) {
+            self.build_checks(name, !self.is_reattaching);
         }
+    }
+
+    /// Creates the checks of a running task from the current spec. A check that the attempt already has keeps
+    /// its state. `is_new` is true if the attempt has just started.
+    fn build_checks(&mut self, name: &str, is_new: bool) {
+        let Some(task) = self.record.tasks.get_mut(name) else { return };
+        let old = self.health.as_mut().and_then(|health| health.tasks.remove(name));
+        let old = old.filter(|old| old.target.id.attempt == task.attempt);
+        let before =
+            old.iter().flat_map(|old| &old.checks).map(|entry| (&*entry.spec, &entry.state)).collect();
         let id = attempt_id(self.record.id, name, task.attempt);
         let dir = TaskDirs::new(&self.shared.tasks.store.alloc_dir(self.record.id), name).task;
         let has_builtin = self.shared.tasks.driver.has_health(&id);
@@ -94,29 +106,34 @@ impl Alloc {
         let new_entry = |(number, check_spec): (usize, TaskCheck)| {
             let seed = restart::seed(self.record.id, name, number as u32);
             let jitter = (seed % 1024) as f64 / 1024.0;
-            let state = CheckState::new(&check_spec.check, !self.is_reattaching, jitter, now.boot);
+            let state = carry_over(&before, &check_spec, now.boot)
+                .unwrap_or_else(|| CheckState::new(&check_spec.check, is_new, jitter, now.boot));
             CheckEntry { spec: Arc::new(check_spec), state, in_flight: false }
         };
         let checks: Vec<CheckEntry> =
             task_checks(&self.spec.group, name, has_builtin).into_iter().enumerate().map(new_entry).collect();
-        task.health = aggregate(checks.iter().map(|entry| &entry.state), None, now);
+        task.health = aggregate(checks.iter().map(|entry| &entry.state), task.health.as_ref(), now);
         if !checks.is_empty() {
             let target = Arc::new(Target::new(id, task.pid, dir));
             let health = self.health.get_or_insert_default();
             health.tasks.insert(name.to_owned(), TaskChecks { target, checks });
         }
+        self.note_traffic(name);
     }
 
-    /// Rebuilds the checks and template watchers from the current spec. Running tasks keep their health until
-    /// the first new result.
-    pub(super) fn reset_checks(&mut self) {
-        self.health = None;
-        let was_reattaching = std::mem::replace(&mut self.is_reattaching, true);
-        for name in self.record.tasks.keys().cloned().collect::<Vec<_>>() {
-            self.sync_checks(&name);
+    /// Remembers if a running task may receive traffic, which makes the shutdown delay necessary.
+    fn note_traffic(&mut self, name: &str) {
+        let checks = self.health.as_ref().map(|health| health.check_states(name)).unwrap_or_default();
+        self.may_have_served |= may_receive_traffic(&self.spec.group, name, &checks);
+    }
+
+    /// Brings the checks and template watchers of the running tasks in line with the current spec.
+    pub(super) fn update_checks(&mut self) {
+        let running = self.record.tasks.iter().filter(|(_, task)| task.phase == Phase::Running);
+        for name in running.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.build_checks(&name, false);
             self.sync_template_watcher(&name);
         }
-        self.is_reattaching = was_reattaching;
     }
 
     /// Runs the checks that are due.
@@ -145,7 +162,7 @@ impl Alloc {
         let FinishedCheck { target, check, at, outcome } = finished;
         let name = &target.id.task;
         let task_checks = self.health.as_mut().and_then(|health| health.tasks.get_mut(name));
-        // Ignore results for an attempt that has exited or a check that was removed.
+        // Ignore results for an attempt that has exited. After an in-place update, the check runs again.
         let Some(task_checks) = task_checks.filter(|task_checks| Arc::ptr_eq(&task_checks.target, &target))
         else {
             return;
@@ -171,12 +188,13 @@ impl Alloc {
             task.health.as_ref(),
             self.shared.now(),
         );
+        let is_same = std::mem::replace(&mut task.health, health.clone()) == health;
+        self.note_traffic(name);
         if consequence == CheckAction::Restart {
             let event = TaskEvent::CheckFailed { attempt: target.id.attempt, message };
-            task.health = health;
             return self.apply_events(vec![(name.clone(), event)]).await;
         }
-        if task.health == health {
+        if is_same {
             // Only one of several checks changed, which only matters to registries.
             if status_changed {
                 self.publish_services();
@@ -194,7 +212,6 @@ impl Alloc {
                 }
             }
         }
-        task.health = health;
         self.apply_events(Vec::new()).await;
     }
 }

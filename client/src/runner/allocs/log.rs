@@ -10,6 +10,9 @@ pub(super) fn task_event(alloc: AllocId, task: &str, event: &TaskEvent) {
         TaskEvent::StartFailed { attempt, reason, .. } => {
             tracing::warn!(%alloc, task, attempt, %reason, "task failed to start");
         }
+        TaskEvent::PrepareFailed { reason } => {
+            tracing::warn!(%alloc, task, %reason, "task cannot be prepared")
+        }
         TaskEvent::Exited(AttemptExit { attempt, reason, ran, .. }) => {
             tracing::info!(%alloc, task, attempt, %reason, ?ran, "task exited");
         }
@@ -19,6 +22,6 @@ pub(super) fn task_event(alloc: AllocId, task: &str, event: &TaskEvent) {
         TaskEvent::CheckFailed { attempt, message } => {
             tracing::warn!(%alloc, task, attempt, reason = message, "restarting task after failed health check");
         }
-        TaskEvent::Start | TaskEvent::Stop | TaskEvent::Timer => {}
+        TaskEvent::Start | TaskEvent::Stop | TaskEvent::Timer | TaskEvent::Rendered { .. } => {}
     }
 }

@@ -56,12 +56,14 @@ impl Alloc {
         }
     }
 
-    /// Returns the shutdown delay of a task. Unhealthy tasks have none, because they already receive no
-    /// traffic. Other lifecycle tasks have none, because it passed while the main tasks stopped.
+    /// Returns the shutdown delay of a task. Unhealthy tasks and allocations that never passed their checks
+    /// have none, because they receive no traffic. Other lifecycle tasks have none, because it passed while
+    /// the main tasks stopped.
     fn shutdown_delay(&self, task: &str) -> Duration {
         let group = &self.spec.group;
         let is_main = group.tasks.get(task).is_some_and(|task| task.lifecycle == Lifecycle::Main);
         let is_unhealthy = self.record.tasks.get(task).is_some_and(|task| task.check_failure.is_some());
-        if is_main && !is_unhealthy { group.shutdown_delay } else { Duration::ZERO }
+        let delay = group.shutdown_delay.unwrap_or(self.record.flags.default_shutdown_delay);
+        if is_main && !is_unhealthy && self.may_have_served { delay } else { Duration::ZERO }
     }
 }

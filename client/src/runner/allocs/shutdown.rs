@@ -1,5 +1,7 @@
 //! Stops all allocations on the node.
 
+use std::time::Duration;
+
 use tokio::sync::oneshot;
 
 use super::alloc::Message;
@@ -23,7 +25,7 @@ impl Manager {
         self.spawn_background(async move {
             for handle in &all {
                 let message = match reason {
-                    ShutdownReason::Requested => Message::Stop,
+                    ShutdownReason::Requested => Message::Stop(Duration::ZERO),
                     ShutdownReason::HostShutdown => Message::Halt,
                 };
                 handle.send(message).await;

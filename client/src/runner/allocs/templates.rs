@@ -1,21 +1,23 @@
 //! Re-renders a task's templates while it runs.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client_core::spec::Spec;
-use client_core::task_machine::Phase;
+use client_core::task_machine::{Phase, TaskEvent};
 use proto::ids::{AllocId, random_u64};
 use proto::model::{OnChange, TaskFile, Template};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::alloc::{Alloc, Shared};
+use super::alloc::{Alloc, Message, Shared, WeakHandle};
 use crate::drivers::UserIds;
 use crate::runner::checks::Target;
 use crate::runner::tasks::dirs::TaskDirs;
 use crate::runner::tasks::files;
 use crate::runner::tasks::perform::attempt_id;
+use crate::runner::tasks::renderings::LastRendering;
 use crate::runner::tasks::templates::render_all;
 
 /// Timeout of the command that notifies a task of a changed file.
@@ -50,7 +52,12 @@ impl Alloc {
         }
         let dir = TaskDirs::new(&self.shared.tasks.store.alloc_dir(self.record.id), name).task;
         let target = Target::new(attempt_id(self.record.id, name, task.attempt), task.pid, dir);
-        let watcher = TemplateWatcher { shared: self.shared.clone(), spec: self.spec.clone(), target };
+        let watcher = TemplateWatcher {
+            shared: self.shared.clone(),
+            spec: self.spec.clone(),
+            target,
+            alloc: self.sender.clone(),
+        };
         let cancel = CancellationToken::new();
         self.shared.tracker.spawn(cancel.clone().run_until_cancelled_owned(watcher.run()));
         self.guard
@@ -62,12 +69,7 @@ struct TemplateWatcher {
     shared: Arc<Shared>,
     spec: Arc<Spec>,
     target: Target,
-}
-
-impl Drop for TemplateWatcher {
-    fn drop(&mut self) {
-        self.set_restart_pending(false);
-    }
+    alloc: WeakHandle,
 }
 
 impl TemplateWatcher {
@@ -80,11 +82,14 @@ impl TemplateWatcher {
             loop {
                 match render_all(&self.shared.tasks, &self.spec, &self.target.id).await {
                     Ok(mut rendered) => {
-                        self.apply(templates, &rendered.files, rendered.user.as_ref()).await;
-                        if !rendered.may_change() {
-                            return;
+                        match self.apply(templates, &rendered.files, rendered.user.as_ref()).await {
+                            Ok(()) if rendered.may_change() => rendered.changed().await,
+                            Ok(()) => return,
+                            Err(error) => {
+                                tracing::warn!(attempt = %self.target.id, %error, "cannot write rendered template");
+                                tokio::time::sleep(TEMPLATE_RETRY).await;
+                            }
                         }
-                        rendered.changed().await;
                     }
                     // The task keeps its last rendered files.
                     Err((reason, _)) => {
@@ -98,49 +103,54 @@ impl TemplateWatcher {
         .await;
     }
 
-    /// Writes the changed files and performs their `on_change` actions.
-    async fn apply(&self, templates: &[Template], rendered: &[TaskFile], user: Option<&UserIds>) {
+    /// Performs the `on_change` actions of the templates whose rendering has changed.
+    async fn apply(
+        &self,
+        templates: &[Template],
+        rendered: &[TaskFile],
+        user: Option<&UserIds>,
+    ) -> io::Result<()> {
+        let id = &self.target.id;
+        let dirs = TaskDirs::new(&self.shared.tasks.store.alloc_dir(AllocId(id.alloc)), &id.task);
         let mut needs_restart = false;
         let mut actions: Vec<&OnChange> = Vec::new();
-        for (template, file) in templates.iter().zip(rendered) {
+        let (mut updated, mut written) = (Vec::new(), Ok(()));
+        for (index, (template, file)) in templates.iter().zip(rendered).enumerate() {
             let restarts = template.on_change == OnChange::Restart;
-            match self.sync_file(file, user, !restarts).await {
-                Ok(false) => {}
-                Ok(true) if restarts => needs_restart = true,
-                Ok(true) if actions.contains(&&template.on_change) => {}
-                Ok(true) => actions.push(&template.on_change),
-                Err(message) => {
-                    tracing::warn!(attempt = %self.target.id, error = message, "cannot write rendered template")
+            let (last, file) = (LastRendering::new(&dirs, index), file.clone());
+            let (dir, user) = (dirs.task.clone(), user.cloned());
+            let sync = move || {
+                let is_changed = last.differs_from(&file.content)?;
+                if is_changed && !restarts {
+                    last.clear()?;
+                    files::write_all(&dir, std::slice::from_ref(&file), user.as_ref())
+                        .map_err(io::Error::other)?;
+                }
+                io::Result::Ok(is_changed.then_some((last, file)))
+            };
+            match self.shared.tasks.run_blocking(sync).await? {
+                Ok(None) => {}
+                Err(error) if restarts => return Err(error),
+                // A file that cannot be written must not hold up the other templates.
+                Err(error) => written = Err(error),
+                Ok(Some(_)) if restarts => needs_restart = true,
+                Ok(Some(update)) => {
+                    updated.push(update);
+                    if !actions.contains(&&template.on_change) {
+                        actions.push(&template.on_change);
+                    }
                 }
             }
         }
-        self.set_restart_pending(needs_restart);
+        let event = TaskEvent::Rendered { attempt: id.attempt, changed: needs_restart };
+        self.alloc.send(Message::Task(id.task.clone(), event)).await;
         for on_change in actions {
             if let Err(message) = self.notify_task(on_change).await {
-                tracing::warn!(attempt = %self.target.id, error = message, "cannot notify task of changed template");
+                tracing::warn!(attempt = %id, error = message, "cannot notify task of changed template");
             }
         }
-    }
-
-    /// Returns whether the file on disk differs from `file`. If so, and `may_write` is set, overwrites it.
-    async fn sync_file(
-        &self,
-        file: &TaskFile,
-        user: Option<&UserIds>,
-        may_write: bool,
-    ) -> Result<bool, String> {
-        let id = &self.target.id;
-        let dir = TaskDirs::new(&self.shared.tasks.store.alloc_dir(AllocId(id.alloc)), &id.task).task;
-        let (file, user) = (file.clone(), user.cloned());
-        let work = move || {
-            if files::is_up_to_date(&dir, &file) {
-                return Ok(false);
-            }
-            let written = if may_write { files::write_all(&dir, &[file], user.as_ref()) } else { Ok(()) };
-            written.map(|()| true)
-        };
-        let done = self.shared.tasks.run_blocking(work).await.map_err(|error| error.to_string())?;
-        done.map_err(|error| error.to_string())
+        let record = move || updated.iter().try_for_each(|(last, file)| last.set(&file.content));
+        self.shared.tasks.run_blocking(record).await?.and(written)
     }
 
     async fn notify_task(&self, on_change: &OnChange) -> Result<(), String> {
@@ -171,10 +181,6 @@ impl TemplateWatcher {
             }
         };
         let _ = timeout(SIGNAL_HANDLER_TIMEOUT, catches).await;
-    }
-
-    fn set_restart_pending(&self, needs_restart: bool) {
-        self.shared.restarts.set(AllocId(self.target.id.alloc), &self.target.id.task, needs_restart);
     }
 }
 

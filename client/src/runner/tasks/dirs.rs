@@ -1,7 +1,8 @@
 //! Directory layout of an allocation under `DATA_DIR/allocs/<id>`.
 //!
 //! `tasks/<task>` is a task's working directory, `shared` is visible to all tasks, `logs` holds their output,
-//! and `files` holds files that are mounted into containers.
+//! `files` holds files that are mounted into containers, and `renderings` holds the agent's copies of
+//! rendered templates.
 
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -21,6 +22,8 @@ pub struct TaskDirs {
     pub logs: PathBuf,
     /// Staging directory for files that are mounted into a container at absolute paths.
     pub files: PathBuf,
+    /// See [`super::renderings`].
+    pub renderings: PathBuf,
 }
 
 impl TaskDirs {
@@ -32,6 +35,7 @@ impl TaskDirs {
             shared: alloc.join("shared"),
             logs: alloc.join("logs"),
             files: alloc.join("files").join(task),
+            renderings: alloc.join("renderings").join(task),
         }
     }
 

@@ -51,12 +51,6 @@ pub fn write_all(dir: &Path, files: &[TaskFile], user: Option<&UserIds>) -> Resu
     Ok(())
 }
 
-/// Returns whether the file exists below `dir` with exactly this content. An unreadable file does not match.
-#[must_use]
-pub fn is_up_to_date(dir: &Path, file: &TaskFile) -> bool {
-    read(dir, &file.to, file.content.len() + 1).is_ok_and(|content| content == file.content)
-}
-
 /// Reads at most `limit` bytes of a file below `dir`. Anything other than a regular file reads as empty.
 ///
 /// # Errors

@@ -1,7 +1,7 @@
 //! Prepares and runs a single task.
 //!
 //! [`prepare`] builds the driver's start request from the task's variables, user, files, templates and
-//! volumes. [`perform`] sends requests to the driver.
+//! volumes. [`perform`] sends requests to the driver. [`preflight`] checks a start without performing it.
 
 pub mod additions;
 pub mod container;
@@ -10,7 +10,9 @@ pub mod env_files;
 pub mod files;
 pub mod node_settings;
 pub mod perform;
+pub mod preflight;
 pub mod prepare;
+pub mod renderings;
 pub mod templates;
 pub mod user;
 pub mod variables;

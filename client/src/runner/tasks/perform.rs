@@ -2,13 +2,14 @@
 //! safe.
 
 use std::future::Future;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client_core::spec::Spec;
 use client_core::task_machine::{AttemptExit, TaskEvent};
 use proto::ids::AllocId;
-use proto::model::{ExitReason, TaskFile};
+use proto::model::ExitReason;
 use proto::time::{BootTime, Timestamp};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinError;
@@ -20,7 +21,8 @@ use super::prepare::prepare;
 use super::templates;
 use crate::discovery::lookup::Resolver;
 use crate::drivers::{
-    AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, ExitCause, Exited, StartSpec, Unavailable,
+    AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, ExitCause, Exited, Program, StartSpec,
+    Unavailable,
 };
 use crate::store::allocs::AllocStore;
 
@@ -61,7 +63,8 @@ impl Context {
     }
 }
 
-/// Starts one attempt and returns the resulting event. `deadline` is its fence deadline.
+/// Starts one attempt and returns the resulting event. `deadline` is its fence deadline. `is_pulled` means
+/// that a preparation has already pulled the image.
 ///
 /// `cancel` signals a stop request. No further start request is sent after it, and the driver is queried for
 /// one that may already have arrived.
@@ -70,6 +73,7 @@ pub async fn start(
     spec: Arc<Spec>,
     id: AttemptId,
     deadline: Option<BootTime>,
+    is_pulled: bool,
     cancel: CancellationToken,
 ) -> TaskEvent {
     let attempt = id.attempt;
@@ -78,13 +82,23 @@ pub async fn start(
         () = cancel.cancelled() => return find(&context, &id).await,
     };
     let prepared = match rendered {
-        Ok(rendered) => prepare_blocking(&context, spec, id.clone(), rendered.files).await,
+        Ok(rendered) => {
+            let (alloc, task) = (AllocId(id.alloc), id.task.clone());
+            with_node(&context, alloc, move |node_settings, dir| {
+                let start = prepare(alloc, &spec, &task, attempt, node_settings, dir, &rendered.files);
+                start.map(Box::new).map_err(|error| error.reason())
+            })
+            .await
+        }
         Err(failure) => Err(failure),
     };
-    let start = match prepared {
+    let mut start = match prepared {
         Ok(start) => Box::new(StartSpec { deadline_boot_ms: deadline.map(|at| at.0), ..*start }),
         Err((reason, permanent)) => return TaskEvent::StartFailed { attempt, reason, permanent },
     };
+    if is_pulled && let Program::Container(container) = &mut start.program {
+        container.mark_pulled();
+    }
     let mut backoff = DRIVER_RETRY_FIRST;
     loop {
         if cancel.is_cancelled() {
@@ -107,9 +121,11 @@ pub async fn start(
                 };
             }
             Ok(Err(failure)) => {
-                let errno = failure.errno.unwrap_or(0);
-                let reason = ExitReason::StartFailed { step: failure.step, errno, message: failure.message };
-                return TaskEvent::StartFailed { attempt, reason, permanent: failure.permanent };
+                return TaskEvent::StartFailed {
+                    attempt,
+                    permanent: failure.permanent,
+                    reason: failure.into(),
+                };
             }
             Err(error) => {
                 tracing::warn!(attempt = %id, error = %error, "driver did not respond to a start request");
@@ -120,22 +136,17 @@ pub async fn start(
     }
 }
 
-async fn prepare_blocking(
-    context: &Arc<Context>,
-    spec: Arc<Spec>,
-    id: AttemptId,
-    rendered: Vec<TaskFile>,
-) -> Result<Box<StartSpec>, (ExitReason, bool)> {
-    let node_settings = context.settings.borrow().clone();
-    let dir = context.store.alloc_dir(AllocId(id.alloc));
-    let work = move || {
-        prepare(AllocId(id.alloc), &spec, &id.task, id.attempt, &node_settings, &dir, &rendered)
-            .map(Box::new)
-            .map_err(|error| error.reason())
-    };
-    context.run_blocking(work).await.unwrap_or_else(|error| {
+/// Runs blocking work with the node's settings and the allocation's directory. The error is an exit reason
+/// and whether the failure is permanent.
+pub(super) async fn with_node<T: Send + 'static>(
+    context: &Context,
+    alloc: AllocId,
+    work: impl FnOnce(&NodeSettings, &Path) -> Result<T, (ExitReason, bool)> + Send + 'static,
+) -> Result<T, (ExitReason, bool)> {
+    let (node_settings, dir) = (context.settings.borrow().clone(), context.store.alloc_dir(alloc));
+    context.run_blocking(move || work(&node_settings, &dir)).await.unwrap_or_else(|error| {
         let message = format!("internal error: {error}");
-        Err((ExitReason::StartFailed { step: "prepare".into(), errno: 0, message }, false))
+        Err((ExitReason::StartFailed { step: "prepare".into(), errno: 0, message, job_fault: false }, false))
     })
 }
 

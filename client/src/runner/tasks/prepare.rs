@@ -10,7 +10,7 @@ use jobspec::interpolate::{self, render};
 use jobspec::template;
 use jobspec::validate::rules;
 use proto::ids::AllocId;
-use proto::model::{ExitReason, Mount, Program, TaskFile};
+use proto::model::{ExitReason, Mount, Program, Task, TaskFile};
 use proto::names::alloc_name;
 
 use super::container;
@@ -18,6 +18,7 @@ use super::dirs::TaskDirs;
 use super::env_files::{self, ReadEnvError};
 use super::files::{self, WriteFileError};
 use super::node_settings::NodeSettings;
+use super::renderings::LastRendering;
 use super::user::{self, Identity, UserError, UserPolicy};
 use super::variables::TaskVariables;
 use super::volumes::{self, HostVolume, VolumeError};
@@ -98,7 +99,11 @@ impl PrepareError {
                 ("files", source.raw_os_error().unwrap_or(0), false)
             }
         };
-        (ExitReason::StartFailed { step: step.into(), errno, message: self.to_string() }, permanent)
+        let job_fault = permanent || matches!(self, Self::Template { .. });
+        (
+            ExitReason::StartFailed { step: step.into(), errno, message: self.to_string(), job_fault },
+            permanent,
+        )
     }
 }
 
@@ -158,11 +163,30 @@ pub fn prepare(
     alloc_root: &Path,
     rendered: &[TaskFile],
 ) -> Result<StartSpec, PrepareError> {
+    let start = resolve(alloc, spec, task_name, attempt, node_settings, alloc_root)?;
+    create_files(
+        &spec.group.tasks[task_name],
+        &TaskDirs::new(alloc_root, task_name),
+        start.user.as_ref(),
+        rendered,
+    )?;
+    Ok(start)
+}
+
+/// Returns the start request for the driver without writing to the disk.
+pub(super) fn resolve(
+    alloc: AllocId,
+    spec: &Spec,
+    task_name: &str,
+    attempt: u32,
+    node_settings: &NodeSettings,
+    alloc_root: &Path,
+) -> Result<StartSpec, PrepareError> {
     let host_volumes =
         volumes::resolve(&spec.group.volumes, &node_settings.volumes).map_err(PrepareError::HostVolume)?;
     let dirs = TaskDirs::new(alloc_root, task_name);
     with_task_context(alloc, spec, task_name, node_settings, alloc_root, |context| {
-        build_start_spec(context, attempt, &host_volumes, dirs, rendered)
+        build_start_spec(context, attempt, &host_volumes, dirs)
     })
 }
 
@@ -171,7 +195,6 @@ fn build_start_spec(
     attempt: u32,
     host_volumes: &BTreeMap<String, HostVolume>,
     dirs: TaskDirs,
-    rendered: &[TaskFile],
 ) -> Result<StartSpec, PrepareError> {
     let TaskContext { vars, env, identity } = context;
     let TaskVariables { alloc, spec, task_name, task, .. } = vars;
@@ -188,9 +211,18 @@ fn build_start_spec(
     let mounts: Vec<Mount> = task.mounts.iter().filter(|mount| !is_docker_volume(mount)).cloned().collect();
     let mut binds = Bind::resolve(&mounts, lookup).map_err(PrepareError::Mount)?;
     let label = identifier(spec, task_name);
-    let (program, container_binds) = program(spec, task_name, &dirs, user, &label)?;
-    files::write_all(&dirs.task, rendered, user).map_err(PrepareError::File)?;
-    binds.extend(container_binds);
+    let program = match &task.program {
+        Program::Command(command) => drivers::Program::Command(command.clone()),
+        Program::Container(settings) => {
+            binds.extend(container::binds(&dirs, &container::split_files(&task.files).1));
+            drivers::Program::Container(Box::new(container::container(
+                spec,
+                task_name,
+                settings,
+                label.clone(),
+            )))
+        }
+    };
     Ok(StartSpec {
         id: AttemptId { alloc: alloc.0, task: task_name.to_owned(), attempt },
         program,
@@ -218,32 +250,31 @@ fn build_start_spec(
     })
 }
 
-/// Creates a task's directories and files. Returns its program and, for a container, the bind mounts that
-/// expose them.
-fn program(
-    spec: &Spec,
-    task_name: &str,
+/// Creates a task's directories, embedded files and rendered templates.
+fn create_files(
+    task: &Task,
     dirs: &TaskDirs,
     user: Option<&UserIds>,
-    label: &str,
-) -> Result<(drivers::Program, Vec<Bind>), PrepareError> {
-    let task = &spec.group.tasks[task_name];
+    rendered: &[TaskFile],
+) -> Result<(), PrepareError> {
     let dir_error = |(path, source)| PrepareError::CreateDir { path, source };
-    match &task.program {
-        Program::Command(command) => {
-            dirs.create(user).map_err(dir_error)?;
-            files::write_all(&dirs.task, &task.files, user).map_err(PrepareError::File)?;
-            Ok((drivers::Program::Command(command.clone()), Vec::new()))
-        }
-        Program::Container(settings) => {
-            dirs.create_for_container().map_err(dir_error)?;
-            let (relative, absolute) = container::split_files(&task.files);
-            files::write_all(&dirs.task, &relative, None).map_err(PrepareError::File)?;
-            files::write_all(&dirs.files, &absolute, None).map_err(PrepareError::File)?;
-            let container = container::container(spec, task_name, settings, label.to_owned());
-            Ok((drivers::Program::Container(Box::new(container)), container::binds(dirs, &absolute)))
-        }
+    let write =
+        |dir: &Path, files: &[TaskFile]| files::write_all(dir, files, user).map_err(PrepareError::File);
+    if task.container().is_some() {
+        dirs.create_for_container().map_err(dir_error)?;
+        let (relative, absolute) = container::split_files(&task.files);
+        write(&dirs.task, &relative)?;
+        write(&dirs.files, &absolute)?;
+    } else {
+        dirs.create(user).map_err(dir_error)?;
+        write(&dirs.task, &task.files)?;
     }
+    write(&dirs.task, rendered)?;
+    for (index, file) in rendered.iter().enumerate() {
+        let saved = LastRendering::new(dirs, index).set(&file.content);
+        saved.map_err(|source| dir_error((dirs.renderings.clone(), source)))?;
+    }
+    Ok(())
 }
 
 /// Builds a task's environment. Later sources override earlier ones: built-in variables, environment files,
@@ -296,7 +327,7 @@ fn identifier(spec: &Spec, task: &str) -> String {
 #[cfg(test)]
 mod tests {
     use client_core::testing::spec;
-    use proto::model::{JobType, Task, Volume, VolumeSource};
+    use proto::model::{JobType, Volume, VolumeSource};
 
     use super::super::user::{DefaultUser, UserPolicy};
     use super::super::variables::tests::node;
@@ -377,7 +408,7 @@ mod tests {
             task.env_files = vec![proto::model::NodeEnvFile { path, optional: false }];
         })
         .expect_err("the file is missing");
-        let (ExitReason::StartFailed { step, errno, message }, permanent) = error.reason() else {
+        let (ExitReason::StartFailed { step, errno, message, .. }, permanent) = error.reason() else {
             panic!("{error}")
         };
         assert_eq!((step.as_str(), errno, permanent), ("env_files", 2, true));

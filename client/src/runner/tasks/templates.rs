@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::node_settings::NodeSettings;
-use super::perform::Context;
+use super::perform::{Context, with_node};
 use super::prepare::{PrepareError, TaskContext, with_task_context};
 use crate::discovery::lookup::LookupState;
 use crate::drivers::{AttemptId, UserIds};
@@ -72,12 +72,11 @@ pub async fn render_all(
         let lookups = watches
             .filter_map(|(need, state)| Some((need.clone(), state.borrow_and_update().value.clone()?)));
         let (lookups, spec, id) = (Arc::new(lookups.collect::<LookupResults>()), spec.clone(), id.clone());
-        let (node_settings, dir) =
-            (context.settings.borrow().clone(), context.store.alloc_dir(AllocId(id.alloc)));
-        let work = move || render(&spec, &id, &node_settings, &dir, &lookups);
-        let rendered = context.run_blocking(work).await;
-        let rendered = rendered.map_err(|error| failed(format!("internal error: {error}"), false))?;
-        let RenderPass { files, user, needs } = rendered.map_err(|error| error.reason())?;
+        let RenderPass { files, user, needs } =
+            with_node(context, AllocId(id.alloc), move |node_settings, dir| {
+                render(&spec, &id, node_settings, dir, &lookups).map_err(|error| error.reason())
+            })
+            .await?;
         if let Some(files) = files {
             result.watched.retain(|need, _| needs.contains(need));
             return Ok(RenderedFiles { files, user, ..result });
@@ -98,8 +97,9 @@ pub async fn render_all(
     }
 }
 
+/// Describes a failure of the node or of Consul.
 fn failed(message: String, permanent: bool) -> (ExitReason, bool) {
-    (ExitReason::StartFailed { step: "templates".into(), errno: 0, message }, permanent)
+    (ExitReason::StartFailed { step: "templates".into(), errno: 0, message, job_fault: false }, permanent)
 }
 
 /// The result of one rendering pass.

@@ -72,7 +72,15 @@ impl VolumeError {
             Self::Unreachable { source, .. } => (source.raw_os_error().unwrap_or(0), false),
             Self::Undeclared { .. } | Self::NotAllowed { .. } | Self::InvalidPath { .. } => (0, true),
         };
-        (ExitReason::StartFailed { step: "volume".into(), errno, message: self.to_string() }, permanent)
+        (
+            ExitReason::StartFailed {
+                step: "volume".into(),
+                errno,
+                message: self.to_string(),
+                job_fault: permanent,
+            },
+            permanent,
+        )
     }
 }
 

@@ -26,12 +26,11 @@ use super::leader_search::find_leader;
 use super::route::ServerSelector;
 use super::task_ops::TaskOps;
 use super::uplink::{Uplink, uplink};
-use super::{apply, exec, logs, monitored, report, restarts, rpc};
+use super::{apply, exec, logs, monitored, report, rpc};
 use crate::clock::Clock;
 use crate::node::Observations;
 use crate::runner::allocs::manager;
 use crate::runner::allocs::outbox::Outbox;
-use crate::runner::allocs::template_restarts::PendingRestarts;
 
 /// Timeout of a registration. It goes through the Raft log and may wait for a new leader.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,8 +55,6 @@ pub struct SessionContext {
     pub manager: manager::Handle,
     /// Statuses to report.
     pub outbox: Arc<Outbox>,
-    /// Pending template restarts to report.
-    pub restarts: Arc<PendingRestarts>,
     /// External services and node conditions to report.
     pub monitored: Observations,
     pub clock: Clock,
@@ -251,7 +248,6 @@ impl Session {
         background.spawn(heartbeat::run(self.uplink.clone(), context.clock, schedule.subscribe()));
         background.spawn(apply::run(context.manager.clone(), self.uplink.clone(), messages));
         background.spawn(monitored::run(context.monitored.watch(), self.uplink.clone()));
-        background.spawn(restarts::run(context.restarts.watch(), self.uplink.clone()));
         background.spawn(report::run(context.outbox.clone(), self.uplink.clone(), context.clock));
         let mut last_message = Instant::now();
         loop {

@@ -20,7 +20,7 @@ pub enum ImageError {
 }
 
 /// Message fragments that mark an error as transient. They take precedence.
-const TRANSIENT_PATTERNS: [&str; 10] = [
+const TRANSIENT_PATTERNS: [&str; 15] = [
     "toomanyrequests",
     "no such host",
     "connection refused",
@@ -31,6 +31,12 @@ const TRANSIENT_PATTERNS: [&str; 10] = [
     "temporary failure",
     "EOF",
     "no space left",
+    "no route to host",
+    "HTTP status: 5",
+    "status code 5",
+    // A proxy responded with an error page instead of JSON.
+    "invalid character",
+    "failed to register layer",
 ];
 
 /// Message fragments from registries or Docker that mark an error as permanent.
@@ -47,12 +53,20 @@ const PERMANENT_PATTERNS: [&str; 10] = [
     "server gave HTTP response to HTTPS client",
 ];
 
+/// Message fragments of permanent errors that come from the node's configuration or disk.
+const NODE_PATTERNS: [&str; 5] = ["x509", "tls:", "HTTPS client", "permission denied", "in $PATH"];
+
 impl ImageError {
+    /// Returns whether the job names an image that does not exist or that the registry denies.
+    pub(in crate::drivers::docker) fn is_job_fault(&self) -> bool {
+        matches!(self, Self::Permanent(text) if !NODE_PATTERNS.iter().any(|pattern| text.contains(pattern)))
+    }
+
     /// Classifies an error from Docker by its message and, if there is one, its HTTP status.
     pub(super) fn classify(status: Option<u16>, text: &str) -> Self {
         let has = |patterns: &[&str]| patterns.iter().any(|pattern| text.contains(pattern));
-        let is_permanent =
-            !has(&TRANSIENT_PATTERNS) && (matches!(status, Some(400..=499)) || has(&PERMANENT_PATTERNS));
+        let is_permanent = !has(&TRANSIENT_PATTERNS)
+            && (matches!(status, Some(400..=407 | 409..=428 | 430..=499)) || has(&PERMANENT_PATTERNS));
         if is_permanent { Self::Permanent(text.to_owned()) } else { Self::Transient(text.to_owned()) }
     }
 
@@ -122,6 +136,20 @@ mod tests {
             (500, "write /var/lib/docker/tmp/GetImageBlob1: no space left on device"),
         ] {
             assert!(matches!(ImageError::classify(Some(status), text), ImageError::Transient(_)), "{text}");
+        }
+    }
+
+    #[test]
+    fn job_is_at_fault_only_if_the_registry_rejects_the_image() {
+        for (status, text, expected) in [
+            (404, "manifest for nginx:0 not found: manifest unknown", true),
+            (500, "unauthorized: authentication required", true),
+            (500, "x509: certificate signed by unknown authority", false),
+            (500, "error parsing HTTP 502 response body: invalid character '<'", false),
+            (500, "open /var/lib/docker/tmp/GetImageBlob1: permission denied", false),
+            (429, "slow down", false),
+        ] {
+            assert_eq!(ImageError::classify(Some(status), text).is_job_fault(), expected, "{text}");
         }
     }
 

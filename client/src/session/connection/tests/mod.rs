@@ -36,6 +36,7 @@ fn run(id: u64) -> v1::Assignment {
     let mut spec = client_core::testing::spec(JobType::Service, &["web"]);
     spec.group.tasks.get_mut("web").expect("task exists").args = vec!["run forever".into()];
     v1::Assignment {
+        default_shutdown_delay_ms: 0,
         alloc_id: id,
         desired_status: v1::DesiredStatus::Run.into(),
         spec: Some(spec::to_wire(&spec)),
@@ -43,7 +44,11 @@ fn run(id: u64) -> v1::Assignment {
 }
 
 fn stop(id: u64) -> v1::Assignment {
-    v1::Assignment { alloc_id: id, desired_status: v1::DesiredStatus::Stop.into(), spec: None }
+    v1::Assignment {
+        alloc_id: id,
+        desired_status: v1::DesiredStatus::Stop.into(),
+        ..v1::Assignment::default()
+    }
 }
 
 fn is_running(status: &v1::AllocStatus) -> bool {

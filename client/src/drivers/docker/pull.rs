@@ -1,0 +1,83 @@
+//! Obtains the image of a container according to its pull policy.
+
+use bollard::Docker;
+use proto::model::{Auth, ImageName, Pull};
+use tokio_util::sync::CancellationToken;
+
+use super::error::DockerError;
+use super::images::{ImageError, PullRequest};
+use super::{Shared, lock};
+use crate::drivers::{AttemptId, Container};
+
+/// Publishes the progress of a pull until it is dropped.
+struct ShownProgress<'a>(&'a Shared, &'a AttemptId);
+
+impl Drop for ShownProgress<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.pulling).remove(self.1);
+    }
+}
+
+impl Shared {
+    /// Pulls the image if a start would pull it. Cancel safe.
+    pub(super) async fn ensure_image(
+        &self,
+        id: &AttemptId,
+        container: &Container,
+    ) -> Result<(), DockerError> {
+        let client = self.daemon.await_client().await?;
+        if container.settings.pull != Pull::Always && self.has_image(&client, container).await? {
+            return Ok(());
+        }
+        self.pull(&client, id, container, &CancellationToken::new()).await
+    }
+
+    async fn has_image(&self, client: &Docker, container: &Container) -> Result<bool, DockerError> {
+        let settings = &container.settings;
+        let image = match client.inspect_image(&settings.reference()).await {
+            Ok(image) => image,
+            Err(error) => match self.daemon.classify(error)? {
+                rejection if rejection.is_not_found() => return Ok(false),
+                rejection => return Err(rejection.into()),
+            },
+        };
+        if let Some(id) = &image.id {
+            self.images.mark_used(id).await;
+        }
+        // Architectures have several names, so only Docker can reject an image that cannot be pulled again.
+        let platform = settings.platform.as_ref().filter(|_| settings.pull != Pull::Never);
+        Ok(platform.zip(image.architecture).is_none_or(|(platform, found)| platform.contains(&found)))
+    }
+
+    pub(super) async fn pull(
+        &self,
+        client: &Docker,
+        id: &AttemptId,
+        container: &Container,
+        token: &CancellationToken,
+    ) -> Result<(), DockerError> {
+        let settings = &container.settings;
+        let rejected = |message| DockerError::Image(ImageError::Permanent(message));
+        if settings.pull == Pull::Never {
+            return Err(rejected(format!("{} is not on this node, and `pull` is `never`", settings.image)));
+        }
+        let name = ImageName::parse(&settings.reference())
+            .map_err(|message| rejected(format!("`{}` is {message}", settings.image)))?;
+        if let Some(auth) = settings.auth.as_ref().filter(|auth| auth.password == Auth::HIDDEN) {
+            return Err(rejected(format!(
+                "the job file contains the placeholder `{}` as the password of `{}`: replace it with the real password",
+                Auth::HIDDEN,
+                auth.username
+            )));
+        }
+        let request = PullRequest { name, platform: settings.platform.clone(), auth: settings.auth.clone() };
+        let pull = self.images.pull(client, request);
+        lock(&self.pulling).insert(id.clone(), pull.progress());
+        let _shown = ShownProgress(self, id);
+        match token.run_until_cancelled(pull.outcome()).await.ok_or(DockerError::Canceled)? {
+            Ok(_) => Ok(()),
+            Err(ImageError::Unavailable(message)) => Err(self.daemon.mark_unavailable(&message).into()),
+            Err(error) => Err(DockerError::Image(error)),
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Prepares the tasks of an allocation that is on hold: pulls their images and checks that they could start.
+//!
+//! The allocation that is being replaced still runs, so no check involves ports, containers or volume locks.
+//! Nothing is written to the allocation's directory, so a start may overtake the preparation.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use client_core::hold::{PrepareFailure, earlier_task_may_fix};
+use client_core::spec::Spec;
+use futures::future::try_join_all;
+use nix::errno::Errno;
+use proto::ids::AllocId;
+use proto::model::{ExitReason, Task};
+
+use super::dirs::TaskDirs;
+use super::perform::{Context, attempt_id, with_node};
+use super::{container, prepare, templates};
+use crate::drivers::{AttemptId, Program, StartSpec};
+
+/// Prepares all tasks concurrently. `is_pulled` means that an earlier preparation has pulled the images.
+/// Cancel safe.
+///
+/// # Errors
+/// The first failure.
+pub async fn run(
+    context: &Context,
+    spec: &Arc<Spec>,
+    alloc: AllocId,
+    is_pulled: bool,
+) -> Result<(), PrepareFailure> {
+    let tasks = spec.group.tasks.keys().map(|task| async move {
+        let prepared = prepare_task(context, spec, attempt_id(alloc, task, 0), is_pulled).await;
+        prepared.map_err(|reason| PrepareFailure { task: task.clone(), reason })
+    });
+    try_join_all(tasks).await.map(drop)
+}
+
+async fn prepare_task(
+    context: &Context,
+    spec: &Arc<Spec>,
+    id: AttemptId,
+    is_pulled: bool,
+) -> Result<(), ExitReason> {
+    match check_start(context, spec, &id).await {
+        Err((reason, _)) if !earlier_task_may_fix(&spec.group, &id.task, &reason) => return Err(reason),
+        _ => {}
+    }
+    let Some(settings) = spec.group.tasks[&id.task].container() else { return Ok(()) };
+    // A sandbox runs the image of its task, so it needs no pull of its own.
+    let mut container = container::container(spec, &id.task, settings, String::new());
+    if is_pulled {
+        container.mark_pulled();
+    }
+    Ok(context.driver.pull(id, container).await?)
+}
+
+async fn check_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Result<(), (ExitReason, bool)> {
+    templates::render_all(context, spec, id).await?;
+    let (spec, name) = (spec.clone(), id.task.clone());
+    let alloc = AllocId(id.alloc);
+    with_node(context, alloc, move |node_settings, root| {
+        let start =
+            prepare::resolve(alloc, &spec, &name, 0, node_settings, root).map_err(|error| error.reason())?;
+        let paths = TaskPaths::new(&start, &spec.group.tasks[&name], &TaskDirs::new(root, &name));
+        paths.check_process().map_err(|reason| (reason, false))
+    })
+    .await
+}
+
+/// The file system as a task will see it.
+struct TaskPaths<'a> {
+    start: &'a StartSpec,
+    /// The files and directories that the agent creates when the task starts.
+    created: Vec<PathBuf>,
+}
+
+impl<'a> TaskPaths<'a> {
+    fn new(start: &'a StartSpec, task: &Task, dirs: &TaskDirs) -> Self {
+        let files = task.files.iter().map(|file| &file.to).chain(task.templates.iter().map(|file| &file.to));
+        Self { start, created: files.map(|to| dirs.task.join(to)).chain(start.dirs.clone()).collect() }
+    }
+
+    /// Checks the mount points, the working directory and the program of a process task, with the executor's messages.
+    fn check_process(&self) -> Result<(), ExitReason> {
+        let Program::Command(command) = &self.start.program else { return Ok(()) };
+        for target in self.start.binds.iter().map(|bind| &bind.target) {
+            // The executor creates mount points in the task's own directories, and an outer mount may hold one.
+            let own = self.start.dirs.iter().map(PathBuf::as_path).chain([Path::new("/tmp")]);
+            let outer = self.start.binds.iter().map(|bind| bind.target.as_path()).filter(|it| it != target);
+            if !own.chain(outer).any(|dir| target.starts_with(dir)) && !target.exists() {
+                return Err(failed("mount", target.display(), Errno::ENOENT));
+            }
+        }
+        let workdir = self.start.workdir.as_deref().unwrap_or(Path::new("/"));
+        let is_dir = |meta: &std::fs::Metadata| if meta.is_dir() { Ok(()) } else { Err(Errno::ENOTDIR) };
+        self.check(workdir, is_dir).map_err(|errno| failed("workdir", workdir.display(), errno))?;
+
+        let is_executable =
+            |meta: &std::fs::Metadata| self.is_executable(meta).then_some(()).ok_or(Errno::EACCES);
+        if command.contains('/') {
+            return self
+                .check(&workdir.join(command), is_executable)
+                .map_err(|errno| failed("exec", command, errno));
+        }
+        let path = self.start.env.iter().find(|(name, _)| name == "PATH").map_or("", |(_, value)| value);
+        let mut cause = Errno::ENOENT;
+        for dir in path.split(':') {
+            match self.check(&workdir.join(dir).join(command), is_executable) {
+                Ok(()) => return Ok(()),
+                Err(Errno::ENOENT | Errno::ENOTDIR) => {}
+                Err(errno) => cause = errno,
+            }
+        }
+        Err(failed("exec", format_args!("{command} (searched in PATH)"), cause))
+    }
+
+    fn check(
+        &self,
+        path: &Path,
+        test: impl Fn(&std::fs::Metadata) -> Result<(), Errno>,
+    ) -> Result<(), Errno> {
+        if self.is_provided(path) {
+            return Ok(());
+        }
+        test(&path.metadata().map_err(|error| error.raw_os_error().map_or(Errno::EINVAL, Errno::from_raw))?)
+    }
+
+    /// Returns whether the start itself may provide the path, by creating it or by mounting a volume.
+    fn is_provided(&self, path: &Path) -> bool {
+        // `..` cannot be resolved in a directory that does not exist yet.
+        let leaves_own_dir = self.start.dirs.iter().any(|dir| path.starts_with(dir))
+            && path.components().any(|part| part == Component::ParentDir);
+        let leads_into = |target: &Path| {
+            let links_there =
+                |part: &Path| part.canonicalize().map_or(part.is_symlink(), |real| real.starts_with(target));
+            path.starts_with(target) || path.ancestors().any(links_there)
+        };
+        leaves_own_dir
+            || self.created.iter().any(|created| created.starts_with(path))
+            || self.start.binds.iter().any(|bind| leads_into(&bind.target))
+    }
+
+    /// The group's permission counts for every user, because it is also the mask of an access control list.
+    fn is_executable(&self, meta: &std::fs::Metadata) -> bool {
+        let is_other = self.start.user.as_ref().is_some_and(|user| ![0, meta.uid()].contains(&user.uid));
+        let bits = if is_other && self.start.isolation.capabilities.is_none() { 0o011 } else { 0o111 };
+        meta.is_file() && meta.mode() & bits != 0
+    }
+}
+
+fn failed(step: &str, object: impl std::fmt::Display, errno: Errno) -> ExitReason {
+    ExitReason::StartFailed {
+        step: step.into(),
+        errno: errno as i32,
+        message: format!("{step} {object}: {}", errno.desc()),
+        job_fault: matches!(
+            errno,
+            Errno::ENOENT | Errno::ENOTDIR | Errno::EACCES | Errno::ELOOP | Errno::EINVAL
+        ),
+    }
+}
