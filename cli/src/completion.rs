@@ -67,6 +67,8 @@ impl NameKinds {
         let Ok(Ok(Ok(mut names))) = runtime::single_threaded(lookup) else { return Vec::new() };
         names.retain(|name| name.starts_with(typed));
         names.sort_unstable();
+        // During a rollout, two allocations of a slot have the same name.
+        names.dedup();
         names.into_iter().map(CompletionCandidate::new).collect()
     }
 
@@ -135,6 +137,9 @@ mod tests {
         let some = |job, alloc, node| Some(NameKinds { job, alloc, node });
         assert_eq!(kinds(&["stop", "jobs"]), some(true, false, false));
         assert_eq!(kinds(&["history", "job"]), some(true, false, false));
+        for command in ["list", "status", "promote", "pause", "resume", "fail"] {
+            assert_eq!(kinds(&["deployment", command, "job"]), some(true, false, false));
+        }
         assert_eq!(kinds(&["status", "target"]), some(true, true, false));
         assert_eq!(kinds(&["exec", "alloc"]), some(false, true, false));
         assert_eq!(kinds(&["node", "drain", "node"]), some(false, false, true));

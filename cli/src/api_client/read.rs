@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::error::{Error, Kind};
 use proto::ids::Revision;
-use proto::view::{AllocView, JobList, JobStatus, MonitoredList, NodeList, ServerList};
+use proto::view::{AllocView, History, JobList, JobStatus, MonitoredList, NodeList, ServerList};
 use proto::wire::v1;
 use serde::de::DeserializeOwned;
 
@@ -90,6 +90,19 @@ pub async fn job_status(
         async move { client.job_status(request).await }
     };
     parse_document(servers.call_with_wait(length, call).await?)
+}
+
+/// Lists the retained versions of a job, newest first.
+///
+/// # Errors
+/// See [`Servers::call`].
+pub async fn history(servers: &Servers, namespace: &str, name: &str) -> Result<Document<History>, Error> {
+    let request = v1::JobHistoryRequest { namespace: namespace.to_owned(), name: name.to_owned() };
+    let call = |mut client: Client| {
+        let request = request.clone();
+        async move { client.job_history(request).await }
+    };
+    parse_document(servers.call(call).await?)
 }
 
 /// Returns the `wait` field of a blocking read and the maximum time that the server may block.

@@ -1,11 +1,11 @@
 //! `minijob history`: lists the retained versions of a job.
 
+use proto::model::DeploymentStatus;
 use proto::time::{Timestamp, now};
 use proto::view::{History, VersionView};
-use proto::wire::v1;
 
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use super::deployment;
+use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, ago};
@@ -26,14 +26,10 @@ pub struct Args {
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = global.qualify(&args.job);
-    let request = v1::JobHistoryRequest { namespace: namespace.to_owned(), name: name.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.job_history(request).await }
-    };
     let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let history = parse_document::<History>(document)?;
+    let history = runtime::single_threaded(async {
+        Ok(read::history(&Servers::new(global)?, namespace, name).await?)
+    })?;
     if out.json {
         out.write_raw_json(&history.raw)?;
     } else {
@@ -44,11 +40,12 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 fn table(out: &Out, history: &History, now: Timestamp) -> Table {
-    let mut table = Table::new(out, &["VERSION", "SUBMITTED", "BY", "CHANGED", "MESSAGE"]);
+    let mut table = Table::new(out, &["VERSION", "STATUS", "SUBMITTED", "BY", "CHANGED", "MESSAGE"]);
     for version in &history.items {
         let tone = if version.current { Tone::Strong } else { Tone::Plain };
         table.row(vec![
             Cell::toned(tone, version.version.to_string()),
+            status(version),
             ago(now, version.at).into(),
             version.actor.as_str().into(),
             changed(version).into(),
@@ -56,6 +53,15 @@ fn table(out: &Out, history: &History, now: Timestamp) -> Table {
         ]);
     }
     table
+}
+
+fn status(version: &VersionView) -> Cell {
+    match version.deployment {
+        DeploymentStatus::Successful => Cell::toned(Tone::Good, "stable"),
+        DeploymentStatus::Running => "deploying".into(),
+        DeploymentStatus::RolledBack => Cell::toned(Tone::Bad, "failed, rolled back"),
+        status => deployment::show::state(status),
+    }
 }
 
 fn changed(version: &VersionView) -> String {

@@ -9,6 +9,7 @@ mod alloc;
 pub mod completion;
 mod context;
 mod convert;
+mod deployment;
 mod dev;
 mod down;
 mod events;
@@ -86,7 +87,10 @@ pub struct Cli {
 
 /// The headings of the top-level help, with their commands.
 pub const HELP_GROUPS: &[(&str, &[&str])] = &[
-    ("Jobs", &["run", "status", "stop", "start", "restart", "scale", "history", "revert", "service"]),
+    (
+        "Jobs",
+        &["run", "status", "stop", "start", "restart", "scale", "history", "revert", "deployment", "service"],
+    ),
     ("Job files", &["validate", "plan", "convert", "export", "schema"]),
     ("Debugging", &["logs", "why", "events", "alloc", "exec", "signal", "uptime"]),
     ("Cluster", &["node", "alert", "volume", "operator", "context"]),
@@ -131,6 +135,8 @@ pub enum Command {
     History(history::Args),
     /// Roll a job back to an earlier version
     Revert(revert::Args),
+    /// List, inspect, promote, pause and fail deployments
+    Deployment(deployment::Args),
     /// Print a job as a job file
     Export(export::Args),
     /// Show job, node and cluster events
@@ -196,6 +202,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Plan(args) => plan::main(&args, &in_context()?),
         Command::History(args) => history::main(&args, &in_context()?),
         Command::Revert(args) => revert::main(&args, &in_context()?),
+        Command::Deployment(args) => deployment::main(&args, &in_context()?),
         Command::Export(args) => export::main(&args, &in_context()?),
         Command::Events(args) => events::main(&args, &in_context()?),
         Command::Supervise(args) => supervise::main(&args, global),

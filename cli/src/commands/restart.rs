@@ -5,6 +5,7 @@ use proto::ids::{AllocId, JobKey};
 use proto::view::WriteResult;
 use proto::wire::v1;
 
+use super::run::{FollowArgs, Submitted};
 use super::target::{self, Target};
 use super::write_result;
 use crate::api_client::{Client, Servers};
@@ -21,7 +22,8 @@ Examples:
   minijob restart web.api.0      Restart one allocation, even a failed one
   minijob restart backup         Run a completed batch job again
 
-To undo an image update, run `minijob revert`.";
+Restarting a job waits for the result, as `run` does. Restarting one allocation
+returns at once. To undo an image update, run `minijob revert`.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -35,27 +37,27 @@ pub struct Args {
     /// Resolve the image tags again, and restart only if an image has changed
     #[arg(long)]
     pub pull: bool,
+    #[command(flatten)]
+    pub follow: FollowArgs,
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let (key, result, summary) = runtime::single_threaded(async {
+    runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         match target::find(&servers, global, &args.target).await? {
             Target::Job(job) => {
                 let summary = &job.view.summary;
                 let key = JobKey::new(&summary.namespace, &summary.name);
-                let result = restart_job(&servers, &key, args).await?;
+                let written = restart_job(&servers, &key, args).await?;
+                if !written.changed {
+                    let summary = format!("{key}: not restarted, images are up to date");
+                    return write_result::show(&mut out, &written, None, &summary);
+                }
                 let pace = if args.at_once { "all at once" } else { "one by one" };
                 let action = if args.pull { "restarting with newer images" } else { "restarting" };
-                let summary = match result.changed {
-                    true => format!(
-                        "{key}: {action} {pace}, version {}; run `minijob status {key}` to see progress",
-                        result.version
-                    ),
-                    false => format!("{key}: not restarted, images are up to date"),
-                };
-                Ok((key, result, summary))
+                let summary = format!("{key}: {action} {pace}, version {}", written.version);
+                args.follow.follow_write(&servers, Submitted { key, written }, &summary, global).await
             }
             Target::Alloc(alloc) if args.pull => {
                 let message =
@@ -70,12 +72,10 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                     true => format!("{}: restarting on {}", alloc.view.name, alloc.view.node_name),
                     false => format!("{}: nothing changed, it is already starting", alloc.view.name),
                 };
-                let key = JobKey::new(&alloc.view.namespace, &alloc.view.job);
-                Ok((key, WriteResult { placement: None, ..result }, summary))
+                write_result::show(&mut out, &WriteResult { placement: None, ..result }, None, &summary)
             }
         }
-    })?;
-    write_result::show(&mut out, &result, Some(&key), &summary)
+    })
 }
 
 async fn restart_job(servers: &Servers, job: &JobKey, args: &Args) -> Result<WriteResult, Failure> {

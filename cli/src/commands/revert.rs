@@ -1,29 +1,35 @@
-//! `minijob revert`: resubmits an earlier version of a job as a new version.
+//! `minijob revert`: resubmits an earlier version of a job as a new version, and follows its deployment.
 
+use proto::ids::{JobKey, JobVersion};
 use proto::view::Health;
 use proto::wire::v1;
 
+use super::run::{FollowArgs, Submitted};
 use super::write_result;
 use crate::api_client::{Client, Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::Out;
 use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
+  minijob revert web    Go back to the last stable version that differs
   minijob history web   List the available versions
   minijob revert web 3  Submit version 3 again as a new version
 
-Reverting a stopped job also starts it.";
+Without VERSION, the job keeps its current counts. Reverting a stopped job also
+starts it.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Job name
     pub job: String,
-    /// Version to roll back to
-    pub version: u64,
+    /// Version to roll back to [default: the newest stable version that differs in more than its counts]
+    #[arg(value_parser = super::target::parse_version)]
+    pub version: Option<u64>,
+    #[command(flatten)]
+    pub follow: FollowArgs,
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
@@ -38,23 +44,30 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let request = request.clone();
         async move { client.revert_job(request).await }
     };
-    let mut out = Out::new(global);
-    let (was_stopped, reply) = runtime::single_threaded(async {
+    runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         let before = read::job_status(&servers, &key.namespace, &key.name, None).await;
         let was_stopped = before.is_ok_and(|before| before.view.summary.health == Health::Stopped);
-        Ok((was_stopped, servers.call(call).await?))
-    })?;
-    let result = write_result::parse_reply(&reply)?;
-    let started = if was_stopped { "; the job was stopped and is now starting" } else { "" };
-    let summary = match result.changed {
-        true if result.version.0 == args.version => {
-            format!("{key}: started again at version {}", result.version)
-        }
-        true => {
-            format!("{key}: reverted to version {}, as version {}{started}", args.version, result.version)
-        }
-        false => format!("{key}: nothing changed, already running version {}", args.version),
-    };
-    write_result::show(&mut out, &result, Some(&key), &summary)
+        let written = write_result::parse_reply(&servers.call(call).await?)?;
+        let started = if was_stopped { "; the job was stopped and is now starting" } else { "" };
+        let version = written.version;
+        let summary = match args.version {
+            to if !written.changed => {
+                format!("{key}: nothing changed, already running version {}", to.unwrap_or(version.0))
+            }
+            Some(to) if to == version.0 => format!("{key}: started again at version {version}"),
+            Some(to) => format!("{key}: reverted to version {to}, as version {version}{started}"),
+            None => {
+                let action = version_message(&servers, &key, version).await;
+                format!("{key}: {}, as version {version}{started}", action.as_deref().unwrap_or("reverted"))
+            }
+        };
+        args.follow.follow_write(&servers, Submitted { key: key.clone(), written }, &summary, global).await
+    })
+}
+
+/// Returns the message of the new version, which names the version that the servers selected.
+async fn version_message(servers: &Servers, key: &JobKey, version: JobVersion) -> Option<String> {
+    let history = read::history(servers, &key.namespace, &key.name).await.ok()?;
+    history.view.items.into_iter().find(|item| item.version == version).map(|item| item.message)
 }

@@ -10,8 +10,8 @@ use crate::global::Global;
 
 /// A job or an allocation named on the command line.
 pub enum Target {
-    Job(Document<JobStatus>),
-    Alloc(Document<AllocView>),
+    Job(Box<Document<JobStatus>>),
+    Alloc(Box<Document<AllocView>>),
 }
 
 /// Minimum length of an allocation ID prefix. A shorter unknown name is treated as a mistyped job name.
@@ -25,15 +25,15 @@ const MIN_ID_PREFIX_LEN: usize = 4;
 pub async fn find(servers: &Servers, global: &Global, text: &str) -> Result<Target, Error> {
     let (namespace, name) = global.qualify(text);
     if name.contains('.') {
-        return read::alloc(servers, namespace, name).await.map(Target::Alloc);
+        return read::alloc(servers, namespace, name).await.map(Box::new).map(Target::Alloc);
     }
     let missing = match read::job_status(servers, namespace, name, None).await {
-        Ok(job) => return Ok(Target::Job(job)),
+        Ok(job) => return Ok(Target::Job(Box::new(job))),
         Err(error) if error.kind == Kind::NotFound && may_be_id(name) => error,
         Err(error) => return Err(error),
     };
     match read::alloc(servers, namespace, name).await {
-        Ok(alloc) => Ok(Target::Alloc(alloc)),
+        Ok(alloc) => Ok(Target::Alloc(Box::new(alloc))),
         Err(error) if error.kind == Kind::NotFound => Err(missing),
         Err(error) => Err(error),
     }
@@ -42,6 +42,14 @@ pub async fn find(servers: &Servers, global: &Global, text: &str) -> Result<Targ
 fn may_be_id(text: &str) -> bool {
     (MIN_ID_PREFIX_LEN..=ID_LEN).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+}
+
+/// Parses a job version, such as `12` or `v12`.
+///
+/// # Errors
+/// If the text is not a version number.
+pub fn parse_version(text: &str) -> Result<u64, std::num::ParseIntError> {
+    text.strip_prefix('v').unwrap_or(text).parse()
 }
 
 #[cfg(test)]

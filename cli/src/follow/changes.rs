@@ -6,7 +6,7 @@ use proto::ids::AllocId;
 use proto::model::{AllocState, CheckResult, TaskExit};
 use proto::names::group_name;
 use proto::time::Timestamp;
-use proto::view::{AllocView, JobStatus, TaskView, Waiting};
+use proto::view::{AllocRole, AllocView, JobStatus, TaskView, Waiting};
 
 use super::{alloc_failure, failed_exit, format_next_attempt, format_waiting};
 use crate::output::{ATTEMPT_TAIL_LINES, FAILURE_TAIL_LINES, Line, Tone, format_duration};
@@ -22,53 +22,78 @@ struct Change {
 }
 
 /// Returns progress lines for the allocation changes from `before` to `after`. Skips the `ignored`
-/// allocations and `final_failure`, which the caller reports.
+/// allocations. With `with_versions`, each line names the allocation's version, because two allocations of a
+/// slot have the same name.
 pub(super) fn between(
     before: Option<&JobStatus>,
     after: &JobStatus,
     ignored: &BTreeSet<AllocId>,
-    final_failure: Option<&str>,
+    with_versions: bool,
     now: Timestamp,
 ) -> Vec<Line> {
     let seen: BTreeMap<AllocId, &AllocView> =
         before.iter().flat_map(|status| &status.allocs).map(|alloc| (alloc.id, alloc)).collect();
-    let fresh = after
-        .allocs
-        .iter()
-        .filter(|alloc| !ignored.contains(&alloc.id) && final_failure != Some(&alloc.name));
-    let changes =
-        fresh.flat_map(|alloc| alloc_changes(seen.get(&alloc.id).copied(), alloc, before.is_some(), now));
-    collapse(&after.summary.name, changes.collect())
+    let is_stopped = |alloc: &&AllocView| alloc.desired == "stop" && !alloc.lost;
+    let stopped: BTreeSet<AllocId> = after.allocs.iter().filter(is_stopped).map(|alloc| alloc.id).collect();
+    let mut changes = Vec::new();
+    for alloc in after.allocs.iter().filter(|alloc| !ignored.contains(&alloc.id)) {
+        let name =
+            if with_versions { format!("{} (v{})", alloc.name, alloc.version) } else { alloc.name.clone() };
+        let old = seen.get(&alloc.id).copied();
+        if let (None, Some(replaced)) = (old, alloc.replaces) {
+            // The handover may have happened before the replacement was first seen.
+            let is_rollout = alloc.role != AllocRole::Occupant || stopped.contains(&replaced);
+            let kind = match is_rollout {
+                true if alloc.canary => "placed as a canary",
+                true => "placed",
+                false => "rescheduled",
+            };
+            if before.is_some() || (is_rollout && with_versions) {
+                let line = Line::new(Tone::Plain, format!("{name}: {kind} on {}", alloc.node_name));
+                changes.push(Change { group: alloc.group.clone(), kind, line });
+            }
+        }
+        changes.extend(alloc_changes(&name, old, alloc, before.is_some(), now));
+    }
+    collapse(&after.summary.name, changes)
 }
 
-/// Returns the changes to one allocation, oldest first.
-fn alloc_changes(old: Option<&AllocView>, new: &AllocView, following: bool, now: Timestamp) -> Vec<Change> {
+/// Returns the changes to the state of one allocation, oldest first.
+fn alloc_changes(
+    name: &str,
+    old: Option<&AllocView>,
+    new: &AllocView,
+    following: bool,
+    now: Timestamp,
+) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut report = |kind, line| changes.push(Change { group: new.group.clone(), kind, line });
-    let name = &new.name;
-    if old.is_none() && following && new.replaces.is_some() {
-        report("rescheduled", Line::new(Tone::Plain, format!("{name}: rescheduled on {}", new.node_name)));
-    }
+    let subject = |task: &TaskView| match new.tasks.len() {
+        0 | 1 => name.to_owned(),
+        _ => format!("{name}/{}", task.name),
+    };
     if new.lost && !old.is_some_and(|old| old.lost) {
         report("lost", Line::new(Tone::Bad, format!("{name}: node {} is lost", new.node_name)));
     }
     let state_is_new = old.map(|old| old.state) != Some(new.state);
     if !new.state.is_terminal() {
         for (task, end) in new_exits(old, new) {
-            report("exited", exit_line(new, task, end, now));
+            report("exited", exit_line(&subject(task), task, end, now));
         }
     }
     for (task, reason) in new_check_failures(old, new) {
-        let subject = if new.tasks.len() > 1 { format!("{name}/{}", task.name) } else { name.clone() };
         let state = if task.health.as_ref().is_some_and(CheckResult::is_failing) {
             "unhealthy"
         } else {
             "not healthy yet"
         };
-        report("unhealthy", Line::new(Tone::Warn, format!("{subject}: {state}: {reason}")));
+        report("unhealthy", Line::new(Tone::Warn, format!("{}: {state}: {reason}", subject(task))));
     }
     let became_healthy = new.healthy && !old.is_some_and(|old| old.healthy);
     match new.state {
+        AllocState::Prepared if state_is_new => {
+            report("prepared", Line::new(Tone::Plain, format!("{name}: prepared on {}", new.node_name)));
+        }
         AllocState::Running if became_healthy => {
             report("healthy", Line::new(Tone::Good, format!("{name}: healthy on {}", new.node_name)));
         }
@@ -126,9 +151,7 @@ fn new_exits<'a>(
     ends.filter(move |(task, end)| seen(&task.name) != Some(end.at))
 }
 
-fn exit_line(alloc: &AllocView, task: &TaskView, end: &TaskExit, now: Timestamp) -> Line {
-    let subject =
-        if alloc.tasks.len() > 1 { format!("{}/{}", alloc.name, task.name) } else { alloc.name.clone() };
+fn exit_line(subject: &str, task: &TaskView, end: &TaskExit, now: Timestamp) -> Line {
     let text = format!(
         "{subject}: {} after {}{}",
         end.reason,

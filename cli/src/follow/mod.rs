@@ -2,12 +2,13 @@
 //! I/O.
 
 mod changes;
+mod deployment;
 mod outcome;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{AllocId, JobVersion, Revision};
-use proto::model::TaskExit;
+use proto::model::{DeploymentStatus, TaskExit};
 use proto::names::group_name;
 use proto::time::Timestamp;
 use proto::view::{AllocView, GroupStatus, ImagePull, JobStatus, Placement, TaskView, Waiting};
@@ -40,6 +41,8 @@ pub struct Follower {
     waiting: BTreeMap<String, Waiting>,
     /// Whether the last status showed a failed allocation that might still be replaced.
     failure_unconfirmed: bool,
+    /// Whether the deployment decides the outcome, and not the job's health.
+    follows_deployment: bool,
 }
 
 /// The result of processing one status.
@@ -60,6 +63,7 @@ impl Follower {
             last: None,
             waiting: BTreeMap::new(),
             failure_unconfirmed: false,
+            follows_deployment: false,
         }
     }
 
@@ -84,7 +88,11 @@ impl Follower {
             };
             self.preexisting = status.allocs.iter().filter(is_preexisting).map(|alloc| alloc.id).collect();
         }
-        let evaluated = outcome::evaluate(&self.goal, &self.preexisting, self.last.is_none(), &status);
+        self.follows_deployment |= deployment::decides_outcome(&self.goal, &status);
+        let evaluated = match self.follows_deployment {
+            true => deployment::evaluate(&self.goal, &status),
+            false => outcome::evaluate(&self.goal, &self.preexisting, self.last.is_none(), &status),
+        };
         let outcome = match evaluated {
             FollowState::Unconfirmed(outcome) if self.failure_unconfirmed => FollowState::Finished(outcome),
             other => other,
@@ -95,8 +103,12 @@ impl Follower {
             FollowState::Finished(Outcome::Failed(failure)) => Some(failure.alloc.as_str()),
             _ => None,
         };
-        let mut lines =
-            changes::between(self.last.as_ref(), &status, &self.ignored_allocs(&status), final_failure, now);
+        let (last, ignored) = (self.last.as_ref(), self.ignored_allocs(&status, final_failure));
+        let mut lines = Vec::new();
+        if self.follows_deployment {
+            lines = deployment::changes(&self.goal, last, &status);
+        }
+        lines.extend(changes::between(last, &status, &ignored, self.follows_deployment, now));
         // After a final failure, waiting groups are only a consequence and are not reported.
         if final_failure.is_none() {
             lines.extend(changes::waiting_changes(&self.waiting, &status));
@@ -108,17 +120,45 @@ impl Follower {
         FollowUpdate { lines, outcome }
     }
 
-    /// Returns the allocations whose changes are not reported: preexisting terminal ones and, for the first
-    /// status only, those of older versions.
-    fn ignored_allocs(&self, status: &JobStatus) -> BTreeSet<AllocId> {
-        let is_older_version = |alloc: &&AllocView| {
-            self.last.is_none() && self.goal.changed && alloc.version < self.goal.version
+    /// Returns the allocations whose changes are not reported: preexisting terminal ones, those whose failure
+    /// is reported in full elsewhere and, for the first status only, those of older versions.
+    fn ignored_allocs(&self, status: &JobStatus, final_failure: Option<&str>) -> BTreeSet<AllocId> {
+        let failed_version = deployment::newly_failed(&self.goal, self.last.as_ref(), status)
+            .filter(|_| self.follows_deployment);
+        let is_ignored = |alloc: &&AllocView| {
+            let has_exited = alloc.tasks.iter().any(|task| task.last_exit.is_some());
+            let skips_older = self.last.is_none() && (self.goal.changed || self.follows_deployment);
+            (skips_older && alloc.version < self.goal.version)
+                || (has_exited && failed_version == Some(alloc.version))
+                || final_failure == Some(&alloc.name)
         };
-        self.preexisting
-            .iter()
-            .copied()
-            .chain(status.allocs.iter().filter(is_older_version).map(|alloc| alloc.id))
-            .collect()
+        let ignored = status.allocs.iter().filter(is_ignored).map(|alloc| alloc.id);
+        self.preexisting.iter().copied().chain(ignored).collect()
+    }
+
+    /// Returns whether a health-gated deployment is running. The servers end it at its own deadlines.
+    #[must_use]
+    pub fn has_server_deadline(&self) -> bool {
+        self.follows_deployment && self.last.as_ref().is_some_and(is_deploying)
+    }
+
+    /// Returns a line for each group that had no healthy allocation for a time during the followed deployment.
+    #[must_use]
+    pub fn downtime(&self) -> Vec<Line> {
+        let Some(status) = self.last.as_ref().filter(|_| self.follows_deployment) else { return Vec::new() };
+        // A rollback includes the downtime of the failed deployment, but only for the groups that it gates.
+        let failed = deployment::rolled_back(status, self.goal.version).into_iter();
+        let deployments = failed.chain([&status.deployment]).filter(|deployment| deployment.health_gated);
+        let groups: BTreeMap<_, _> = deployments.flat_map(|deployment| &deployment.groups).collect();
+        let lines = groups.into_iter().filter_map(|(name, group)| {
+            let text = format!(
+                "{}: {}",
+                group_name(&status.summary.name, name),
+                deployment::format_downtime(group)?
+            );
+            Some(Line::new(if group.down { Tone::Bad } else { Tone::Warn }, text))
+        });
+        lines.collect()
     }
 
     /// Returns the last status processed.
@@ -126,6 +166,10 @@ impl Follower {
     pub fn last(&self) -> Option<&JobStatus> {
         self.last.as_ref()
     }
+}
+
+fn is_deploying(status: &JobStatus) -> bool {
+    status.deployment.health_gated && status.deployment.status == DeploymentStatus::Running
 }
 
 /// Returns whether the allocation's slot has a later allocation that is not a replacement, which means that
@@ -142,9 +186,18 @@ pub fn live_lines(status: &JobStatus, now: Timestamp) -> Vec<Line> {
     let line = |(name, group): (&String, &GroupStatus)| {
         let counts =
             format!("{} desired, {} running, {} healthy", group.desired, group.running, group.healthy);
-        let done = if group.complete > 0 { format!(", {} complete", group.complete) } else { String::new() };
+        let rollout = status.deployment.groups.get(name).filter(|_| is_deploying(status));
+        let done = match rollout {
+            _ if group.complete > 0 => format!(", {} complete", group.complete),
+            Some(rollout) if rollout.canaries > 0 => {
+                format!(", {} of {} canaries healthy", rollout.healthy_canaries, rollout.canaries)
+            }
+            Some(rollout) => format!(", {} updated", rollout.updated),
+            None => String::new(),
+        };
+        let is_updated = rollout.is_none_or(|rollout| rollout.updated >= rollout.desired);
         let detail = group_detail(status, name, group, now);
-        let tone = match (&detail, group.healthy + group.complete >= group.desired) {
+        let tone = match (&detail, is_updated && group.healthy + group.complete >= group.desired) {
             (Some((tone, _)), _) => *tone,
             (None, true) => Tone::Good,
             (None, false) => Tone::Plain,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::ids::{AllocId, JobVersion};
 use proto::model::{AllocState, ExitReason, TaskExit};
 use proto::time::Timestamp;
-use proto::view::{AllocView, Health, JobStatus, TaskView};
+use proto::view::{AllocView, DeploymentView, Health, JobStatus, TaskView};
 
 use super::{Goal, failed_exit, format_attempt};
 
@@ -26,8 +26,14 @@ pub enum FollowState {
 /// The final result of following a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// All desired allocations are healthy.
+    /// All desired allocations are healthy and, after a health-gated deployment, run the new version.
     Healthy,
+    /// The canaries are healthy, and the deployment waits for `deployment promote`.
+    AwaitingPromotion,
+    /// The deployment failed or was paused, and was not rolled back.
+    Halted(Box<DeploymentView>),
+    /// The deployment failed, and its automatic rollback has restored the service or has halted.
+    RolledBack { failed: Box<DeploymentView>, rollback: Box<DeploymentView> },
     /// A batch job completed successfully.
     Complete,
     /// An allocation failed or is in a crash loop.
@@ -61,8 +67,8 @@ pub struct AllocFailure {
     pub reason: Option<ExitReason>,
 }
 
-/// Evaluates a status that is at least as new as the submission. Allocations in `preexisting` were already
-/// terminal at submission. `first` is true for the first status.
+/// Evaluates the job's health in a status that is at least as new as the submission. Allocations in
+/// `preexisting` were already terminal at submission. `first` is true for the first status.
 pub(super) fn evaluate(
     goal: &Goal,
     preexisting: &BTreeSet<AllocId>,

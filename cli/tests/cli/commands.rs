@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use proto::error::{Error, Kind};
 use proto::ids::{JobVersion, NodeId, Revision, ServerId};
-use proto::model::{AllocState, Eligibility, Liveness, Resources, Severity};
+use proto::model::{AllocState, DeploymentStatus, Eligibility, Liveness, Resources, Severity};
 use proto::time::Timestamp;
 use proto::view::{
     Candidate, Change, Choice, Explanation, ExplanationLine, Export, GroupLossView, GroupPlacement,
@@ -51,6 +51,8 @@ fn history_lists_versions_and_their_changes() {
     let version = |version: u64, changes: &[&str], message: &str| VersionView {
         version: JobVersion(version),
         current: version == 2,
+        deployment: if version == 2 { DeploymentStatus::Failed } else { DeploymentStatus::Successful },
+        stable: version == 1,
         at: three_minutes_ago(),
         actor: "ann".into(),
         message: message.into(),
@@ -68,9 +70,9 @@ fn history_lists_versions_and_their_changes() {
     assert_output(
         &server,
         &["history", "web"],
-        "VERSION  SUBMITTED  BY   CHANGED                     MESSAGE\n\
-         2        3m ago     ann  groups.web.count, priority  more for the sale\n\
-         1        3m ago     ann\n",
+        "VERSION  STATUS  SUBMITTED  BY   CHANGED                     MESSAGE\n\
+         2        failed  3m ago     ann  groups.web.count, priority  more for the sale\n\
+         1        stable  3m ago     ann\n",
     );
     assert_requested(&server, "job_history JobHistoryRequest { namespace: \"default\", name: \"web\" }");
     let json = Sandbox::new().run_against(&server.url(), &["history", "web", "--json"]).json();
@@ -155,14 +157,18 @@ fn start_and_revert_report_their_result() {
     assert_output(&Server::start(Script::default()), &["start", "web"], "web: starting, version 2\n");
     assert_output(&server_without_changes(), &["start", "web"], "web: nothing changed, it was not stopped\n");
     let server = Server::start(Script::default());
-    assert_output(&server, &["revert", "web", "1"], "web: reverted to version 1, as version 2\n");
+    assert_output(&server, &["revert", "web", "1", "--detach"], "web: reverted to version 1, as version 2\n");
     assert_requested(&server, "revert_job RevertJobRequest");
     let stopped = Server::with_job(vec![job("web", Health::Stopped, 10, vec![])]);
     let expected = "web: reverted to version 1, as version 2; the job was stopped and is now starting\n";
-    assert_output(&stopped, &["revert", "web", "1"], expected);
-    let json =
-        Sandbox::new().run_against(&server_without_changes().url(), &["revert", "web", "2", "--json"]).json();
-    assert_eq!(json, json!({ "changed": false, "version": 2, "revision": 11 }));
+    assert_output(&stopped, &["revert", "web", "1", "--detach"], expected);
+    let json = Sandbox::new()
+        .run_against(&server_without_changes().url(), &["revert", "web", "2", "--json", "--detach"])
+        .json();
+    let expected = json!({
+        "namespace": "default", "name": "web", "changed": false, "version": 2, "revision": 11, "outcome": "submitted",
+    });
+    assert_eq!(json, expected);
 }
 
 #[test]
@@ -194,11 +200,11 @@ fn restart_targets_a_job_or_an_allocation() {
         ..Script::default()
     };
     let server = Server::start(script());
-    let expected = "web: restarting one by one, version 2; run `minijob status web` to see progress\n";
-    assert_output(&server, &["restart", "web"], expected);
+    let expected = "web: restarting one by one, version 2\n";
+    assert_output(&server, &["restart", "web", "--detach"], expected);
     assert_requested(&server, "at_once: false");
-    let expected = "web: restarting all at once, version 2; run `minijob status web` to see progress\n";
-    assert_output(&server, &["restart", "web", "--at-once"], expected);
+    let expected = "web: restarting all at once, version 2\n";
+    assert_output(&server, &["restart", "web", "--at-once", "--detach"], expected);
     assert_requested(&server, "at_once: true");
     let server = Server::start(script());
     assert_output(&server, &["restart", "web.0"], "web.0: restarting on n1\n");

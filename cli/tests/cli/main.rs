@@ -5,6 +5,7 @@ mod completion;
 mod config;
 mod connecting;
 mod convert;
+mod deployments;
 mod dev;
 mod drain;
 mod jobs;

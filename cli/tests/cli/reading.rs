@@ -204,7 +204,7 @@ fn job_status_shows_allocations_failures_and_wait_reasons() {
          web.1       {}  n1    1        backoff  2 of 4   3m ago  killed by the kernel: out of memory, 3m ago; restarting in 2h\n\
          web.2       {}  n1    1        failed   4 of 4   3m ago  exit code 7, 3m ago\n\
          \n\
-         last output of web.2 (exit code 7, 3m ago):\n\
+         last output of web.2 (v1, exit code 7, 3m ago):\n\
          \x20 | starting\n\
          \x20 | no database\n",
         ids[0], ids[1], ids[2]
@@ -595,7 +595,7 @@ fn empty_logs_are_explained() {
         Sandbox::new().run_against(&server.url(), &[&["logs", "web"], args].concat())
     };
     let message = "/no/such: no such file".to_owned();
-    let reason = ExitReason::StartFailed { step: "exec".into(), errno: 2, message };
+    let reason = ExitReason::StartFailed { job_fault: true, step: "exec".into(), errno: 2, message };
     let mut never_started = failed("web", 0);
     never_started.tasks[0].last_exit.as_mut().expect("the task has exited").reason = reason;
     empty_logs(vec![never_started.clone()], &[]).expect(
@@ -616,6 +616,6 @@ fn a_service_that_exits_with_0_shows_its_last_output() {
     exit.reason = ExitReason::Exit(0);
     let server = Server::with_job(vec![status]);
     let output = Sandbox::new().run_against(&server.url(), &["status", "web"]).stdout;
-    assert!(output.contains("last output of web.0 (exit code 0, "), "{output}");
+    assert!(output.contains("last output of web.0 (v1, exit code 0, "), "{output}");
     assert!(output.ends_with("  | starting\n  | no database\n"), "{output}");
 }

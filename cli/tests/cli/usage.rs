@@ -61,8 +61,28 @@ fn help_shows_examples_and_exit_codes() {
     assert!(output.stdout.contains("minijob dev hello.yml"), "{output:?}");
     assert!(output.stdout.contains("4    No server reachable"), "{output:?}");
     for command in [
-        "dev", "run", "validate", "status", "logs", "stop", "events", "server", "agent", "start", "restart",
-        "scale", "plan", "history", "revert", "export", "why", "node", "volume", "convert", "operator",
+        "dev",
+        "run",
+        "validate",
+        "status",
+        "logs",
+        "stop",
+        "events",
+        "server",
+        "agent",
+        "start",
+        "restart",
+        "scale",
+        "plan",
+        "history",
+        "revert",
+        "export",
+        "why",
+        "node",
+        "volume",
+        "convert",
+        "operator",
+        "deployment",
     ] {
         let help = Sandbox::new().run(&[command, "--help"]);
         assert!(help.code == Some(0) && help.stdout.contains("Examples:"), "{help:?}");

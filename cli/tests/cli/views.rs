@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey, JobVersion, NodeId, Revision};
-use proto::model::{AllocState, Event, EventKind, ExitReason, JobType, Severity, Subject, TaskExit};
+use proto::model::{
+    AllocState, DeploymentStatus, Event, EventKind, ExitReason, JobType, Severity, Subject, TaskExit,
+};
 use proto::time::Timestamp;
-use proto::view::{AllocView, GroupStatus, Health, JobStatus, JobSummary, TaskView};
+use proto::view::{
+    AllocRole, AllocView, DeploymentView, GroupStatus, Health, JobStatus, JobSummary, TaskView,
+};
 
 /// Returns a timestamp that is formatted as `3m ago` for the duration of a test.
 pub fn three_minutes_ago() -> Timestamp {
@@ -47,8 +51,30 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
         submitted_at: three_minutes_ago(),
         revision: Revision(revision),
         images: BTreeMap::new(),
+        deployment: deployment(name),
+        rolled_back: None,
         groups: BTreeMap::from([(name.to_owned(), group)]),
         allocs,
+    }
+}
+
+/// Returns a first deployment, which is not health-gated.
+pub fn deployment(job: &str) -> DeploymentView {
+    DeploymentView {
+        namespace: "default".into(),
+        job: job.into(),
+        version: JobVersion(1),
+        status: DeploymentStatus::Running,
+        message: String::new(),
+        health_gated: false,
+        started_at: three_minutes_ago(),
+        ended_at: None,
+        fallback: None,
+        rollback_of: None,
+        failure: None,
+        notes: Vec::new(),
+        awaiting_promotion: false,
+        groups: BTreeMap::new(),
     }
 }
 
@@ -62,6 +88,9 @@ pub fn alloc(job: &str, index: u32, state: AllocState) -> AllocView {
         version: JobVersion(1),
         group: job.into(),
         index,
+        role: AllocRole::Occupant,
+        canary: false,
+        held: false,
         node: NodeId(1),
         node_name: "n1".into(),
         desired: "run".into(),

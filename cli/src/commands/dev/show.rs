@@ -94,9 +94,8 @@ async fn run_all(
         stderr.notice("the node is not up yet; submitting the jobs anyway");
     }
     let submitted = run::submit(servers, jobs, run::OnExisting::Update, "minijob dev", progress).await?;
-    let follow = run::FollowOptions { timeout: Some(run::FOLLOW_TIMEOUT), wait_for_completion: false };
     let mut reported = Revision(0);
-    for report in run::watch(servers, &submitted, follow, progress, stderr).await? {
+    for report in run::watch(servers, &submitted, run::FollowOptions::default(), progress, stderr).await? {
         if let Some(line) = report.success_line() {
             progress.line(&line);
         }

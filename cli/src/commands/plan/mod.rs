@@ -2,6 +2,7 @@
 //! nodes.
 
 mod loss;
+mod rollout;
 
 use std::path::PathBuf;
 
@@ -123,10 +124,16 @@ fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {
         out.toned(Tone::Warn, &format!("would preempt lower-priority jobs: {}", jobs.join(", ")))?;
     }
     for (group, plan) in &plan.groups {
+        for line in plan.rollout.iter().flat_map(|rollout| rollout::lines(group, rollout)) {
+            out.toned(line.tone, &line.text)?;
+        }
         if let Some(waiting) = &plan.waiting {
             let text =
                 format!("{group}: {} of {} would wait: {}", waiting.count, plan.desired, waiting.message());
             out.toned(Tone::Warn, &text)?;
+            if plan.unchanged > 0 {
+                out.line(&format!("{group}: the running allocations would keep running"))?;
+            }
         }
         // Show only the first placement as an example. The JSON output has more.
         plan.choices.first().map_or(Ok(()), |choice| show_choice(out, choice))?;

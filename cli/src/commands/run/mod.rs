@@ -5,6 +5,7 @@ pub mod docker;
 
 mod build;
 mod compose_conflict;
+mod following;
 mod local_node;
 mod prune;
 mod report;
@@ -13,15 +14,14 @@ mod take_over;
 mod watch;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use import::compose::ProjectInfo;
 use proto::error::{Error, Kind};
 use proto::model::Job;
-use proto::units::parse_duration;
 
-pub use submit::{OnExisting, submit};
-pub use watch::{FOLLOW_TIMEOUT, FollowOptions, watch};
+pub use following::FollowArgs;
+pub use submit::{OnExisting, Submitted, submit};
+pub use watch::{FollowOptions, Timeout, watch};
 
 use crate::api_client::{Servers, read};
 use crate::commands::alert;
@@ -57,17 +57,16 @@ pub struct Args {
     /// Job files, directories of *.yml and *.yaml files, or `-` for standard input
     #[arg(required_unless_present_any = ["command", "files"], conflicts_with = "command", value_name = "FILE")]
     pub paths: Vec<PathBuf>,
-    /// Submit without waiting for the result
-    #[arg(long, conflicts_with_all = ["wait", "timeout"])]
-    pub detach: bool,
+    #[command(flatten)]
+    pub follow: FollowArgs,
     /// Submit only if the job is at this version; 0 means that it must not exist
     #[arg(long, value_name = "N")]
     pub check_version: Option<u64>,
     /// Message to record in the job's history
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub message: String,
-    /// Wait until a batch job finishes
-    #[arg(long)]
+    /// Wait until a batch job finishes, with no default timeout
+    #[arg(long, conflicts_with = "detach")]
     pub wait: bool,
     /// Stop jobs from the same directory that are no longer defined in it
     #[arg(long, conflicts_with = "command")]
@@ -75,9 +74,6 @@ pub struct Args {
     /// Exit with the task's exit code
     #[arg(long, requires = "wait")]
     pub exit_code: bool,
-    /// Maximum time to wait [default: 5m, or no limit with --wait]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    pub timeout: Option<Duration>,
     /// Print a job file for -- COMMAND instead of running it
     #[arg(long, requires = "command")]
     pub generate: bool,
@@ -136,15 +132,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         if !stderr.is_json() && needs_alerting {
             alert::print_warnings(&servers, &jobs, stderr).await;
         }
-        if args.detach {
-            return report::detached(&submitted, &mut progress);
-        }
-        let reports = tokio::select! {
-            reports = watch(&servers, &submitted, args.follow_options(&jobs), &mut progress, stderr) => reports?,
-            _ = tokio::signal::ctrl_c() => return report::interrupted(&submitted, &mut progress),
-        };
-        let is_batch = jobs.iter().any(Job::is_batch);
-        report::finish(&reports, args.exit_code && is_batch, &mut progress, stderr)
+        args.follow.follow(&servers, &submitted, args.follow_options(&jobs), &mut progress, stderr).await
     })
 }
 
@@ -179,9 +167,12 @@ async fn run_docker_steps(
 impl Args {
     /// Returns the follow options for these jobs.
     fn follow_options(&self, jobs: &[Job]) -> FollowOptions {
-        let endless = self.wait && jobs.iter().any(Job::is_batch);
-        let timeout = self.timeout.or((!endless).then_some(FOLLOW_TIMEOUT));
-        FollowOptions { timeout, wait_for_completion: self.wait }
+        let is_batch = jobs.iter().any(Job::is_batch);
+        let timeout = match self.follow.options().timeout {
+            Timeout::Default if self.wait && is_batch => Timeout::Never,
+            timeout => timeout,
+        };
+        FollowOptions { timeout, wait_for_completion: self.wait, pass_exit_code: self.exit_code && is_batch }
     }
 }
 

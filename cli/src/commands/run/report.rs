@@ -1,10 +1,10 @@
-//! Reports the outcome of `run` as text, JSON and an exit code.
+//! Reports the outcome of a followed job as text, JSON and an exit code.
 
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
-use proto::model::{ExitReason, JobType};
+use proto::model::{DeploymentStatus, ExitReason};
 use proto::time::{Timestamp, now};
-use proto::view::{JobStatus, WriteResult};
+use proto::view::{DeploymentView, JobStatus, WriteResult};
 use serde::Serialize;
 
 use super::submit::Submitted;
@@ -18,7 +18,6 @@ use crate::output::{
 #[derive(Clone, Debug)]
 pub struct Report {
     pub key: JobKey,
-    pub kind: JobType,
     /// The server's reply to the submission.
     pub written: WriteResult,
     pub result: FollowResult,
@@ -36,8 +35,8 @@ pub enum FollowResult {
 }
 
 /// The output of `run --json`, one line per job: [`WriteResult`] and the outcome. `outcome` is `healthy`,
-/// `complete`, `failed`, `stopped`, `superseded`, `timeout`, `submitted` (with `--detach`) or `left` (after
-/// Ctrl-C).
+/// `complete`, `awaiting_promotion`, `failed`, `paused`, `rolled_back`, `stopped`, `superseded`, `timeout`,
+/// `submitted` (with `--detach`) or `left` (after Ctrl-C).
 #[derive(Serialize)]
 struct JsonOutput<'a> {
     namespace: &'a str,
@@ -49,24 +48,41 @@ struct JsonOutput<'a> {
     reason: String,
     #[serde(skip_serializing_if = "str::is_empty")]
     tail: &'a str,
+    /// The deployment of the submitted version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deployment: Option<&'a DeploymentView>,
+    /// The automatic rollback of that deployment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rollback: Option<&'a DeploymentView>,
 }
 
 impl Report {
-    /// Returns whether the job became healthy or completed.
+    /// Returns whether the job became healthy or completed, or its canaries became healthy.
     #[must_use]
     pub fn is_success(&self) -> bool {
-        matches!(self.result, FollowResult::Finished(Outcome::Healthy | Outcome::Complete))
+        matches!(
+            self.result,
+            FollowResult::Finished(Outcome::Healthy | Outcome::Complete | Outcome::AwaitingPromotion)
+        )
     }
 
     /// Returns the success message, or `None` if the job did not succeed.
     #[must_use]
     pub fn success_line(&self) -> Option<Line> {
-        let word = match self.result {
-            FollowResult::Finished(Outcome::Healthy) => "healthy",
-            FollowResult::Finished(Outcome::Complete) => "complete",
+        let (key, version) = (&self.key, self.written.version);
+        let text = match self.result {
+            FollowResult::Finished(Outcome::Healthy) => format!("{key}: healthy"),
+            FollowResult::Finished(Outcome::Complete) => format!("{key}: complete"),
+            FollowResult::Finished(Outcome::AwaitingPromotion) => format!(
+                "{key}: the canaries of v{version} are healthy; continue with `minijob deployment promote {key}`"
+            ),
             _ => return None,
         };
-        Some(Line::new(Tone::Good, format!("{}: {word}", self.key)))
+        Some(Line::new(Tone::Good, text))
+    }
+
+    fn is_batch(&self) -> bool {
+        self.last.as_ref().is_some_and(|status| status.summary.kind.is_batch())
     }
 
     /// Returns the error to print, or `None` if the job succeeded.
@@ -75,8 +91,12 @@ impl Report {
         let key = &self.key;
         let refused = |message: String, hint: String| Some(Error::new(Kind::Refused, message).hint(hint));
         match &self.result {
-            FollowResult::Finished(Outcome::Healthy | Outcome::Complete) => None,
+            FollowResult::Finished(Outcome::Healthy | Outcome::Complete | Outcome::AwaitingPromotion) => None,
             FollowResult::Finished(Outcome::Failed(failure)) => Some(self.failed(failure)),
+            FollowResult::Finished(Outcome::Halted(deployment)) => Some(halted(key, deployment)),
+            FollowResult::Finished(Outcome::RolledBack { failed, rollback }) => {
+                Some(rolled_back(key, failed, rollback))
+            }
             FollowResult::Finished(Outcome::Stopped) => refused(
                 format!("{key}: the job was stopped"),
                 format!("run `minijob events {key}` to see who stopped it"),
@@ -89,7 +109,7 @@ impl Report {
                 let hint = format!(
                     "the job is still active; check it with `minijob status {key}`, or wait longer with --timeout"
                 );
-                let goal = if self.kind.is_batch() { "finish" } else { "become healthy" };
+                let goal = if self.is_batch() { "finish" } else { "become healthy" };
                 refused(
                     format!("{key}: timed out waiting for the job to {goal}{}", self.status_suffix()),
                     hint,
@@ -99,10 +119,8 @@ impl Report {
     }
 
     fn failed(&self, failure: &AllocFailure) -> Error {
-        let mut details = last_lines(&failure.tail, FAILURE_TAIL_LINES);
-        details.iter_mut().for_each(|line| line.insert_str(0, "| "));
         Error::new(Kind::Refused, failure_message(failure))
-            .details(details)
+            .details(quoted_output(&failure.tail))
             .hint(failure_hint(failure, now()))
     }
 
@@ -118,6 +136,12 @@ impl Report {
             FollowResult::Finished(Outcome::Failed(failure)) => {
                 ("failed", format!("{}: {}", failure.alloc, failure.message), failure.tail.as_str())
             }
+            FollowResult::Finished(Outcome::AwaitingPromotion) => ("awaiting_promotion", String::new(), ""),
+            FollowResult::Finished(Outcome::Halted(deployment)) => {
+                let is_paused = deployment.status == DeploymentStatus::Paused;
+                with_failure(if is_paused { "paused" } else { "failed" }, deployment)
+            }
+            FollowResult::Finished(Outcome::RolledBack { failed, .. }) => with_failure("rolled_back", failed),
             FollowResult::Finished(Outcome::Stopped) => ("stopped", String::new(), ""),
             FollowResult::Finished(Outcome::Superseded(version)) => {
                 ("superseded", format!("version {version}"), "")
@@ -126,18 +150,69 @@ impl Report {
                 ("timeout", self.last.as_ref().map_or_else(String::new, |s| s.summary.message.clone()), "")
             }
         };
-        json_output(&self.key, &self.written, outcome, reason, tail)
+        let version = self.written.version;
+        let known =
+            || self.last.iter().flat_map(|last| [&last.deployment].into_iter().chain(&last.rolled_back));
+        JsonOutput {
+            reason,
+            tail,
+            deployment: known().find(|deployment| deployment.version == version),
+            rollback: known().find(|deployment| deployment.rollback_of == Some(version)),
+            ..json_output(&self.key, &self.written, outcome)
+        }
     }
 }
 
-fn json_output<'a>(
-    key: &'a JobKey,
-    written: &'a WriteResult,
-    outcome: &'a str,
-    reason: String,
-    tail: &'a str,
-) -> JsonOutput<'a> {
-    JsonOutput { namespace: &key.namespace, name: &key.name, written, outcome, reason, tail }
+fn json_output<'a>(key: &'a JobKey, written: &'a WriteResult, outcome: &'a str) -> JsonOutput<'a> {
+    let JobKey { namespace, name } = key;
+    let reason = String::new();
+    JsonOutput { namespace, name, written, outcome, reason, tail: "", deployment: None, rollback: None }
+}
+
+/// Returns `outcome` with the cause and the last output of a deployment's failure.
+fn with_failure<'a>(outcome: &'a str, deployment: &'a DeploymentView) -> (&'a str, String, &'a str) {
+    match &deployment.failure {
+        Some(failure) => (outcome, failure.message.clone(), &failure.tail),
+        None => (outcome, deployment.message.clone(), ""),
+    }
+}
+
+fn quoted_output(tail: &str) -> Vec<String> {
+    last_lines(tail, FAILURE_TAIL_LINES).iter().map(|line| format!("| {line}")).collect()
+}
+
+/// Returns the cause of a deployment's failure, its last output and its notes.
+fn failure_details(deployment: &DeploymentView) -> Vec<String> {
+    let mut details = Vec::new();
+    if let Some(failure) = &deployment.failure {
+        details.push(failure.message.clone());
+        details.extend(quoted_output(&failure.tail));
+    }
+    details.extend(deployment.notes.iter().cloned());
+    details
+}
+
+fn halted(key: &JobKey, deployment: &DeploymentView) -> Error {
+    Error::new(Kind::Refused, format!("{key}: {}", deployment.message))
+        .details(failure_details(deployment))
+        .hint(format!("run `minijob status {key}` to see which versions are running"))
+}
+
+/// Builds the error for a deployment that was rolled back. It repeats the last output, which the progress
+/// lines have shown, so that standard error is complete by itself.
+fn rolled_back(key: &JobKey, failed: &DeploymentView, rollback: &DeploymentView) -> Error {
+    let error = Error::new(Kind::Refused, format!("{key}: {}", failed.message));
+    let mut details = failure_details(failed);
+    if matches!(rollback.status, DeploymentStatus::Running | DeploymentStatus::Successful) {
+        let same =
+            failed.fallback.map_or_else(String::new, |to| format!(", with the specification of v{to}"));
+        details.push(format!("v{} is running{same}", rollback.version));
+        let hint = format!("run `minijob logs --all {key}` for the full output of v{}", failed.version);
+        return error.details(details).hint(hint);
+    }
+    details.push(format!("the rollback did not finish: {}", rollback.message));
+    details.extend(failure_details(rollback));
+    error.details(details).hint(format!("run `minijob status {key}` to see which versions are running"))
 }
 
 /// Prints each job's outcome and returns the exit code. With `pass_code`, a failure returns the task's exit
@@ -191,13 +266,7 @@ pub(super) fn before_rollback(
 /// Reports jobs that were submitted with `--detach`.
 pub(super) fn detached(submitted: &[Submitted], progress: &mut Progress) -> Result<Exit, Failure> {
     for submission in submitted {
-        progress.write_json(&json_output(
-            &submission.key,
-            &submission.written,
-            "submitted",
-            String::new(),
-            "",
-        ))?;
+        progress.write_json(&json_output(&submission.key, &submission.written, "submitted"))?;
     }
     Ok(Exit::SUCCESS)
 }
@@ -206,7 +275,7 @@ pub(super) fn detached(submitted: &[Submitted], progress: &mut Progress) -> Resu
 pub(super) fn interrupted(submitted: &[Submitted], progress: &mut Progress) -> Result<Exit, Failure> {
     for submission in submitted {
         progress.live(&submission.key.to_string(), &[]);
-        progress.write_json(&json_output(&submission.key, &submission.written, "left", String::new(), ""))?;
+        progress.write_json(&json_output(&submission.key, &submission.written, "left"))?;
     }
     match submitted {
         [submission] => progress.text(&format!(
@@ -220,7 +289,7 @@ pub(super) fn interrupted(submitted: &[Submitted], progress: &mut Progress) -> R
 
 fn next_steps(report: &Report) -> Vec<String> {
     let key = &report.key;
-    let follow = if report.kind.is_batch() { "" } else { "-f " };
+    let follow = if report.is_batch() { "" } else { "-f " };
     vec!["next:".to_owned(), format!("  minijob status {key}"), format!("  minijob logs {follow}{key}")]
 }
 
@@ -295,7 +364,12 @@ mod tests {
     #[test]
     fn hint_includes_the_next_step_from_the_server() {
         let now = Timestamp(1_700_000_000_000);
-        let missing = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "/no/such".into() };
+        let missing = ExitReason::StartFailed {
+            job_fault: true,
+            step: "exec".into(),
+            errno: 2,
+            message: "/no/such".into(),
+        };
         let not_retried = "not retried: n1 is excluded; fix the cause, then run `minijob restart web`";
         assert_eq!(failure_hint(&failure_with(missing, not_retried), now), not_retried);
         let crashed = AllocFailure {

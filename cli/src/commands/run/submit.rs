@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion, Revision};
-use proto::model::{Job, JobType};
+use proto::model::Job;
 use proto::view::{Health, Placement, Plan, WriteResult};
 use proto::wire::v1;
 
@@ -17,7 +17,6 @@ use crate::output::{Line, Progress, Tone};
 #[derive(Clone, Debug)]
 pub struct Submitted {
     pub key: JobKey,
-    pub kind: JobType,
     /// The server's reply.
     pub written: WriteResult,
 }
@@ -64,8 +63,8 @@ pub async fn submit(
             result => result,
         };
         let written = written.map_err(|error| with_job_context(error, job, &submitted, jobs.len()))?;
-        let submission = Submitted { key: job.key.clone(), kind: job.kind, written };
-        let note = if is_already_complete(servers, &submission).await {
+        let submission = Submitted { key: job.key.clone(), written };
+        let note = if job.kind.is_batch() && is_already_complete(servers, &submission).await {
             already_complete_note(&submission.key)
         } else {
             String::new()
@@ -142,7 +141,7 @@ fn with_job_context(mut error: Error, job: &Job, before: &[Submitted], total: us
 /// Returns whether an unchanged batch job has already completed, so that nothing will run. Returns false if
 /// the status cannot be read.
 async fn is_already_complete(servers: &Servers, submission: &Submitted) -> bool {
-    if submission.written.changed || !submission.kind.is_batch() {
+    if submission.written.changed {
         return false;
     }
     let status = read::job_status(servers, &submission.key.namespace, &submission.key.name, None).await;

@@ -18,7 +18,7 @@ use crate::follow::{FollowState, Follower, Goal, is_starting, live_lines};
 use crate::output::{Progress, REDRAW_INTERVAL, Stderr};
 
 /// Default time for which `run` follows a job.
-pub const FOLLOW_TIMEOUT: Duration = Duration::from_secs(300);
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(300);
 /// A failure counts as final if no replacement has appeared after this time. A scheduling round is shorter.
 const CONFIRM_DELAY: Duration = Duration::from_millis(500);
 /// Time between polls for image pull progress, which does not wake blocking reads.
@@ -41,7 +41,7 @@ pub async fn watch(
     stderr: Stderr,
 ) -> Result<Vec<Report>, Failure> {
     let progress = RefCell::new(progress);
-    let deadline = follow.timeout.map(|timeout| boottime().plus(timeout));
+    let (timeout, deadline) = (follow.timeout, follow.timeout.deadline());
     let each = submitted.iter().map(|submission| {
         let goal = Goal {
             version: submission.written.version,
@@ -51,7 +51,8 @@ pub async fn watch(
         };
         let (started_at, follower) =
             (boottime(), Follower::new(goal).with_placement(submission.written.placement.as_ref()));
-        Watch { servers, submission, progress: &progress, stderr, started_at, deadline, follower }.run()
+        Watch { servers, submission, progress: &progress, stderr, started_at, timeout, deadline, follower }
+            .run()
     });
     let mut results = futures::stream::iter(each).buffer_unordered(MAX_CONCURRENT_JOBS);
     let mut reports = Vec::new();
@@ -69,13 +70,14 @@ struct Watch<'a, 'b> {
     progress: &'a RefCell<&'b mut Progress>,
     stderr: Stderr,
     started_at: BootTime,
+    timeout: Timeout,
     deadline: Option<BootTime>,
     follower: Follower,
 }
 
 /// The result of waiting for the next status.
 enum WaitResult {
-    Status(JobStatus),
+    Status(Box<JobStatus>),
     Unavailable(Error),
     /// It is time to poll for image pull progress, which does not wake blocking reads.
     Poll,
@@ -92,7 +94,7 @@ impl Watch<'_, '_> {
                 WaitResult::Status(status) => {
                     disconnected = false;
                     after = Some(status.revision);
-                    match self.show(status) {
+                    match self.show(*status) {
                         FollowState::Finished(outcome) => break FollowResult::Finished(outcome),
                         FollowState::Unconfirmed(_) => {
                             tokio::time::sleep(CONFIRM_DELAY).await;
@@ -122,6 +124,7 @@ impl Watch<'_, '_> {
             self.redraw();
         };
         self.progress.borrow_mut().live(&self.submission.key.to_string(), &[]);
+        self.follower.downtime().iter().for_each(|line| self.progress.borrow_mut().line(line));
         Ok(self.report(result))
     }
 
@@ -151,7 +154,7 @@ impl Watch<'_, '_> {
 
     fn classify(&self, response: Result<Document<JobStatus>, Error>) -> Result<WaitResult, Error> {
         match response {
-            Ok(document) => Ok(WaitResult::Status(document.view)),
+            Ok(document) => Ok(WaitResult::Status(Box::new(document.view))),
             Err(error) if matches!(error.kind, Kind::Unavailable | Kind::NotLeader) => {
                 Ok(WaitResult::Unavailable(error))
             }
@@ -169,6 +172,9 @@ impl Watch<'_, '_> {
 
     fn show(&mut self, status: JobStatus) -> FollowState {
         let update = self.follower.observe(status, now());
+        if self.timeout == Timeout::Default && self.follower.has_server_deadline() {
+            self.deadline = self.timeout.deadline();
+        }
         let mut progress = self.progress.borrow_mut();
         for line in &update.lines {
             progress.line(line);
@@ -192,7 +198,6 @@ impl Watch<'_, '_> {
     fn report(self, result: FollowResult) -> Report {
         Report {
             key: self.submission.key.clone(),
-            kind: self.submission.kind,
             written: self.submission.written.clone(),
             result,
             last: self.follower.last().cloned(),
@@ -201,10 +206,33 @@ impl Watch<'_, '_> {
 }
 
 /// Options for following jobs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct FollowOptions {
-    /// The maximum time to wait. `None` means no limit.
-    pub timeout: Option<Duration>,
+    pub timeout: Timeout,
     /// Whether to wait until batch jobs finish.
     pub wait_for_completion: bool,
+    /// Whether the command exits with the exit code of a failed task.
+    pub pass_exit_code: bool,
+}
+
+/// The maximum time to follow a job.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Timeout {
+    /// [`FOLLOW_TIMEOUT`], counted from the last status that showed a running health-gated deployment. Such a
+    /// deployment has its own deadlines.
+    #[default]
+    Default,
+    After(Duration),
+    Never,
+}
+
+impl Timeout {
+    /// Returns the deadline for a wait that starts now.
+    fn deadline(self) -> Option<BootTime> {
+        match self {
+            Self::Default => Some(boottime().plus(FOLLOW_TIMEOUT)),
+            Self::After(timeout) => Some(boottime().plus(timeout)),
+            Self::Never => None,
+        }
+    }
 }

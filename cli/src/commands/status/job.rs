@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use proto::ids::JobVersion;
 use proto::model::{AllocState, CheckResult, DEFAULT_NAMESPACE};
 use proto::time::Timestamp;
-use proto::view::{AllocView, Health, JobStatus, TaskView};
+use proto::view::{AllocRole, AllocView, Health, JobStatus, TaskView};
 
 use super::list;
+use crate::commands::deployment::show::{details, latest_failure};
 use crate::exit::Failure;
 use crate::follow::format_attempt;
 use crate::output::{
@@ -30,10 +31,23 @@ pub(super) fn show(out: &mut Out, job: &JobStatus, all: bool, now: Timestamp) ->
     show_head(out, job, now)?;
     show_groups(out, job, now)?;
     show_allocs(out, &job.allocs, all, now)?;
+    let failed = latest_failure(job).filter(|_| job.summary.health != Health::Stopped);
+    if let Some(failed) = failed.filter(|failed| failed.version != job.deployment.version) {
+        details(out, failed)?;
+    }
+    if failed.is_some() || job.deployment.status.is_active() {
+        details(out, &job.deployment)?;
+    }
     match newest_failure(job) {
         Some((alloc, task)) => {
             let Some(end) = &task.last_exit else { return Ok(()) };
-            let heading = format!("last output of {} ({}, {}):", alloc.name, end.reason, ago(now, end.at));
+            let (name, version, when) = (&alloc.name, alloc.version, ago(now, end.at));
+            if failed.is_some_and(|failed| {
+                failed.version == version && failed.failure.as_ref().is_some_and(|it| it.tail == end.tail)
+            }) {
+                return Ok(());
+            }
+            let heading = format!("last output of {name} (v{version}, {}, {when}):", end.reason);
             show_tail(out, &heading, &last_lines(&end.tail, FAILURE_TAIL_LINES))
         }
         None => Ok(()),
@@ -63,6 +77,9 @@ fn show_head(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Failu
     };
     let first = ago(now, job.created_at);
     out.line(&format!("{}, version {}{version_age} submitted {first}", summary.kind, summary.version))?;
+    if let Some(failed) = job.rolled_back.as_ref().filter(|failed| failed.message != summary.message) {
+        out.toned(Tone::Warn, &failed.message)?;
+    }
     if job.images.is_empty() { Ok(()) } else { out.line(&format!("image {}", images(job))) }
 }
 
@@ -212,8 +229,9 @@ pub(in crate::commands) fn state(alloc: &AllocView, only_task: Option<&TaskView>
         // The allocation keeps running until its agent receives the stop request.
         _ if alloc.desired == "stop" => (Tone::Plain, "stopping"),
         AllocState::Stopping => (Tone::Plain, "stopping"),
+        AllocState::Prepared => (Tone::Plain, "prepared"),
+        _ if alloc.held => (Tone::Plain, "preparing"),
         AllocState::Pending => (Tone::Plain, "pending"),
-        AllocState::Preparing => (Tone::Plain, "preparing"),
         AllocState::Starting => (Tone::Plain, "starting"),
         AllocState::Running if only_task.is_some_and(|task| task.phase == "backoff") => {
             (Tone::Bad, "backoff")
@@ -223,7 +241,12 @@ pub(in crate::commands) fn state(alloc: &AllocView, only_task: Option<&TaskView>
         AllocState::Running if alloc.healthy => (Tone::Good, "healthy"),
         AllocState::Running => (Tone::Plain, "running"),
     };
-    Cell::toned(tone, word)
+    match alloc.role {
+        AllocRole::Replacement if !alloc.state.is_terminal() => {
+            Cell::toned(tone, format!("{word}, {}", if alloc.canary { "canary" } else { "replacement" }))
+        }
+        _ => Cell::toned(tone, word),
+    }
 }
 
 /// Returns whether the task's health checks are failing.
@@ -266,9 +289,17 @@ pub(super) fn last_exit_text(task: &TaskView, now: Timestamp) -> String {
 }
 
 /// Returns the most recent task exit with captured output, unless the job is healthy, complete or stopped.
+/// Ignores ended allocations of earlier versions, unless their slot is still waiting to be rescheduled.
 fn newest_failure(job: &JobStatus) -> Option<(&AllocView, &TaskView)> {
     let is_ok = matches!(job.summary.health, Health::Healthy | Health::Complete | Health::Stopped);
-    let tasks = job.allocs.iter().flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
+    let is_relevant = |alloc: &&AllocView| {
+        alloc.version == job.summary.version || !alloc.state.is_terminal() || !alloc.next.is_empty()
+    };
+    let tasks = job
+        .allocs
+        .iter()
+        .filter(is_relevant)
+        .flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
     // Agents capture output only for unexpected exits, which include a service exiting with code 0.
     let failed_at =
         |task: &TaskView| task.last_exit.as_ref().filter(|end| !end.tail.is_empty()).map(|end| end.at);

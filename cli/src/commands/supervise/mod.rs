@@ -103,7 +103,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// Warns about job settings that have no effect without servers: placement rules, dependencies and fences.
+/// Warns about job settings that have no effect without servers: placement rules, dependencies, fences and
+/// update policies.
 fn warn_ignored_settings(loaded: &Loaded, stderr: Stderr) {
     let has_placement = |job: &&Job| job.groups.values().any(|group| group.placement != Placement::default());
     for job in loaded.jobs.iter().filter(has_placement) {
@@ -113,6 +114,13 @@ fn warn_ignored_settings(loaded: &Loaded, stderr: Stderr) {
     for job in loaded.jobs.iter().filter(has_dependencies) {
         stderr.notice(&format!(
             "{}: `depends_on` is ignored; without servers, all groups start at once",
+            job.key.name
+        ));
+    }
+    let has_update = |job: &&Job| job.groups.values().any(|group| group.update != Default::default());
+    for job in loaded.jobs.iter().filter(has_update) {
+        stderr.notice(&format!(
+            "{}: `update` is ignored; without servers, there are no deployments",
             job.key.name
         ));
     }

@@ -158,6 +158,28 @@ impl Control for Fake {
         .await
     }
 
+    async fn change_deployment(
+        &self,
+        request: Request<v1::ChangeDeploymentRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        assert_eq!(request.get_ref().request_id.len(), 16, "every write has a request ID");
+        self.handle_write("change_deployment", request.get_ref()).await
+    }
+
+    async fn list_deployments(
+        &self,
+        request: Request<v1::ListDeploymentsRequest>,
+    ) -> Result<Response<v1::Document>, Status> {
+        self.handle_read("list_deployments", request.get_ref())
+    }
+
+    async fn get_deployment(
+        &self,
+        request: Request<v1::GetDeploymentRequest>,
+    ) -> Result<Response<v1::Document>, Status> {
+        self.handle_read("get_deployment", request.get_ref())
+    }
+
     async fn restart_job(
         &self,
         request: Request<v1::RestartJobRequest>,

@@ -1,9 +1,11 @@
+mod deployments;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::ids::{AllocId, JobVersion, NodeId, Revision};
 use proto::model::{AllocState, ExitReason, JobType, TaskExit};
-use proto::view::{Health, JobSummary, Waiting};
+use proto::view::{AllocRole, DeploymentView, Health, JobSummary, Waiting};
 
 use super::*;
 
@@ -37,8 +39,30 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
         submitted_at: Timestamp(0),
         revision: Revision(10),
         images: BTreeMap::new(),
+        deployment: deployment(),
+        rolled_back: None,
         groups: BTreeMap::from([("web".to_owned(), group)]),
         allocs,
+    }
+}
+
+/// Returns a first deployment, which is not health-gated.
+fn deployment() -> DeploymentView {
+    DeploymentView {
+        namespace: "default".into(),
+        job: "web".into(),
+        version: JobVersion(2),
+        status: DeploymentStatus::Running,
+        message: String::new(),
+        health_gated: false,
+        started_at: Timestamp(0),
+        ended_at: None,
+        fallback: None,
+        rollback_of: None,
+        failure: None,
+        notes: Vec::new(),
+        awaiting_promotion: false,
+        groups: BTreeMap::new(),
     }
 }
 
@@ -52,6 +76,9 @@ fn alloc(index: u32, state: AllocState) -> AllocView {
         version: JobVersion(2),
         group: "web".into(),
         index,
+        role: AllocRole::Occupant,
+        canary: false,
+        held: false,
         node: NodeId(1),
         node_name: "n1".into(),
         desired: "run".into(),

@@ -1,0 +1,176 @@
+//! `minijob deployment`: lists, shows, promotes, pauses, resumes and fails deployments.
+
+pub(super) mod show;
+
+use proto::error::Error;
+use proto::ids::JobKey;
+use proto::time::now;
+use proto::view::{DeploymentList, DeploymentView, WriteResult};
+use proto::wire::v1::{self, DeploymentAction};
+
+use super::run::{FollowArgs, Submitted};
+use super::write_result;
+use crate::api_client::read::{self, parse_document};
+use crate::api_client::{Client, Servers};
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::Out;
+use crate::runtime;
+
+const EXAMPLES: &str = "\
+Examples:
+  minijob deployment list           List the latest deployment of each job
+  minijob deployment list web       List the deployments of job web
+  minijob deployment status web     Show the deployment of the current version
+  minijob deployment status web 15  Show why version 15 failed
+  minijob deployment promote web    Accept the canaries and replace the rest
+  minijob deployment fail web       Give up on the new version";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(subcommand)]
+    pub command: DeploymentCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum DeploymentCommand {
+    /// List deployments, newest first
+    List {
+        /// Job name [default: the latest deployment of each job]
+        job: Option<String>,
+    },
+    /// Show the progress or the outcome of a deployment
+    Status {
+        /// Job name
+        job: String,
+        /// Job version [default: the current version]
+        #[arg(value_parser = super::target::parse_version)]
+        version: Option<u64>,
+    },
+    /// Accept the canaries, and replace the remaining allocations
+    Promote {
+        #[command(flatten)]
+        target: CurrentDeployment,
+        #[command(flatten)]
+        follow: FollowArgs,
+    },
+    /// Stop replacing allocations until the deployment is resumed
+    Pause(CurrentDeployment),
+    /// Continue a paused deployment
+    Resume {
+        #[command(flatten)]
+        target: CurrentDeployment,
+        #[command(flatten)]
+        follow: FollowArgs,
+    },
+    /// Mark a deployment as failed, which may roll the job back
+    Fail(CurrentDeployment),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct CurrentDeployment {
+    /// Job name
+    pub job: String,
+    /// Change nothing unless this is the job's current version
+    #[arg(value_parser = super::target::parse_version)]
+    pub version: Option<u64>,
+}
+
+pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    runtime::single_threaded(async {
+        let servers = Servers::new(global)?;
+        let (target, action, follow) = match &args.command {
+            DeploymentCommand::List { job } => return list(&servers, job.as_deref(), global).await,
+            DeploymentCommand::Status { job, version } => {
+                return status(&servers, job, *version, global).await;
+            }
+            DeploymentCommand::Promote { target, follow } => {
+                (target, DeploymentAction::Promote, Some(follow))
+            }
+            DeploymentCommand::Pause(target) => (target, DeploymentAction::Pause, None),
+            DeploymentCommand::Resume { target, follow } => (target, DeploymentAction::Resume, Some(follow)),
+            DeploymentCommand::Fail(target) => (target, DeploymentAction::Fail, None),
+        };
+        let key = global.key(&target.job);
+        let written = change(&servers, &key, target.version, action).await?;
+        let version = written.version;
+        let summary = match action {
+            _ if !written.changed => format!("{key}: nothing changed, version {version}"),
+            DeploymentAction::Promote => format!("{key}: promoted version {version}"),
+            DeploymentAction::Resume => format!("{key}: resumed the deployment of version {version}"),
+            DeploymentAction::Pause => format!(
+                "{key}: paused the deployment of version {version}; continue with `minijob deployment resume {key}`"
+            ),
+            _ => failure_summary(&servers, &key).await,
+        };
+        match follow {
+            Some(follow) => follow.follow_write(&servers, Submitted { key, written }, &summary, global).await,
+            None => write_result::show(&mut Out::new(global), &written, None, &summary),
+        }
+    })
+}
+
+async fn list(servers: &Servers, job: Option<&str>, global: &Global) -> Result<Exit, Failure> {
+    let (namespace, name) =
+        job.map_or((global.namespace().unwrap_or_default(), ""), |job| global.qualify(job));
+    let request = v1::ListDeploymentsRequest { namespace: namespace.to_owned(), name: name.to_owned() };
+    let call = |mut client: Client| {
+        let request = request.clone();
+        async move { client.list_deployments(request).await }
+    };
+    let list = parse_document::<DeploymentList>(servers.call(call).await?)?;
+    let mut out = Out::new(global);
+    if out.json { out.write_raw_json(&list.raw) } else { show::list(&mut out, &list.view.items, now()) }?;
+    Ok(Exit::SUCCESS)
+}
+
+async fn status(
+    servers: &Servers,
+    job: &str,
+    version: Option<u64>,
+    global: &Global,
+) -> Result<Exit, Failure> {
+    let JobKey { namespace, name } = global.key(job);
+    let request = v1::GetDeploymentRequest { namespace, name, version };
+    let call = |mut client: Client| {
+        let request = request.clone();
+        async move { client.get_deployment(request).await }
+    };
+    let found = parse_document::<DeploymentView>(servers.call(call).await?)?;
+    let mut out = Out::new(global);
+    if out.json { out.write_raw_json(&found.raw) } else { show::status(&mut out, &found.view, now()) }?;
+    Ok(Exit::SUCCESS)
+}
+
+async fn change(
+    servers: &Servers,
+    key: &JobKey,
+    version: Option<u64>,
+    action: DeploymentAction,
+) -> Result<WriteResult, Error> {
+    let request = v1::ChangeDeploymentRequest {
+        request_id: write_result::request_id(),
+        namespace: key.namespace.clone(),
+        name: key.name.clone(),
+        version,
+        action: action.into(),
+    };
+    let call = |mut client: Client| {
+        let request = request.clone();
+        async move { client.change_deployment(request).await }
+    };
+    write_result::parse_reply(&servers.call(call).await?)
+}
+
+/// Describes the result of `fail`. Only the job's status shows whether the servers rolled the job back.
+async fn failure_summary(servers: &Servers, key: &JobKey) -> String {
+    let status = read::job_status(servers, &key.namespace, &key.name, None).await.ok();
+    match status.as_ref().and_then(|status| show::latest_failure(&status.view)) {
+        Some(failed) => {
+            let lines = std::iter::once(&failed.message).chain(&failed.notes);
+            lines.map(|line| format!("{key}: {line}")).collect::<Vec<_>>().join("\n")
+        }
+        None => format!("{key}: marked the deployment as failed"),
+    }
+}

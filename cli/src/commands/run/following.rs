@@ -1,0 +1,72 @@
+//! The options and the steps that are shared by all commands that follow a deployment.
+
+use std::time::Duration;
+
+use proto::units::parse_duration;
+
+use super::report;
+use super::submit::Submitted;
+use super::watch::{FollowOptions, Timeout, watch};
+use crate::api_client::Servers;
+use crate::commands::placement::placement_lines;
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::{Progress, Stderr};
+
+#[derive(Debug, clap::Args)]
+pub struct FollowArgs {
+    /// Return without waiting for the result
+    #[arg(long, conflicts_with = "timeout")]
+    pub detach: bool,
+    /// Maximum time to wait [default: 5m, or until the deployment ends if it replaces running allocations]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    pub timeout: Option<Duration>,
+}
+
+impl FollowArgs {
+    /// Returns the options for following services until they are healthy.
+    pub(super) fn options(&self) -> FollowOptions {
+        FollowOptions {
+            timeout: self.timeout.map_or(Timeout::Default, Timeout::After),
+            ..FollowOptions::default()
+        }
+    }
+
+    /// Prints `summary` and the placement of a write, and follows its deployment unless `--detach` is set.
+    ///
+    /// # Errors
+    /// See [`watch`].
+    pub async fn follow_write(
+        &self,
+        servers: &Servers,
+        submission: Submitted,
+        summary: &str,
+        global: &Global,
+    ) -> Result<Exit, Failure> {
+        let mut progress = Progress::new(global);
+        progress.text(summary);
+        for (group, placement) in submission.written.placement.iter().flat_map(|placed| &placed.groups) {
+            placement_lines(&submission.key, group, placement).iter().for_each(|line| progress.line(line));
+        }
+        self.follow(servers, &[submission], self.options(), &mut progress, Stderr::new(global)).await
+    }
+
+    /// Follows the submissions unless `--detach` is set, and reports the outcomes. Ctrl-C ends only the wait.
+    pub(super) async fn follow(
+        &self,
+        servers: &Servers,
+        submitted: &[Submitted],
+        options: FollowOptions,
+        progress: &mut Progress,
+        stderr: Stderr,
+    ) -> Result<Exit, Failure> {
+        if self.detach {
+            return report::detached(submitted, progress);
+        }
+        let reports = tokio::select! {
+            reports = watch(servers, submitted, options, progress, stderr) => reports?,
+            _ = tokio::signal::ctrl_c() => return report::interrupted(submitted, progress),
+        };
+        report::finish(&reports, options.pass_exit_code, progress, stderr)
+    }
+}
