@@ -2,6 +2,7 @@
 
 mod alerts;
 mod cluster;
+mod deployments;
 mod discovery;
 mod docker;
 mod jobs;

@@ -34,7 +34,11 @@ impl Fleet {
             let mut statuses = Vec::new();
             for alloc in open {
                 match alloc.desired {
-                    Desired::Run if alloc.state == AllocState::Pending => {
+                    Desired::Run if alloc.is_held() => {
+                        let is_new = alloc.state == AllocState::Pending;
+                        statuses.extend(is_new.then(|| self.status(&alloc, AllocState::Prepared, None)));
+                    }
+                    Desired::Run if matches!(alloc.state, AllocState::Pending | AllocState::Prepared) => {
                         statuses.push(self.status(&alloc, AllocState::Running, None));
                         self.schedule_exit(&alloc);
                     }
@@ -55,7 +59,11 @@ impl Fleet {
         let at = self.state.now;
         let last_exit =
             reason.map(|reason| TaskExit { reason, at, ran: Default::default(), tail: String::new() });
-        let phase = if state.is_terminal() { TaskPhase::Ended } else { TaskPhase::Running };
+        let phase = match state {
+            AllocState::Prepared => TaskPhase::Waiting,
+            _ if state.is_terminal() => TaskPhase::Ended,
+            _ => TaskPhase::Running,
+        };
         let task = TaskStatus {
             name: alloc.group.to_string(),
             phase,
@@ -66,6 +74,7 @@ impl Fleet {
             started_at: None,
             last_exit,
             health: None,
+            templates_changed: false,
         };
         AllocStatus { id: alloc.id, seq: self.reports, state, tasks: vec![task] }
     }

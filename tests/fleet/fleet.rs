@@ -144,7 +144,7 @@ impl Fleet {
     }
 
     /// Alternates between the leader and the agents until both are idle or the round limit is reached.
-    /// Unfinished rolling updates continue in the next step. The leader always runs last.
+    /// Unfinished rollouts continue in the next step. The leader always runs last.
     fn settle(&mut self) {
         for _ in 0..ROUNDS_PER_STEP {
             let decided = self.decide();

@@ -64,17 +64,15 @@ impl Fleet {
         );
         let most = if group.kind.is_per_node() { self.size.nodes } else { group.count as usize };
         // Stopping allocations are not counted, because they remain for a while after a scale-down.
-        let active =
-            record.live.iter().filter_map(|id| self.state.allocs.get(*id)).filter(|one| one.is_active());
+        let active = self.state.active_allocs(record, name).filter(|alloc| alloc.is_occupant());
         assert!(active.count() <= most, "at {} ms {}.{name} runs more than {most}", self.now, record.key);
     }
 
     /// Returns the nodes that fit another allocation of the group, by a naive scan.
     fn fitting_nodes(&self, record: &JobRecord, name: &str, group: &Group) -> Vec<NodeId> {
         let rules: Vec<Expr> = group.all_constraints().map(|text| Expr::parse(text).unwrap()).collect();
-        let slots = record.filled.get(name).into_iter().flat_map(|slots| slots.values());
-        let here: BTreeSet<NodeId> =
-            slots.filter_map(|id| self.state.allocs.get(*id)).map(|alloc| alloc.node).collect();
+        let live = record.live.iter().filter_map(|id| self.state.allocs.get(*id));
+        let here: BTreeSet<NodeId> = live.filter(|alloc| !alloc.lost).map(|alloc| alloc.node).collect();
         let must_differ = group.placement.distinct.is_some();
         let avoid = record.group(name).map(|memory| memory.avoid.clone()).unwrap_or_default();
         let takes = |node: &NodeRecord| {

@@ -7,7 +7,7 @@ use proto::ids::{JobKey, NodeId};
 use proto::time::Timestamp;
 use server::leader::JOBS_PER_DECISION;
 use server_core::scheduler::{SchedulerState, SchedulingQueue, schedule_with};
-use server_core::state::{Kind, Outcome, Plan};
+use server_core::state::{Kind, Outcome, Plan, RolloutStep};
 
 use crate::fleet::Fleet;
 
@@ -51,6 +51,9 @@ impl Fleet {
             self.stats.jobs_evaluated += jobs.len() as u64;
             self.stats.placements += decision.placements.len() as u64;
             self.stats.stops += decision.plan.stops.len() as u64;
+            let handovers =
+                decision.plan.steps.iter().filter(|it| matches!(it.step, RolloutStep::HandOver(_)));
+            self.stats.handovers += handovers.count() as u64;
             if decision.plan.is_empty() {
                 self.leader.queue.record_rejections(&jobs, &BTreeSet::new());
                 continue;

@@ -14,6 +14,7 @@ pub struct Stats {
     pub jobs_evaluated: u64,
     pub placements: u64,
     pub stops: u64,
+    pub handovers: u64,
     pub jobs: u64,
     pub changes: u64,
     pub scalings: u64,
@@ -39,6 +40,7 @@ impl Default for Stats {
             jobs_evaluated: 0,
             placements: 0,
             stops: 0,
+            handovers: 0,
             jobs: 0,
             changes: 0,
             scalings: 0,
@@ -57,10 +59,11 @@ impl Default for Stats {
 }
 
 impl Stats {
-    pub fn required_counters(&self) -> [(&'static str, u64); 10] {
+    pub fn required_counters(&self) -> [(&'static str, u64); 11] {
         [
             ("placements", self.placements),
             ("stops", self.stops),
+            ("handovers", self.handovers),
             ("changes", self.changes),
             ("scalings", self.scalings),
             ("completions", self.completions),

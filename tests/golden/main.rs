@@ -6,26 +6,29 @@
 
 #![allow(clippy::unwrap_used, missing_docs)]
 
+mod summary;
+
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use proto::ids::{AllocId, ClusterEpoch, JobKey, NodeId, RequestId, ServerId};
 use proto::model::{
     AllocState, AllocStatus, Eligibility, ExitReason, Group, Health, HealthInterval, Job, JobType, Migrate,
-    MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, Port, Reschedule, Resources, Restart,
-    Task, TaskExit, TaskPhase, TaskStatus,
+    MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, Order, Port, Reschedule, Resources,
+    Restart, Task, TaskExit, TaskPhase, TaskStatus, Update,
 };
 use proto::time::Timestamp;
 use server_core::controllers::{AllocHealthController, Controller};
 use server_core::scheduler::schedule;
 use server_core::state::backup::{self, Meta};
 use server_core::state::{
-    AlertChange, Authority, Command, DrainStep, Gc, Kind, LivenessChange, OperatorToken, Plan, Revocation,
-    Setting, SettingChange, SettingValue, Settings, State, decode_command, encode_command, read_snapshot,
-    write_snapshot,
+    AlertChange, Authority, Command, DeploymentAction, DrainStep, Gc, Kind, LivenessChange, OperatorToken,
+    Plan, Revocation, Setting, SettingChange, SettingValue, Settings, State, decode_command, encode_command,
+    read_snapshot, write_snapshot,
 };
+
+use crate::summary::summary;
 
 fn path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("golden/v1").join(name)
@@ -99,37 +102,55 @@ impl History {
 
     fn settle(&mut self) {
         let jobs: Vec<JobKey> = self.state.jobs.iter().map(|(key, _)| key.clone()).collect();
-        let plan = schedule(&self.state, &jobs, self.state.now).plan;
+        let plan = schedule(&self.state, &jobs, Timestamp(self.now)).plan;
         self.seq += 1;
         let epoch = self.state.leader_epoch.expect("a leader epoch has begun").epoch;
         self.apply_internal(Kind::ApplyPlan(Plan { leader_epoch: epoch, seq: self.seq, ..plan }));
     }
 
     /// Reports a status for all live allocations of a job.
-    fn report(&mut self, job: &str, seq: u64, state: AllocState, phase: TaskPhase, end: Option<ExitReason>) {
+    fn report(&mut self, job: &str, state: AllocState, end: Option<ExitReason>) {
         let record = self.state.jobs.get(&JobKey::new("default", job)).expect("job").clone();
         for id in &record.live {
-            let alloc = self.state.allocs.get(*id).expect("alloc").clone();
-            let generation = self.state.nodes.get(&alloc.node).expect("node").generation;
-            let last_exit = end.clone().map(|reason| TaskExit {
-                reason,
-                at: Timestamp(self.now),
-                ran: Duration::from_millis(1500),
-                tail: "panic: no database\n".into(),
-            });
-            let task = TaskStatus {
-                name: job.to_owned(),
-                phase: phase.clone(),
-                attempt: 1,
-                restart_attempt: 1,
-                max_attempts: Some(4),
-                pid: 4711,
-                started_at: Some(Timestamp(self.now)),
-                last_exit,
-                health: None,
-            };
-            let statuses = vec![AllocStatus { id: *id, seq, state, tasks: vec![task] }];
-            self.apply_internal(Kind::AllocStatus { node: alloc.node, generation, statuses });
+            self.report_alloc(*id, state, end.clone());
+        }
+    }
+
+    fn report_alloc(&mut self, id: AllocId, state: AllocState, end: Option<ExitReason>) {
+        let alloc = self.state.allocs.get(id).expect("alloc").clone();
+        let generation = self.state.nodes.get(&alloc.node).expect("node").generation;
+        let last_exit = end.map(|reason| TaskExit {
+            reason,
+            at: Timestamp(self.now),
+            ran: Duration::from_millis(1500),
+            tail: "panic: no database\n".into(),
+        });
+        let phase = match state {
+            AllocState::Prepared => TaskPhase::Waiting,
+            AllocState::Running => TaskPhase::Running,
+            _ => TaskPhase::Ended,
+        };
+        let task = TaskStatus {
+            name: alloc.group.to_string(),
+            phase,
+            attempt: 1,
+            restart_attempt: 1,
+            max_attempts: Some(4),
+            pid: 4711,
+            started_at: Some(Timestamp(self.now)),
+            last_exit,
+            health: None,
+            templates_changed: false,
+        };
+        let statuses = vec![AllocStatus { id, seq: self.log.len() as u64, state, tasks: vec![task] }];
+        self.apply_internal(Kind::AllocStatus { node: alloc.node, generation, statuses });
+    }
+
+    /// Advances the clock and marks the running allocations as healthy.
+    fn wait(&mut self, ms: u64) {
+        self.now += ms;
+        for kind in AllocHealthController.decide(&self.state, Timestamp(self.now)).proposals {
+            self.apply_internal(kind);
         }
     }
 }
@@ -164,12 +185,9 @@ fn history() -> History {
     }
     history.apply(3, put(huge, None));
     history.settle();
-    history.report("web", 1, AllocState::Running, TaskPhase::Running, None);
-    history.report("sum", 1, AllocState::Complete, TaskPhase::Ended, Some(ExitReason::Exit(0)));
-    history.now += 2000;
-    for kind in AllocHealthController.decide(&history.state, Timestamp(history.now)).proposals {
-        history.apply_internal(kind);
-    }
+    history.report("web", AllocState::Running, None);
+    history.report("sum", AllocState::Complete, Some(ExitReason::Exit(0)));
+    history.wait(2000);
     if let Some(group) = web.groups.get_mut("web") {
         group.count = 3;
     }
@@ -187,12 +205,14 @@ fn history() -> History {
     history.apply_internal(Kind::RegisterNode { identity: node_identity(2), reported, seen: None });
     history.apply(6, put(job("api", 1), None));
     history.settle();
-    let failed = ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() };
-    history.report("api", 1, AllocState::Failed, TaskPhase::Ended, Some(failed));
+    let (step, message) = ("exec".into(), "no such file".into());
+    let failed = ExitReason::StartFailed { step, errno: 2, message, job_fault: true };
+    history.report("api", AllocState::Failed, Some(failed));
     history.apply(7, Kind::StopJob { key: JobKey::new("default", "huge"), purge: false });
     history.settle();
     history.apply_internal(Kind::Gc(Gc { allocs: vec![AllocId(3)] }));
     operator_commands(&mut history);
+    deployments(&mut history);
     drains(&mut history);
     members(&mut history);
     history.apply_internal(Kind::EstablishLeadership {
@@ -211,7 +231,7 @@ fn operator_commands(history: &mut History) {
     let key = |name: &str| JobKey::new("default", name);
     history.apply(8, Kind::ScaleJob { key: key("web"), group: "web".into(), count: 2 });
     history.apply(9, Kind::RestartJob { key: key("web"), at_once: true });
-    history.apply(10, Kind::RevertJob { key: key("web"), to: proto::ids::JobVersion(2) });
+    history.apply(10, Kind::RevertJob { key: key("web"), to: Some(proto::ids::JobVersion(2)) });
     history.apply(11, Kind::StartJob { key: key("huge") });
     let api = history.state.jobs.get(&key("api")).expect("job").terminal.iter().next().copied();
     history.apply(12, Kind::RestartAlloc { alloc: api.expect("a failed allocation") });
@@ -224,6 +244,65 @@ fn operator_commands(history: &mut History) {
         change(Setting::Preemption, SettingValue::Switch(true)),
     ];
     history.apply(14, Kind::SetSettings(changes));
+}
+
+/// Deploys a version whose first replacement takes its slot over and whose second one crashes. The rollback
+/// halts once, because its replacement cannot start on a node, and ends with a replacement on hold.
+fn deployments(history: &mut History) {
+    let key = JobKey::new("default", "shop");
+    let put = |release: &str| {
+        let mut shop = job("shop", 2);
+        for group in shop.groups.values_mut() {
+            group.update =
+                Update { order: Some(Order::StopFirst), auto_revert: Some(true), ..Update::default() };
+            group.tasks.values_mut().for_each(|task| task.args = vec![release.into()]);
+        }
+        Kind::PutJob { job: Box::new(shop), expected: None, message: String::new() }
+    };
+    let record = |history: &History| history.state.jobs.get(&key).expect("job").clone();
+    let replacement =
+        |history: &History, index| record(history).replacement_of("shop", index).expect("placed");
+    let hand_over = |history: &mut History, index| {
+        history.settle();
+        let (old, new) = (record(history).occupant_of("shop", index), replacement(history, index));
+        history.report_alloc(new, AllocState::Prepared, None);
+        history.settle();
+        history.report_alloc(old.expect("filled"), AllocState::Stopped, None);
+        new
+    };
+    history.apply(30, put("good"));
+    history.settle();
+    history.report("shop", AllocState::Running, None);
+    history.wait(11_000);
+    history.settle();
+    history.apply(31, put("bad"));
+    for (request, action) in [(32, DeploymentAction::Pause), (33, DeploymentAction::Resume)] {
+        let version = Some(record(history).current().version);
+        history.apply(request, Kind::ChangeDeployment { key: key.clone(), version, action });
+    }
+    let first = hand_over(history, 0);
+    history.report_alloc(first, AllocState::Running, None);
+    history.wait(11_000);
+    let second = hand_over(history, 1);
+    history.report_alloc(second, AllocState::Failed, Some(ExitReason::Exit(1)));
+    assert!(record(history).current().deployment.rollback_of.is_some(), "the job was rolled back");
+    history.settle();
+    let refilled = record(history).occupant_of("shop", 1).expect("the slot was refilled");
+    history.report_alloc(refilled, AllocState::Running, None);
+    history.wait(11_000);
+    history.settle();
+    let (step, message) = ("pull".into(), "timeout".into());
+    let failed = ExitReason::StartFailed { step, errno: 0, message, job_fault: false };
+    history.report_alloc(replacement(history, 0), AllocState::Failed, Some(failed));
+    history.wait(60_000);
+    history.settle();
+    history.report_alloc(replacement(history, 0), AllocState::Prepared, None);
+    assert_eq!(history.state.halts(&record(history), "shop").count(), 1, "the halt lasts until the handover");
+    // Later plans must not hand the slot over.
+    history.apply(
+        34,
+        Kind::ChangeDeployment { key: key.clone(), version: None, action: DeploymentAction::Pause },
+    );
 }
 
 /// Cancels one drain, and starts another that migrates an allocation.
@@ -246,7 +325,7 @@ fn drains(history: &mut History) {
     history.apply_internal(Kind::DrainNode { node: home, step: DrainStep::Advance });
     history.settle();
     let record = history.state.jobs.get(&JobKey::new("default", "tidy")).expect("job");
-    assert!(!record.migrating.is_empty(), "the migration has started");
+    assert!(record.replacement_of("tidy", 0).is_some(), "the migration has started");
 }
 
 /// Sets the CA and the operator tokens, revokes two members and reinstates one.
@@ -273,13 +352,11 @@ fn reschedule_pauses(history: &mut History) {
     history.apply_internal(Kind::RaiseClusterVersion(1));
 }
 
-/// Images, templates, volumes, external services, job health and alerts.
+/// Images, volumes, external services, job health and alerts.
 fn remaining_commands(history: &mut History) {
     let (key, node, since) = (JobKey::new("default", "web"), NodeId(100), Timestamp(history.now));
     let digests = BTreeMap::from([("nginx:1".into(), "sha256:00".into())]);
     history.apply(25, Kind::RenewImages { key: key.clone(), at_once: false, digests });
-    let live = history.state.jobs.get(&key).expect("job").live.iter().copied().collect();
-    history.apply_internal(Kind::RestartForTemplates(live));
     history.apply(
         26,
         Kind::RebindVolume { key: key.clone(), group: Some("web".into()), index: Some(0), to: Some(node) },
@@ -314,64 +391,6 @@ fn restores(history: &mut History) {
         cluster_epoch: ClusterEpoch(1),
     });
     history.apply_internal(Kind::RestoreChunk { upload: 23, offset: 0, data: first[..100].to_vec().into() });
-}
-
-/// Formats the state as text, so that a change of meaning is detected even if the bytes still decode.
-fn summary(state: &State) -> String {
-    let mut text = format!(
-        "revision {} next_id {} now {} cluster_version {} leader_epoch {:?} settings {:?}\n",
-        state.revision, state.next_id, state.now, state.cluster_version, state.leader_epoch, state.settings
-    );
-    writeln!(text, "authority {:?} revoked {:?}", state.authority, state.revoked).expect("text");
-    writeln!(text, "token {:?}", state.operator_token).expect("text");
-    let staged = state.staging.as_ref().map(|staging| staging.bytes());
-    writeln!(
-        text,
-        "cluster_epoch {:?} previous {:?} {:?} {:?} staged {staged:?}",
-        state.cluster_epoch, state.previous_cluster_epoch, state.ancestor_epochs, state.restored
-    )
-    .expect("text");
-    for (key, job) in state.jobs.iter() {
-        let versions: Vec<u64> = job.versions.iter().map(|version| version.version.0).collect();
-        let (stopped, purge) = (job.stopped, job.purge);
-        writeln!(text, "job {key} stopped {stopped} purge {purge} versions {versions:?}").expect("text");
-        for (name, group) in &job.groups {
-            writeln!(text, "  group {name} {group:?}").expect("text");
-        }
-    }
-    for (id, node) in state.nodes.iter() {
-        let (liveness, eligibility, used) = (node.liveness, node.eligibility, node.used);
-        writeln!(
-            text,
-            "node {} {liveness:?} {eligibility:?} {used:?} {:?} {:?}",
-            id.0, node.ports, node.orphans
-        )
-        .expect("text");
-        if let Some(drain) = &node.drain {
-            writeln!(text, "  {drain:?}").expect("text");
-        }
-    }
-    for (id, alloc) in state.allocs.iter() {
-        writeln!(
-            text,
-            "alloc {} {} v{} on {} {:?} {:?} lost {} healthy {} {:?}",
-            id.0,
-            alloc.name(),
-            alloc.version,
-            alloc.node.0,
-            alloc.desired,
-            alloc.state,
-            alloc.lost,
-            alloc.healthy,
-            alloc.ports
-        )
-        .expect("text");
-    }
-    for event in state.events_after(proto::ids::Revision(0)) {
-        writeln!(text, "event {}.{} {:?} {}", event.revision, event.ordinal, event.kind, event.message)
-            .expect("text");
-    }
-    text
 }
 
 /// Concatenates commands, each with a four-byte length prefix.

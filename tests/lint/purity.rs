@@ -16,6 +16,13 @@ const FORBIDDEN: &[(&[&str], &str)] = &[
     (&["Mutex"], "state has one owner"),
 ];
 
+/// Returns whether `code` contains `word`. `.await` must not match a field such as `.awaited_since`.
+fn has_word(code: &str, word: &str) -> bool {
+    let is_longer =
+        |at: usize| code[at + word.len()..].starts_with(|c: char| c.is_alphanumeric() || c == '_');
+    code.match_indices(word).any(|(at, _)| word != ".await" || !is_longer(at))
+}
+
 fn pure_crates() -> Vec<Crate> {
     let pure: Vec<Crate> =
         product_crates().into_iter().filter(|member| member.setting("pure") == true).collect();
@@ -43,7 +50,7 @@ fn pure_crates_use_no_clock_io_or_randomness() {
     for file in pure_crates().iter().flat_map(Crate::sources) {
         for (line, code) in file.code() {
             for (words, reason) in FORBIDDEN {
-                for word in words.iter().filter(|word| code.contains(**word)) {
+                for word in words.iter().filter(|word| has_word(code, word)) {
                     violations.push(format!("{}:{line}: `{word}`: {reason}", file.path.display()));
                 }
             }

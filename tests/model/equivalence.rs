@@ -1,5 +1,5 @@
-//! The production scheduler must match the reference model: the same node for every slot, the same stops and
-//! the same wait counts.
+//! The production scheduler must match the reference model: the same node, version and order for every slot,
+//! the same stops and the same wait counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,22 @@ use proto::ids::{JobKey, NodeId};
 use proto::model::StopReason;
 use server_core::scheduler::{Decision, SchedulerState};
 
-use crate::history::{History, cases, crowded_histories, histories, large_histories};
-use crate::reference::{Reservations, Summary, decide, update_reservations};
+use crate::history::{History, cases, crowded_histories, histories, large_histories, rollout_histories};
+use crate::reference::{Placement, Reservations, Summary, decide, update_reservations};
 use crate::world::World;
 
 /// Converts a decision to the reference model's form. A plan omits unchanged waits, so those are read from
 /// the state.
 fn summarize(world: &World, decision: &Decision) -> Summary {
-    let placed = decision.placements.iter();
-    let placements =
-        placed.map(|entry| ((entry.job.clone(), entry.group.clone(), entry.index), entry.node)).collect();
+    let mut placements = BTreeSet::new();
+    for item in &decision.plan.items {
+        let (version, replacement) = (item.fallback.unwrap_or(item.version), item.replacement);
+        for run in &item.runs {
+            let slots = (run.first_index..run.first_index + run.count)
+                .map(|at| (item.job.clone(), item.group.clone(), at));
+            placements.extend(slots.map(|slot| Placement { slot, node: run.node, version, replacement }));
+        }
+    }
     let is_preempted = |reason| reason == StopReason::Preempted;
     let stops = decision.plan.stops.iter();
     let stops = stops.filter(|stop| !is_preempted(stop.reason)).map(|stop| stop.alloc).collect();
@@ -91,6 +97,15 @@ proptest! {
 
     #[test]
     fn decisions_match_reference_in_crowded_cluster(history in crowded_histories()) {
+        check_against_reference(&history)?;
+    }
+}
+
+proptest! {
+    #![proptest_config(cases(48))]
+
+    #[test]
+    fn decisions_match_reference_during_rollouts(history in rollout_histories()) {
         check_against_reference(&history)?;
     }
 }

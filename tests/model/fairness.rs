@@ -11,7 +11,8 @@ use server_core::scheduler::{Decision, SchedulerState};
 use server_core::state::{Alloc, State};
 
 use crate::history::{cases, crowded_histories};
-use crate::reference::{self, Reservations};
+use crate::reference;
+use crate::rollouts::{advances_rollout, overestimates_usage};
 use crate::world::World;
 
 /// The minimum priority difference between a job and an allocation that it preempts.
@@ -99,7 +100,7 @@ proptest! {
             for alloc in victims(before, decision) {
                 let (job, group) = &reserved[&alloc.node];
                 let record = after.state.jobs.get(job).unwrap();
-                let fitting = reference::fitting_nodes(&after.state, record, group, &Reservations::default());
+                let fitting = reference::fitting_nodes(&after.state, record, group, record.current().version);
                 let open = fitting.iter().any(|candidate| match reference::is_bound(record, group) {
                     true => *candidate == alloc.node,
                     false => reserved.get(candidate).is_none_or(|reservation| *reservation == (job.clone(), group.clone())),
@@ -161,10 +162,11 @@ proptest! {
 
     #[test]
     fn second_decision_preempts_nothing(history in crowded_histories()) {
-        history.play(|_, _, after| {
+        history.play(|before, decision, after| {
+            if advances_rollout(before, decision) || overestimates_usage(after) {
+                return Ok(());
+            }
             let again = after.decide();
-            // Other stops are allowed: a system job's rolling update may continue now that the full nodes are
-            // known.
             let preempts = again.plan.stops.iter().any(|stop| stop.reason == StopReason::Preempted);
             prop_assert!(!preempts && again.plan.items.is_empty(), "{:?}", again.plan);
             Ok(())

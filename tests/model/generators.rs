@@ -13,8 +13,8 @@ use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 use proto::ids::{JobKey, NodeId};
 use proto::model::{
-    Affinity, Condition, Dependency, Group, Job, JobType, Migrate, Mount, NodeIdentity, Placement, Port,
-    Resources, Spread, Task, Volume, VolumeSource,
+    Affinity, Condition, Dependency, Group, Job, JobType, Migrate, Mount, NodeIdentity, Order, Placement,
+    Port, Resources, Spread, Task, Update, Volume, VolumeSource,
 };
 
 /// The number of jobs in a history.
@@ -61,6 +61,7 @@ pub struct GroupParams {
     dynamic_ports: usize,
     placement: Placement,
     migrate: Migrate,
+    update: Update,
     /// The group writes to a node-local volume.
     has_data: bool,
     /// A dependency on the previous group (`true`) or on another job (`false`).
@@ -90,8 +91,14 @@ fn groups() -> impl Strategy<Value = GroupParams> {
         min_healthy_time: seconds(healthy),
         healthy_deadline: seconds(deadline),
     });
-    (size, ports, placements(), waits, (migrate, weighted(0.25, Just(())))).prop_map(
-        |((count, cpu, memory), (static_port, dynamic_ports), placement, dependency, (migrate, data))| {
+    (size, ports, placements(), waits, (migrate, updates(), weighted(0.25, Just(())))).prop_map(
+        |(
+            (count, cpu, memory),
+            (static_port, dynamic_ports),
+            placement,
+            dependency,
+            (migrate, update, data),
+        )| {
             GroupParams {
                 count,
                 cpu,
@@ -100,9 +107,28 @@ fn groups() -> impl Strategy<Value = GroupParams> {
                 dynamic_ports,
                 placement,
                 migrate,
+                update,
                 has_data: data.is_some(),
                 dependency,
             }
+        },
+    )
+}
+
+fn updates() -> impl Strategy<Value = Update> {
+    let order = weighted(0.3, select(vec![Order::StartFirst, Order::StopFirst]));
+    let canary = weighted(0.2, (1u32..3, any::<bool>()));
+    let times = (0u64..5, 11u64..60, 30u64..120);
+    (order, 1u32..4, times, weighted(0.3, any::<bool>()), canary).prop_map(
+        |(order, max_parallel, (healthy, deadline, progress), auto_revert, canary)| Update {
+            order,
+            max_parallel,
+            min_healthy_time: Duration::from_secs(healthy),
+            healthy_deadline: Duration::from_secs(deadline),
+            progress_deadline: Duration::from_secs(progress),
+            auto_revert,
+            canary: canary.map_or(0, |(count, _)| count),
+            auto_promote: canary.is_some_and(|(_, is_automatic)| is_automatic),
         },
     )
 }
@@ -222,7 +248,7 @@ impl GroupParams {
         task.mounts.extend(self.has_data.then_some(mount));
         let mut group = Group::new(kind, BTreeMap::from([(group_name(at), task)]));
         group.placement = self.placement.clone();
-        group.migrate = self.migrate;
+        (group.migrate, group.update) = (self.migrate, self.update);
         let volume = || ("data".to_owned(), Volume::new(VolumeSource::Path("/srv".to_owned())));
         group.volumes.extend(self.has_data.then(volume));
         if kind.is_per_node() {
@@ -234,6 +260,10 @@ impl GroupParams {
         group.ports.extend(self.static_port.map(|port| ("web".to_owned(), Port::fixed(port))));
         group.ports.extend((0..self.dynamic_ports).map(|at| (format!("p{at}"), Port::DYNAMIC)));
         group.depends_on.extend(self.dependency.and_then(|waits| dependency(waits, kind, at, number)));
+        // A canary runs beside the old allocation.
+        if group.stop_first_reason().is_some() {
+            (group.update.canary, group.update.auto_promote) = (0, false);
+        }
         group
     }
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
-use proto::model::{AllocState, ExitReason, JobType, Liveness};
+use proto::model::{AllocState, ExitReason, Job, JobType, Liveness};
 use server_core::scheduler::Decision;
-use server_core::state::{DrainStep, Kind};
+use server_core::state::{DeploymentAction, DrainStep, Kind};
 
 use crate::generators::{JOBS, JobParams, NodeParams, jobs, key, node_id, nodes};
 use crate::world::World;
@@ -33,6 +33,13 @@ enum Step {
     Change(Index, JobParams),
     Scale(Index, u32),
     Stop(Index),
+    /// A submitted job gets a new version that differs only in its environment.
+    Redeploy(Index),
+    /// A submitted job is restarted, at once (`true`) or with a rollout.
+    RestartJob(Index, bool),
+    ChangeDeployment(Index, DeploymentAction),
+    /// All agents apply their assignments, and the started allocations become healthy.
+    Progress,
     /// Agents apply their assignments, except on the given node.
     RunAgents(Option<Index>),
     /// A running allocation exits.
@@ -78,9 +85,35 @@ pub fn crowded_histories() -> impl Strategy<Value = History> {
     histories_from(1..5, jobs, steps, 12..40)
 }
 
-/// Histories of small clusters, crowded or not.
+/// Histories that begin with healthy services, so that deployments and drains have allocations to replace.
+pub fn rollout_histories() -> impl Strategy<Value = History> {
+    use DeploymentAction::{Fail, Pause, Promote, Resume};
+    let which = any::<Index>;
+    let kinds = select(vec![JobType::Service, JobType::Service, JobType::System]);
+    let jobs = (jobs(), kinds, 1u64..4).prop_map(|(job, kind, times)| job.of_kind(kind).grown(times));
+    let actions = select(vec![Promote, Pause, Resume, Fail]);
+    let steps = prop_oneof![
+        10 => steps(),
+        10 => Just(Step::Progress),
+        3 => which().prop_map(Step::Redeploy),
+        1 => (which(), proptest::bool::weighted(0.3)).prop_map(|(at, at_once)| Step::RestartJob(at, at_once)),
+        2 => (which(), actions).prop_map(|(at, action)| Step::ChangeDeployment(at, action)),
+    ];
+    (histories_from(2..7, jobs, steps, 15..45), vec(which(), 1..4)).prop_map(|(mut history, first)| {
+        let start = first.into_iter().map(Step::Put).chain([Step::Progress, Step::Progress]);
+        history.steps.splice(..0, start);
+        history
+    })
+}
+
+/// Histories of small clusters that have enough capacity for most jobs.
+pub fn uncrowded_histories() -> impl Strategy<Value = History> {
+    prop_oneof![histories(), rollout_histories()]
+}
+
+/// Histories of small clusters of any kind.
 pub fn any_histories() -> impl Strategy<Value = History> {
-    prop_oneof![histories(), crowded_histories()]
+    prop_oneof![histories(), crowded_histories(), rollout_histories()]
 }
 
 /// Histories of clusters so large that the scheduler does not scan every node.
@@ -109,7 +142,12 @@ fn steps() -> impl Strategy<Value = Step> {
     let ends = prop_oneof![
         Just(ExitReason::Exit(1)),
         Just(ExitReason::Exit(0)),
-        Just(ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() }),
+        Just(ExitReason::StartFailed {
+            step: "exec".into(),
+            errno: 2,
+            message: "no such file".into(),
+            job_fault: true
+        }),
     ];
     prop_oneof![
         6 => which().prop_map(Step::Put),
@@ -189,6 +227,13 @@ impl History {
                 let idle = idle.map(|at| node_id(at.index(self.nodes.len()) as u64));
                 world.run_agents(|alloc| Some(alloc.node) != idle);
             }
+            Step::Progress => {
+                world.run_agents(|_| true);
+                world.advance(3000);
+            }
+            Step::Redeploy(at) | Step::RestartJob(at, _) | Step::ChangeDeployment(at, _) => {
+                Self::apply_job_step(at, step, world);
+            }
             Step::Exit(..) | Step::Restart(_) => self.apply_alloc_step(step, world),
             Step::Advance(ms) => world.advance(*ms),
             Step::AllowPreemption(is_on) => world.allow_preemption(*is_on),
@@ -198,6 +243,27 @@ impl History {
             | Step::Drain(at, _)
             | Step::CancelDrain(at)
             | Step::ChangeRack(at, _) => self.apply_node_step(at.index(self.nodes.len()), step, world),
+        }
+    }
+
+    fn apply_job_step(at: &Index, step: &Step, world: &mut World) {
+        let jobs = world.jobs();
+        if jobs.is_empty() {
+            return;
+        }
+        let key = at.get(&jobs).clone();
+        match *step {
+            Step::RestartJob(_, at_once) => drop(world.apply(Kind::RestartJob { key, at_once })),
+            Step::ChangeDeployment(_, action) => {
+                world.apply(Kind::ChangeDeployment { key, version: None, action });
+            }
+            _ => {
+                let mut job = Job::clone(&world.state.jobs.get(&key).unwrap().current().job);
+                for task in job.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
+                    task.env.insert("REVISION".into(), world.state.revision.to_string());
+                }
+                world.put(job);
+            }
         }
     }
 

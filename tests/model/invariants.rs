@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobspec::expr::{NodeAttributes, Path};
 use proptest::prelude::*;
-use proto::ids::NodeId;
+use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::model::{Desired, Spread};
 use server_core::scheduler::schedule;
 use server_core::state::{Alloc, JobRecord, Outcome, State, read_snapshot, write_snapshot};
 
 use crate::generators::{NodeParams, jobs, key, nodes};
-use crate::history::{any_histories, cases, histories};
-use crate::reference::{self, Reservations};
+use crate::history::{any_histories, cases, uncrowded_histories};
+use crate::reference;
+use crate::rollouts::{advances_rollout, overestimates_usage};
 use crate::world::World;
 
 /// Returns the value of a node attribute.
@@ -21,8 +22,8 @@ fn attribute(state: &State, node: NodeId, path: &str) -> Option<String> {
 }
 
 /// Returns the nodes that can fit another allocation of the group and are not reserved for another group.
-fn available_nodes(world: &World, record: &JobRecord, group: &str) -> Vec<NodeId> {
-    let mut feasible = reference::fitting_nodes(&world.state, record, group, &Reservations::default());
+fn available_nodes(world: &World, record: &JobRecord, group: &str, version: JobVersion) -> Vec<NodeId> {
+    let mut feasible = reference::fitting_nodes(&world.state, record, group, version);
     for (node, job, other) in world.memory.reservations() {
         feasible.retain(|candidate| *candidate != node || (job, other) == (&*record.key, group));
     }
@@ -66,8 +67,11 @@ proptest! {
     }
 
     #[test]
-    fn second_decision_changes_nothing(history in histories()) {
-        history.play(|_, _, after| {
+    fn second_decision_changes_nothing(history in uncrowded_histories()) {
+        history.play(|before, decision, after| {
+            if advances_rollout(before, decision) || overestimates_usage(after) {
+                return Ok(());
+            }
             let again = after.decide().plan;
             // A wait message may change because a port has a new holder, but no allocation moves.
             prop_assert_eq!((again.items, again.stops, again.updates), Default::default());
@@ -76,15 +80,16 @@ proptest! {
     }
 
     #[test]
-    fn distinct_allocations_never_share_a_value(history in histories()) {
+    fn distinct_allocations_never_share_a_value(history in uncrowded_histories()) {
         history.play(|_, decision, after| {
             for placed in &decision.placements {
                 let record = after.state.jobs.get(&placed.job).unwrap();
-                let Some(path) = &record.current().job.groups[&placed.group].placement.distinct else { continue };
-                let value = attribute(&after.state, placed.node, path);
-                prop_assert!(value.is_some(), "{} is on a node without {}", placed, path);
                 let all = filled(&after.state);
                 let group = &all[&(placed.job.name.clone(), placed.group.clone())];
+                let new = group.iter().rfind(|alloc| alloc.index == placed.index).unwrap();
+                let Some(path) = &record.spec_of(new).unwrap().placement.distinct else { continue };
+                let value = attribute(&after.state, placed.node, path);
+                prop_assert!(value.is_some(), "{} is on a node without {}", placed, path);
                 let others = group.iter().filter(|other| other.index != placed.index);
                 for other in others {
                     prop_assert!(attribute(&after.state, other.node, path) != value, "{} shares its value with {}", placed, other.name());
@@ -95,26 +100,34 @@ proptest! {
     }
 
     #[test]
-    fn system_group_runs_once_on_every_feasible_node(history in histories()) {
-        history.play(|_, _, after| {
-            for (key, record) in after.state.jobs.iter().filter(|(_, record)| !record.stopped) {
+    fn system_group_runs_once_on_every_feasible_node(history in uncrowded_histories()) {
+        history.play(|_, decision, after| {
+            if overestimates_usage(after) {
+                return Ok(());
+            }
+            // A step can change the version that a node needs, so the placement may follow in the next decision.
+            let has_step = |key: &JobKey| decision.plan.steps.iter().any(|step| step.job == *key);
+            for (key, record) in after.state.jobs.iter().filter(|(key, record)| !record.stopped && !has_step(key)) {
                 for (name, _) in record.current().job.groups.iter().filter(|(_, group)| group.kind.is_per_node()) {
                     let all = filled(&after.state);
                     let here = all.get(&(key.name.clone(), name.clone())).cloned().unwrap_or_default();
                     // Stopping allocations may remain if the group had a count in an earlier version.
                     let active: Vec<NodeId> =
-                        here.iter().filter(|alloc| alloc.desired == Desired::Run).map(|alloc| alloc.node).collect();
+                        here.iter().filter(|alloc| alloc.desired == Desired::Run && alloc.is_occupant()).map(|alloc| alloc.node).collect();
                     let nodes: BTreeSet<NodeId> = active.iter().copied().collect();
                     prop_assert_eq!(nodes.len(), active.len(), "{}.{} is twice on a node", key, name);
                     let Some(memory) = record.group(name) else { continue };
                     let is_held = memory.wait.as_ref().is_some_and(|wait| wait.message.starts_with("waiting for"));
-                    for node in available_nodes(after, record, name) {
+                    for node in available_nodes(after, record, name, record.current().version) {
                         let slot = memory.node_slots.slot_of(node);
                         let has_ended = slot.is_some_and(|slot| {
                             memory.done.contains(&slot) || memory.failed.contains_key(&slot)
                         });
+                        // During a deployment, a slot may receive the fallback, or nothing if its version has failed.
+                        let version = record.slot_version(name, slot.unwrap_or(u32::MAX));
+                        let fits = version.is_some_and(|it| available_nodes(after, record, name, it.version).contains(&node));
                         let is_here = here.iter().any(|alloc| alloc.node == node);
-                        prop_assert!(is_here || has_ended || is_held, "{}.{} is not on {}", key, name, node);
+                        prop_assert!(is_here || has_ended || is_held || !fits, "{}.{} is not on {}", key, name, node);
                     }
                 }
             }
@@ -125,14 +138,23 @@ proptest! {
     #[test]
     fn no_group_waits_while_a_node_fits(history in any_histories()) {
         history.play(|_, decision, after| {
+            if overestimates_usage(after) {
+                return Ok(());
+            }
             for wait in decision.plan.waits.iter().filter(|wait| wait.count > 0 && !wait.message.starts_with("waiting for")) {
                 // A slot with a volume binding waits for its node even if other nodes fit.
-                if wait.message.starts_with("its volumes are on") {
+                if wait.message.contains("its volumes are on") || wait.message.contains("has failed and is not started") {
                     continue;
                 }
                 let record = after.state.jobs.get(&wait.job).unwrap();
                 if !record.current().job.groups[&wait.group].kind.is_per_node() {
-                    prop_assert_eq!(available_nodes(after, record, &wait.group), vec![], "{:?}", wait);
+                    // The waiting slot may need the fallback of an unfinished deployment.
+                    let progress = record.current().deployment.groups.get(&wait.group);
+                    let slots = progress.into_iter().flat_map(|it| it.slots.keys().copied()).chain([u32::MAX]);
+                    let versions = slots.filter_map(|index| record.slot_version(&wait.group, index));
+                    let mut versions = versions.chain([record.current()]);
+                    let is_full = versions.any(|it| available_nodes(after, record, &wait.group, it.version).is_empty());
+                    prop_assert!(is_full, "{:?}", wait);
                 }
             }
             Ok(())

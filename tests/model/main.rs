@@ -13,4 +13,5 @@ mod history;
 mod invariants;
 mod plans;
 mod reference;
+mod rollouts;
 mod world;

@@ -15,7 +15,7 @@
 //! - `list`: print the non-terminal allocations.
 //! - `act`: let agents apply their assignments, and wait until the started allocations are healthy.
 //! - `settle`: repeat `decide` and `act` without output until nothing changes.
-//! - `fail ALLOCATION`, `complete ALLOCATION`: make an allocation exit.
+//! - `fail ALLOCATION`, `complete ALLOCATION`: make the newest allocation of a slot exit.
 //! - `lose NODE`, `recover NODE`, `cordon NODE`, `uncordon NODE`, `drain NODE`: change a node's state.
 //! - `advance 5s`: advance the clock.
 //! - `preemption on`, `preemption off`: change the setting.
@@ -27,7 +27,7 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, ExitReason, NodeIdentity, Resources, StopReason};
 use proto::units::{parse_duration, parse_size};
 use server_core::scheduler::Decision;
-use server_core::state::{DecidingScore, Kind, stop_reason_code};
+use server_core::state::{Alloc, DecidingScore, Kind, RolloutStep, stop_reason_code};
 
 use crate::world::World;
 
@@ -99,16 +99,21 @@ fn play(text: &str, file: &str) -> String {
 
 /// Lists the non-terminal allocations with their nodes.
 fn list(world: &World) -> Vec<String> {
-    let format_alloc = |alloc: &server_core::state::Alloc| {
+    let format_alloc = |alloc: &Alloc| {
         let node = &world.state.nodes.get(&alloc.node).unwrap().identity.name;
         let stop_reason =
             if let Desired::Stop(reason) = alloc.desired { stop_reason_code(reason) } else { "" };
         let is_lost = if alloc.lost { ", lost" } else { "" };
         let stop_suffix =
             if stop_reason.is_empty() { String::new() } else { format!(", stopping: {stop_reason}") };
-        format!("{} on {node}{is_lost}{stop_suffix}", alloc.name())
+        format!("{} on {node}{is_lost}{stop_suffix}{}", alloc.name(), describe_role(alloc))
     };
     world.live().iter().map(format_alloc).collect()
+}
+
+/// Returns a suffix that describes a replacement, or an empty string.
+fn describe_role(alloc: &Alloc) -> String {
+    alloc.replacement().map(|it| format!("; replacement, {}", it.order.as_str())).unwrap_or_default()
 }
 
 fn run_command(world: &mut World, line: &str) -> Option<()> {
@@ -165,7 +170,7 @@ fn node(world: &World, name: &str) -> Option<NodeId> {
 }
 
 fn alloc(world: &World, name: &str) -> Option<AllocId> {
-    world.live().into_iter().find(|alloc| alloc.name() == name).map(|alloc| alloc.id)
+    world.live().into_iter().rfind(|alloc| alloc.name() == name).map(|alloc| alloc.id)
 }
 
 /// Returns the `job.group` that each node is reserved for.
@@ -186,6 +191,13 @@ fn describe(world: &World, decision: &Decision, after: &World) -> Vec<String> {
         }
         lines.push(line);
     }
+    lines.extend(decision.plan.steps.iter().map(|step| match &step.step {
+        RolloutStep::HandOver(id) => format!("hand {} over to its replacement", name(*id)),
+        RolloutStep::TimeOut(id) => format!("{} has timed out", name(*id)),
+        RolloutStep::Promote => format!("promote version {} of {}", step.version, step.job),
+        RolloutStep::Succeed => format!("version {} of {} is stable", step.version, step.job),
+        RolloutStep::Fail(reason) => format!("version {} of {} has failed: {reason}", step.version, step.job),
+    }));
     let is_new = |(node, owner): &(&NodeId, &String)| reserved_before.get(node) != Some(owner);
     lines.extend(
         reserved.iter().filter(is_new).map(|(node, owner)| format!("{node} is reserved for {owner}")),
@@ -199,7 +211,11 @@ fn describe(world: &World, decision: &Decision, after: &World) -> Vec<String> {
         let suffix = placed.runner_up.map_or(String::new(), |next| {
             format!("; preferred over {} because of {}", next.node, score_name(next.deciding_score))
         });
-        lines.push(format!("{placed}{suffix}"));
+        let record = after.state.jobs.get(&placed.job).unwrap();
+        let new =
+            record.replacement_of(&placed.group, placed.index).and_then(|id| after.state.allocs.get(id));
+        let new = new.filter(|new| new.created == after.state.revision);
+        lines.push(format!("{placed}{suffix}{}", new.map(describe_role).unwrap_or_default()));
     }
     for wait in &decision.plan.waits {
         lines.push(match wait.message.as_str() {

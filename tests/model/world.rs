@@ -17,7 +17,7 @@ use server_core::state::{
 
 const INCARNATION: ClusterEpoch = ClusterEpoch(5);
 /// The number of rounds within which the world must converge.
-const ROUNDS: usize = 50;
+const ROUNDS: usize = 300;
 /// The interval between reservation updates, as on a real leader.
 const RESERVATION_INTERVAL_MS: u64 = 2000;
 
@@ -93,7 +93,9 @@ impl World {
         let held =
             self.live().into_iter().filter(|alloc| alloc.node == node && alloc.state != AllocState::Pending);
         let held: Vec<Alloc> = held.collect();
-        held.iter().map(|alloc| self.status(alloc, alloc.state, TaskPhase::Running, None)).collect()
+        let phase =
+            |state| if state == AllocState::Prepared { TaskPhase::Waiting } else { TaskPhase::Running };
+        held.iter().map(|alloc| self.status(alloc, alloc.state, phase(alloc.state), None)).collect()
     }
 
     pub fn cordon(&mut self, node: NodeId, is_cordoned: bool) {
@@ -161,11 +163,12 @@ impl World {
         self.apply(Kind::ApplyPlan(plan)).outcome
     }
 
-    /// Schedules and runs the agents until nothing changes.
+    /// Schedules and runs the agents until nothing changes and no service is waiting for `min_healthy_time`.
     pub fn settle_healthy(&mut self) {
         for _ in 0..ROUNDS {
             self.update_reservations();
-            let is_idle = self.decide_and_apply().plan.is_empty();
+            let is_idle =
+                self.decide_and_apply().plan.is_empty() && !self.live().iter().any(|it| self.is_on_trial(it));
             let acted = self.run_agents(|_| true);
             self.advance(2000);
             if is_idle && !acted {
@@ -175,7 +178,7 @@ impl World {
         panic!("the world does not converge: {:?}", self.decide().plan);
     }
 
-    /// Lets the agents of live nodes start and stop the selected allocations. Returns whether any allocation
+    /// Lets the agents of live nodes prepare, start and stop the selected allocations. Returns whether any allocation
     /// changed.
     pub fn run_agents(&mut self, which: impl Fn(&Alloc) -> bool) -> bool {
         let mut acted = false;
@@ -184,10 +187,13 @@ impl World {
                 continue;
             }
             let (state, phase) = match alloc.desired {
-                Desired::Run if alloc.state == AllocState::Running => continue,
+                Desired::Run if alloc.is_held() => (AllocState::Prepared, TaskPhase::Waiting),
                 Desired::Run => (AllocState::Running, TaskPhase::Running),
                 Desired::Stop(_) => (AllocState::Stopped, TaskPhase::Ended),
             };
+            if alloc.state == state {
+                continue;
+            }
             let status = self.status(alloc, state, phase, None);
             self.report(alloc.node, status);
             acted = true;
@@ -214,6 +220,14 @@ impl World {
                 self.apply(kind);
             }
         }
+    }
+
+    fn is_on_trial(&self, alloc: &Alloc) -> bool {
+        let spec = self.state.jobs.get(&alloc.job).and_then(|record| record.spec_of(alloc));
+        let spec = spec.filter(|spec| !spec.kind.is_batch());
+        spec.zip(alloc.passing_since).is_some_and(|(spec, since)| {
+            since.plus(spec.update.min_healthy_time.max(spec.migrate.min_healthy_time)) > self.state.now
+        })
     }
 
     fn is_up(&self, node: NodeId) -> bool {
@@ -249,6 +263,7 @@ impl World {
                 tail: String::new(),
             }),
             health: None,
+            templates_changed: false,
         };
         AllocStatus { id: alloc.id, seq: self.reports, state, tasks: vec![task] }
     }

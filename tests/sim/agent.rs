@@ -105,7 +105,8 @@ impl Sim {
         let mut found = Vec::new();
         for stored in machine.disk.records.values() {
             let mut record = Record::decode(&stored.encode()).expect("a record that was written can be read");
-            assert_eq!(record, *stored, "a record must survive an encoding round trip");
+            let expected = Record { flags: stored.flags.after_restart(), ..stored.clone() };
+            assert_eq!(record, expected, "a record must survive an encoding round trip");
             may_start &= !record.update_boot(&boot_id, now.boot);
             let mut known = known.clone();
             for attempt in ended.iter().filter(|attempt| attempt.alloc == record.id) {
@@ -338,7 +339,7 @@ impl Sim {
         let stop_requested: BTreeSet<AllocId> = desired
             .desired
             .iter()
-            .filter(|(_, order)| **order == DesiredStatus::Stop)
+            .filter(|(_, order)| matches!(order, DesiredStatus::Stop(_)))
             .map(|(id, _)| *id)
             .collect();
         let named: BTreeSet<AllocId> = desired.desired.keys().chain(&desired.released).copied().collect();
@@ -373,7 +374,7 @@ impl Sim {
             return;
         }
         for action in actions {
-            if let Action::Stop(id) = action {
+            if let Action::Stop(id, _) = action {
                 let result = self.invariants.explicit_stop.stop(
                     &self.state,
                     id,
@@ -405,9 +406,9 @@ impl Sim {
                 self.begin_alloc(agent, record, Vec::new())
             }
             Action::Update(id, spec) => self.update_alloc(agent, id, &spec),
-            Action::Stop(id) => {
+            Action::Stop(id, delay) => {
                 trace_line!(self, "n{} stops alloc {}", agent.machine, id.0);
-                self.stop_alloc(agent, id)
+                self.stop_alloc(agent, id, delay)
             }
             Action::Release(id) => {
                 self.release_alloc(agent, id);

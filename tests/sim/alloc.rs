@@ -2,18 +2,22 @@
 //! agent may crash before any effect.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use client::store::record::Record;
 use client_core::alloc_status::alloc_state;
+use client_core::hold;
 use client_core::lifecycle::{self, has_ended};
 use client_core::spec::Spec;
 use client_core::task_machine::{self, AttemptExit, Effect, Phase, TaskEvent, TaskPolicy};
 use proto::ids::AllocId;
-use proto::model::{AllocStatus, Lifecycle, TaskPhase};
+use proto::model::{AllocStatus, CheckResult, CheckStatus, Lifecycle, TaskPhase};
 use proto::time::BootTime;
 
 use crate::event::{AgentId, Attempt, DriverEvent, Event};
 use crate::fences::{self, StartPermission};
+use crate::releases::Flaw;
+use crate::rollout_inputs::start_failure;
 use crate::sim::{Sim, trace_line};
 
 /// The agent's in-memory state for an allocation.
@@ -24,6 +28,9 @@ pub struct Alloc {
     timers: BTreeMap<String, BootTime>,
     /// The time of the next lifecycle evaluation.
     wake_at: Option<BootTime>,
+    /// When the running preparation ends.
+    prepared_at: Option<BootTime>,
+    pub checks_fail_until: Option<BootTime>,
     /// Start requests that the driver has not answered yet.
     starting: BTreeMap<String, u32>,
     /// Start requests that the driver has not read yet, with their fence deadlines.
@@ -41,12 +48,16 @@ impl Sim {
     /// so.
     pub fn begin_alloc(&mut self, agent: AgentId, record: Record, events: Vec<(String, TaskEvent)>) -> bool {
         let id = record.id;
+        let checks_fail_until =
+            self.checks_fail_until(agent.machine, Flaw::of(&record.spec.group.tasks["main"]));
         let mut alloc = Alloc {
             record,
             seq: 0,
             reported: None,
             timers: BTreeMap::new(),
             wake_at: None,
+            prepared_at: None,
+            checks_fail_until,
             starting: BTreeMap::new(),
             unread: BTreeMap::new(),
             may_be_replaced: false,
@@ -62,15 +73,15 @@ impl Sim {
 
     pub fn update_alloc(&mut self, agent: AgentId, id: AllocId, spec: &Spec) -> bool {
         let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) else { return true };
-        alloc.record.spec.update_in_place(spec);
+        alloc.record.update(spec);
         let record = alloc.record.clone();
         self.machines[agent.machine].disk.records.insert(id, record);
         self.process_events(agent, id, Vec::new())
     }
 
-    pub fn stop_alloc(&mut self, agent: AgentId, id: AllocId) -> bool {
+    pub fn stop_alloc(&mut self, agent: AgentId, id: AllocId, delay: Duration) -> bool {
         let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) else { return true };
-        alloc.record.flags.stop_requested = true;
+        alloc.record.flags.request_stop(delay);
         self.process_events(agent, id, Vec::new())
     }
 
@@ -95,9 +106,11 @@ impl Sim {
     pub fn fire_timers(&mut self, agent: AgentId, now: BootTime) {
         let Some(proc) = self.agent(agent) else { return };
         let mut due = Vec::new();
-        let mut wakeups = Vec::new();
+        let (mut wakeups, mut prepared) = (Vec::new(), Vec::new());
         for (id, alloc) in &mut proc.allocs {
-            if alloc.wake_at.is_some_and(|at| now >= at) {
+            prepared.extend(alloc.prepared_at.take_if(|at| now >= *at).map(|_| *id));
+            let has_recovered = alloc.checks_fail_until.take_if(|at| now >= *at).is_some();
+            if has_recovered || alloc.wake_at.is_some_and(|at| now >= at) {
                 wakeups.push(*id);
             }
             let expired: Vec<String> =
@@ -106,6 +119,9 @@ impl Sim {
                 alloc.timers.remove(&task);
                 due.push((*id, task));
             }
+        }
+        if !prepared.into_iter().all(|id| self.finish_preparation(agent, id)) {
+            return;
         }
         for id in wakeups {
             if !self.process_events(agent, id, Vec::new()) {
@@ -160,10 +176,7 @@ impl Sim {
             }
             DriverEvent::Failed { permanent, .. } => {
                 alloc.starting.remove(&attempt.task);
-                let step = "exec".to_owned();
-                let message = "no such file".to_owned();
-                let reason = proto::model::ExitReason::StartFailed { step, errno: 2, message };
-                TaskEvent::StartFailed { attempt: number, reason, permanent }
+                TaskEvent::StartFailed { attempt: number, reason: start_failure(permanent), permanent }
             }
             DriverEvent::Exited(_) => {
                 let Some(end) = process.and_then(|process| process.ended) else { return };
@@ -183,7 +196,7 @@ impl Sim {
 
     /// Feeds events to the task state machines and performs the effects. Returns false if the agent crashed
     /// while doing so.
-    fn process_events(&mut self, agent: AgentId, id: AllocId, events: Vec<(String, TaskEvent)>) -> bool {
+    pub fn process_events(&mut self, agent: AgentId, id: AllocId, events: Vec<(String, TaskEvent)>) -> bool {
         let mut events = VecDeque::from(events);
         let mut lifecycle_changed = false;
         loop {
@@ -214,6 +227,11 @@ impl Sim {
         }
         let taken = self.agent(agent).and_then(|proc| proc.allocs.remove(&id));
         if let Some(mut alloc) = taken {
+            if alloc.prepared_at.is_none() && hold::needs_preparation(alloc.record.flags, &alloc.record.tasks)
+            {
+                let duration = Duration::from_millis(self.rng.work.within(1, 1500));
+                alloc.prepared_at = Some(self.machine_time(agent.machine).boot.plus(duration));
+            }
             self.report(agent, &mut alloc);
             if let Some(proc) = self.agent(agent) {
                 proc.allocs.insert(id, alloc);
@@ -245,7 +263,7 @@ impl Sim {
         true
     }
 
-    fn perform(&mut self, agent: AgentId, id: AllocId, task: &str, effect: Effect) {
+    pub fn perform(&mut self, agent: AgentId, id: AllocId, task: &str, effect: Effect) {
         let attempt = |number| Attempt { alloc: id, task: task.to_owned(), number };
         match effect {
             Effect::Save => {
@@ -323,8 +341,16 @@ impl Sim {
         record.state = alloc_state(record.state, &record.spec.group, &record.tasks, record.flags);
         let restart = &record.spec.group.restart;
         let tasks = record.tasks.iter();
-        let tasks: Vec<_> =
+        let mut tasks: Vec<_> =
             tasks.map(|(name, task)| task_machine::status(name, task, restart, now)).collect();
+        if alloc.checks_fail_until.is_some() {
+            for task in
+                tasks.iter_mut().filter(|task| task.name == "main" && task.phase == TaskPhase::Running)
+            {
+                let (since, message) = (task.started_at.unwrap_or_default(), "connection refused".to_owned());
+                task.health = Some(CheckResult { status: CheckStatus::Failing, since, message });
+            }
+        }
         let status = AllocStatus { id: record.id, seq: 0, state: record.state, tasks };
         if alloc.reported.as_ref().is_none_or(|before| differs(before, &status)) {
             alloc.seq += 1;

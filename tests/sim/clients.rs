@@ -1,5 +1,5 @@
-//! Simulated clients. They submit, update, scale, restart, revert, stop, start and purge jobs, and retry
-//! unanswered requests.
+//! Simulated clients. They submit, update, scale, restart, revert, stop, start and purge jobs, control
+//! their deployments, and retry unanswered requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,11 +9,12 @@ use proto::model::{
     Backoff, Condition, Dependency, Eligibility, Group, Interval, Job, JobType, Lifecycle, Migrate,
     OnExhausted, Port, Reschedule, Resources, Restart, RestartOn, Task,
 };
-use server_core::state::{Alloc, Command, DrainStep, Kind, Outcome, Settings};
+use server_core::state::{Alloc, Command, DeploymentAction, DrainStep, Kind, Outcome, Settings};
 use support::rng::Rng;
 
 use crate::event::Event;
 use crate::log::Proposer;
+use crate::releases;
 use crate::sim::{FAULT_PERIOD, Sim, trace_line};
 
 /// All client requests of a run.
@@ -47,13 +48,24 @@ impl Sim {
         let names: Vec<String> = (0..rng.within(1, 4)).map(|n| format!("job{n}")).collect();
         let mut jobs: BTreeMap<String, Job> = BTreeMap::new();
         let machines = self.machines.len();
-        for number in 0..rng.within(4, 16) {
+        let count = rng.within(4, 16);
+        // Half of the runs mostly deploy new versions, and send their requests in order.
+        let deploys = rng.chance(500);
+        for number in 0..count {
             let name = rng.pick(&names).clone();
-            let kind = random_operation(rng, &name, &mut jobs, machines);
+            let kind = match jobs.get_mut(&name).filter(|_| deploys && rng.chance(750)) {
+                Some(job) => deployment_operation(rng, job, machines),
+                None => random_operation(rng, &name, &mut jobs, machines),
+            };
             let id = RequestId(u128::from(self.seed) << 64 | u128::from(number + 1));
             self.clients.requests.push(Request { id, kind, acked: None });
             // Send the first requests early, so that faults hit running jobs.
-            let at = if number < 3 { rng.within(500, 4000) } else { rng.within(3000, FAULT_PERIOD) };
+            let at = match number {
+                0 => rng.within(500, 4000),
+                _ if deploys => (FAULT_PERIOD * number + rng.below(FAULT_PERIOD)) / count,
+                1 | 2 => rng.within(500, 4000),
+                _ => rng.within(3000, FAULT_PERIOD),
+            };
             self.queue.at(at, Event::Client(number as usize));
         }
     }
@@ -142,10 +154,7 @@ fn random_operation(
             put(job, None)
         }
         20..=35 => {
-            let value = rng.below(1000).to_string();
-            for task in job.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
-                task.env.insert("release".into(), value.clone());
-            }
+            releases::release(rng, job);
             put(job, None)
         }
         36..=41 => put(job, Some(JobVersion(rng.within(0, 3)))),
@@ -156,7 +165,7 @@ fn random_operation(
         }
         52..=57 => Operation::Job(Kind::RestartJob { key, at_once: rng.chance(400) }),
         58..=63 => Operation::Alloc(key, rng.below(10) as usize),
-        64..=67 => Operation::Job(Kind::RevertJob { key, to: JobVersion(rng.within(1, 4)) }),
+        64..=67 => Operation::Job(Kind::RevertJob { key, to: Some(JobVersion(rng.within(1, 4))) }),
         68..=76 => Operation::Job(Kind::StopJob { key, purge: false }),
         77..=81 => Operation::Job(Kind::StartJob { key }),
         82..=87 => {
@@ -168,6 +177,26 @@ fn random_operation(
         94..=96 => Operation::Node(rng.below(machines as u64) as usize, Eligibility::Cordoned),
         _ => Operation::Node(rng.below(machines as u64) as usize, Eligibility::Eligible),
     }
+}
+
+/// Returns a request that begins a deployment or interferes with one.
+fn deployment_operation(rng: &mut Rng, job: &mut Job, machines: usize) -> Operation {
+    use DeploymentAction::{Fail, Pause, Promote, Resume};
+    let key = job.key.clone();
+    Operation::Job(match rng.below(100) {
+        0..=49 => {
+            releases::release(rng, job);
+            Kind::PutJob { job: Box::new(job.clone()), expected: None, message: String::new() }
+        }
+        50..=74 => {
+            let action = *rng.pick(&[Promote, Promote, Pause, Resume, Resume, Fail]);
+            Kind::ChangeDeployment { key, version: None, action }
+        }
+        75..=81 => Kind::RevertJob { key, to: None },
+        82..=87 => Kind::RestartJob { key, at_once: false },
+        88..=94 => Kind::ScaleJob { key, group: "a".into(), count: rng.within(0, 5) as u32 },
+        _ => return Operation::Drain(rng.below(machines as u64) as usize, drain(rng)),
+    })
 }
 
 /// Returns a cancellation or a drain with a random deadline.
@@ -279,7 +308,9 @@ fn group(rng: &mut Rng, kind: JobType, machines: usize) -> Group {
     };
     let is_fenced = !kind.is_per_node() && rng.chance(400);
     let stop_after = is_fenced.then(|| Duration::from_millis(rng.within(1500, 8000)));
-    Group { migrate, count, ports, max_run, restart, reschedule, stop_after, ..Group::new(kind, tasks) }
+    let group =
+        Group { migrate, count, ports, max_run, restart, reschedule, stop_after, ..Group::new(kind, tasks) };
+    Group { update: releases::update_policy(rng, &group), ..group }
 }
 
 /// Returns a random selection of lifecycle hooks and sidecars.

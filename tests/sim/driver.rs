@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use client::drivers::{AttemptId, ExitCause, Exited};
 use client_core::spec::Spec;
-use proto::model::{ExitReason, JobType, Lifecycle};
+use proto::model::{ExitReason, JobType, Lifecycle, Task};
 use proto::time::BootTime;
 
 use crate::event::{AgentId, Attempt, DriverEvent, Event};
 use crate::fence_exclusion::{self, Slot};
 use crate::lifecycle_order;
+use crate::releases::Flaw;
 use crate::sim::{Sim, trace_line};
 
 /// A running process, or an exited process that has not been collected.
@@ -75,7 +76,9 @@ impl Sim {
                 self.queue.at(after, Event::Driver(agent, DriverEvent::Failed { attempt, permanent: false }));
                 return;
             }
-            if let Some(permanent) = self.fails_to_start(at, &attempt) {
+            let record = self.machines[at].disk.records.get(&attempt.alloc);
+            let task = record.map(|record| record.spec.group.tasks[&attempt.task].clone());
+            if let Some(permanent) = task.and_then(|task| self.fails_to_start(at, &task)) {
                 self.queue.at(after, Event::Driver(agent, DriverEvent::Failed { attempt, permanent }));
                 return;
             }
@@ -84,14 +87,15 @@ impl Sim {
         self.queue.at(after, Event::Driver(agent, DriverEvent::Started(attempt)));
     }
 
-    fn fails_to_start(&mut self, at: usize, attempt: &Attempt) -> Option<bool> {
-        let spec = &self.machines[at].disk.records.get(&attempt.alloc)?.spec;
-        let task = &spec.group.tasks[&attempt.task];
+    /// Decides whether a start or a preparation fails on a machine, and if so, whether it does permanently.
+    pub fn fails_to_start(&mut self, at: usize, task: &Task) -> Option<bool> {
         let cannot = task.env.get("cannot").is_some_and(|on| on.contains(&at.to_string()));
-        if cannot {
+        let flaw = Flaw::of(task);
+        if cannot || flaw == Some(Flaw::MissingProgram) {
             return Some(true);
         }
-        (!self.faults_ended && self.rng.work.chance(20)).then_some(false)
+        let permille = if flaw == Some(Flaw::FlakyRegistry) { 700 } else { 20 };
+        (!self.faults_ended && self.rng.work.chance(permille)).then_some(false)
     }
 
     fn start_process(&mut self, at: usize, attempt: &Attempt, deadline: Option<BootTime>) {
@@ -101,6 +105,8 @@ impl Sim {
         let result = self.invariants.uniqueness.start(&machine.processes, host, attempt);
         let record = machine.disk.records.get(&attempt.alloc);
         let result = result.and_then(|()| lifecycle_order::start(record, &machine.processes, attempt));
+        let result =
+            result.and_then(|()| self.invariants.stop_first.start(&self.state, &self.machines, attempt));
         let slot = record.and_then(fence_exclusion::slot);
         // A poststop task may run late and be rejected by storage. That is harmless, so its token is not
         // checked.
@@ -125,9 +131,15 @@ impl Sim {
             self.record_violation(violation.invariant, violation.message);
         }
         trace_line!(self, "n{at} runs {attempt:?}");
+        self.schedule_exit(at, attempt);
+    }
+
+    /// Decides whether and when a new process exits by itself.
+    fn schedule_exit(&mut self, at: usize, attempt: &Attempt) {
         let Some(record) = self.machines[at].disk.records.get(&attempt.alloc) else { return };
         let (kind, spec) = (record.spec.kind, &record.spec.group.tasks[&attempt.task]);
         let crashy = spec.env.get("mode").is_some_and(|mode| mode == "crashy");
+        let flaw = Flaw::of(spec).filter(|_| !self.faults_ended);
         // After the faults end, tasks finish well within `max_run`. Otherwise they could be retried forever.
         let share =
             record.spec.group.max_run.filter(|_| self.faults_ended).map(|run| run.as_millis() as u64 / 8);
@@ -140,6 +152,8 @@ impl Sim {
             _ if runs_once(spec.lifecycle) => Some(self.rng.work.within(1, at_most(1500))),
             _ if kind.is_batch() && spec.lifecycle.is_sidecar() => None,
             JobType::Batch | JobType::SysBatch => Some(self.rng.work.within(50, at_most(6000))),
+            _ if flaw == Some(Flaw::CrashesAtOnce) => Some(self.rng.work.within(1, 100)),
+            _ if flaw == Some(Flaw::CrashesLate) => Some(self.rng.work.within(1200, 6000)),
             _ if crashy && !self.faults_ended && self.rng.work.chance(600) => {
                 Some(self.rng.work.within(1, 15_000))
             }

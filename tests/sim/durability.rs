@@ -45,6 +45,7 @@ fn key_of(kind: &Kind) -> Option<&JobKey> {
         | Kind::StartJob { key }
         | Kind::ScaleJob { key, .. }
         | Kind::RevertJob { key, .. }
+        | Kind::ChangeDeployment { key, .. }
         | Kind::RestartJob { key, .. } => Some(key),
         _ => None,
     }

@@ -56,6 +56,10 @@ pub enum Event {
     Driver(AgentId, DriverEvent),
     /// A client sends the request with this index.
     Client(usize),
+    /// The health checks on a machine fail for a short time.
+    FailChecks(usize),
+    /// The templates of a job render differently than at the start of its tasks, or the same again.
+    Render { job: String, changed: bool },
     /// A random fault is injected.
     Fault,
     /// Fault injection ends.

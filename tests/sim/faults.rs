@@ -50,7 +50,8 @@ impl Sim {
                 }
             }
             78..=83 => self.freeze_server(server),
-            84..=89 => self.partition_server(server),
+            84..=87 => self.partition_server(server),
+            88..=89 => self.split_network(machine),
             90..=95 => self.queue.at(self.now, Event::Elect),
             _ => self.take_snapshot(server),
         }

@@ -7,13 +7,14 @@ use std::sync::LazyLock;
 
 use jobspec::alertfile::{self, Alerting};
 use proto::ids::JobKey;
-use proto::model::{AlertKind, Health, Liveness};
+use proto::model::{AlertKind, DeploymentStatus, Health, Liveness};
 use server_core::alerts::conditions::subject_of_job;
 use server_core::alerts::{Observed, routing};
 use server_core::health::health_interval;
 use server_core::scheduler::desired_slots;
 use server_core::state::{AlertChange, Command, JobRecord, Kind, State};
 
+use crate::group_count::present;
 use crate::injected_bugs::Bug;
 use crate::invariants::{Step, ensure};
 use crate::sim::{Sim, Violation};
@@ -122,16 +123,10 @@ impl HealthAndAlerts {
 /// Compares a job's health with its allocations.
 fn check_health(state: &State, record: &JobRecord) -> Result<Health, Violation> {
     let interval = health_interval(state, record, state.now);
-    let is_served = |name: &String| {
-        let live = record.live.iter().filter_map(|id| state.allocs.get(*id));
-        let healthy = live.filter(|alloc| *alloc.group == **name && alloc.healthy && !alloc.lost);
-        let desired = desired_slots(state, record, name);
-        healthy.count() as u32 + desired.done >= desired.slots
-    };
     let holds = match interval.health {
         Health::Stopped => record.stopped,
         Health::Healthy | Health::Complete => {
-            !record.stopped && record.current().job.groups.keys().all(is_served)
+            !record.stopped && record.current().job.groups.keys().all(|name| is_served(state, record, name))
         }
         Health::Failing | Health::Waiting | Health::Pending => {
             !record.stopped && !interval.message.is_empty()
@@ -139,6 +134,23 @@ fn check_health(state: &State, record: &JobRecord) -> Result<Health, Violation> 
     };
     ensure(INVARIANT, holds, || format!("the allocations of {} contradict {interval:?}", record.key))?;
     Ok(interval.health)
+}
+
+/// Returns whether a group has enough allocations for its job to be healthy. A running deployment is no outage:
+/// its steps may be unfinished, and it may take `max_parallel` allocations out of service, but not all.
+fn is_served(state: &State, record: &JobRecord, name: &str) -> bool {
+    let (group, deployment) = (&record.current().job.groups[name], &record.current().deployment);
+    let allocs = || present(state, record).filter(|alloc| *alloc.group == *name);
+    let desired = desired_slots(state, record, name);
+    match deployment.groups.get(name).filter(|_| deployment.status == DeploymentStatus::Running) {
+        Some(_) if group.kind.is_batch() => true,
+        Some(progress) if progress.healthy_at_start > 0 && desired.slots > 0 => {
+            let minimum =
+                progress.healthy_at_start.min(desired.slots).saturating_sub(group.update.max_parallel);
+            allocs().filter(|alloc| alloc.passing_since.is_some()).count() as u32 >= minimum.max(1)
+        }
+        _ => allocs().filter(|alloc| alloc.healthy).count() as u32 + desired.done >= desired.slots,
+    }
 }
 
 #[test]

@@ -2,12 +2,15 @@
 //! them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use client_core::assignments::{Action, Decision, LocalAlloc, Position};
 use client_core::task_machine::{Effect, Outcome, Phase, TaskState};
-use proto::ids::{AllocId, RequestId};
+use proto::ids::{AllocId, JobKey, RequestId};
+use proto::model::DeploymentStatus;
 use server_core::fence::Fences;
-use server_core::state::{Applied, Command, Kind, State};
+use server_core::state::{Applied, Command, Kind, Plan, PlanStep, RolloutStep, State};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bug {
@@ -36,6 +39,10 @@ pub enum Bug {
     UnconfirmedFenceAck,
     /// A leader replaces lost allocations before their fences have expired.
     IgnoresFences,
+    /// The scheduler hands a slot over to a healthy replacement without waiting for `min_healthy_time`.
+    IgnoresMinHealthyTime,
+    /// A new leader forgets that a deployment has failed, and continues it.
+    LeaderForgetsFailure,
 }
 
 impl Bug {
@@ -50,10 +57,26 @@ impl Bug {
             && let Kind::RegisterNode { identity, .. } = &command.kind
             && let Some(mut node) = state.nodes.get_mut(&identity.id)
         {
-            std::sync::Arc::make_mut(&mut node.identity).capacity =
+            Arc::make_mut(&mut node.identity).capacity =
                 identity.capacity.plus(identity.capacity).plus(identity.capacity);
         }
+        if self == Self::LeaderForgetsFailure && matches!(command.kind, Kind::EstablishLeadership { .. }) {
+            forget_failures(state);
+        }
         applied
+    }
+
+    /// Runs after the scheduler has made a plan for `jobs`.
+    pub fn after_scheduling(self, state: &State, jobs: &[JobKey], plan: &mut Plan) {
+        if self != Self::IgnoresMinHealthyTime {
+            return;
+        }
+        for (id, alloc) in state.allocs.iter().filter(|(_, alloc)| jobs.contains(&alloc.job)) {
+            if alloc.healthy && alloc.replacement().is_some_and(|replacement| !replacement.is_canary) {
+                let (job, version, seen) = (alloc.job.as_ref().clone(), alloc.version, state.revision);
+                plan.steps.push(PlanStep { job, version, seen, step: RolloutStep::HandOver(id) });
+            }
+        }
     }
 
     /// Runs after a server has restored its state, with or without a snapshot.
@@ -116,7 +139,7 @@ impl Bug {
         }
         if let Decision::Apply(actions) = decision {
             let absent = held.iter().filter(|(id, entry)| !entry.has_ended && !named.contains(id));
-            actions.extend(absent.map(|(id, _)| Action::Stop(*id)));
+            actions.extend(absent.map(|(id, _)| Action::Stop(*id, Duration::ZERO)));
         }
     }
 
@@ -129,5 +152,17 @@ impl Bug {
         let attempt = state.attempt + 1;
         let state = TaskState { phase: Phase::Starting, attempt, ..state };
         (state, vec![Effect::Save, Effect::Start(attempt), Effect::Report])
+    }
+}
+
+fn forget_failures(state: &mut State) {
+    let failed =
+        state.jobs.iter().filter(|(_, it)| it.current().deployment.status == DeploymentStatus::Failed);
+    for key in failed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+        let record = state.jobs.get_mut(&key).unwrap();
+        let deployment = &mut Arc::make_mut(record.versions.last_mut().unwrap()).deployment;
+        (deployment.status, deployment.failure, deployment.ended_at) =
+            (DeploymentStatus::Running, None, None);
+        deployment.progress_at = state.now;
     }
 }

@@ -5,12 +5,16 @@ use server_core::state::{Applied, Command, State};
 use crate::capacity::Capacity;
 use crate::durability::Acknowledged;
 use crate::explicit_stop::ExplicitStop;
+use crate::failed_versions::FailedVersions;
 use crate::fence_exclusion::Tokens;
 use crate::group_count::Count;
 use crate::health_and_alerts::HealthAndAlerts;
+use crate::healthy_minimum::HealthyMinimum;
 use crate::leader_epochs::LeaderEpochs;
 use crate::monotonicity::Monotonicity;
+use crate::rollout_coverage::RolloutCoverage;
 use crate::sim::Violation;
+use crate::stop_first::StopFirst;
 use crate::uniqueness::Uniqueness;
 
 /// The state of all invariant checkers.
@@ -25,6 +29,10 @@ pub struct Invariants {
     pub tokens: Tokens,
     pub epochs: LeaderEpochs,
     pub health_and_alerts: HealthAndAlerts,
+    pub healthy_minimum: HealthyMinimum,
+    pub failed_versions: FailedVersions,
+    pub stop_first: StopFirst,
+    pub rollout_coverage: RolloutCoverage,
 }
 
 /// An applied command, with the states before and after it.
@@ -46,11 +54,15 @@ impl Invariants {
     ) -> Result<(), Violation> {
         let step = Step { before, command, applied, after };
         self.capacity.step(&step)?;
+        self.healthy_minimum.step(&step, &self.count.known_healthy)?;
         self.count.step(&step)?;
         self.monotonicity.step(&step)?;
         self.acknowledged.step(&step)?;
         self.uniqueness.step(&step)?;
         self.epochs.step(&step)?;
+        self.failed_versions.step(&step)?;
+        self.stop_first.step(&step);
+        self.rollout_coverage.step(&step);
         self.health_and_alerts.step(&step)?;
         let found = after.check();
         match found.first() {

@@ -262,7 +262,8 @@ impl Sim {
             if jobs.is_empty() {
                 return;
             }
-            let decision = schedule_with(&leader.view, &jobs, now, &mut leader.memory);
+            let mut decision = schedule_with(&leader.view, &jobs, now, &mut leader.memory);
+            bug.after_scheduling(&leader.view, &jobs, &mut decision.plan);
             leader.queue.record_decision(&jobs, &decision);
             if decision.plan.is_empty() {
                 leader.queue.record_rejections(&jobs, &BTreeSet::new());

@@ -175,6 +175,9 @@ impl Sim {
         {
             trace_line!(self, "refused runs: {rejected:?}");
         }
+        for event in &applied.changes.events {
+            trace_line!(self, "event: {}", event.message);
+        }
         if let Err(violation) = self.invariants.check(&before, &command, &applied, &self.state) {
             self.record_violation(violation.invariant, violation.message);
         }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use proto::model::Desired;
-use server_core::state::{Alloc, DrainStep, Kind};
+use proto::model::{Desired, StopReason};
+use server_core::state::{Alloc, DrainStep, Kind, Role};
 
 use crate::invariants::{Step, ensure};
 use crate::sim::Violation;
@@ -41,16 +41,30 @@ impl Monotonicity {
 }
 
 fn check_immutable_fields(before: &Alloc, after: &Alloc) -> Result<(), Violation> {
+    // The release of a hold adds the resources and ports that the predecessor was holding.
+    let is_same_reservation = match before.is_held() && after.is_occupant() {
+        true => {
+            before.resources.fits(after.resources) && before.ports.iter().all(|it| after.ports.contains(it))
+        }
+        false => before.resources == after.resources && before.ports == after.ports,
+    };
     let same = before.job == after.job
         && before.group == after.group
         && before.index == after.index
         && before.node == after.node
         && before.spec_version == after.spec_version
-        && before.resources == after.resources
-        && before.ports == after.ports
+        && is_same_reservation
         && before.created == after.created
         && before.previous == after.previous;
     ensure(INVARIANT, same, || format!("an immutable field of alloc {} changed", before.id.0))?;
+    let stage = |alloc: &Alloc| match alloc.role {
+        Role::Replacement(replacement) => u8::from(!replacement.is_canary),
+        Role::Occupant => 2,
+        Role::Leaving => 3,
+    };
+    ensure(INVARIANT, stage(after) >= stage(before), || {
+        format!("the role of {} went from {:?} to {:?}", before.id.0, before.role, after.role)
+    })?;
     ensure(INVARIANT, after.version >= before.version, || format!("the version of {} went back", before.id.0))
 }
 
@@ -76,12 +90,21 @@ fn check_observed(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Viol
 }
 
 /// Checks the desired state, which only plans, node registration, allocation restarts and drains may change.
+/// In addition, a replacement or a step is abandoned when its deployment fails or its node is lost.
 fn check_desired(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Violation> {
     let id = before.id.0;
     let by_server = match kind {
         Kind::ApplyPlan(_) | Kind::RegisterNode { .. } => true,
         Kind::RestartAlloc { alloc } => *alloc == before.id,
         Kind::DrainNode { node, step: DrainStep::Advance } => *node == before.node,
+        Kind::NodeLiveness(_) => {
+            before.replacement().is_some()
+                && after.lost
+                && after.desired == Desired::Stop(StopReason::NodeLost)
+        }
+        Kind::AllocStatus { .. } | Kind::ChangeDeployment { .. } => {
+            after.desired == Desired::Stop(StopReason::Abandoned)
+        }
         _ => false,
     };
     let changed = before.desired != after.desired;

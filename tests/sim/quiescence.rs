@@ -1,12 +1,15 @@
 //! Invariant: nothing waits without a timer, a reported reason or a live lease. At the end of a run, every
-//! slot of every group must be accounted for, and the running processes must match the cluster state.
+//! slot of every group must be accounted for, and the running processes must match the cluster state. No
+//! health-gated deployment may be running, and no replacement may be left, unless it waits for a user or for
+//! an empty slot.
 
 use std::collections::BTreeSet;
 
 use proto::ids::AllocId;
-use proto::model::{AllocState, Desired, Liveness};
-use server_core::scheduler::{self, DesiredSlots, has_unmet_dependency};
-use server_core::state::{Alloc, FailedSlot, JobRecord, NodeRecord, State};
+use proto::model::{AllocState, DeploymentStatus, Desired, Liveness};
+use proto::time::Timestamp;
+use server_core::scheduler::{self, DesiredSlots};
+use server_core::state::{Alloc, Cause, FailedSlot, JobRecord, NodeRecord, State};
 
 use crate::sim::Sim;
 
@@ -22,8 +25,9 @@ impl Sim {
         if let Some(at) = self.clients.requests.iter().position(|request| request.acked.is_none()) {
             return Some(format!("request {at} was never acknowledged"));
         }
+        let now = self.server_time(self.leading.map_or(0, |lead| lead.server));
         let jobs = self.state.jobs.iter();
-        let unsettled = jobs.filter_map(|(_, record)| unsettled(&self.state, record)).next();
+        let unsettled = jobs.filter_map(|(_, record)| unsettled(&self.state, record, now)).next();
         unsettled.or_else(|| unfinished_drain(&self.state)).or_else(|| self.process_mismatch())
     }
 
@@ -69,7 +73,7 @@ fn unfinished_drain(state: &State) -> Option<String> {
 }
 
 /// Describes the first part of a job that differs from its desired state without a recorded reason.
-fn unsettled(state: &State, record: &JobRecord) -> Option<String> {
+fn unsettled(state: &State, record: &JobRecord, now: Timestamp) -> Option<String> {
     let key = &record.key;
     let live = || record.live.iter().filter_map(|id| state.allocs.get(*id));
     let is_node_down = |node| state.nodes.get(&node).is_some_and(|node| node.liveness == Liveness::Down);
@@ -87,74 +91,138 @@ fn unsettled(state: &State, record: &JobRecord) -> Option<String> {
         let purged = (record.purge && !is_fenced).then(|| format!("{key} should be purged but still exists"));
         return present.first().map(|alloc| format!("{key} is stopped, {} is not", alloc.name())).or(purged);
     }
-    for (name, group) in &record.current().job.groups {
-        let of_group = || present.iter().filter(|alloc| *alloc.group == **name);
-        // Allocations of an older version, even of a service, may keep running while their replacements are
-        // blocked.
-        let spec_version = record.current().spec_version.get(name);
-        if group.kind.is_batch()
-            && let Some(alloc) = of_group().find(|alloc| Some(&alloc.spec_version) == spec_version)
-        {
-            return Some(format!("{} has not finished", alloc.name()));
+    let deployment = &record.current().deployment;
+    let groups = &record.current().job.groups;
+    if let Some(alloc) =
+        present.iter().find(|it| !groups.contains_key(&*it.group) && !deployment.keeps_fallback())
+    {
+        return Some(format!("{} belongs to a removed group", alloc.name()));
+    }
+    let is_running = deployment.status == DeploymentStatus::Running;
+    if is_running && deployment.is_gated() && !awaits_promotion(state, record, now) {
+        return Some(format!("the deployment of {key} is still running"));
+    }
+    let mut has_obstacle = false;
+    for name in groups.keys() {
+        let allocs: Vec<&Alloc> = present.iter().copied().filter(|alloc| *alloc.group == **name).collect();
+        let shortfall = Shortfall::of(state, record, name, &allocs, now);
+        has_obstacle |=
+            shortfall.is_explained() || allocs.iter().any(|it| it.version != record.current().version);
+        let leftover = allocs.iter().find_map(|alloc| unsettled_alloc(state, record, alloc, &shortfall, now));
+        if let Some(problem) = leftover.or_else(|| miscounted(state, record, name, &allocs, &shortfall)) {
+            return Some(problem);
         }
+    }
+    (is_running && !deployment.is_gated() && !has_obstacle).then(|| format!("{key} is not stable yet"))
+}
+
+/// Returns whether only a user's `promote` can advance the deployment.
+fn awaits_promotion(state: &State, record: &JobRecord, now: Timestamp) -> bool {
+    let current = record.current();
+    let mut with_canaries = current.deployment.groups.iter().filter(|(_, group)| group.canaries > 0);
+    state.awaits_promotion(record, now)
+        && with_canaries.any(|(name, _)| !current.job.groups[name].update.auto_promote)
+}
+
+/// The recorded reasons why a group is not complete and up to date.
+struct Shortfall {
+    /// The number of allocations and replacements that are reported as blocked.
+    waiting: usize,
+    /// The number of empty slots that have exhausted their attempts, or that keep retrying an older version.
+    exhausted: usize,
+    /// A replacement has failed, and the next attempt is not due.
+    is_halted: bool,
+}
+
+impl Shortfall {
+    fn of(state: &State, record: &JobRecord, name: &str, allocs: &[&Alloc], now: Timestamp) -> Self {
+        let per_node = record.current().job.groups[name].kind.is_per_node();
         let memory = record.group(name);
-        let DesiredSlots { slots: desired, done } = scheduler::desired_slots(state, record, name);
-        let (desired, done) = (desired as usize, done as usize);
-        let per_node = group.kind.is_per_node();
         let exhausted = memory.map_or(0, |memory| {
-            let open = |index: &u32| !of_group().any(|alloc| alloc.index == *index);
+            let open = |index: &u32| !allocs.iter().any(|alloc| alloc.is_occupant() && alloc.index == *index);
             // System allocations cannot move to another node.
             let is_avoided = |slot: &FailedSlot| per_node && memory.avoid.contains(&slot.node);
             let is_exhausted = |slot: &FailedSlot| slot.due.is_none() || is_avoided(slot);
-            memory.failed.iter().filter(|(index, slot)| is_exhausted(slot) && open(index)).count()
+            // Only the current version avoids the nodes on which it cannot start.
+            let retries_fallback = |index: u32, slot: &FailedSlot| {
+                let is_older =
+                    record.slot_version(name, index).is_some_and(|it| it.version != record.current().version);
+                is_older && slot.due.is_some_and(|due| due > now)
+            };
+            let failed = memory.failed.iter().filter(|(index, _)| open(index));
+            failed.filter(|(index, slot)| is_exhausted(slot) || retries_fallback(**index, slot)).count()
         });
         let waiting = memory.and_then(|memory| memory.wait.as_ref()).map_or(0, |wait| wait.count as usize);
-        // A rolling update pauses while a new slot is unplaced or has exhausted its attempts. Continuing
-        // would stop healthy allocations.
-        let paused = waiting + exhausted > 0;
-        // It also skips nodes that cannot accept the replacement.
-        let is_closed = |node| per_node && state.nodes.get(&node).is_some_and(|node| !node.is_schedulable());
-        let outdated =
-            |alloc: &&&Alloc| alloc.version != record.current().version && !paused && !is_closed(alloc.node);
-        let unhealthy = of_group().find(|alloc| !alloc.healthy || outdated(alloc));
-        if let Some(alloc) = unhealthy {
-            let (id, version) = (alloc.id.0, alloc.version);
-            return Some(format!("{} (alloc {id}, version {version}) is {:?}", alloc.name(), alloc.state));
-        }
-        // An outdated allocation whose replacement is blocked counts as both running and waiting.
-        let older = of_group().filter(|alloc| Some(&alloc.spec_version) != spec_version).count();
-        let held = if has_unmet_dependency(state, record, name) { older.min(waiting) } else { 0 };
-        // Completed and failed slots are retained after a scale-down, so their sum may exceed the desired
-        // count.
-        let migrating = blocked_migrations(state, record, name, of_group().copied());
-        let busy = (of_group().count() + waiting).saturating_sub(held + migrating);
-        if busy > desired || busy + done + exhausted < desired {
-            return Some(format!(
-                "{key}.{name}: {desired} desired, {} running, {done} complete, {exhausted} failed, {waiting} waiting",
-                of_group().count()
-            ));
-        }
+        let is_halted = state.halts(record, name).any(|halt| halt.retry_at.is_none_or(|at| at > now));
+        Self { waiting, exhausted, is_halted }
     }
-    None
+
+    /// Returns whether a slot is empty for a reason. A rollout then waits, because it would otherwise stop
+    /// healthy allocations.
+    const fn blocks_handover(&self) -> bool {
+        self.waiting + self.exhausted > 0
+    }
+
+    const fn is_explained(&self) -> bool {
+        self.blocks_handover() || self.is_halted
+    }
 }
 
-/// Counts the allocations on draining nodes that are both running and reported as waiting. These are up to
-/// `max_parallel` allocations of the current spec version whose replacements still have attempts left.
-fn blocked_migrations<'s>(
+/// Describes an allocation that is unfinished, unhealthy, outdated or a replacement without a reason.
+fn unsettled_alloc(
     state: &State,
     record: &JobRecord,
-    group: &str,
-    present: impl Iterator<Item = &'s Alloc>,
-) -> usize {
-    let spec = &record.current().job.groups[group];
-    if spec.kind.is_per_node() || spec.kind.is_batch() {
-        return 0;
-    }
-    let is_given_up = |index: &u32| {
-        record.group(group).and_then(|memory| memory.failed.get(index)).is_some_and(|slot| slot.due.is_none())
+    alloc: &Alloc,
+    shortfall: &Shortfall,
+    now: Timestamp,
+) -> Option<String> {
+    let current = record.current();
+    let (group, deployment) = (&current.job.groups[&*alloc.group], &current.deployment);
+    let waits_for_user = deployment.is_paused() || awaits_promotion(state, record, now);
+    let has_failed = deployment.failure.is_some();
+    // A rollout skips nodes that cannot accept the replacement.
+    let is_closed =
+        group.kind.is_per_node() && state.nodes.get(&alloc.node).is_some_and(|it| !it.is_schedulable());
+    // Allocations of an older version, even of a service, may keep running while their replacements are
+    // blocked.
+    let may_stay = shortfall.is_explained() || is_closed || waits_for_user || has_failed;
+    let is_ready = if alloc.is_held() { alloc.state == AllocState::Prepared } else { alloc.healthy };
+    let problem = match alloc.replacement() {
+        _ if group.kind.is_batch() && current.is_run_by(alloc) => "has not finished",
+        _ if !is_ready => "is not healthy",
+        Some(replacement) if replacement.is_canary && !waits_for_user => "is a leftover canary",
+        Some(_) if !waits_for_user && !shortfall.blocks_handover() => "is a leftover replacement",
+        None if alloc.version != current.version && !may_stay => "is outdated",
+        None if alloc.tasks.iter().any(|task| task.templates_changed) && !may_stay => "has changed templates",
+        _ => return None,
     };
-    let spec_version = record.current().spec_version.get(group);
-    let drained = present
-        .filter(|alloc| state.nodes.is_draining(alloc.node) && Some(&alloc.spec_version) == spec_version);
-    drained.filter(|alloc| !is_given_up(&alloc.index)).count().min(spec.migrate.max_parallel as usize)
+    Some(format!(
+        "{} (alloc {}, version {}, {:?}) {problem}",
+        alloc.name(),
+        alloc.id.0,
+        alloc.version,
+        alloc.state
+    ))
+}
+
+/// Describes a group whose slots do not add up to its count.
+fn miscounted(
+    state: &State,
+    record: &JobRecord,
+    name: &str,
+    allocs: &[&Alloc],
+    &Shortfall { waiting, exhausted, .. }: &Shortfall,
+) -> Option<String> {
+    let DesiredSlots { slots: desired, done } = scheduler::desired_slots(state, record, name);
+    let (desired, done) = (desired as usize, done as usize);
+    let occupants = || allocs.iter().filter(|alloc| alloc.is_occupant());
+    // An occupant whose replacement is blocked counts as both running and waiting.
+    let causes = [Cause::Deployment, Cause::Drain, Cause::Template];
+    let is_due = |alloc: &&&Alloc| causes.iter().any(|cause| state.needs_replacement(record, alloc, *cause));
+    let (running, twice) = (occupants().count(), occupants().filter(is_due).count().min(waiting));
+    // Completed and failed slots are retained after a scale-down, so their sum may exceed the desired count.
+    (running + waiting - twice > desired || running + waiting + done + exhausted < desired).then(|| {
+        let key = &record.key;
+        format!("{key}.{name}: {desired} desired, {running} running, {done} complete, {exhausted} failed, {waiting} waiting")
+    })
 }

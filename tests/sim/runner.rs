@@ -57,15 +57,17 @@ fn invariants_hold_for_every_seed() {
     let mut failed = failed.into_inner().unwrap();
     failed.sort_by_key(|(seed, _)| *seed);
     if let Some((seed, violation)) = failed.first() {
-        let all: Vec<String> =
-            failed.iter().map(|(seed, violation)| format!("{seed}: {}", violation.invariant)).collect();
+        let all: Vec<String> = failed
+            .iter()
+            .map(|(seed, violation)| format!("{seed}: {}: {}", violation.invariant, violation.message))
+            .collect();
         panic!(
-            "seed {seed} violates {}: {}\n{}\n{} of {seeds} seeds fail: {}\nto reproduce: MJ_SIM_SEED={seed} cargo test --workspace --test sim invariants_hold -- --nocapture",
+            "seed {seed} violates {}: {}\n{}\n{} of {seeds} seeds fail:\n{}\nto reproduce: MJ_SIM_SEED={seed} cargo test --workspace --test sim invariants_hold -- --nocapture",
             violation.invariant,
             violation.message,
             trace_tail(*seed, Bug::None, TRACE_TAIL_LINES),
             failed.len(),
-            all.join(", "),
+            all.join("\n"),
         );
     }
 }
@@ -82,10 +84,12 @@ const INJECTED_BUGS: &[(Bug, &str)] = &[
     (Bug::SessionsOutliveEpoch, "leader_epochs"),
     (Bug::AcceptsAnyEpoch, "leader_epochs"),
     (Bug::IgnoresFences, "fence_exclusion"),
+    (Bug::IgnoresMinHealthyTime, "healthy_minimum"),
+    (Bug::LeaderForgetsFailure, "failed_versions"),
     (Bug::UnconfirmedFenceAck, "fence_exclusion"),
 ];
 
-/// The number of seeds within which a bug must be detected. `UnconfirmedFenceAck` needs the most.
+/// The number of seeds within which a bug must be detected.
 const MAX_SEEDS: u64 = 1000;
 
 #[test]
@@ -96,7 +100,7 @@ fn every_injected_bug_is_detected_by_its_invariant() {
         else {
             panic!("{bug:?} is not detected by {invariant} in {MAX_SEEDS} seeds");
         };
-
+        eprintln!("{bug:?} is detected by seed {seed}");
         assert_eq!(
             Sim::new(seed, *bug, true).run(),
             Some(violation),

@@ -110,6 +110,20 @@ impl Sim {
         self.schedule_failover(server);
     }
 
+    /// Cuts the leader and one machine off from the rest of the cluster, for longer than a fence lasts.
+    pub fn split_network(&mut self, machine: usize) {
+        let Some(Leadership { server, .. }) = self.leading.filter(|_| self.servers.len() > 1) else { return };
+        let until = self.now + self.rng.faults.within(14_000, 25_000);
+        trace_line!(self, "server {server} and n{machine} are partitioned from the rest until {until}");
+        self.servers[server].partitioned = true;
+        self.queue.at(until, Event::Rejoin(server));
+        for other in (0..self.machines.len()).filter(|other| *other != machine) {
+            self.machines[other].blocked_links.extend([(server, true), (server, false)]);
+            self.queue.at(until, Event::Heal(other));
+        }
+        self.schedule_failover(server);
+    }
+
     /// Heals a server's partition.
     pub fn rejoin(&mut self, server: usize) {
         self.servers[server].partitioned = false;

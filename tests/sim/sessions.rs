@@ -235,7 +235,11 @@ impl Sim {
         // report is pending.
         if session.in_flight.is_none() && session.pending.is_empty() {
             let missed = desired.clone().diff(&leader.view);
-            assert!(missed.is_empty(), "the touched set of {:?} is incomplete: {missed:?}", session.node);
+            if !missed.is_empty() {
+                let message = format!("the touched set of {:?} is incomplete: {missed:?}", session.node);
+                self.record_violation("touched_set", message);
+                return;
+            }
         }
         if delta.is_empty() {
             return;

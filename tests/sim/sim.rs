@@ -124,6 +124,7 @@ impl Sim {
             self.queue.at(self.rng.faults.within(6000, FAULT_PERIOD), Event::Join);
         }
         self.schedule_requests();
+        self.schedule_rollout_inputs();
         self.queue.at(100, Event::Elect);
         self.queue.at(5000, Event::Fault);
         self.queue.at(FAULT_PERIOD, Event::EndFaults);
@@ -172,6 +173,8 @@ impl Sim {
             Event::Confirm(lead, conn, beat) => self.confirm(lead, conn, beat),
             Event::Acknowledge(lead, conn, beat) => self.acknowledge(lead, conn, beat),
             Event::Client(request) => self.send_request(request),
+            Event::FailChecks(machine) => self.fail_checks(machine),
+            Event::Render { job, changed } => self.render(&job, changed),
             Event::Fault => self.fault(),
             Event::EndFaults => self.end_faults(),
             Event::CheckConverged => self.check_converged(),

@@ -21,6 +21,7 @@ type Benchmark = fn(&Options) -> Result<()>;
 
 const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
     ("nomad", "Start times, failover times and memory use, compared with Nomad", nomad::run),
+    ("deployments", "Failed requests during deployments, compared with Nomad", nomad::deployments::run),
     ("restart", "Time to restart a crashed task", restart::run),
     ("containers", "Time to start containers, compared with Docker alone", containers::run),
     ("consul", "Time to register and deregister a service in Consul", consul::run),

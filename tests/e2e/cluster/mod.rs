@@ -16,4 +16,4 @@ mod settings;
 mod snapshot;
 mod stale_data_dir;
 mod systemd_units;
-mod three_servers;
+pub(crate) mod three_servers;

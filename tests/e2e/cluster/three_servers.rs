@@ -16,7 +16,7 @@ use support::wait::until;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Three servers and one agent, each a real process. Dropping the value kills them and their tasks.
-struct ThreeServers {
+pub(crate) struct ThreeServers {
     dir: tempfile::TempDir,
     addrs: Vec<String>,
     servers: Vec<Option<Child>>,
@@ -24,7 +24,7 @@ struct ThreeServers {
 }
 
 impl ThreeServers {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-e2e-").tempdir().expect("a directory");
         std::fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
             .expect("set permissions");
@@ -45,7 +45,7 @@ impl ThreeServers {
         cluster
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.dir.path().join(name).to_string_lossy().into_owned()
     }
 
@@ -74,7 +74,7 @@ impl ThreeServers {
     }
 
     /// Runs a command against the given servers, which the CLI tries in order.
-    fn run_at(&self, servers: &[usize], args: &[&str], input: &str) -> CommandOutput {
+    pub(crate) fn run_at(&self, servers: &[usize], args: &[&str], input: &str) -> CommandOutput {
         let addrs: Vec<_> = servers.iter().map(|number| format!("https://{}", self.addrs[*number])).collect();
         let mut command = clean_command(args);
         command.env("MINIJOB_ADDR", addrs.join(",")).env("MINIJOB_TOKEN", self.token());
@@ -100,7 +100,7 @@ impl ThreeServers {
         if reachable == expected && has_leader { Ok(()) } else { Err(format!("{members:?}")) }
     }
 
-    fn leader(&self) -> usize {
+    pub(crate) fn leader(&self) -> usize {
         until(TIMEOUT, "a leader is elected", || {
             let members = self.members(&[0, 1, 2])?;
             let leader = members.iter().find(|one| one["leader"] == true && one["reachable"] == true);
@@ -109,12 +109,12 @@ impl ThreeServers {
         })
     }
 
-    fn status(&self, servers: &[usize], job: &str) -> Result<Value, String> {
+    pub(crate) fn status(&self, servers: &[usize], job: &str) -> Result<Value, String> {
         let result = self.run_at(servers, &["status", job, "--json"], "");
         if result.code == 0 { Ok(result.json()) } else { Err(format!("{result:?}")) }
     }
 
-    fn kill(&mut self, number: usize) {
+    pub(crate) fn kill(&mut self, number: usize) {
         let mut child = self.servers[number].take().expect("server is running");
         signal(child.id(), Signal::SIGKILL);
         child.wait().ok();

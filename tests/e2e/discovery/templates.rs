@@ -100,7 +100,7 @@ templates:
     assert_eq!(pid(&before), pid(&after), "the task keeps running");
 }
 
-/// Without `on_change`, a template change replaces allocations one at a time, each after the previous one is
+/// Without `on_change`, a template change replaces allocations one at a time, each after its replacement is
 /// healthy. `why` reports a missing key.
 #[test]
 fn template_change_restarts_allocations_one_at_a_time() {
@@ -114,6 +114,7 @@ command: /bin/sh
 args: [-c, 'cat color > {dir}/$MINIJOB_ALLOC_INDEX; sleep 1000']
 resources: {{cpu: 1m, memory: 1MiB, memory_limit: none}}
 restart: {{attempts: -1, delay: 500ms, backoff: constant}}
+update: {{min_healthy_time: 500ms}}
 templates: [{{to: color, content: '{{{{ key(\"shop/color\") }}}}', debounce: 100ms}}]
 ",
         dir = dir.display()
@@ -134,7 +135,7 @@ templates: [{{to: color, content: '{{{{ key(\"shop/color\") }}}}', debounce: 100
 
     consul.put_key("shop/color", "blue");
     let start = Instant::now();
-    let mut fewest = 2;
+    let (mut fewest, mut most) = (2, 2);
     while expect_color("blue").is_err() {
         assert!(
             start.elapsed() < DEFAULT_TIMEOUT,
@@ -144,9 +145,10 @@ templates: [{{to: color, content: '{{{{ key(\"shop/color\") }}}}', debounce: 100
         );
         let status = cluster.status("shop").expect("job status");
         fewest = fewest.min(live(&status).filter(|alloc| alloc["healthy"] == true).count());
+        most = most.max(live(&status).count());
         std::thread::sleep(Duration::from_millis(20));
     }
-    assert_eq!(fewest, 1, "only one allocation may restart at a time");
+    assert_eq!((fewest, most), (2, 3), "one replacement at a time starts beside the healthy allocations");
     let events = cluster.run(&["events", "shop"]).stdout;
     assert!(events.contains("its rendered templates changed"), "{events}");
 }
@@ -170,7 +172,7 @@ fn nginx_drops_no_requests_while_backends_are_replaced() {
         text => Err(text),
     });
     let before = ports(&cluster, "hello").expect("job status");
-    assert_eq!(cluster.run(&["restart", "hello"]).code, 0);
+    assert_eq!(cluster.run(&["restart", "hello", "--detach"]).code, 0);
     let (start, mut response) = (Instant::now(), 0);
     let is_replaced = || {
         let status = cluster.status("hello").expect("job status");
@@ -180,7 +182,7 @@ fn nginx_drops_no_requests_while_backends_are_replaced() {
             && live(&status).all(|one| one["healthy"] == true)
     };
     while !is_replaced() {
-        assert!(start.elapsed() < 2 * DEFAULT_TIMEOUT, "{}", cluster.run(&["status", "hello"]).stdout);
+        assert!(start.elapsed() < 3 * DEFAULT_TIMEOUT, "{}", cluster.run(&["status", "hello"]).stdout);
         for _ in 0..10 {
             let text = get();
             assert!(text.ends_with("200"), "request {response}: {text}");

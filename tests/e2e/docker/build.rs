@@ -20,7 +20,10 @@ fn run_build_builds_images_before_submitting() {
     let project_dir = cluster.dir().join("built");
     std::fs::create_dir(&project_dir).expect("writable");
     let put = |name: &str, text: &str| write(project_dir.join(name), text).expect("writable");
-    put("compose.yml", "services:\n  web:\n    build: {context: ., args: [WORD=one]}\n    restart: always\n");
+    put(
+        "compose.yml",
+        "services:\n  web:\n    build: {context: ., args: [WORD=one]}\n    restart: always\n    deploy: {update_config: {monitor: 500ms}}\n",
+    );
     put(
         "Dockerfile",
         &format!(

@@ -25,7 +25,7 @@ fn tag_stays_pinned_to_digest_until_pull() {
         let has_engine = nodes["items"][0]["attributes"]["driver.docker"].is_string();
         if has_engine { Ok(()) } else { Err(nodes.to_string()) }
     });
-    let file = format!("name: web\nimage: {image}\n");
+    let file = format!("name: web\nimage: {image}\nupdate: {{min_healthy_time: 500ms}}\n");
     // Each image prints its own name. Only the newest allocation is checked.
     let assert_running = |word: &str, digest: &str, version: u64| {
         let status = cluster.wait_job("web", &format!("{word} runs"), |status| {

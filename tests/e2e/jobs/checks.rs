@@ -77,22 +77,26 @@ fn failing_http_check_marks_task_unhealthy_with_reason() {
     assert_eq!(task(&status)["attempt"], 1, "the task must not restart: {status}");
 }
 
-/// A new version that fails its checks replaces only one allocation. The others keep running the old version.
+/// A new version that fails its checks runs beside the old allocations and replaces none of them.
 #[test]
 fn unhealthy_version_halts_rolling_update() {
     let cluster = Cluster::start(1);
     let (good, bad) = (writable_dir(&cluster, "good"), writable_dir(&cluster, "bad"));
     std::fs::write(good.join("health"), "fine\n").expect("write the file");
-    let run = cluster.submit_with(&server(&good, "count: 3"), &[]);
+    let keys = "count: 3\nupdate: {min_healthy_time: 500ms}";
+    let run = cluster.submit_with(&server(&good, keys), &[]);
     assert_eq!(run.code, 0, "{run:?}");
-    cluster.submit(&server(&bad, "count: 3"));
-    cluster.wait_job("web", "the new version is unhealthy", |status| status["health"] == "failing");
+    cluster.submit(&server(&bad, keys));
+    cluster.wait_job("web", "the new version is unhealthy", |status| {
+        live(status)
+            .any(|alloc| alloc["version"] == 2 && alloc["state"] == "running" && alloc["healthy"] == false)
+    });
     std::thread::sleep(Duration::from_secs(2));
     let status = cluster.status("web").expect("job status");
     let versions: Vec<(&Value, &Value)> =
         live(&status).map(|alloc| (&alloc["version"], &alloc["healthy"])).collect();
     let old = versions.iter().filter(|(version, healthy)| **version == 1 && **healthy == true).count();
-    assert_eq!((old, versions.len()), (2, 3), "{status}");
+    assert_eq!((old, versions.len()), (3, 4), "{status}");
 
     std::fs::write(bad.join("health"), "fixed\n").expect("write the file");
     cluster.wait_job("web", "all allocations run the new version", |status| {

@@ -103,7 +103,7 @@ fn job_waits_for_dependency_to_complete() {
     let dir = writable_dir(&cluster);
     let gate = dir.join("gate");
     let web = |release: u32| {
-        let extra = "depends_on: {job: migrate, condition: completed}";
+        let extra = "depends_on: {job: migrate, condition: completed}\nupdate: {min_healthy_time: 500ms}";
         job::with(
             "web",
             "service",
@@ -138,6 +138,8 @@ fn job_waits_for_dependency_to_complete() {
         "{later}"
     );
     std::fs::write(&gate, "").expect("write the file");
-    cluster.wait_job("web", "the new version is healthy", |status| status["health"] == "healthy");
+    cluster.wait_job("web", "the new version is healthy", |status| {
+        status["health"] == "healthy" && status["deployment"]["status"] == "successful"
+    });
     assert_eq!((recorded_times(&dir, "web").len(), recorded_times(&dir, "migrate").len()), (2, 2));
 }

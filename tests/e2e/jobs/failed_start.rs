@@ -34,7 +34,7 @@ fn permanent_start_failure_is_reported_without_retries() {
         assert_no_retry_announced("missing", command, &cluster.run(&[command, "missing"]).stdout);
     }
     let restarted = cluster.run(&["restart", "missing"]);
-    assert_eq!(restarted.code, 0, "{restarted:?}");
+    assert_eq!(restarted.code, 1, "the program is still missing: {restarted:?}");
     cluster.wait_job("missing", "a second allocation has failed", |status| {
         let allocs = status["allocs"].as_array().into_iter().flatten();
         allocs.filter(|alloc| alloc["state"] == "failed").count() == 2

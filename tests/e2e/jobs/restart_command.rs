@@ -6,7 +6,9 @@ use support::job;
 #[test]
 fn restart_handles_jobs_allocations_and_failed_allocations() {
     let cluster = Cluster::start(1);
-    let before = cluster.serve("app", 2, "exec sleep 1000");
+    cluster.submit(&job::quick_updates(&job::shell("app", 2, "exec sleep 1000")));
+    let before =
+        pids(&cluster.wait_job("app", "both allocations are running", |status| status["running"] == 2));
     assert_eq!(cluster.run(&["restart", "app", "--at-once"]).code, 0);
     let is_new = |status: &serde_json::Value, old: &[u32]| {
         status["healthy"] == 2 && pids(status).len() == 2 && pids(status).iter().all(|pid| !old.contains(pid))
@@ -21,7 +23,7 @@ fn restart_handles_jobs_allocations_and_failed_allocations() {
     });
     assert_eq!(status["version"], 2, "restarting an allocation must not create a version");
     let reason = cluster.run(&["why", "app.1"]).stdout;
-    assert!(reason.contains("it was restarted on its previous node"), "{reason}");
+    assert!(reason.contains("it stays on its previous node"), "{reason}");
 
     let fail = "restart: {attempts: 0, on_exhausted: fail}";
     cluster.submit(&job::with("bad", "service", 1, "test -e /nonexistent", fail));

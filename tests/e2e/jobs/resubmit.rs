@@ -13,7 +13,7 @@ fn resubmit_replaces_only_changed_allocations() {
     let after = cluster.serve("app", 3, "exec sleep 1000");
     assert!(before.iter().all(|pid| after.contains(pid)), "{before:?} must still be among {after:?}");
 
-    cluster.submit(&job::shell("app", 3, "exec sleep 2000"));
+    cluster.submit(&job::quick_updates(&job::shell("app", 3, "exec sleep 2000")));
     let status = cluster.wait_job_within(
         std::time::Duration::from_secs(60),
         "app",

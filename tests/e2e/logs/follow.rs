@@ -72,7 +72,9 @@ fn logs_since_skips_older_lines() {
 #[test]
 fn logs_follow_spans_replacements_until_job_stops() {
     let cluster = Cluster::start(1);
-    cluster.serve("app", 1, "echo begins as $MINIJOB_ALLOC_ID; exec sleep 100000");
+    let script = "echo begins as $MINIJOB_ALLOC_ID; exec sleep 100000";
+    cluster.submit(&job::quick_updates(&job::shell("app", 1, script)));
+    cluster.wait_job("app", "the job is running", |status| status["running"] == 1);
     let mut child = cluster
         .command(&["logs", "-f", "app"])
         .stdout(Stdio::piped())

@@ -36,6 +36,7 @@ fn seeds() -> Vec<Vec<u8>> {
         meta: job.meta,
         group: job.groups["web"].as_ref().clone(),
         ports: BTreeMap::from([("http".to_owned(), 20_000)]),
+        hold: false,
         fence: None,
     };
     let fresh = Record::new(AllocId(1), ClusterEpoch(5), spec, "boot".into());

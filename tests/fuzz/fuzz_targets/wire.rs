@@ -103,11 +103,13 @@ fn seeds() -> Vec<Vec<u8>> {
         group: web.groups["web"].as_ref().clone(),
         ports: [("http".to_owned(), 20_000)].into(),
         fence: None,
+        hold: true,
     };
     let assignment = |order: v1::DesiredStatus| v1::Assignment {
         alloc_id: 1,
         desired_status: order.into(),
         spec: Some(spec::to_wire(&spec)),
+        default_shutdown_delay_ms: 20_000,
     };
     let assignments = vec![assignment(v1::DesiredStatus::Run), assignment(v1::DesiredStatus::Stop)];
     let complete =

@@ -10,8 +10,8 @@ use proto::model::{
 use proto::time::Timestamp;
 use server_core::scheduler::schedule;
 use server_core::state::{
-    Command, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait,
-    Settings, State,
+    Command, DeploymentAction, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun, PlanStep,
+    PlanStop, PlanUpdate, PlanWait, RolloutStep, Settings, State,
 };
 
 const INCARNATION: ClusterEpoch = ClusterEpoch(5);
@@ -50,7 +50,12 @@ fn identity(number: u64) -> NodeIdentity {
 pub fn status(id: u64, seq: u64, state: AllocState) -> AllocStatus {
     let phase = if state.is_terminal() { TaskPhase::Ended } else { TaskPhase::Running };
     let end = TaskExit {
-        reason: ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no such file".into() },
+        reason: ExitReason::StartFailed {
+            step: "exec".into(),
+            errno: 2,
+            message: "no such file".into(),
+            job_fault: true,
+        },
         at: Timestamp(1_500),
         ran: std::time::Duration::from_millis(3),
         tail: "last words".into(),
@@ -65,6 +70,7 @@ pub fn status(id: u64, seq: u64, state: AllocState) -> AllocStatus {
         started_at: Some(Timestamp(1_000)),
         last_exit: Some(end),
         health: None,
+        templates_changed: false,
     };
     AllocStatus { id: AllocId(id), seq, state, tasks: vec![task] }
 }
@@ -126,6 +132,8 @@ pub fn commands() -> Vec<Command> {
         version: JobVersion(1),
         group: "more".into(),
         runs: vec![run],
+        fallback: None,
+        replacement: None,
     };
     let wait = PlanWait {
         job: web.clone(),
@@ -134,12 +142,14 @@ pub fn commands() -> Vec<Command> {
         count: 1,
         message: "insufficient cpu".into(),
     };
+    let steps = [RolloutStep::HandOver(allocs[1].0), RolloutStep::Succeed];
     let plan = Plan {
         leader_epoch: state.leader_epoch.expect("begun").epoch,
         seq: 2,
         items: vec![item],
         stops: vec![PlanStop { alloc: allocs[0].0, reason: StopReason::ScaledDown }],
         updates: vec![PlanUpdate { alloc: allocs[1].0, version }],
+        steps: steps.map(|step| PlanStep { job: web.clone(), version, seen: state.revision, step }).into(),
         waits: vec![wait],
     };
     let lost = Kind::NodeLiveness(vec![LivenessChange { node, generation, liveness: Liveness::Down }]);
@@ -160,6 +170,8 @@ pub fn commands() -> Vec<Command> {
         Kind::RegisterNode { identity: identity(3), reported: held(77, AllocState::Running), seen: None },
         Kind::NodeEligibility { node, eligibility: Eligibility::Cordoned },
         put(job("web", 1)),
+        Kind::RestartJob { key: web.clone(), at_once: false },
+        Kind::ChangeDeployment { key: web.clone(), version: None, action: DeploymentAction::Fail },
         Kind::StopJob { key: web.clone(), purge: false },
         Kind::StopJob { key: web, purge: true },
         Kind::PutSettings(Settings::default()),

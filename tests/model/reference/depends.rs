@@ -23,26 +23,28 @@ fn is_met(state: &State, record: &JobRecord, dependency: &Dependency) -> bool {
     let groups = other.current().job.groups.iter();
     let named = groups.filter(|(name, _)| dependency.group.as_ref().is_none_or(|named| named == *name));
     let desired: Vec<&String> = named.filter(|(_, group)| group.count > 0).map(|(name, _)| name).collect();
-    let all = desired.iter().all(|name| meets_condition(state, other, name, dependency.condition));
+    let all = desired.iter().all(|name| meets_condition(state, other, name, dependency));
     let is_stopped = other.stopped && dependency.condition != Condition::Completed;
     !desired.is_empty() && all && !is_stopped
 }
 
-/// Returns whether every slot of the group meets the condition at the current spec version.
-fn meets_condition(state: &State, record: &JobRecord, group: &str, condition: Condition) -> bool {
+/// Returns whether every slot of the group meets the condition at the current spec version. For another
+/// job, any version counts while the deployment needs an operator.
+fn meets_condition(state: &State, record: &JobRecord, group: &str, dependency: &Dependency) -> bool {
     let done: BTreeSet<u32> =
         record.group(group).map(|memory| memory.done.iter().copied().collect()).unwrap_or_default();
-    let spec_version = record.current().spec_version[group];
-    let current =
-        present(state, record, group).filter(|alloc| alloc.is_active() && alloc.spec_version == spec_version);
-    let ready = current.filter(|alloc| match condition {
+    let deployment = &record.current().deployment;
+    let has_canaries = deployment.groups.values().any(|group| group.canaries > 0);
+    let is_stalled = deployment.failure.is_some() || deployment.is_paused() || has_canaries;
+    let accepts_outdated = is_stalled && dependency.job.is_some();
+    let occupants = present(state, record, group).filter(|alloc| alloc.is_active() && alloc.is_occupant());
+    let current = occupants.filter(|alloc| accepts_outdated || record.current().is_run_by(alloc));
+    let ready = current.filter(|alloc| match dependency.condition {
         Condition::Started => alloc.state == AllocState::Running,
         Condition::Healthy => alloc.healthy,
         Condition::Completed => false,
     });
-    // A migrating slot has two allocations, and one ready allocation is enough.
-    let ready: BTreeSet<u32> = ready.map(|alloc| alloc.index).collect();
-    ready.len() + done.len() >= record.current().job.groups[group].count as usize
+    ready.count() + done.len() >= record.current().job.groups[group].count as usize
 }
 
 /// Returns whether a slot has run before: it failed, was restarted by an operator, or was lost with its node.

@@ -34,7 +34,7 @@ pub fn preempt_for<'s>(
     planner: &mut Planner<'s>,
 ) {
     let spec = &record.current().job.groups[group];
-    let rules = Rules::of(state, record, group);
+    let rules = Rules::of(record, group);
     let mut taken = taken.to_vec();
     let mut left = unplaced.min(MAX_PER_DECISION);
     let is_candidate = |node: &NodeId, reservations: &Reservations| {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobspec::expr::{Expr, NodeAttributes, Path};
 use proto::ids::NodeId;
 use proto::model::{Eligibility, Group, Liveness};
-use server_core::state::{JobRecord, NodeRecord, State};
+use server_core::state::{NodeRecord, State};
 
 use super::capacity::{ClusterCapacity, NodeCapacity};
 use super::reconcile::SlotRequest;
@@ -39,16 +39,9 @@ struct SpreadRule {
 
 impl Ranking {
     /// `fitting` lists the nodes that fit the group's first allocation.
-    pub fn of(
-        state: &State,
-        record: &JobRecord,
-        group: &str,
-        rules: &Rules,
-        capacities: &ClusterCapacity,
-        fitting: &[NodeId],
-    ) -> Self {
+    pub fn of(state: &State, rules: &Rules, capacities: &ClusterCapacity, fitting: &[NodeId]) -> Self {
         let shares = shares(state, rules, capacities);
-        let group = record.current().job.groups[group].clone();
+        let group = rules.group.clone();
         let affinity =
             |one: &proto::model::Affinity| (Expr::parse(&one.when).unwrap(), i64::from(one.weight));
         let spread = |one: &proto::model::Spread| {
@@ -62,7 +55,7 @@ impl Ranking {
             affinities: group.placement.affinities.iter().map(affinity).collect(),
             spreads: group.placement.spread.iter().map(spread).collect(),
             by_domain: group.placement.spread.is_empty() && group.count > 1 && has_domains,
-            group: *group,
+            group,
             shares,
         }
     }

@@ -2,109 +2,133 @@
 
 use std::collections::BTreeSet;
 
-use proto::ids::{AllocId, NodeId};
-use proto::model::Desired;
-use server_core::state::{Alloc, JobRecord, State};
+use proto::ids::{AllocId, JobVersion, NodeId};
+use proto::model::{Desired, Group};
+use server_core::state::{Alloc, JobRecord, Replacement, Role, State};
 
-use super::{depends, migrations, present, volumes};
+use super::rollout::{Rollout, Verdicts};
+use super::{depends, present, volumes};
 
 /// A slot that needs an allocation.
 pub struct SlotRequest {
     pub index: u32,
+    pub version: JobVersion,
     /// The node where the slot's last allocation failed.
     pub avoid: Option<NodeId>,
     /// The node where an operator restarted the slot.
     pub prefer: Option<NodeId>,
     /// The only node that the slot may use.
     pub only: Option<NodeId>,
+    pub replaces: Option<Replace>,
+}
+
+impl SlotRequest {
+    pub const fn new(index: u32, version: JobVersion) -> Self {
+        Self { index, version, avoid: None, prefer: None, only: None, replaces: None }
+    }
+}
+
+/// The occupant that a placement replaces.
+#[derive(Clone, Copy)]
+pub struct Replace {
+    pub old: AllocId,
+    pub replacement: Replacement,
+    /// The replacement may wait on the occupant's node for its resources and ports.
+    pub may_take_over: bool,
 }
 
 #[derive(Default)]
 pub struct GroupDiff {
     pub requests: Vec<SlotRequest>,
     pub stops: BTreeSet<AllocId>,
-    /// The number of allocations blocked by dependencies, including replacements of outdated ones.
+    /// The number of allocations that a dependency or a failed version blocks, including replacements.
     pub blocked: u32,
-    /// Some nodes lack this system group. Its rolling update waits for the placement step, which counts
-    /// the nodes that have no capacity for the group.
-    pub update_deferred: bool,
 }
 
-/// The allocations of a group.
+/// The allocations of a group, by role.
+#[derive(Default)]
 pub struct GroupAllocs<'s> {
-    /// Allocations that should keep running.
+    /// Occupants that should keep running.
     pub active: Vec<&'s Alloc>,
-    /// Allocations that were asked to stop and are not terminal yet.
+    /// Occupants that were asked to stop and are not terminal yet.
     pub stopping: Vec<&'s Alloc>,
+    pub replacements: Vec<&'s Alloc>,
+    pub leaving: Vec<&'s Alloc>,
 }
 
-impl GroupAllocs<'_> {
-    pub fn of<'s>(state: &'s State, record: &'s JobRecord, group: &'s str) -> GroupAllocs<'s> {
-        let (active, stopping) =
-            present(state, record, group).partition(|alloc| alloc.desired == Desired::Run);
-        GroupAllocs { active, stopping }
+impl<'s> GroupAllocs<'s> {
+    pub fn of(state: &'s State, record: &'s JobRecord, group: &'s str) -> Self {
+        let mut allocs = Self::default();
+        for alloc in present(state, record, group) {
+            match alloc.role {
+                Role::Occupant if alloc.desired == Desired::Run => allocs.active.push(alloc),
+                Role::Occupant => allocs.stopping.push(alloc),
+                Role::Replacement(_) => allocs.replacements.push(alloc),
+                Role::Leaving => allocs.leaving.push(alloc),
+            }
+        }
+        allocs
     }
 
-    pub fn stop(&mut self, id: AllocId, diff: &mut GroupDiff) {
-        let at = self.active.iter().position(|alloc| alloc.id == id).unwrap();
-        self.stopping.push(self.active.remove(at));
-        diff.stops.insert(id);
+    /// Stops the selected active occupants.
+    pub fn stop(&mut self, which: impl Fn(&Alloc) -> bool, diff: &mut GroupDiff) {
+        for alloc in self.active.extract_if(.., |alloc| which(alloc)) {
+            self.stopping.push(alloc);
+            diff.stops.insert(alloc.id);
+        }
     }
 
-    /// Stops outdated allocations. Unhealthy ones stop immediately. Healthy ones stop one at a time, when the
-    /// group is fully healthy and none is stopping. All stop together for batch groups and for restarts with
-    /// `at_once`.
-    pub fn replace_older(
+    /// Stops the outdated allocations that need no rollout: all of a batch group or of a restart with
+    /// `at_once`, and the unhealthy ones if the deployment is not health-gated. Returns false instead if the
+    /// group must wait for a dependency.
+    pub fn stop_outdated(
         &mut self,
+        state: &State,
         record: &JobRecord,
         group: &str,
         target: usize,
-        may_stop: impl Fn(&Alloc) -> bool,
         diff: &mut GroupDiff,
-    ) {
-        let version = record.current();
-        let at_once = version.at_once || version.job.groups[group].kind.is_batch();
-        let older = |alloc: &Alloc| alloc.spec_version != version.spec_version[group] && may_stop(alloc);
-        let healthy = self.active.iter().filter(|alloc| alloc.healthy).count();
-        let mut may_stop_one = healthy >= target && self.stopping.is_empty();
-        let ids: Vec<(AllocId, bool)> =
-            self.active.iter().filter(|alloc| older(alloc)).map(|alloc| (alloc.id, alloc.healthy)).collect();
-        for (id, is_healthy) in ids {
-            // Only a healthy allocation counts against the limit of one.
-            if at_once || !is_healthy || std::mem::take(&mut may_stop_one) {
-                self.stop(id, diff);
-            }
+    ) -> bool {
+        let current = record.current();
+        let (spec, deployment) = (&current.job.groups[group], &current.deployment);
+        let outdated = self.active.iter().filter(|alloc| !current.is_run_by(alloc)).count();
+        let is_complete = self.active.len() >= target && outdated == 0;
+        let is_rollback = deployment.rollback_of.is_some() && !deployment.is_successful();
+        if !is_complete && !is_rollback && !depends::are_met(state, record, group) {
+            diff.blocked += outdated as u32;
+            return false;
         }
+        let is_halted = deployment.failure.is_some() || deployment.is_paused();
+        let at_once = spec.kind.is_batch() || (current.at_once && !is_halted);
+        let is_ungated = !deployment.is_gated() && !deployment.is_successful();
+        let is_direct = |alloc: &Alloc| at_once || (is_ungated && !alloc.healthy);
+        self.stop(
+            |alloc| !current.is_run_by(alloc) && is_direct(alloc) && can_replace(state, spec, alloc),
+            diff,
+        );
+        true
     }
 }
 
+/// Returns false for a system allocation on an ineligible node, where no replacement could start.
+pub fn can_replace(state: &State, spec: &Group, alloc: &Alloc) -> bool {
+    !spec.kind.is_per_node() || state.nodes.get(&alloc.node).is_some_and(|node| node.is_schedulable())
+}
+
 impl GroupDiff {
-    pub fn of(state: &State, record: &JobRecord, group: &str) -> Self {
+    pub fn of(state: &State, record: &JobRecord, group: &str, verdicts: &Verdicts) -> Self {
         let mut diff = Self::default();
         let mut allocs = GroupAllocs::of(state, record, group);
-        let leaving = migrations::take_leaving(&mut allocs);
         let memory = record.group(group).cloned().unwrap_or_default();
-        let spec = &record.current().job.groups[group];
+        let (spec, version) = (&record.current().job.groups[group], record.current().version);
         let target = (spec.count as usize).saturating_sub(memory.done.len());
-        // If one allocation of a migrating slot has completed, the other is no longer needed.
-        let done =
-            allocs.active.iter().filter(|alloc| memory.done.contains(&alloc.index)).map(|alloc| alloc.id);
-        done.collect::<Vec<AllocId>>().into_iter().for_each(|id| allocs.stop(id, &mut diff));
+        allocs.stop(|alloc| memory.done.contains(&alloc.index), &mut diff);
         while allocs.active.len() > target {
-            let id = scale_down_victim(state, &allocs.active, record.current().spec_version[group]);
-            allocs.stop(id, &mut diff);
+            let id = scale_down_victim(state, record, &allocs.active);
+            allocs.stop(|alloc| alloc.id == id, &mut diff);
         }
-        migrations::advance(state, spec, &leaving, &mut allocs, &mut diff);
-        let spec_version = record.current().spec_version[group];
-        let is_complete = allocs.active.len() == target
-            && allocs.active.iter().all(|alloc| alloc.spec_version == spec_version);
-        let must_wait = !is_complete && !depends::are_met(state, record, group);
-        if must_wait {
-            diff.blocked +=
-                allocs.active.iter().filter(|alloc| alloc.spec_version != spec_version).count() as u32;
-        } else {
-            allocs.replace_older(record, group, target, |_| true, &mut diff);
-        }
+        let may_deploy = allocs.stop_outdated(state, record, group, target, &mut diff);
+        verdicts.apply(&mut allocs, &mut diff);
         let filled: BTreeSet<u32> =
             allocs.active.iter().chain(&allocs.stopping).map(|alloc| alloc.index).collect();
         let mut free = target.saturating_sub(filled.len());
@@ -116,47 +140,52 @@ impl GroupDiff {
             }
             free -= 1;
             if slot.due.is_some_and(|due| due <= state.now) {
-                diff.requests.push(SlotRequest {
-                    index: *index,
-                    avoid: Some(slot.node),
-                    prefer: None,
-                    only: None,
-                });
+                diff.requests
+                    .push(SlotRequest { avoid: Some(slot.node), ..SlotRequest::new(*index, version) });
             }
         }
-        // Then use the lowest free indexes.
+        // Then come the empty slots that have a replacement, and then the lowest free indexes.
         let is_free = |index: &u32| {
             !filled.contains(index) && !memory.done.contains(index) && !memory.failed.contains_key(index)
         };
-        for index in (0u32..).filter(is_free).take(free) {
+        let rolling: BTreeSet<u32> = allocs.replacements.iter().map(|new| new.index).collect();
+        let others = (0u32..).filter(|index| !rolling.contains(index));
+        for index in rolling.iter().copied().chain(others).filter(is_free).take(free) {
             let prefer = memory.restarts.get(&index).map(|one| one.node);
-            diff.requests.push(SlotRequest { index, avoid: None, prefer, only: None });
+            diff.requests.push(SlotRequest { prefer, ..SlotRequest::new(index, version) });
         }
+        diff.select_versions(state, record, group, may_deploy);
+        Rollout { state, record, group, allocs: &allocs, target, may_deploy }.begin(&mut diff);
         for request in &mut diff.requests {
-            request.only = volumes::node_of(record, group, request.index);
+            request.only = volumes::node_of(record, group, request.index, request.version);
+            request.avoid = request.avoid.filter(|_| request.only.is_none());
         }
         // Slots that are bound to a node are placed first.
         diff.requests.sort_by_key(|request| request.only.is_none());
-        diff.block_new_slots(state, record, group, must_wait);
-        migrations::start(state, record, group, &leaving, &allocs, &mut diff);
         diff
     }
 
-    /// If `must_wait` is set, blocks the slots that have never run.
-    pub fn block_new_slots(&mut self, state: &State, record: &JobRecord, group: &str, must_wait: bool) {
-        if must_wait {
-            let before = self.requests.len();
-            self.requests.retain(|request| depends::has_run_before(state, record, group, request.index));
-            self.blocked += (before - self.requests.len()) as u32;
-        }
+    /// Gives each empty slot its version. Blocks the slots whose version has failed, and unless `may_deploy` is
+    /// set, those that would run the current version for the first time.
+    pub fn select_versions(&mut self, state: &State, record: &JobRecord, group: &str, may_deploy: bool) {
+        let before = self.requests.len();
+        self.requests.retain_mut(|request| {
+            let Some(version) = record.slot_version(group, request.index) else { return false };
+            request.version = version.version;
+            let is_fallback = version.version != record.current().version;
+            may_deploy || is_fallback || depends::has_run_before(state, record, group, request.index)
+        });
+        self.blocked += (before - self.requests.len()) as u32;
     }
 }
 
 /// Selects the allocation to stop on a scale-down. The order is unhealthy, then outdated or draining, then
-/// most allocations on one node, then highest index.
-fn scale_down_victim(state: &State, active: &[&Alloc], spec_version: proto::ids::JobVersion) -> AllocId {
-    let is_leaving =
-        |alloc: &Alloc| alloc.spec_version != spec_version || migrations::drain_of(state, alloc).is_some();
+/// most allocations on one node, then highest index. An allocation is not outdated while the job may still be
+/// rolled back to it.
+fn scale_down_victim(state: &State, record: &JobRecord, active: &[&Alloc]) -> AllocId {
+    let current = record.current();
+    let is_outdated = |alloc: &Alloc| !current.is_run_by(alloc) && !current.deployment.keeps_fallback();
+    let is_leaving = |alloc: &Alloc| is_outdated(alloc) || state.nodes.is_draining(alloc.node);
     let is_good = |alloc: &Alloc| alloc.healthy && !is_leaving(alloc);
     let colocated =
         |alloc: &Alloc| active.iter().filter(|other| other.node == alloc.node && is_good(other)).count();

@@ -9,6 +9,7 @@ use server_core::state::{Alloc, JobRecord, State};
 
 use super::capacity::{ClusterCapacity, NodeCapacity};
 use super::reconcile::SlotRequest;
+use super::rollout::Verdicts;
 use super::rules::Rules;
 use super::{diff_of, present};
 
@@ -112,7 +113,7 @@ pub fn update_reservations(state: &State, waiting: &BTreeSet<JobKey>, before: &R
     }
     groups.sort_by_key(|(precedence, ..)| precedence.clone());
     for (_, record, group) in groups {
-        let requests = diff_of(state, record, group).requests;
+        let requests = diff_of(state, record, group, &Verdicts::of(state, record)).requests;
         if reserved.0.len() < most && !requests.is_empty() {
             let node = closest(state, record, group, &requests, &reserved);
             reserved.0.extend(node.map(|node| (node, Reservation::of(record, group, false))));
@@ -136,7 +137,7 @@ fn closest(
     reserved: &Reservations,
 ) -> Option<NodeId> {
     let spec = &record.current().job.groups[group];
-    let rules = Rules::of(state, record, group);
+    let rules = Rules::of(record, group);
     let taken: Vec<NodeId> = present(state, record, group).map(|alloc| alloc.node).collect();
     let now = ClusterCapacity::of(state);
     let then = ClusterCapacity::without(state, |alloc| will_finish(state, alloc));

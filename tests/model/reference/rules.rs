@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jobspec::expr::{Expr, NodeAttributes, Path};
-use proto::ids::NodeId;
+use proto::ids::{JobVersion, NodeId};
 use proto::model::{Eligibility, Group, Liveness, NodeIdentity};
 use server_core::state::{JobRecord, NodeRecord, State};
 
@@ -13,7 +13,7 @@ use super::reservations::Reservations;
 pub struct Rules<'s> {
     record: &'s JobRecord,
     name: String,
-    group: Group,
+    pub group: Group,
     constraints: Vec<Expr>,
     distinct: Option<Path>,
     /// Nodes where the current version failed to start.
@@ -21,11 +21,16 @@ pub struct Rules<'s> {
 }
 
 impl<'s> Rules<'s> {
-    pub fn of(_: &State, record: &'s JobRecord, group: &str) -> Self {
-        let spec = record.current().job.groups[group].as_ref().clone();
+    pub fn of(record: &'s JobRecord, group: &str) -> Self {
+        Self::of_version(record, group, record.current().version)
+    }
+
+    pub fn of_version(record: &'s JobRecord, group: &str, version: JobVersion) -> Self {
+        let spec = record.version(version).unwrap().job.groups[group].as_ref().clone();
         let constraints = spec.all_constraints().map(|text| Expr::parse(text).unwrap()).collect();
         let distinct = spec.placement.distinct.as_ref().map(|text| text.parse().unwrap());
-        let avoid = record.group(group).map(|memory| memory.avoid.clone()).unwrap_or_default();
+        let memory = record.group(group).filter(|_| version == record.current().version);
+        let avoid = memory.map(|memory| memory.avoid.clone()).unwrap_or_default();
         Self { record, name: group.to_owned(), group: spec, constraints, distinct, avoid }
     }
 

@@ -1,6 +1,6 @@
 //! Volume bindings: a slot with node-local data starts only on that node.
 
-use proto::ids::NodeId;
+use proto::ids::{JobVersion, NodeId};
 use proto::model::{Group, VolumeSource};
 use server_core::state::JobRecord;
 
@@ -16,8 +16,10 @@ pub fn has_local_data(spec: &Group) -> bool {
     has_data && !spec.kind.is_per_node()
 }
 
-/// Returns the node that a slot is bound to.
-pub fn node_of(record: &JobRecord, group: &str, index: u32) -> Option<NodeId> {
+/// Returns the node that a slot is bound to if it runs `version`.
+pub fn node_of(record: &JobRecord, group: &str, index: u32, version: JobVersion) -> Option<NodeId> {
     let allocs = record.volume_bindings.iter().find(|(name, slot, _)| *name == group && *slot == index);
-    allocs.map(|(_, _, node)| node).filter(|_| has_local_data(&record.current().job.groups[group]))
+    allocs
+        .map(|(_, _, node)| node)
+        .filter(|_| has_local_data(&record.version(version).unwrap().job.groups[group]))
 }

@@ -152,7 +152,7 @@ impl Consul {
     fn name(&self) -> String {
         match &self.topology {
             Topology::SingleServer => "here".to_owned(),
-            Topology::Client(_) => "there".to_owned(),
+            Topology::Client(_) => format!("client-{}", self.ports[2]),
             Topology::ClusterMember(number, _) => format!("server-{number}"),
         }
     }

@@ -32,17 +32,32 @@ pub fn request(
     body: &str,
     timeout: Duration,
 ) -> io::Result<Response> {
-    let end = Instant::now() + timeout;
-    let to = addr.parse().map_err(io::Error::other)?;
-    let mut stream = TcpStream::connect_timeout(&to, timeout)?;
     let bearer = if token.is_empty() { String::new() } else { format!("Authorization: Bearer {token}\r\n") };
     let head = format!(
         "{request} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\n{bearer}Content-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
+    exchange(addr, &(head + body), timeout)
+}
+
+/// Sends `GET /` with the given `Host` header, and returns the page without its final newline.
+///
+/// # Errors
+/// If the request fails, takes more than 10 seconds, or returns a status other than 200.
+pub fn page(addr: &str, host: &str) -> Result<String, String> {
+    let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    match exchange(addr, &request, Duration::from_secs(10)).map_err(|error| error.to_string())? {
+        Response { status: 200, body } => Ok(body.trim_end().to_owned()),
+        Response { status, .. } => Err(format!("status {status}")),
+    }
+}
+
+fn exchange(addr: &str, request: &str, timeout: Duration) -> io::Result<Response> {
+    let end = Instant::now() + timeout;
+    let to = addr.parse().map_err(io::Error::other)?;
+    let mut stream = TcpStream::connect_timeout(&to, timeout)?;
     stream.set_write_timeout(Some(timeout))?;
-    stream.write_all(head.as_bytes())?;
-    stream.write_all(body.as_bytes())?;
+    stream.write_all(request.as_bytes())?;
     let mut bytes = Vec::new();
     let mut buffer = [0; 16 << 10];
     loop {

@@ -1,7 +1,7 @@
 //! Job files for tests.
 
 /// Returns a service job with one task that runs a shell script. The task restarts after 100 ms, with no
-/// attempt limit.
+/// attempt limit. A new version uses the default update policy; see [`quick_updates`].
 #[must_use]
 pub fn shell(name: &str, count: u32, script: &str) -> String {
     with(
@@ -11,6 +11,12 @@ pub fn shell(name: &str, count: u32, script: &str) -> String {
         script,
         "restart: {attempts: -1, delay: 100ms, backoff: constant, jitter: 0%}",
     )
+}
+
+/// Shortens `min_healthy_time` in a job file, for tests that replace allocations but are not about the pace.
+#[must_use]
+pub fn quick_updates(job: &str) -> String {
+    format!("{job}update: {{min_healthy_time: 500ms}}\n")
 }
 
 /// Returns a batch job with one task that runs a shell script and is never retried.

@@ -25,6 +25,8 @@ pub(super) struct Layout {
     pub(super) dir: PathBuf,
     /// Four free ports per host.
     pub(super) ports: [[u16; 4]; HOSTS],
+    /// The address of each host's Consul agent, if services are registered.
+    pub(super) consul: Option<[String; HOSTS]>,
 }
 
 impl Layout {
@@ -34,6 +36,11 @@ impl Layout {
 
     pub(super) fn agent_dir(&self, host: usize) -> PathBuf {
         self.dir.join(format!("agent{host}"))
+    }
+
+    /// Returns the IP address of a host's services. Separate addresses let all hosts use the same static port.
+    pub(super) fn service_ip(host: usize) -> String {
+        format!("127.0.0.{}", host + 2)
     }
 
     /// Returns one address per host, using the port at `index`.
@@ -71,11 +78,11 @@ pub(super) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     /// Starts the daemons and waits until there is a leader and all nodes are ready.
-    pub(super) fn start(product: &'a dyn Product) -> Result<Self> {
+    pub(super) fn start(product: &'a dyn Product, consul: Option<[String; HOSTS]>) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("minijob-bench-").tempdir()?;
         // Tasks may run as another user.
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
-        let layout = Layout { dir: dir.path().to_owned(), ports: free_ports()? };
+        let layout = Layout { dir: dir.path().to_owned(), ports: free_ports()?, consul };
         let task = Task::create(dir.path())?;
         // Nomad's cgroups have fixed names. They are left alone if another Nomad has created them.
         let is_unused = |name: &PathBuf| hierarchies().all(|root| !root.join(name).exists());

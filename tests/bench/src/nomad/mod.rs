@@ -1,6 +1,7 @@
 //! Compares minijob with Nomad: three servers and three agents of each on loopback, with default settings, driven through each CLI.
 
 mod cluster;
+pub(crate) mod deployments;
 mod products;
 
 use std::time::{Duration, Instant};
@@ -81,7 +82,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         options.only.is_empty() || options.only.iter().any(|name| name == scenario.name)
     };
     for scenario in SCENARIOS.iter().filter(selected) {
-        let mut clusters = [Cluster::start(&minijob)?, Cluster::start(&nomad)?];
+        let mut clusters = [Cluster::start(&minijob, None)?, Cluster::start(&nomad, None)?];
         wait::sleep(options.duration(SETTLE))?;
         let mut values = vec![[Vec::new(), Vec::new()]; scenario.rows.len()];
         for _ in 0..if scenario.repeated { options.rounds } else { 1 } {

@@ -46,6 +46,9 @@ impl Product for Minijob {
     fn agent(&self, layout: &Layout, host: usize) -> Result<Command> {
         let mut agent = self.daemon(layout, "agent", host, &layout.agent_dir(host))?;
         agent.args(["--servers", &layout.addresses(0).join(",")]);
+        if let Some(consul) = &layout.consul {
+            agent.args(["--consul", &consul[host], "--advertise", &Layout::service_ip(host)]);
+        }
         Ok(agent)
     }
 
@@ -90,7 +93,8 @@ impl Nomad {
         Ok(output(command(&self.0).arg("version"))?.lines().next().unwrap_or_default().to_owned())
     }
 
-    fn daemon(&self, layout: &Layout, name: &str, dir: &Path, role: &str) -> Result<Command> {
+    fn daemon(&self, layout: &Layout, name: &str, host: usize, dir: &Path, role: &str) -> Result<Command> {
+        let consul = layout.consul.as_ref().map_or("127.0.0.1:8500", |all| &all[host]);
         let config = format!(
             r#"name = "{name}"
 data_dir = "{}/data"
@@ -102,6 +106,7 @@ advertise {{
   serf = "127.0.0.1"
 }}
 consul {{
+  address = "{consul}"
   auto_advertise = false
   server_auto_join = false
   client_auto_join = false
@@ -140,11 +145,13 @@ server {{
 }}
 "#
         );
-        self.daemon(layout, &format!("server{host}"), &layout.server_dir(host), &role)
+        self.daemon(layout, &format!("server{host}"), host, &layout.server_dir(host), &role)
     }
 
     fn agent(&self, layout: &Layout, host: usize) -> Result<Command> {
         let ([.., http], servers) = (layout.ports[host], layout.addresses(1));
+        let (ip, unused) =
+            (Layout::service_ip(host), if layout.consul.is_some() { "vault" } else { "consul,vault" });
         let role = format!(
             r#"ports {{
   http = {http}
@@ -153,9 +160,12 @@ client {{
   enabled = true
   servers = {servers:?}
   network_interface = "lo"
+  meta {{
+    ip = "{ip}"
+  }}
   options {{
     "driver.allowlist" = "raw_exec"
-    "fingerprint.denylist" = "env_aws,env_azure,env_digitalocean,env_gce,consul,vault"
+    "fingerprint.denylist" = "env_aws,env_azure,env_digitalocean,env_gce,{unused}"
   }}
 }}
 plugin "raw_exec" {{
@@ -165,7 +175,7 @@ plugin "raw_exec" {{
 }}
 "#
         );
-        self.daemon(layout, &format!("agent{host}"), &layout.agent_dir(host), &role)
+        self.daemon(layout, &format!("agent{host}"), host, &layout.agent_dir(host), &role)
     }
 
     fn cli(&self, layout: &Layout) -> Result<Command> {

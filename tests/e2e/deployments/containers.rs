@@ -1,0 +1,64 @@
+//! Deployments of containers. Everything runs in the Docker daemon's network namespace.
+
+use serde_json::{Value, json};
+use support::docker::{DockerDaemon, Registry};
+use support::traefik::Traefik;
+
+use super::fixtures::*;
+
+const IMAGE: &str = "e2e/box:1";
+
+fn start_site(docker: &DockerDaemon) -> Site {
+    docker.image(IMAGE, &json!({}));
+    let socket = docker.socket().to_str().expect("valid UTF-8");
+    Site::start_with(&[Traefik::WATCH, Traefik::NO_THROTTLE], &["--docker-socket", socket])
+}
+
+/// Runs the script of `job` in a container.
+fn container(job: Value, image: &str, port: Value) -> Value {
+    // A container cannot bind the address of its node.
+    let script = job["args"][1].as_str().expect("a script").replace("$MINIJOB_NODE_ADDRESS:", "");
+    let args = json!(["sh", "-c", script]);
+    let keys =
+        json!({"command": null, "image": image, "args": args, "workdir": "/tmp", "ports": {"http": port}});
+    job.routed().with(keys)
+}
+
+#[test]
+fn container_is_replaced_and_rolled_back_without_a_failed_request() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let Site { cluster, traefik, .. } = &start_site(docker);
+    let version = |job| container(job, IMAGE, json!({"to": 80}));
+    deploy(cluster, &version(web("one", 1)));
+    let load = traefik.load(HOST, "one");
+    let updated = deploy(cluster, &version(web("two", 1)));
+    assert_rolled_back(cluster, &version(crashing(1)));
+    assert_untouched(cluster, &updated);
+    assert_no_failures(load, &["one", "two"]);
+    succeed(cluster, &["stop", "web"]);
+}
+
+/// The static port makes the deployment stop first.
+#[test]
+fn image_that_cannot_be_pulled_stops_nothing() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let Site { cluster, traefik, .. } = &start_site(docker);
+    let registry = Registry::start(docker, false);
+    let version =
+        |release, image: &str| container(web(release, 1), image, json!({"static": 18081, "to": 80}));
+    let before = deploy(cluster, &version("one", IMAGE));
+    let load = traefik.load(HOST, "one");
+
+    let failed = assert_rolled_back(cluster, &version("two", &format!("{}/none:1", registry.addr())));
+    assert!(failed["failure"]["message"].to_string().contains("/none:1"), "{failed}");
+    assert_untouched(cluster, &before);
+
+    let (image, _) = registry.push(docker, IMAGE, "web:2");
+    drop(registry);
+    assert_rolled_back(cluster, &version("two", &image).with_short_deadlines());
+    assert_untouched(cluster, &before);
+    assert_no_failures(load, &["one"]);
+    succeed(cluster, &["stop", "web"]);
+}

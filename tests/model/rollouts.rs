@@ -1,0 +1,197 @@
+//! Properties of rollouts, written from `docs/design/deployments.md`.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+use proptest::strategy::ValueTree;
+use proptest::test_runner::TestRunner;
+use proto::model::{AllocState, Group, Resources, StopReason};
+use server_core::scheduler::Decision;
+use server_core::state::{Alloc, Cause, JobRecord, Role, RolloutStep, State};
+
+use crate::history::{cases, rollout_histories};
+use crate::world::World;
+
+/// Returns whether a decision hands a slot over, changes a deployment, refills a slot with an outdated version, or
+/// stops an allocation in a slot that has a replacement. The next decision may then continue the rollout.
+pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
+    let mut stopped = decision.plan.stops.iter().map(|stop| before.state.allocs.get(stop.alloc).unwrap());
+    let is_rolling =
+        |alloc: &Alloc| record_of(&before.state, alloc).replacement_of(&alloc.group, alloc.index);
+    let refills = decision.plan.items.iter().any(|item| item.fallback.is_some());
+    // A slot that still has a leaving allocation counts as busy twice in the decision that begins its replacement.
+    let retries = before.live().iter().filter(|alloc| alloc.role == Role::Leaving).any(|old| {
+        let mut placed = decision.placements.iter();
+        placed.any(|new| new.job == *old.job && *new.group == *old.group && new.index == old.index)
+    });
+    !decision.plan.steps.is_empty() || retries || refills || stopped.any(|alloc| is_rolling(alloc).is_some())
+}
+
+/// Returns whether a held replacement reached its occupant's node by score or as a fixed node. The decision then
+/// subtracts a whole allocation, although only the difference is reserved, so the next decision finds more capacity.
+pub fn overestimates_usage(after: &World) -> bool {
+    let live = after.live();
+    let mut placed = live.iter().filter(|new| new.created == after.state.revision && new.is_held());
+    placed.any(|new| {
+        !new.reason.preferred && occupant_of(&after.state, new).is_some_and(|old| old.node == new.node)
+    })
+}
+
+fn record_of<'s>(state: &'s State, alloc: &Alloc) -> &'s JobRecord {
+    state.jobs.get(&alloc.job).unwrap()
+}
+
+/// Returns the active occupant of an allocation's slot.
+fn occupant_of<'s>(state: &'s State, alloc: &Alloc) -> Option<&'s Alloc> {
+    let id = record_of(state, alloc).occupant_of(&alloc.group, alloc.index)?;
+    state.allocs.get(id).filter(|occupant| occupant.is_active())
+}
+
+/// Returns the replacements that a decision hands over.
+fn handovers<'s>(before: &'s World, decision: &Decision) -> Vec<&'s Alloc> {
+    let handovers = decision.plan.steps.iter().filter_map(|step| match step.step {
+        RolloutStep::HandOver(id) => before.state.allocs.get(id),
+        _ => None,
+    });
+    handovers.collect()
+}
+
+/// Returns the cause of a replacement that is not a canary, if its occupant is healthy.
+fn replaces_healthy(state: &State, new: &Alloc) -> Option<Cause> {
+    let replacement = new.replacement().filter(|it| !it.is_canary)?;
+    occupant_of(state, new)?.healthy.then_some(replacement.cause)
+}
+
+fn max_parallel(spec: &Group, cause: Cause) -> usize {
+    (if cause == Cause::Drain { spec.migrate.max_parallel } else { spec.update.max_parallel }) as usize
+}
+
+proptest! {
+    #![proptest_config(cases(48))]
+
+    #[test]
+    fn rollout_begins_at_most_max_parallel_replacements(history in rollout_histories()) {
+        history.play(|_, _, after| {
+            let state = &after.state;
+            for new in after.live().iter().filter(|alloc| alloc.created == state.revision) {
+                let Some(cause) = replaces_healthy(state, new) else { continue };
+                let record = record_of(state, new);
+                let all = state.active_allocs(record, &new.group);
+                let running = all.filter(|other| replaces_healthy(state, other) == Some(cause)).count();
+                let limit = max_parallel(&record.current().job.groups[&*new.group], cause);
+                prop_assert!(running <= limit, "{} is replacement {} of {}", new.name(), running, limit);
+            }
+            Ok(())
+        })?;
+    }
+
+    #[test]
+    fn occupant_stops_only_for_a_ready_replacement(history in rollout_histories()) {
+        history.play(|before, decision, _| {
+            let state = &before.state;
+            for new in handovers(before, decision) {
+                let (record, cause) = (record_of(state, new), new.replacement().unwrap().cause);
+                prop_assert!(!new.is_canary(), "{} was not promoted", new.name());
+                let Some(old) = occupant_of(state, new) else { continue };
+                let is_paused = cause == Cause::Deployment && record.current().deployment.is_paused();
+                let spec = &record.current().job.groups[&*new.group];
+                let time = if cause == Cause::Drain { spec.migrate.min_healthy_time } else { spec.update.min_healthy_time };
+                let is_proven = new.passing_since.is_some_and(|since| since.plus(time) <= state.now);
+                let is_ready = match new.is_held() {
+                    true => new.state == AllocState::Prepared,
+                    false => new.healthy && (is_proven || !old.healthy),
+                };
+                // A scale-down or a restart may stop the occupant in the same decision.
+                let stops = decision.plan.stops.iter().any(|stop| stop.alloc == old.id);
+                prop_assert!(stops || (is_ready && !is_paused), "{:?}", new);
+            }
+            Ok(())
+        })?;
+    }
+
+    #[test]
+    fn deployment_keeps_the_healthy_minimum(history in rollout_histories()) {
+        history.play(|before, decision, after| {
+            let all = handovers(before, decision);
+            for new in all.iter().filter(|new| replaces_healthy(&before.state, new) == Some(Cause::Deployment)) {
+                let record = record_of(&before.state, new);
+                let spec = &record.current().job.groups[&*new.group];
+                let in_group = |alloc: &&Alloc| alloc.job == new.job && alloc.group == new.group;
+                // Scale-downs and preemption are not limited.
+                let mut stopped = decision.plan.stops.iter().filter(|stop| stop.reason != StopReason::Abandoned);
+                if stopped.any(|stop| in_group(&before.state.allocs.get(stop.alloc).unwrap())) {
+                    continue;
+                }
+                let healthy_in = |state: &State| {
+                    let active = state.active_allocs(record_of(state, new), &new.group);
+                    active.filter(|alloc| alloc.is_occupant() && alloc.healthy).count()
+                };
+                let done = record.group(&new.group).map_or(0, |group| group.done.len());
+                // A system group has no count, but must not lose healthy allocations either.
+                let count = match spec.kind.is_per_node() {
+                    true => healthy_in(&before.state),
+                    false => (spec.count as usize).saturating_sub(done),
+                };
+                let held = all.iter().copied().filter(in_group).filter(|alloc| alloc.is_held());
+                let gap = held.map(|alloc| max_parallel(spec, alloc.replacement().unwrap().cause)).max();
+                let healthy = healthy_in(&after.state);
+                prop_assert!(healthy + gap.unwrap_or(0) >= count, "{}: {} of {} are healthy", new.name(), healthy, count);
+            }
+            Ok(())
+        })?;
+    }
+
+    #[test]
+    fn only_a_held_replacement_shares_resources(history in rollout_histories()) {
+        history.play(|_, _, after| {
+            let state = &after.state;
+            for alloc in after.live().iter().filter(|alloc| alloc.is_active()) {
+                let Some(spec) = record_of(state, alloc).spec_of(alloc) else { continue };
+                let old = alloc.previous.and_then(|id| state.allocs.get(id));
+                let old = old.filter(|old| alloc.is_held() && old.node == alloc.node);
+                let (needed, shared) = (spec.resources(), old.map(|old| old.resources).unwrap_or_default());
+                let own = Resources {
+                    cpu_millis: needed.cpu_millis.saturating_sub(shared.cpu_millis),
+                    memory_bytes: needed.memory_bytes.saturating_sub(shared.memory_bytes),
+                };
+                prop_assert_eq!(alloc.resources, own, "{}", alloc.name());
+                for port in spec.ports.values().filter_map(|port| port.number) {
+                    prop_assert_ne!(alloc.holds_port(port), old.is_some_and(|old| old.holds_port(port)));
+                }
+            }
+            Ok(())
+        })?;
+    }
+
+    #[test]
+    fn rollouts_converge(history in rollout_histories()) {
+        history.final_world().settle_healthy();
+    }
+}
+
+#[test]
+fn random_histories_exercise_rollouts() {
+    let mut runner = TestRunner::deterministic();
+    let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
+    for _ in 0..80 {
+        let history = rollout_histories().new_tree(&mut runner).unwrap().current();
+        let play = history.play(|before, decision, _| {
+            let (items, handovers) = (&decision.plan.items, handovers(before, decision));
+            let mut deployments = before.state.jobs.iter().map(|(_, record)| &record.current().deployment);
+            let begun = || items.iter().filter_map(|item| item.replacement);
+            for (name, occurs) in [
+                ("start first", handovers.iter().any(|new| !new.is_held())),
+                ("stop first", handovers.iter().any(|new| new.is_held())),
+                ("drain", begun().any(|it| it.cause == Cause::Drain)),
+                ("canary", begun().any(|it| it.is_canary)),
+                ("fallback", items.iter().any(|item| item.fallback.is_some())),
+                ("rollback", deployments.any(|deployment| deployment.rollback_of.is_some())),
+            ] {
+                *seen.entry(name).or_default() += usize::from(occurs);
+            }
+            Ok(())
+        });
+        play.unwrap();
+    }
+    assert!(seen.values().all(|count| *count >= 10), "{seen:?}");
+}

@@ -1,0 +1,121 @@
+//! Invariant: a deployment never stops a healthy allocation if that leaves fewer than `count` healthy (start
+//! first) or `count - max_parallel` (stop first). A new allocation counts once it has been healthy for
+//! `min_healthy_time`.
+//!
+//! The check uses none of the scheduler's predicates, and measures how long allocations have been healthy by
+//! itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::ids::AllocId;
+use proto::model::{Desired, Group, Order, StopReason};
+use proto::time::Timestamp;
+use server_core::state::{Alloc, JobRecord, State};
+
+use crate::group_count::present;
+use crate::invariants::{Step, ensure};
+use crate::sim::Violation;
+
+const INVARIANT: &str = "healthy_minimum";
+
+#[derive(Default)]
+pub struct HealthyMinimum {
+    /// Since when each allocation has been passing its checks without interruption.
+    passing: BTreeMap<AllocId, Timestamp>,
+    /// The orders in which healthy allocations were replaced.
+    pub seen_orders: BTreeSet<Order>,
+}
+
+impl HealthyMinimum {
+    /// `known_healthy` holds the allocations that the scheduler cannot have seen as unhealthy.
+    pub fn step(&mut self, step: &Step<'_>, known_healthy: &BTreeSet<AllocId>) -> Result<(), Violation> {
+        let passing = step.after.allocs.iter().filter(|(_, alloc)| alloc.passing_since.is_some());
+        let since = |id| self.passing.get(&id).copied().unwrap_or(step.after.now);
+        self.passing = passing.map(|(id, _)| (id, since(id))).collect();
+        for (id, old) in step.before.allocs.iter().filter(|(_, alloc)| is_serving(alloc)) {
+            let desired = step.after.allocs.get(id).map(|alloc| alloc.desired);
+            if desired == Some(Desired::Stop(StopReason::Replaced))
+                && let Some(record) = step.after.jobs.get(&old.job)
+                // Without a health gate, an allocation is stopped directly even if it has just become healthy.
+                && (record.current().deployment.is_gated() || known_healthy.contains(&id))
+            {
+                self.check_stop(step, record, old)?;
+            }
+        }
+        step.after.jobs.iter().try_for_each(|(_, record)| check_success(step, record))
+    }
+
+    fn check_stop(&mut self, step: &Step<'_>, record: &JobRecord, old: &Alloc) -> Result<(), Violation> {
+        let current = record.current();
+        let Some(group) = current.job.groups.get(&*old.group) else { return Ok(()) };
+        // Batch groups, `restart --at-once` and a change of the group's type are documented exceptions.
+        let is_same_type = record.spec_of(old).is_some_and(|spec| spec.kind == group.kind);
+        if group.kind.is_batch() || current.at_once || !is_same_type {
+            return Ok(());
+        }
+        let has_running_successor = peers(step.after, old)
+            .any(|new| new.index == old.index && new.desired == Desired::Run && new.has_started());
+        let order = if has_running_successor { Order::StartFirst } else { Order::StopFirst };
+        self.seen_orders.insert(order);
+        // A job that asks for start first never accepts fewer copies.
+        let may_dip = order == Order::StopFirst
+            && (group.update.order != Some(Order::StartFirst) || old.fence.is_some());
+        let dip = if may_dip { group.update.max_parallel as usize } else { 0 };
+        let minimum = count(step.before, record, group, old).saturating_sub(dip);
+        let counts = |alloc: &&Alloc| {
+            let is_new = current.spec_version.get(&*alloc.group) == Some(&alloc.spec_version);
+            let is_proven = |since: &Timestamp| since.plus(group.update.min_healthy_time) <= step.after.now;
+            is_serving(alloc) && (!is_new || self.passing.get(&alloc.id).is_some_and(is_proven))
+        };
+        let left: Vec<u64> = peers(step.after, old).filter(counts).map(|alloc| alloc.id.0).collect();
+        ensure(INVARIANT, left.len() >= minimum, || {
+            let (name, id) = (old.name(), old.id.0);
+            format!(
+                "stopping {name} (alloc {id}, {order:?}) leaves {left:?} healthy, but the minimum is {minimum}"
+            )
+        })
+    }
+}
+
+/// Checks that a new version of a working service becomes stable only while it has a healthy allocation. A
+/// rollback could otherwise restore a version that has never run.
+fn check_success(step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
+    let current = record.current();
+    let was_on_trial = step.before.jobs.get(&record.key).is_some_and(|before| {
+        before.current().version == current.version && before.current().deployment.keeps_fallback()
+    });
+    if !was_on_trial || !current.deployment.is_successful() {
+        return Ok(());
+    }
+    for (name, _) in current.deployment.groups.iter().filter(|(_, group)| group.healthy_at_start > 0) {
+        let is_idle =
+            current.job.groups[name].count == 0 || record.group(name).is_some_and(|it| !it.done.is_empty());
+        let mut allocs = present(step.after, record).filter(|alloc| *alloc.group == **name);
+        ensure(
+            INVARIANT,
+            is_idle || allocs.any(|alloc| is_serving(alloc) && current.is_run_by(alloc)),
+            || format!("version {} of {} is stable, but {name} does not run it", current.version, record.key),
+        )?;
+    }
+    Ok(())
+}
+
+fn is_serving(alloc: &Alloc) -> bool {
+    alloc.healthy && alloc.desired == Desired::Run && !alloc.lost
+}
+
+/// Returns the allocations of the same group that are neither terminal nor lost.
+fn peers<'s>(state: &'s State, of: &'s Alloc) -> impl Iterator<Item = &'s Alloc> {
+    let all = state.allocs.iter().map(|(_, alloc)| alloc);
+    all.filter(|alloc| alloc.job == of.job && alloc.group == of.group && !alloc.is_terminal() && !alloc.lost)
+}
+
+/// Returns the count without the slots that have completed. For a system group, this is the number of nodes
+/// that run it.
+fn count(state: &State, record: &JobRecord, group: &Group, old: &Alloc) -> usize {
+    if group.kind.is_per_node() {
+        let running = peers(state, old).filter(|alloc| alloc.is_occupant() && alloc.desired == Desired::Run);
+        return running.map(|alloc| alloc.node).collect::<BTreeSet<_>>().len();
+    }
+    (group.count as usize).saturating_sub(record.group(&old.group).map_or(0, |memory| memory.done.len()))
+}

@@ -1,0 +1,69 @@
+//! Checks that the runs reach the situations that the deployment invariants are about.
+
+use std::collections::BTreeSet;
+
+use proto::model::{DeploymentStatus, Order};
+use server_core::state::{Cause, Kind};
+
+use crate::injected_bugs::Bug;
+use crate::invariants::Step;
+use crate::sim::Sim;
+
+/// The names of the situations that a run has reached.
+#[derive(Default)]
+pub struct RolloutCoverage(BTreeSet<&'static str>);
+
+impl RolloutCoverage {
+    pub fn step(&mut self, step: &Step<'_>) {
+        for (key, before) in step.before.jobs.iter() {
+            let current = before.current();
+            if current.deployment.status != DeploymentStatus::Running || !current.deployment.is_gated() {
+                continue;
+            }
+            let Some(after) = step.after.jobs.get(key).filter(|after| !after.stopped) else { continue };
+            self.0.extend(after.version(current.version).map(|version| version.deployment.status.as_str()));
+            if matches!(step.command.kind, Kind::EstablishLeadership { .. }) {
+                self.0.insert("leader change");
+            }
+            if after.lost.len() > before.lost.len() {
+                self.0.insert("lost node");
+            }
+        }
+        for (id, before) in step.before.allocs.iter() {
+            let Some((replacement, after)) = before.replacement().zip(step.after.allocs.get(id)) else {
+                continue;
+            };
+            if replacement.is_canary && after.replacement().is_some_and(|it| !it.is_canary) {
+                self.0.insert("promotion");
+            }
+            if after.is_occupant() {
+                self.0.insert(match replacement.cause {
+                    Cause::Deployment if after.fence.is_some() && before.is_held() => "fenced handover",
+                    Cause::Deployment if after.ports.len() > before.ports.len() => "static port handover",
+                    Cause::Deployment => "handover",
+                    Cause::Drain => "drain handover",
+                    Cause::Template => "template handover",
+                });
+            }
+        }
+    }
+}
+
+#[test]
+fn simulation_reaches_every_deployment_outcome_and_both_orders() {
+    let outcomes = ["successful", "rolled back", "superseded", "failed", "paused"];
+    let interruptions = ["leader change", "lost node", "promotion"];
+    let handovers = ["fenced handover", "static port handover", "drain handover", "template handover"];
+    let mut missing: BTreeSet<&str> = outcomes.into_iter().chain(interruptions).chain(handovers).collect();
+    let mut orders = BTreeSet::from([Order::StartFirst, Order::StopFirst]);
+    for seed in 0..200 {
+        let mut sim = Sim::new(seed, Bug::None, false);
+        assert_eq!(sim.run(), None, "seed {seed}");
+        missing = &missing - &sim.invariants.rollout_coverage.0;
+        orders = &orders - &sim.invariants.healthy_minimum.seen_orders;
+        if missing.is_empty() && orders.is_empty() {
+            return;
+        }
+    }
+    panic!("200 seeds do not reach {missing:?} and {orders:?}");
+}
