@@ -50,6 +50,16 @@ groups:
       delay: 5s
       backoff: exponential
       max_delay: 10m
+    update:
+      order: stop_first
+      max_parallel: 1
+      min_healthy_time: 10s
+      healthy_deadline: 5m
+      progress_deadline: 10m
+      auto_revert: true
+      # Canaries need `order: start_first`, which a fenced group such as this one cannot use.
+      canary: 0
+      auto_promote: false
     migrate:
       max_parallel: 1
       min_healthy_time: 5s
@@ -159,6 +169,8 @@ services:
     name: pages
     task: full-container
     tags: [v1, traefik.enable=true]
+    # To give canaries other tags, if `update` has a `canary`:
+    # canary_tags: [preview]
     meta: {team: a}
     address: private
     register_in: [consul]

@@ -12,6 +12,7 @@ args: [-c, "echo $MINIJOB_ALLOC_INDEX > index.html; exec python3 -m http.server 
 ports: {http: {}}
 # Give nginx time to notice the deregistration before the backend receives its stop signal.
 shutdown_delay: 3s
+update: {min_healthy_time: 2s}
 services: [{port: http, checks: [{http: /, interval: 1s}]}]
 ---
 name: proxy
