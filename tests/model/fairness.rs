@@ -12,7 +12,7 @@ use server_core::state::{Alloc, State};
 
 use crate::history::{cases, crowded_histories};
 use crate::reference;
-use crate::rollouts::{advances_rollout, overestimates_usage};
+use crate::rollouts::advances_rollout;
 use crate::world::World;
 
 /// The minimum priority difference between a job and an allocation that it preempts.
@@ -163,7 +163,7 @@ proptest! {
     #[test]
     fn second_decision_preempts_nothing(history in crowded_histories()) {
         history.play(|before, decision, after| {
-            if advances_rollout(before, decision) || overestimates_usage(after) {
+            if advances_rollout(before, decision) {
                 return Ok(());
             }
             let again = after.decide();

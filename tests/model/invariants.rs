@@ -12,7 +12,7 @@ use server_core::state::{Alloc, JobRecord, Outcome, State, read_snapshot, write_
 use crate::generators::{NodeParams, jobs, key, nodes};
 use crate::history::{any_histories, cases, uncrowded_histories};
 use crate::reference;
-use crate::rollouts::{advances_rollout, overestimates_usage};
+use crate::rollouts::advances_rollout;
 use crate::world::World;
 
 /// Returns the value of a node attribute.
@@ -69,7 +69,7 @@ proptest! {
     #[test]
     fn second_decision_changes_nothing(history in uncrowded_histories()) {
         history.play(|before, decision, after| {
-            if advances_rollout(before, decision) || overestimates_usage(after) {
+            if advances_rollout(before, decision) {
                 return Ok(());
             }
             let again = after.decide().plan;
@@ -102,9 +102,6 @@ proptest! {
     #[test]
     fn system_group_runs_once_on_every_feasible_node(history in uncrowded_histories()) {
         history.play(|_, decision, after| {
-            if overestimates_usage(after) {
-                return Ok(());
-            }
             // A step can change the version that a node needs, so the placement may follow in the next decision.
             let has_step = |key: &JobKey| decision.plan.steps.iter().any(|step| step.job == *key);
             for (key, record) in after.state.jobs.iter().filter(|(key, record)| !record.stopped && !has_step(key)) {
@@ -138,9 +135,6 @@ proptest! {
     #[test]
     fn no_group_waits_while_a_node_fits(history in any_histories()) {
         history.play(|_, decision, after| {
-            if overestimates_usage(after) {
-                return Ok(());
-            }
             for wait in decision.plan.waits.iter().filter(|wait| wait.count > 0 && !wait.message.starts_with("waiting for")) {
                 // A slot with a volume binding waits for its node even if other nodes fit.
                 if wait.message.contains("its volumes are on") || wait.message.contains("has failed and is not started") {

@@ -27,16 +27,6 @@ pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
     !decision.plan.steps.is_empty() || retries || refills || stopped.any(|alloc| is_rolling(alloc).is_some())
 }
 
-/// Returns whether a held replacement reached its occupant's node by score or as a fixed node. The decision then
-/// subtracts a whole allocation, although only the difference is reserved, so the next decision finds more capacity.
-pub fn overestimates_usage(after: &World) -> bool {
-    let live = after.live();
-    let mut placed = live.iter().filter(|new| new.created == after.state.revision && new.is_held());
-    placed.any(|new| {
-        !new.reason.preferred && occupant_of(&after.state, new).is_some_and(|old| old.node == new.node)
-    })
-}
-
 fn record_of<'s>(state: &'s State, alloc: &Alloc) -> &'s JobRecord {
     state.jobs.get(&alloc.job).unwrap()
 }

@@ -197,7 +197,14 @@ impl Planner<'_> {
             let Some(node) = node else { return true };
             let slot = (record.key.as_ref().clone(), group.to_owned(), request.index);
             let replacement = request.replaces.map(|it| it.replacement);
-            self.add(Placement { slot, node, version: request.version, replacement }, &rules.group);
+            // On its occupant's node, a replacement on hold reserves only the difference.
+            let held = request.replaces.filter(|it| it.replacement.order == Order::StopFirst);
+            let shared = held.map(|it| state.allocs.get(it.old).unwrap()).filter(|old| old.node == node);
+            let need = shared.map(|old| capacity::beyond(&rules.group, old));
+            self.add(
+                Placement { slot, node, version: request.version, replacement },
+                need.as_ref().unwrap_or(&rules.group),
+            );
             remaining.push(node);
             false
         });

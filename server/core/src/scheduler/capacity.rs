@@ -8,7 +8,7 @@ use proto::ids::{JobKey, NodeId};
 
 use super::filter::Request;
 use super::reservation::Reservations;
-use crate::state::{NodeTable, Nodes, RowIndex, State};
+use crate::state::{Alloc, NodeTable, Nodes, RowIndex, State};
 
 /// A copy of the node table, with the static ports and reservations that this decision has used.
 pub(super) struct ProposedCapacity<'s> {
@@ -69,9 +69,16 @@ impl<'s> ProposedCapacity<'s> {
         self.ports.contains(&(node, port))
     }
 
-    /// Subtracts one allocation's resources and static ports from a node.
-    pub(super) fn take(&mut self, row_index: RowIndex, node: NodeId, request: &Request) {
-        self.table.take(row_index, request.need);
+    /// Subtracts one allocation's resources and static ports from a node, except for the resources that it
+    /// takes over from `shared`.
+    pub(super) fn take(
+        &mut self,
+        row_index: RowIndex,
+        node: NodeId,
+        request: &Request,
+        shared: Option<&Alloc>,
+    ) {
+        self.table.take(row_index, shared.map_or(request.need, |old| request.need_beyond(old)));
         self.ports.extend(request.static_ports.iter().map(|port| (node, *port)));
     }
 }

@@ -91,7 +91,9 @@ impl<'s> Placer<'_, 's> {
 
     /// Places a system allocation on its node. Returns whether it fits.
     fn place_on_fixed_node(&mut self, slot: &SlotRequest) -> bool {
-        let choice = slot.only.and_then(|node| take_node(self.state, &self.request, self.capacity, node));
+        let choice = slot.only.and_then(|node| {
+            take_node(self.state, &self.request, self.capacity, node, slot.shared_on(self.state, node))
+        });
         choice.map(|choice| self.record(slot, &Selection { choice, runner_up: None }, 1)).is_some()
     }
 
@@ -119,7 +121,9 @@ impl<'s> Placer<'_, 's> {
         let old = self.state.allocs.get(replace.old);
         let Some(old) = old.filter(|old| slot.only.is_none_or(|only| only == old.node)) else { return false };
         let request = self.request.instead_of(self.state, self.record, old, self.cache);
-        let Some(choice) = take_node(self.state, &request, self.capacity, old.node) else { return false };
+        let Some(choice) = take_node(self.state, &request, self.capacity, old.node, Some(old)) else {
+            return false;
+        };
         replace.replacement.order = Order::StopFirst;
         let slot = SlotRequest { replaces: Some(replace), prefer: Some(old.node), ..*slot };
         self.record(&slot, &Selection { choice, runner_up: None }, 1);
@@ -147,8 +151,9 @@ fn take_node(
     request: &Request,
     capacity: &mut ProposedCapacity<'_>,
     node: NodeId,
+    shared: Option<&Alloc>,
 ) -> Option<Choice> {
     let row_index = capacity.table.index_of(node).filter(|row| request.fits(state, *row, capacity))?;
-    capacity.take(row_index, node, request);
+    capacity.take(row_index, node, request, shared);
     Some(Choice::only(node, row_index))
 }

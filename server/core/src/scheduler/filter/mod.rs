@@ -79,14 +79,19 @@ impl Request {
         old: &Alloc,
         cache: &mut FeasibilityCache,
     ) -> Self {
-        let Resources { cpu_millis, memory_bytes } = old.additional(self.spec().resources());
         let others = group_allocs(state, record, &self.group).filter(|alloc| alloc.index != old.index);
         Self {
-            need: ResourceRequest { cpu_millis, memory_bytes, ..self.need },
+            need: self.need_beyond(old),
             static_ports: self.static_ports.iter().copied().filter(|port| !old.holds_port(*port)).collect(),
             constraints: Constraints::new(state, self.spec(), others, cache),
             ..self.clone()
         }
+    }
+
+    /// Returns the capacity that an allocation needs in addition to that of `old`.
+    pub(super) fn need_beyond(&self, old: &Alloc) -> ResourceRequest {
+        let Resources { cpu_millis, memory_bytes } = old.additional(self.spec().resources());
+        ResourceRequest { cpu_millis, memory_bytes, ..self.need }
     }
 
     /// Returns whether capacity is the only requirement. This is the common case and skips the per-node

@@ -16,7 +16,7 @@ mod system;
 use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, JobVersion, NodeId};
-use proto::model::{Desired, Group, StopReason};
+use proto::model::{Desired, Group, Order, StopReason};
 use proto::time::Timestamp;
 
 use super::filter::cache::FeasibilityCache;
@@ -89,6 +89,12 @@ pub(super) fn only_nodes(slot_requests: &[SlotRequest]) -> Option<BTreeSet<NodeI
 }
 
 impl SlotRequest {
+    /// Returns the occupant whose resources the allocation takes over if it is placed on `node`.
+    pub(super) fn shared_on<'s>(&self, state: &'s State, node: NodeId) -> Option<&'s Alloc> {
+        let replace = self.replaces.filter(|it| it.replacement.order == Order::StopFirst)?;
+        state.allocs.get(replace.old).filter(|old| old.node == node)
+    }
+
     const fn new(index: u32) -> Self {
         Self { index, avoid: None, prefer: None, only: None, has_data: false, fallback: None, replaces: None }
     }

@@ -146,7 +146,7 @@ impl<'s> Candidates<'s> {
             None if slot_request.only.is_some() => return None,
             None => self.take_top(request, capacity, slot_request.avoid)?,
         };
-        capacity.take(best.row_index, best.node, request);
+        capacity.take(best.row_index, best.node, request, slot_request.shared_on(self.state, best.node));
         request.constraints.record_placement(self.state, best.node);
         let values = self.domains[domain].values.clone();
         self.spreads.take(&values);
