@@ -211,6 +211,11 @@ fn pull_on_full_disk_succeeds_after_gc() {
         tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
             let (client, images) = (client(&docker).await, Images::new(Config::new(dir.path())));
             images.pull(&client, pull_request(&old)).outcome().await.expect("it fits");
+            // Docker deletes its temporary files after it has reported the pull, which frees space again.
+            support::wait::until(Duration::from_secs(30), "Docker has deleted the download", || {
+                let left = std::fs::read_dir(root.join("tmp")).map_or(0, Iterator::count);
+                if left == 0 { Ok(()) } else { Err(format!("{left} temporary files")) }
+            });
             disk.leave_free(4 << 20);
             let full =
                 images.pull(&client, pull_request(&new)).outcome().await.expect_err("the disk is full");
