@@ -161,9 +161,9 @@ impl Rollout<'_, '_> {
             replacements.iter().chain(leaving).map(|alloc| alloc.index).collect();
         rolling.extend(diff.requests.iter().filter(|it| it.replaces.is_some()).map(|it| it.index));
         let counts = |alloc: &Alloc| {
-            let is_old = !self.record.current().is_run_by(alloc) || self.state.nodes.is_draining(alloc.node);
-            let is_on_trial = self.record.current().is_judged_by(alloc);
-            (alloc.healthy && is_old && !is_on_trial) || self.is_proven(alloc, cause)
+            let is_moving = cause != Cause::Deployment && self.state.nodes.is_draining(alloc.node);
+            let is_old = !self.record.current().is_run_by(alloc) || is_moving;
+            (alloc.healthy && is_old) || self.is_proven(alloc, cause)
         };
         let settled = active.iter().filter(|alloc| counts(alloc) && !rolling.contains(&alloc.index)).count();
         let surplus = (active.len() + stopping.len()).saturating_sub(self.target);

@@ -27,6 +27,11 @@ impl<'a> GroupView<'a> {
         }
         let mut counted =
             self.active.iter().filter(|it| self.counts(state, it, Cause::Deployment, now)).count();
+        // A handover may be waiting for another occupant to prove itself.
+        let min_healthy_time = self.group.update.min_healthy_time;
+        let current = self.active.iter().filter(|alloc| self.is_current(alloc));
+        let proven_at = current.filter_map(|alloc| state.proven_at(alloc, min_healthy_time));
+        proven_at.filter(|at| *at > now).for_each(|at| diff.wake_by(at));
         let occupants = self.active.iter().chain(&self.stopping);
         let occupants: BTreeMap<u32, &'a Alloc> = occupants.map(|alloc| (alloc.index, *alloc)).collect();
         let active: BTreeSet<AllocId> = self.active.iter().map(|alloc| alloc.id).collect();
@@ -352,11 +357,11 @@ impl<'a> GroupView<'a> {
 
     /// Returns whether an occupant counts toward the healthy minimum.
     fn counts(&self, state: &State, alloc: &Alloc, cause: Cause, now: Timestamp) -> bool {
-        let is_old = [Cause::Drain, Cause::Deployment, Cause::Template]
-            .into_iter()
-            .any(|cause| state.needs_replacement(self.record, alloc, cause));
-        let is_on_trial = self.record.current().is_judged_by(alloc);
-        alloc.healthy && ((is_old && !is_on_trial) || self.is_proven(state, alloc, cause, now))
+        let needs = |cause| state.needs_replacement(self.record, alloc, cause);
+        // For a deployment, an allocation of the new version always has to prove itself.
+        let is_old = needs(Cause::Deployment)
+            || (cause != Cause::Deployment && (needs(Cause::Drain) || needs(Cause::Template)));
+        alloc.healthy && (is_old || self.is_proven(state, alloc, cause, now))
     }
 
     pub(super) fn is_proven(&self, state: &State, alloc: &Alloc, cause: Cause, now: Timestamp) -> bool {

@@ -140,3 +140,22 @@ fn unhealthy_allocations_do_not_wait_for_each_other() {
         assert_eq!(cluster.programs(), "new new", "{order:?}");
     }
 }
+
+#[test]
+fn allocation_that_has_only_just_recovered_delays_a_handover_until_it_is_proven() {
+    let job = with(web("good", 2), |group| group.update.order = Some(Order::StopFirst));
+    let mut cluster = Cluster::new(2, job);
+    let ids = cluster.ids();
+    cluster.stale = vec![ids[0]];
+    let status = cluster.next_status(cluster.world.alloc(ids[0]));
+    cluster.world.report_on(cluster.world.alloc(ids[0]).node, status);
+    cluster.world.settle();
+    cluster.sick = vec![ids[1]];
+    cluster.run(1);
+    cluster.sick.clear();
+    cluster.run(3);
+    assert_eq!(cluster.ids(), ids);
+    let state = &cluster.world.state;
+    let proven_at = cluster.world.alloc(ids[1]).passing_since.unwrap().plus(Duration::from_secs(10));
+    assert_eq!(crate::scheduler::schedule(state, &[key()], state.now).wake_at.get(&key()), Some(&proven_at));
+}
