@@ -29,8 +29,8 @@ pub struct Template {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OnChange {
-    /// Replace the group's allocations one at a time, each when the others are healthy. An allocation keeps
-    /// its old file until it is replaced.
+    /// Replace the group's allocations according to its update policy. An allocation keeps its old file until
+    /// it is replaced.
     #[default]
     Restart,
     /// Update the file and send this signal to the task.

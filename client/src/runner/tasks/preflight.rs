@@ -161,3 +161,23 @@ fn failed(step: &str, object: impl std::fmt::Display, errno: Errno) -> ExitReaso
         ),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::drivers::Bind;
+
+    #[test]
+    fn mount_point_must_exist_unless_the_executor_creates_it() {
+        let check = |target: &str| {
+            let mut start = StartSpec::new(attempt_id(AllocId(1), "web", 0), "/bin/sh", "/logs");
+            start.dirs.push("/alloc/web".into());
+            start.binds.push(Bind { source: "/etc".into(), target: target.into(), read_only: false });
+            TaskPaths { start: &start, created: Vec::new() }.check_process()
+        };
+        assert_eq!(check("/no-such-dir"), Err(failed("mount", "/no-such-dir", Errno::ENOENT)));
+        for target in ["/usr", "/tmp/new", "/alloc/web/data"] {
+            assert_eq!(check(target), Ok(()), "{target}");
+        }
+    }
+}

@@ -48,6 +48,9 @@ pub fn deployment_view(
         let mut waits = deployment.groups.keys().filter_map(|name| record.group(name)?.wait.as_ref());
         view.message.extend(waits.next().map(|wait| format!("; {}", one_line(&wait.message))));
     }
+    if deployment.is_successful() && !version.is_stable() {
+        view.message = format!("v{} was deployed with a count of 0, so it is not stable", version.version);
+    }
     view.notes = notes(state, record, version, &view);
     view
 }

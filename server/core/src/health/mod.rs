@@ -76,8 +76,8 @@ impl Cause {
 ///
 /// - Failing: a failed slot is empty, a health check fails, the Docker daemon is unreachable, or a task has
 ///   crashed and not yet recovered. A task has recovered once it has run longer than every attempt in its
-///   crash loop, or for the restart policy's `max_delay`. This is stricter than the `healthy` flag that
-///   rolling updates wait for.
+///   crash loop, or for the restart policy's `max_delay`. This is stricter than the allocation's
+///   `healthy` flag.
 /// - Waiting: some allocations cannot be placed.
 /// - Pending: other desired allocations are not healthy yet.
 /// - Stopped: a user stopped the job, even if its allocations are still shutting down.

@@ -74,8 +74,8 @@ impl Preemptions {
         }
     }
 
-    /// Returns the final preemption stops. Victims are spared if later stops, such as those of a rolling
-    /// update, free enough capacity.
+    /// Returns the final preemption stops. Victims are spared if the preemptions for later groups free
+    /// enough capacity.
     pub(super) fn into_stops(self, state: &State, capacity: &ProposedCapacity<'_>) -> Vec<PlanStop> {
         let mut stops = Vec::new();
         for preemption in &self.planned {

@@ -140,7 +140,7 @@ pub(super) fn reconcile(
     diffs
 }
 
-/// Returns whether an allocation of a removed group keeps running for now, because the group may only have been
+/// Returns whether an allocation of a removed group keeps running during the deployment, because the group may only have been
 /// renamed. It runs until the deployment has succeeded, or until its steps have if it cannot overlap with a copy.
 fn outlives_group(record: &JobRecord, alloc: &Alloc) -> bool {
     let current = record.current();

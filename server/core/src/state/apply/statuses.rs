@@ -317,7 +317,7 @@ impl State {
                 continue;
             };
             alloc.healthy = true;
-            // A rolling update waits for the replacement to become healthy.
+            // A rollout waits for the replacement to become healthy.
             changes.jobs.insert(alloc.job.as_ref().clone());
             self.stabilizing.remove(&(since, *id));
             // A handover that was decided while the occupant was unhealthy has ignored the healthy minimum.

@@ -239,6 +239,7 @@ impl Cluster {
 fn first_deployment_is_stable_only_after_the_minimum_healthy_time() {
     let mut cluster = Cluster::new(1, web("good", 0));
     assert!(cluster.record().last_stable().is_none(), "a version that ran nothing is not stable");
+    assert!(cluster.view(1).message.ends_with("not stable"));
     cluster.world.apply(Kind::StopJob { key: key(), purge: true });
     cluster.put(web("good", 2));
     cluster.run(5);
