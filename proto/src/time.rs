@@ -63,6 +63,21 @@ macro_rules! arithmetic {
 arithmetic!(Timestamp);
 arithmetic!(BootTime);
 
+impl Timestamp {
+    /// Returns how many milliseconds this time is after `other`. The result is negative if it is before.
+    #[must_use]
+    pub fn offset_from(self, other: Self) -> i64 {
+        let distance = i64::try_from(self.0.abs_diff(other.0)).unwrap_or(i64::MAX);
+        if self < other { -distance } else { distance }
+    }
+
+    /// Adds a signed number of milliseconds, saturating at both ends of the range.
+    #[must_use]
+    pub const fn shifted(self, by_ms: i64) -> Self {
+        Self(self.0.saturating_add_signed(by_ms))
+    }
+}
+
 impl fmt::Display for Timestamp {
     /// RFC 3339, UTC, with milliseconds: `2026-11-21T09:30:00.125Z`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

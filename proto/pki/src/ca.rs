@@ -21,10 +21,6 @@ use crate::member::{Member, Role};
 pub const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Remaining validity below which renewal is overdue. Renewal starts when a third remains.
 pub const EXPIRY_WARNING_THRESHOLD: Duration = Duration::from_secs(CERTIFICATE_VALIDITY.as_secs() / 6);
-/// Validity of the cluster CA. Operators rotate it explicitly.
-const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// Certificates are backdated by this much to tolerate clock skew.
-const BACKDATED: Duration = Duration::from_secs(24 * 3600);
 /// Maximum size of a certificate signing request. One for a P-256 key has 250 bytes.
 const REQUEST_BYTES: usize = 4 << 10;
 /// Maximum number of additional host names and addresses in a server certificate.
@@ -59,15 +55,16 @@ pub enum Error {
 }
 
 impl Ca {
-    /// Creates a self-signed CA that is valid for `CA_VALIDITY`. `cluster` becomes part of its common name.
+    /// Creates a self-signed CA. `cluster` becomes part of its common name. The CA never expires, because
+    /// its creator's clock may be wrong and every client stores its certificate.
     ///
     /// # Errors
     /// Returns [`Error::Generate`] if key generation or signing fails.
-    pub fn create(cluster: &str, now: Timestamp) -> Result<Self, Error> {
+    pub fn create(cluster: &str) -> Result<Self, Error> {
         let key = KeyPair::generate().map_err(Error::Generate)?;
         // The subject must differ from every member's, or TLS libraries treat the member's certificate as
         // self-signed.
-        let mut params = params(&format!("minijob CA {cluster}"), now, CA_VALIDITY);
+        let mut params = params(&format!("minijob CA {cluster}"), rcgen::date_time_ymd(9999, 12, 31));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key).map_err(Error::Generate)?.der().clone();
@@ -141,7 +138,7 @@ impl Ca {
         if request.public_key.algorithm() != &rcgen::PKCS_ECDSA_P256_SHA256 {
             return Err(Error::Request);
         }
-        let mut params = params(&member.dns(), now, CERTIFICATE_VALIDITY);
+        let mut params = params(&member.dns(), date(now.plus(CERTIFICATE_VALIDITY)));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match member.role {
             Role::Server => vec![Eku::ServerAuth, Eku::ClientAuth],
@@ -162,14 +159,15 @@ impl fmt::Debug for Ca {
     }
 }
 
-fn params(common_name: &str, now: Timestamp, validity: Duration) -> CertificateParams {
+fn params(common_name: &str, not_after: OffsetDateTime) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     // A common name is limited to 64 characters. The full name is in the subject alternative names.
     let shown: String = common_name.chars().take(64).collect();
     params.distinguished_name.push(DnType::CommonName, shown);
-    params.not_before = date(Timestamp(now.0.saturating_sub(proto::time::millis(BACKDATED))));
-    params.not_after = date(now.plus(validity));
+    // A start date that depends on the issuer's clock would lock everyone out if that clock is ahead.
+    params.not_before = OffsetDateTime::UNIX_EPOCH;
+    params.not_after = not_after;
     params
 }
 
@@ -215,7 +213,7 @@ mod tests {
 
     #[test]
     fn ca_round_trips_through_pem_and_hides_its_key() {
-        let ca = Ca::create("c1", NOW).unwrap();
+        let ca = Ca::create("c1").unwrap();
         let text = ca.secret_pem();
         let back = Ca::from_pem(&text).unwrap();
         assert_eq!((back.certificate(), back.secret_pem()), (ca.certificate(), text));
@@ -224,6 +222,8 @@ mod tests {
         let (_, parsed) = x509_parser::parse_x509_certificate(ca.certificate()).unwrap();
         assert_eq!(parsed.subject().to_string(), "CN=minijob CA c1");
         assert!(parsed.is_ca());
+        let validity = parsed.validity();
+        assert_eq!((validity.not_before.timestamp(), validity.not_after.to_datetime().year()), (0, 9999));
     }
 
     #[test]

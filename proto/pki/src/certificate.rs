@@ -6,11 +6,10 @@ use x509_parser::extensions::GeneralName;
 
 use crate::member::Member;
 
-/// The subject and validity period of a member certificate.
+/// The subject and expiry time of a member certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateInfo {
     pub member: Member,
-    pub not_before: Timestamp,
     pub expires_at: Timestamp,
 }
 
@@ -55,9 +54,15 @@ pub fn read(certificate: &[u8]) -> Result<CertificateInfo, CertificateInfoError>
     let time = |at: i64| Timestamp(u64::try_from(at).unwrap_or(0).saturating_mul(1000));
     Ok(CertificateInfo {
         member: Member { role, name: name.to_owned(), id },
-        not_before: time(validity.not_before.timestamp()),
         expires_at: time(validity.not_after.timestamp()),
     })
+}
+
+/// Returns whether two certificates (DER) are for the same public key. False if either is unreadable.
+#[must_use]
+pub fn have_same_key(one: &[u8], other: &[u8]) -> bool {
+    let key = |der| Some(x509_parser::parse_x509_certificate(der).ok()?.1.public_key().raw.to_vec());
+    key(one).is_some_and(|one| Some(one) == key(other))
 }
 
 fn names<'c>(parsed: &'c X509Certificate<'_>) -> Result<&'c [GeneralName<'c>], CertificateInfoError> {
@@ -102,7 +107,6 @@ mod tests {
         assert_eq!(identity.member, agent);
         assert_eq!(&identity, issued.info());
         assert_eq!(identity.expires_at, testing::NOW.plus(crate::ca::CERTIFICATE_VALIDITY));
-        assert!(identity.not_before < testing::NOW);
     }
 
     #[test]

@@ -151,6 +151,27 @@ pub async fn renew(addr: &str, credentials: &Credentials) -> Result<(Identity, T
     timeout(REQUEST_TIMEOUT, renewal).await.unwrap_or_else(|_| Err(timed_out(addr)))
 }
 
+/// Gets a new certificate for the key of an agent's expired certificate. `trust` verifies the server.
+///
+/// # Errors
+/// Fails like [`renew`]. The server refuses an agent that was really absent for longer than a certificate
+/// lasts.
+pub async fn renew_expired(addr: &str, expired: &Identity, trust: Trust) -> Result<(Identity, Trust), Error> {
+    let renewal = async {
+        let pending = PendingIdentity::for_key_of(expired).map_err(Error::Identity)?;
+        let stream = dial(addr, &Credentials::for_client(trust).connector(ExpectedServer::default())).await?;
+        let request = v1::RenewExpiredRequest {
+            request: pending.request().to_vec().into(),
+            certificate: expired.certificate().to_vec().into(),
+        };
+        let answer = client(addr, stream).await?.renew_expired(request).await;
+        let answer = answer.map_err(|status| status_error(addr, &status))?.into_inner();
+        let identity = pending.with_certificate(answer.certificate.to_vec()).map_err(Error::Identity)?;
+        Ok((identity, Trust::from_pem(&answer.trust).map_err(Error::Trust)?))
+    };
+    timeout(REQUEST_TIMEOUT, renewal).await.unwrap_or_else(|_| Err(timed_out(addr)))
+}
+
 async fn dial(addr: &str, connector: &Connector) -> Result<TlsStream<TcpStream>, Error> {
     connector.dial(addr).await.map_err(|error| connection_error(addr, &error))
 }

@@ -45,7 +45,18 @@ impl PendingIdentity {
     /// # Errors
     /// Returns [`Error::Generate`] if key generation or signing fails.
     pub fn new() -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(Error::Generate)?;
+        Self::with_key(KeyPair::generate().map_err(Error::Generate)?)
+    }
+
+    /// Creates a signing request for the key of an existing identity.
+    ///
+    /// # Errors
+    /// Returns [`Error::Generate`] if the key cannot sign the request.
+    pub fn for_key_of(identity: &Identity) -> Result<Self, Error> {
+        Self::with_key(KeyPair::try_from(identity.key.as_slice()).map_err(Error::Generate)?)
+    }
+
+    fn with_key(key: KeyPair) -> Result<Self, Error> {
         let mut params = CertificateParams::default();
         // The subject is empty, because the member's name is sent and authenticated separately.
         params.distinguished_name = rcgen::DistinguishedName::new();

@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use proto::time::{Timestamp, millis};
 
+use crate::ca::CERTIFICATE_VALIDITY;
 use crate::certificate::CertificateInfo;
 
 /// Longest sleep before the clock is read again, so that a clock change is noticed.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum delay before a failed renewal is retried.
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
 /// Minimum delay before a failed renewal is retried.
 pub const MIN_RETRY_DELAY: Duration = Duration::from_secs(60);
 
@@ -18,28 +21,27 @@ pub enum Renewal {
     Fresh(Duration),
     /// Renew with the current certificate. On failure, retry after this time.
     Due(Duration),
-    /// The certificate has expired, so enroll again with the cluster key. On failure, retry after this time.
+    /// The certificate has expired and no longer authenticates a renewal. On failure, retry after this time.
     Expired(Duration),
 }
 
 /// Returns the renewal state of a certificate.
 ///
-/// Renewal is due after two thirds of the validity period. `seed` is a per-member number that brings this
-/// forward by up to a twelfth of the period, so that members that enrolled together do not renew together. If
-/// the clock is before the start of the period, nothing is due. The returned delay is at most
-/// `CLOCK_CHECK_INTERVAL`.
+/// Renewal is due when a third of [`CERTIFICATE_VALIDITY`] remains. `seed` is a per-member number that brings
+/// this forward by up to a twelfth, so that members that enrolled together do not renew together.
+///
+/// A certificate that seems to last too long is kept. The local clock may be behind, and a replacement that
+/// this clock dates would be expired for everyone else.
 #[must_use]
 pub fn decide(identity: &CertificateInfo, now: Timestamp, seed: u64) -> Renewal {
-    let validity = identity.expires_at.since(identity.not_before);
     let remaining = identity.expires_at.since(now);
     if remaining.is_zero() {
         return Renewal::Expired(MIN_RETRY_DELAY);
     }
-    let jitter = Duration::from_millis(seed % (millis(validity / 12) + 1));
-    let due_at = identity.not_before.plus(validity * 2 / 3 - jitter);
-    let wait = due_at.since(now);
+    let jitter = Duration::from_millis(seed % (millis(CERTIFICATE_VALIDITY / 12) + 1));
+    let wait = remaining.saturating_sub(CERTIFICATE_VALIDITY / 3 + jitter);
     if wait.is_zero() {
-        return Renewal::Due((remaining / 20).clamp(MIN_RETRY_DELAY, CLOCK_CHECK_INTERVAL));
+        return Renewal::Due((remaining / 20).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY));
     }
     Renewal::Fresh(wait.min(CLOCK_CHECK_INTERVAL))
 }
@@ -54,7 +56,7 @@ mod tests {
 
     fn at(day: u32, seed: u64) -> Renewal {
         let member = Member { role: Role::Agent, name: "a".into(), id: 1 };
-        let identity = CertificateInfo { member, not_before: BEGIN, expires_at: BEGIN.plus(DAY * 30) };
+        let identity = CertificateInfo { member, expires_at: BEGIN.plus(DAY * 30) };
         decide(&identity, BEGIN.plus(DAY * day), seed)
     }
 
@@ -62,8 +64,8 @@ mod tests {
     fn renewal_is_due_in_last_third_of_validity() {
         assert_eq!(at(1, 0), Renewal::Fresh(CLOCK_CHECK_INTERVAL));
         assert_eq!(at(19, 0), Renewal::Fresh(CLOCK_CHECK_INTERVAL));
-        assert_eq!(at(20, 0), Renewal::Due(CLOCK_CHECK_INTERVAL));
-        assert_eq!(at(29, 0), Renewal::Due(CLOCK_CHECK_INTERVAL));
+        assert_eq!(at(20, 0), Renewal::Due(MAX_RETRY_DELAY));
+        assert_eq!(at(29, 0), Renewal::Due(MAX_RETRY_DELAY));
         assert_eq!(at(30, 0), Renewal::Expired(MIN_RETRY_DELAY));
         assert_eq!(at(300, 0), Renewal::Expired(MIN_RETRY_DELAY));
     }
@@ -80,9 +82,9 @@ mod tests {
     }
 
     #[test]
-    fn clock_before_validity_triggers_no_renewal() {
+    fn clock_that_is_behind_triggers_no_renewal() {
         let member = Member { role: Role::Agent, name: "a".into(), id: 1 };
-        let identity = CertificateInfo { member, not_before: BEGIN, expires_at: BEGIN.plus(DAY * 30) };
+        let identity = CertificateInfo { member, expires_at: BEGIN.plus(DAY * 30) };
         for wrong in [Timestamp(0), Timestamp(BEGIN.0 - 1)] {
             assert_eq!(decide(&identity, wrong, 0), Renewal::Fresh(CLOCK_CHECK_INTERVAL));
         }
@@ -91,11 +93,11 @@ mod tests {
     #[test]
     fn retry_delay_shrinks_near_expiry() {
         let member = Member { role: Role::Agent, name: "a".into(), id: 1 };
-        let identity = CertificateInfo { member, not_before: BEGIN, expires_at: BEGIN.plus(DAY * 30) };
+        let identity = CertificateInfo { member, expires_at: BEGIN.plus(DAY * 30) };
         let left = |left: Duration| {
             decide(&identity, Timestamp(identity.expires_at.0 - proto::time::millis(left)), 0)
         };
-        assert_eq!(left(DAY), Renewal::Due(CLOCK_CHECK_INTERVAL));
+        assert_eq!(left(DAY), Renewal::Due(MAX_RETRY_DELAY));
         assert_eq!(left(Duration::from_secs(7200)), Renewal::Due(Duration::from_secs(360)));
         assert_eq!(left(Duration::from_secs(10)), Renewal::Due(MIN_RETRY_DELAY));
     }

@@ -11,7 +11,7 @@ use crate::tls::{Credentials, Trust};
 pub(crate) const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
 pub(crate) fn ca() -> Ca {
-    Ca::create("test", NOW).unwrap()
+    Ca::create("test").unwrap()
 }
 
 pub(crate) fn member(role: Role, name: &str, id: u64) -> Member {

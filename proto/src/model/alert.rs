@@ -53,12 +53,16 @@ kinds! {
     Stopped = "stopped", Info;
     /// A test notification for a channel.
     Test = "test", Info;
+    /// An allocation has not become healthy within its `healthy_deadline`, although nothing fails.
+    StartOverdue = "start_overdue", Warning;
     /// A task's health checks are failing.
     CheckFailing = "check_failing", Warning;
     /// A task failed and will be restarted.
     TaskFailed = "task_failed", Warning;
     /// A task ran out of memory and was killed by the kernel.
     OutOfMemory = "oom", Warning;
+    /// A group of a service has no healthy allocation.
+    JobDown = "job_down", Critical;
     /// A task is failing repeatedly.
     CrashLoop = "crash_loop", Critical;
     /// An allocation cannot be placed on any node.
@@ -73,6 +77,8 @@ kinds! {
     RolloutHalted = "rollout_halted", Warning;
     /// A monitored container or systemd unit that minijob does not manage is down.
     ExternalServiceDown = "external_service_down", Warning;
+    /// An agent reports a problem, such as an unreachable registry or a template that no longer renders.
+    NodeCondition = "node_condition", Warning;
     /// A node stopped sending heartbeats.
     NodeLost = "node_lost", Critical;
     /// Many nodes were lost at once, so rescheduling is paused.
@@ -87,6 +93,8 @@ kinds! {
     SnapshotOverdue = "snapshot_overdue", Warning;
     /// A server's certificate expires soon and has not been renewed.
     CertificateExpiring = "certificate_expiring", Critical;
+    /// The clock of a server or a node differs from the clocks of the other members.
+    ClockSkew = "clock_skew", Warning;
     /// Notifications cannot be delivered to a channel.
     ChannelDown = "channel_down", Critical;
 }
@@ -120,8 +128,10 @@ pub struct Alert {
     pub id: u64,
     /// The affected object, such as `job default/web` or `node n2`. A subject has at most one active alert.
     pub subject: String,
-    /// The most serious kind that the alert has had so far.
+    /// The kind of the cause that `summary` describes: the most serious one, or the one that a notification
+    /// reports.
     pub kind: AlertKind,
+    /// The highest severity among the current causes.
     pub severity: Severity,
     /// The job's namespace. Absent if the alert is not about a job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -151,9 +161,19 @@ pub struct Alert {
     /// A command that shows more details.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub next: String,
+    /// The current and recent causes, by an ID that stays the same for as long as the cause does.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub causes: BTreeMap<String, AlertCause>,
+    /// Number of notifications that reported a new cause, including the first one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub updates: u32,
+    /// The severity at the last notification. In a notification, the severity at the one before it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notified_severity: Option<Severity>,
     /// Number of notifications sent. Zero if all have been delayed or suppressed so far.
     #[serde(default)]
     pub notification_count: u32,
+    /// The start of the reminder and escalation schedules. They start over when an acknowledgment ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_notified_at: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -164,11 +184,46 @@ pub struct Alert {
     /// Whether the alert was escalated because nobody acknowledged it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub escalated: bool,
+    /// Present while every cause is acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<Acknowledgment>,
     /// When the alert was resolved. Absent while it is active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
+}
+
+/// One thing that is or was wrong during an alert, with its notification state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AlertCause {
+    pub kind: AlertKind,
+    pub severity: Severity,
+    /// One-line description.
+    pub summary: String,
+    /// When the cause last began.
+    pub since: Timestamp,
+    /// When the cause ended. Absent while it lasts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended: Option<Timestamp>,
+    /// Whether the subject has been free of all problems since the cause ended.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub recovered: bool,
+    /// Whether the cause interrupts a service. Its return is then reported however briefly it lasts.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub outage: bool,
+    /// Whether the cause returned after a recovery, and that has not been reported yet.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub returned: bool,
+    /// Number of returns that were reported.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repeats: u32,
+    /// The channels that the rules select for the cause.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub channels: BTreeSet<String>,
+    /// The channels that were notified of the cause.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub notified: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub acknowledged: bool,
 }
 
 /// The acknowledgment of an alert.
@@ -193,9 +248,9 @@ pub struct Mute {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// The alerts started firing.
+    /// The alerts started firing, or have a new cause.
     Firing,
-    /// The alerts became more serious.
+    /// The alerts have a new cause that is more serious than the earlier ones.
     SeverityRaised,
     /// A reminder that the alerts are still active.
     Repeat,

@@ -1,5 +1,6 @@
 //! The desired and observed state of an allocation, which is one placed instance of a group.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -31,9 +32,12 @@ pub enum StopReason {
     Replaced,
     /// The node was lost and reconnected after a replacement had been placed.
     NodeLost,
+    /// The lost allocation that this one replaced is back, and the group has `on_return: keep_original`.
+    OriginalReturned,
     /// An operator requested a restart.
     Restarted,
-    /// The allocation belongs to a system job, and its node no longer qualifies for the job.
+    /// The node of a system allocation no longer qualifies for the job, or a node condition keeps the
+    /// allocation from ever starting.
     NodeUnsuitable,
     /// A higher-priority job needs the allocation's resources.
     Preempted,
@@ -262,6 +266,17 @@ pub struct AllocStatus {
     pub state: AllocState,
     /// Sorted by task name.
     pub tasks: Vec<TaskStatus>,
+    /// Host ports by name, including the dynamic ones that the agent chose. A port that is missing here keeps
+    /// its last reported number.
+    pub ports: BTreeMap<String, u16>,
+}
+
+impl AllocStatus {
+    /// Creates a status that reports no ports.
+    #[must_use]
+    pub const fn new(id: AllocId, seq: u64, state: AllocState, tasks: Vec<TaskStatus>) -> Self {
+        Self { id, seq, state, tasks, ports: BTreeMap::new() }
+    }
 }
 
 mod as_millis {

@@ -79,6 +79,8 @@ kinds! {
     AllocUnknown = "alloc_unknown", 17;
     /// An operator restarted a slot whose allocation was terminal.
     AllocRestarted = "alloc_restarted", 18;
+    /// A lost allocation kept running, or completed, after it had been replaced.
+    AllocDuplicate = "alloc_duplicate", 19;
     /// A task attempt started.
     TaskStarted = "task_started", 20;
     /// A task exited or was killed.
@@ -131,6 +133,8 @@ kinds! {
     ChannelDown = "channel_down", 54;
     /// A notification channel recovered.
     ChannelUp = "channel_up", 55;
+    /// The cluster's time was moved to follow the wall clock of the leader.
+    ClockStepped = "clock_stepped", 59;
     /// An operator restored the cluster state from a snapshot.
     StateRestored = "state_restored", 60;
 }

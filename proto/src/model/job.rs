@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::{is_default, optional_millis};
 use super::{
-    Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, Placement, Port, Program,
+    Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, OnLoss, Placement, Port, Program,
     Reschedule, Resources, Restart, Service, Task, Update, Volume, VolumeSource,
 };
 pub use crate::ids::DEFAULT_NAMESPACE;
@@ -79,6 +79,9 @@ pub struct Group {
     /// `stop_after`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub singleton: bool,
+    /// The job file's `disconnect.replace` and `disconnect.on_return`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub on_loss: OnLoss,
     /// The group's services and their health checks.
     #[serde(default, skip_serializing_if = "is_default")]
     pub services: Vec<Service>,
@@ -139,6 +142,7 @@ impl Group {
             migrate: Migrate::default(),
             stop_after: None,
             singleton: false,
+            on_loss: OnLoss::default(),
             services: Vec::new(),
             shutdown_delay: None,
         }
@@ -150,17 +154,27 @@ impl Group {
         self.kind.is_per_node() || index < self.count
     }
 
+    /// Added to a singleton's default fence, so that the failure of the leader does not stop it.
+    /// `docs/design/fencing.md` derives the value.
+    const FAILOVER_MARGIN: Duration = Duration::from_secs(6);
+
     /// Returns the fence timeout of the group's allocations, or `None` if they are not fenced. A singleton
-    /// defaults to `node_timeout`.
+    /// defaults to `node_timeout` plus six seconds for a change of the leader.
     #[must_use]
     pub fn fence(&self, node_timeout: Duration) -> Option<Duration> {
-        self.stop_after.or_else(|| self.singleton.then_some(node_timeout))
+        self.stop_after.or_else(|| self.singleton.then(|| node_timeout.saturating_add(Self::FAILOVER_MARGIN)))
     }
 
     /// Returns whether the group's allocations are fenced.
     #[must_use]
     pub const fn has_fence(&self) -> bool {
         self.singleton || self.stop_after.is_some()
+    }
+
+    /// Returns whether this is a batch group whose interrupted allocations are not run again.
+    #[must_use]
+    pub fn runs_at_most_once(&self) -> bool {
+        self.kind.is_batch() && self.on_loss == OnLoss::Wait
     }
 
     /// Returns the total resources that one allocation reserves.
@@ -236,15 +250,19 @@ impl Group {
         ports.filter(move |(name, _)| self.listener(name) == Some(task))
     }
 
-    /// Returns the restart policy of `task`, which defaults to the group's policy.
+    /// Returns the restart policy of `task`, which defaults to the group's policy. A poststop task without a
+    /// policy of its own runs once, because stops, drains and deployments wait for it.
     #[must_use]
     pub fn restart_of(&self, task: &str) -> &Restart {
-        self.tasks.get(task).and_then(|task| task.restart.as_ref()).unwrap_or(&self.restart)
+        const ONCE: Restart = Restart { on: super::RestartOn::Never, ..Restart::SERVICE };
+        let Some(task) = self.tasks.get(task) else { return &self.restart };
+        let default = if task.lifecycle == super::Lifecycle::Poststop { &ONCE } else { &self.restart };
+        task.restart.as_ref().unwrap_or(default)
     }
 
     /// Returns whether a change to `other` can be applied without replacing running allocations. This is the
     /// case if the groups differ only in count, restart, reschedule, update, migrate, dependencies, services,
-    /// `shutdown_delay`, logs or the `shared` flag of volumes.
+    /// `shutdown_delay`, `on_loss`, logs or the `shared` flag of volumes.
     #[must_use]
     pub fn can_update_in_place(&self, other: &Self) -> bool {
         let only_logs_differ = |mine: &Task, theirs: &Task| {

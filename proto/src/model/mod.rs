@@ -30,7 +30,8 @@ pub use alloc::{AllocState, AllocStatus, Desired, ExitReason, StopReason, TaskEx
 
 pub use after::After;
 pub use alert::{
-    ALERT_TAIL_BYTES, ALERTS_PER_MESSAGE, Acknowledgment, Action, Alert, AlertKind, JobAlerts, Message, Mute,
+    ALERT_TAIL_BYTES, ALERTS_PER_MESSAGE, Acknowledgment, Action, Alert, AlertCause, AlertKind, JobAlerts,
+    Message, Mute,
 };
 pub use check_result::{CheckResult, CheckStatus};
 pub use container::{Auth, Container, Healthcheck, Logging, Network, Pull};
@@ -42,10 +43,10 @@ pub use image::{DEFAULT_REGISTRY, ImageName};
 pub use isolation::{CAPABILITIES, Confinement, Isolate, Limits, RLIMITS, Rlimit};
 pub use job::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job};
 pub use job_type::JobType;
-pub use monitored::{MonitoredKind, MonitoredResource, MonitoredState};
+pub use monitored::{BlockedStarts, MonitoredKind, MonitoredResource, MonitoredState};
 pub use node::{Eligibility, Liveness, NodeIdentity};
 pub use placement::{Affinity, DEFAULT_WEIGHT, Placement, Spread};
-pub use policy::{Backoff, Interval, Migrate, OnExhausted, Reschedule, Restart, RestartOn};
+pub use policy::{Backoff, Interval, Migrate, OnExhausted, OnLoss, Reschedule, Restart, RestartOn};
 pub use port::{Port, Protocol};
 pub use resources::Resources;
 pub use service::{Check, CheckRestart, HttpProbe, Initial, OnDown, Probe, Service};

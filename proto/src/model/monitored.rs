@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ids::AllocId;
 use crate::time::Timestamp;
 
 /// An unmanaged container or systemd unit, or a node condition such as a full disk.
@@ -17,6 +18,22 @@ pub struct MonitoredResource {
     pub message: String,
     /// When the resource entered this state.
     pub since: Timestamp,
+    /// The tasks that cannot start on the node while this condition lasts. The node gets no such work.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocks: Option<BlockedStarts>,
+    /// The allocations that this condition affects. The status of their jobs shows the condition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allocs: Vec<AllocId>,
+}
+
+/// The tasks that a node condition prevents from starting. A later variant includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BlockedStarts {
+    /// Containers cannot start, but processes can.
+    Containers,
+    /// No task can start.
+    All,
 }
 
 /// The kind of a monitored resource.
@@ -31,19 +48,44 @@ pub enum MonitoredKind {
     Disk,
     /// The agent's certificate. Reported only while its renewal is long overdue.
     Certificate,
+    /// Any other problem that the agent detects, such as an unreachable registry. Reported only while it lasts.
+    Agent,
 }
 
 impl MonitoredResource {
+    /// Creates a resource that blocks no starts and affects no allocation.
+    #[must_use]
+    pub const fn new(
+        kind: MonitoredKind,
+        name: String,
+        state: MonitoredState,
+        message: String,
+        since: Timestamp,
+    ) -> Self {
+        Self { kind, name, state, message, since, blocks: None, allocs: Vec::new() }
+    }
+
+    /// Returns the message, and its consequence for scheduling if there is one.
+    #[must_use]
+    pub fn reason(&self) -> String {
+        match self.blocks {
+            None => self.message.clone(),
+            Some(BlockedStarts::Containers) => format!("{}; the node gets no new containers", self.message),
+            Some(BlockedStarts::All) => format!("{}; the node gets no new work", self.message),
+        }
+    }
+
     /// Describes the problem with this resource on the node named `node`.
     #[must_use]
     pub fn down_message(&self, node: &str) -> String {
-        let Self { kind, name, message, .. } = self;
+        let (Self { kind, name, .. }, message) = (self, self.reason());
         match kind {
             MonitoredKind::Container | MonitoredKind::Unit => {
                 format!("{} {name} on {node} is down: {message}", kind.as_str())
             }
             MonitoredKind::Disk => format!("disk {name} on {node}: {message}"),
             MonitoredKind::Certificate => format!("the certificate of node {node} {message}"),
+            MonitoredKind::Agent => format!("{name} on {node}: {message}"),
         }
     }
 
@@ -55,8 +97,12 @@ impl MonitoredResource {
             MonitoredKind::Container | MonitoredKind::Unit => {
                 format!("{} {name} on {node} is running again", kind.as_str())
             }
+            MonitoredKind::Disk if !self.message.contains("full") => {
+                format!("disk {name} on {node} works again")
+            }
             MonitoredKind::Disk => format!("disk {name} on {node} has free space again"),
             MonitoredKind::Certificate => format!("the certificate of node {node} was renewed"),
+            MonitoredKind::Agent => format!("{name} on {node}: the problem has ended"),
         }
     }
 }
@@ -81,13 +127,14 @@ impl MonitoredKind {
             Self::Unit => "unit",
             Self::Disk => "disk",
             Self::Certificate => "certificate",
+            Self::Agent => "agent",
         }
     }
 
     /// Returns whether this is a node condition, which is reported only while there is a problem.
     #[must_use]
     pub const fn is_node_condition(self) -> bool {
-        matches!(self, Self::Disk | Self::Certificate)
+        matches!(self, Self::Disk | Self::Certificate | Self::Agent)
     }
 }
 

@@ -35,6 +35,22 @@ pub struct NodeIdentity {
     pub leaving: Option<Duration>,
 }
 
+impl NodeIdentity {
+    /// The attribute that lists the agent's service registries, separated by commas. Absent if it has none.
+    pub const REGISTRIES: &'static str = "registries";
+    /// The attribute that holds the name of the agent's executor, a space, and the path of its data directory.
+    /// A copied or recreated data directory has another executor name.
+    pub const EXECUTOR: &'static str = "executor";
+
+    /// Returns whether both identities have the same boot and the same executor name. Only then does the agent
+    /// of one see the tasks that the agent of the other has started.
+    #[must_use]
+    pub fn has_executor_of(&self, other: &Self) -> bool {
+        let names = [self, other].map(|it| it.attributes.get(Self::EXECUTOR)?.split(' ').next());
+        self.boot_id == other.boot_id && names[0] == names[1]
+    }
+}
+
 /// Whether a node is alive. Only the leader's lease tracking changes this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]

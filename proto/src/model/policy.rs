@@ -128,6 +128,25 @@ impl Reschedule {
     }
 }
 
+/// What the servers do with the allocations of a lost node, which may still be running there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnLoss {
+    /// Replace the allocation, and stop the original if its node returns.
+    #[default]
+    KeepReplacement,
+    /// Replace the allocation, and stop the replacement if the original returns in working order.
+    KeepOriginal,
+    /// Leave the slot empty until the node returns or an operator intervenes.
+    Wait,
+}
+
+impl OnLoss {
+    /// The values of `disconnect.on_return` in job files.
+    pub const ON_RETURN: [(&'static str, Self); 2] =
+        [("keep_replacement", Self::KeepReplacement), ("keep_original", Self::KeepOriginal)];
+}
+
 /// Controls how quickly a group's allocations migrate off a draining node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Migrate {

@@ -9,7 +9,7 @@ use super::encoding::is_default;
 /// A node port that is reserved for a group, for both TCP and UDP.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Port {
-    /// A static port number. If `None`, the server assigns a free port from 20000 to 32000.
+    /// A static port number. If `None`, the agent chooses a free port from 20000 to 32000.
     #[serde(default, skip_serializing_if = "is_default")]
     pub number: Option<u16>,
     /// The port inside the container. Defaults to the node port.
@@ -35,7 +35,7 @@ pub enum Protocol {
 }
 
 impl Port {
-    /// A port whose number the server assigns.
+    /// A port whose number the agent chooses.
     pub const DYNAMIC: Self = Self { number: None, to: None, protocol: Protocol::Tcp, address: None };
 
     /// Returns a port with a static number.

@@ -216,14 +216,15 @@ impl Service {
 
     /// Human-readable rule for `meta` keys. It matches Consul's rule and excludes the prefix that the agent
     /// reserves.
-    pub const META_KEY_RULE: &str = "letters, digits, `_` and `-`, not starting with `minijob_`";
+    pub const META_KEY_RULE: &str = "letters, digits, `_` and `-`, not starting with `minijob_` or `consul-`";
 
     /// Returns whether registries accept this `meta` key and value.
     #[must_use]
     pub fn is_valid_meta(key: &str, value: &str) -> bool {
         let fits = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
         let is_key = !key.is_empty() && key.len() <= SERVICE_META_KEY_BYTES && key.chars().all(fits);
-        is_key && !key.starts_with("minijob_") && value.len() <= SERVICE_META_BYTES
+        let is_reserved = key.starts_with("minijob_") || key.starts_with("consul-");
+        is_key && !is_reserved && value.len() <= SERVICE_META_BYTES
     }
 }
 

@@ -20,7 +20,7 @@ pub struct MemberView {
     pub name: String,
     /// Whether the member is revoked.
     pub revoked: bool,
-    /// When the revocation entry is removed, because all of the member's certificates will have expired.
+    /// When the member's certificates will have expired. The entry may be removed after that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked_until: Option<Timestamp>,
 }

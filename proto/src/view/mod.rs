@@ -109,6 +109,9 @@ pub struct JobStatus {
     /// If the current version is an automatic rollback: the deployment that failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<DeploymentView>,
+    /// The node conditions that affect the job, such as an unreachable registry.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Groups by name.
     pub groups: BTreeMap<String, GroupStatus>,
     /// Live allocations first, then sorted by group, index and age.

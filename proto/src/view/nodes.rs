@@ -132,4 +132,8 @@ pub struct ServerView {
     /// server has no certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_expires_at: Option<Timestamp>,
+    /// Milliseconds by which the server's clock is ahead of the queried server's, negative if it is behind.
+    /// Differences within the round-trip time count as 0. Absent if the server did not respond.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock_offset_ms: Option<i64>,
 }

@@ -21,6 +21,7 @@ pub fn to_wire(status: &AllocStatus) -> v1::AllocStatus {
         seq: status.seq,
         state: state_to_wire(status.state).into(),
         tasks: status.tasks.iter().map(task_to_wire).collect(),
+        ports: status.ports.iter().map(|(name, port)| (name.clone(), u32::from(*port))).collect(),
     }
 }
 
@@ -29,11 +30,13 @@ pub fn to_wire(status: &AllocStatus) -> v1::AllocStatus {
 /// # Errors
 /// [`BadMessage`] for the first invalid field.
 pub fn from_wire(status: v1::AllocStatus) -> Result<AllocStatus, BadMessage> {
+    let port = |(name, port)| Ok((name, u16::try_from(port).map_err(|_| BadMessage { field: "ports" })?));
     Ok(AllocStatus {
         id: AllocId(status.id),
         seq: status.seq,
         state: state_from_wire(status.state)?,
         tasks: status.tasks.into_iter().map(task_from_wire).collect::<Result<_, _>>()?,
+        ports: status.ports.into_iter().map(port).collect::<Result<_, BadMessage>>()?,
     })
 }
 

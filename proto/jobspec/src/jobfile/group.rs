@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::model::{Condition, Group, JobType, Task, Update};
+use proto::model::{Condition, Group, JobType, OnLoss, Task, Update};
 use proto::units::show_duration;
 
-use super::emit::YamlWriter;
+use super::emit::{YamlWriter, keyword_for};
 use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text, Time};
-use super::keys::{Key, Level, NONE, Shape, integer, key, unsupported};
+use super::keys::{Key, Level, NONE, Shape, integer, key};
 use super::scope::Scope;
 use super::table::Table;
 use super::{depends, files, placement, ports, restart, services, task, update};
@@ -66,7 +66,7 @@ pub(super) const GROUP_KEYS: &[Key] = &[
     key(
         "singleton",
         Bool,
-        "Never run two copies of the allocation at once; a disconnected node stops it after `disconnect.stop_after`, or when its lease expires",
+        "Never run two copies of the allocation at once; a disconnected node stops it after `disconnect.stop_after`, or after 10s by default",
     ),
     key("services", List(&Section(Level::Service)), "The group's services and their health checks"),
     key(
@@ -87,11 +87,16 @@ pub(super) const DISCONNECT_KEYS: &[Key] = &[
         DURATION_OR_NONE,
         "Stop the allocation after its node has been disconnected this long (3s to 1h); it is not replaced earlier",
     ),
-    unsupported(
+    key(
         "replace",
-        "remove it; allocations on a lost node are replaced unless they are bound to that node",
+        Bool,
+        "Replace the allocations of a lost node; with `false`, a batch allocation runs at most once (default: true)",
     ),
-    unsupported("on_return", "remove it; when a lost node returns, its replaced allocations are stopped"),
+    key(
+        "on_return",
+        Keywords(&["keep_replacement", "keep_original"]),
+        "Which copy of a service keeps running when its lost node returns (default: keep_replacement)",
+    ),
 ];
 
 /// Where a group's tasks are defined in the file.
@@ -122,6 +127,8 @@ pub(super) fn group(
         }
         Tasks::Named => named_tasks(reader, table, &scope, kind),
     };
+    let (stop_after, on_loss) =
+        table.get("disconnect").map(|node| disconnect(reader, node)).unwrap_or_default();
     let mut group = Group {
         kind,
         count: table.integer(reader, "count", COUNT).unwrap_or(1),
@@ -135,7 +142,8 @@ pub(super) fn group(
         depends_on: table.get("depends_on").map(|node| depends::depends_on(reader, node)).unwrap_or_default(),
         update: update::group_update(reader, table, kind, job_update),
         migrate: update::migrate(reader, table, kind),
-        stop_after: table.get("disconnect").and_then(|node| stop_after(reader, node)),
+        stop_after,
+        on_loss,
         singleton: table.flag(reader, "singleton"),
         services: Vec::new(),
         shutdown_delay: table.duration(reader, "shutdown_delay"),
@@ -146,9 +154,19 @@ pub(super) fn group(
     group
 }
 
-fn stop_after(reader: &mut Reader<'_>, node: &Node) -> Option<Duration> {
+/// Decodes `disconnect` into the fence timeout and the policy for lost allocations.
+fn disconnect(reader: &mut Reader<'_>, node: &Node) -> (Option<Duration>, OnLoss) {
     let table = Table::read(reader, node, &[Level::Disconnect], "disconnect");
-    table.get_set("stop_after").and_then(|_| table.duration(reader, "stop_after"))
+    let stop_after = table.get_set("stop_after").and_then(|_| table.duration(reader, "stop_after"));
+    let on_return = table.keyword(reader, "on_return", &OnLoss::ON_RETURN);
+    if table.bool(reader, "replace") != Some(false) {
+        return (stop_after, on_return.unwrap_or_default());
+    }
+    if on_return.is_some() {
+        let message = "`on_return` has no effect with `replace: false`, because there is no replacement";
+        reader.error(table.key_at("on_return"), message.to_owned(), "remove one of the two keys");
+    }
+    (stop_after, OnLoss::Wait)
 }
 
 fn named_tasks(
@@ -243,9 +261,23 @@ pub(super) fn render_shared_keys(out: &mut YamlWriter, group: &Group) {
     restart::render_reschedule(out, &group.reschedule, &restart::default_reschedule(group.kind));
     update::render_update(out, group);
     update::render_migrate(out, group);
+    render_disconnect(out, group);
+    out.flag(4, "singleton", group.singleton);
+}
+
+fn render_disconnect(out: &mut YamlWriter, group: &Group) {
+    if !out.should_write(group.stop_after.is_some() || group.on_loss != OnLoss::default()) {
+        return;
+    }
+    out.open(4, "disconnect");
     if out.should_write(group.stop_after.is_some()) {
-        out.open(4, "disconnect");
         out.yaml(6, "stop_after", &group.stop_after.map_or_else(|| "none".to_owned(), show_duration));
     }
-    out.flag(4, "singleton", group.singleton);
+    let is_replaced = group.on_loss != OnLoss::Wait;
+    if out.should_write(!is_replaced) {
+        out.yaml(6, "replace", &is_replaced.to_string());
+    }
+    if is_replaced && out.should_write(group.on_loss != OnLoss::default()) {
+        out.yaml(6, "on_return", keyword_for(&OnLoss::ON_RETURN, &group.on_loss));
+    }
 }

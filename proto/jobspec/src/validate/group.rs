@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::model::policy::MIN_DELAY;
-use proto::model::{Group, Interval, Lifecycle, OnExhausted, Restart, Task, VolumeSource, after};
+use proto::model::{
+    Group, Interval, JobType, Lifecycle, OnExhausted, OnLoss, Restart, Task, VolumeSource, after,
+};
 use proto::units::show_duration;
 
 use super::report::{Path, Report};
@@ -17,6 +19,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
     report.integer(at.key("count"), group.count, COUNT);
     check_per_node(report, at, group);
     check_fence(report, at, group);
+    check_on_loss(report, at, group);
     check_restart(report, at.key("restart"), &group.restart);
     let reschedule = &group.reschedule;
     check_retries(report, at.key("reschedule"), reschedule.attempts, reschedule.delay, reschedule.max_delay);
@@ -111,6 +114,30 @@ fn check_fence(report: &mut Report, at: Path<'_>, group: &Group) {
         let hint = "write `count: 1`, or replace `singleton` with `disconnect: {stop_after: 10s}` so that no allocation runs twice";
         report.add(at.key("singleton"), message).hint(hint).at_key();
     }
+}
+
+fn check_on_loss(report: &mut Report, at: Path<'_>, group: &Group) {
+    let kind = group.kind;
+    let (key, message, hint) = match group.on_loss {
+        OnLoss::Wait if kind == JobType::System => (
+            "replace",
+            "`replace: false` does not apply to a `system` group, whose allocations never move".to_owned(),
+            "remove it",
+        ),
+        OnLoss::KeepOriginal if kind != JobType::Service => (
+            "on_return",
+            format!("`on_return: keep_original` applies only to services, not to a `{kind}` group"),
+            "remove it; `replace: false` keeps a batch allocation from running twice",
+        ),
+        OnLoss::KeepOriginal if group.has_fence() => (
+            "on_return",
+            "`on_return: keep_original` cannot apply, because the fence stops the original before it is replaced".to_owned(),
+            "remove it, or remove `singleton` and `stop_after`",
+        ),
+        _ => return,
+    };
+    let disconnect = at.key("disconnect");
+    report.add(disconnect.key(key), message).hint(hint).at_key();
 }
 
 fn check_restart(report: &mut Report, at: Path<'_>, restart: &Restart) {

@@ -1,6 +1,8 @@
 //! Rules for services and their health checks.
 
-use proto::model::service::{self, REGISTRIES, SERVICE_META_BYTES, SERVICE_META_ENTRIES, TAGS_PER_SERVICE};
+use proto::model::service::{
+    self, Address, REGISTRIES, SERVICE_META_BYTES, SERVICE_META_ENTRIES, TAGS_PER_SERVICE,
+};
 use proto::model::{Check, Group, HttpProbe, Probe, Service};
 use proto::names;
 
@@ -41,6 +43,13 @@ fn check_service(report: &mut Report, at: Path<'_>, service: &Service, group: &G
             None => format!("the group has {}", one_of(known())),
         };
         report.add(at.key("port"), format!("the group has no port {}", quote(port))).hint(hint);
+    }
+    if let Address::At(address) = service.address
+        && address.to_canonical().is_unspecified()
+    {
+        let message = format!("clients cannot connect to the address `{address}`, and Consul refuses it");
+        let hint = "`address` is the address to register, not to listen on; remove it to register the node's address";
+        report.add(at.key("address"), message).hint(hint);
     }
     report.list(at.key("checks"), &service.checks, CHECKS_PER_SERVICE, check_health_check);
     if let Some(restart) = service.check_restart {

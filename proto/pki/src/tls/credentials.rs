@@ -57,7 +57,7 @@ impl Credentials {
     /// Fails if the member name is invalid or key generation fails.
     pub fn provisional(member: &Member, now: Timestamp) -> Result<Self, ca::Error> {
         let pending = PendingIdentity::new().map_err(to_ca_error)?;
-        let certificate = Ca::create("provisional", now)?.issue(pending.request(), member, &[], now)?;
+        let certificate = Ca::create("provisional")?.issue(pending.request(), member, &[], now)?;
         let identity = pending.with_certificate(certificate).map_err(to_ca_error)?;
         Ok(Self::for_member(identity, Trust::empty()))
     }
@@ -163,12 +163,6 @@ impl Credentials {
 
     pub(super) fn trust(&self) -> Arc<Trust> {
         self.0.trust.load_full()
-    }
-
-    /// Returns the start of this process's certificate's validity, which is a lower bound for the current
-    /// time.
-    pub(super) fn not_before(&self) -> Timestamp {
-        self.0.certificate.load().as_ref().map(|shown| shown.identity.not_before).unwrap_or_default()
     }
 
     fn key(&self) -> Option<Arc<CertifiedKey>> {

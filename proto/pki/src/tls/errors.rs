@@ -69,8 +69,8 @@ fn explain_certificate(error: &CertificateError) -> String {
                 .into()
         }
         CertificateError::ExpiredContext { time, not_after } => format!(
-            "the peer's certificate expired on {}, and the local time is {}: check both clocks, or restart the peer with its \
-             key file",
+            "the peer's certificate expired on {}, and the local time is {}: check both clocks; a server replaces an \
+             expired certificate once its clock is right",
             date(*not_after),
             date(*time)
         ),
@@ -98,7 +98,7 @@ fn explain_alert(alert: AlertDescription) -> Option<&'static str> {
              cluster was recreated; check the address, or remove the local member.pem and ca.pem to enroll again"
         }
         AlertDescription::CertificateExpired => {
-            "the peer rejected this member's certificate as expired or not yet valid: compare the clocks; if it has \
+            "the peer rejected this member's certificate as expired: compare the clocks; if it has \
              expired, restart with the key file to enroll again"
         }
         AlertDescription::CertificateRevoked => {

@@ -83,7 +83,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let parsed = ParsedCertificate::try_from(certificate)?;
-        let (roots, now) = (&self.credentials.trust().roots, clamp_time(&self.credentials, now));
+        let roots = &self.credentials.trust().roots;
         let algorithms = PROVIDER.signature_verification_algorithms.all;
         // There are no intermediates, because the CA signs every certificate directly.
         let signed = verify_server_cert_signed_by_trust_anchor(&parsed, roots, &[], now, algorithms);
@@ -120,7 +120,6 @@ impl ClientCertVerifier for ClientVerifier {
         _: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let now = clamp_time(&self.0, now);
         let trust = self.0.trust();
         let clients = trust.clients.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         let verified = clients.verify_client_cert(certificate, &[], now)?;
@@ -143,11 +142,16 @@ fn unrevoked_member(
     Ok(member)
 }
 
-/// Raises `now` to the start of this member's own certificate. A host without a battery-backed clock boots in
-/// 1970, and would otherwise reject every certificate as not yet valid.
-fn clamp_time(credentials: &Credentials, now: UnixTime) -> UnixTime {
-    let not_before = Duration::from_millis(credentials.not_before().0);
-    UnixTime::since_unix_epoch(not_before.max(Duration::from_secs(now.as_secs())))
+impl Credentials {
+    /// Returns the member of a certificate (DER) that a trusted CA issued, even if it has expired. Returns
+    /// `None` for any other certificate, and for a revoked member.
+    #[must_use]
+    pub fn member_ignoring_expiry(&self, certificate: &[u8]) -> Option<Member> {
+        let info = certificate::read(certificate).ok()?;
+        let last_valid = UnixTime::since_unix_epoch(Duration::from_millis(info.expires_at.0));
+        ClientVerifier(self.clone()).verify_client_cert(&certificate.into(), &[], last_valid).ok()?;
+        Some(info.member)
+    }
 }
 
 fn to_tls_error(error: VerifyError) -> Error {
@@ -221,8 +225,6 @@ mod tests {
         assert!(verify(&testing::issue(&other, &server, NOW), NOW).contains("another cluster"));
         let expired = verify(&fine, NOW.plus(DAY * 31));
         assert!(expired.contains("expired on 2027-02-14") && expired.contains("clock"), "{expired}");
-        let early = verify(&fine, Timestamp(NOW.0 - 2 * 24 * 3600 * 1000));
-        assert!(early.contains("not valid before") && early.contains("clock"), "{early}");
         let agent = verify(&testing::issue(&ca, &member(Role::Agent, "a", 7), NOW), NOW);
         assert!(agent.contains("the peer is agent `a`, not a server"), "{agent}");
     }
@@ -264,12 +266,22 @@ mod tests {
     }
 
     #[test]
-    fn own_certificate_is_lower_bound_for_the_clock() {
+    fn certificate_from_a_clock_that_was_ahead_is_valid() {
         let ca = testing::ca();
-        let peer = testing::issue(&ca, &member(Role::Server, "s1", 7), NOW);
-        let own = testing::issue(&ca, &member(Role::Agent, "a", 1), NOW);
-        let credentials = Credentials::for_member(own, testing::trust(&ca));
-        assert_eq!(verify_server(&credentials, ExpectedServer::default(), &peer, Timestamp(0)), "trusted");
-        assert_ne!(verify_server(&client(&ca), ExpectedServer::default(), &peer, Timestamp(0)), "trusted");
+        let peer = testing::issue(&ca, &member(Role::Server, "s1", 7), NOW.plus(DAY * 4000));
+        for now in [NOW, Timestamp(0)] {
+            assert_eq!(verify_server(&client(&ca), ExpectedServer::default(), &peer, now), "trusted");
+            assert_eq!(verify_member(&client(&ca), &peer, now), "trusted");
+        }
+    }
+
+    #[test]
+    fn expired_certificate_identifies_only_an_unrevoked_member_of_this_cluster() {
+        let (ca, agent) = (testing::ca(), member(Role::Agent, "a", 1));
+        let (expired, credentials) = (testing::issue(&ca, &agent, Timestamp(0)), client(&ca));
+        assert_eq!(credentials.member_ignoring_expiry(expired.certificate()), Some(agent));
+        assert_eq!(client(&testing::ca()).member_ignoring_expiry(expired.certificate()), None);
+        credentials.set_revoked([1].into());
+        assert_eq!(credentials.member_ignoring_expiry(expired.certificate()), None);
     }
 }

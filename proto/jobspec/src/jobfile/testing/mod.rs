@@ -14,7 +14,7 @@ use proto::ids::JobKey;
 use proto::model::{
     Affinity, AlertKind, Auth, Backoff, CAPABILITIES, Condition, Confinement, Container, Dependency, Group,
     Healthcheck, Interval, Isolate, Job, JobAlerts, JobType, Lifecycle, Limits, LogPolicy, Logging, Mount,
-    Network, NodeEnvFile, OnExhausted, Placement, Port, Program, Protocol, Pull, RLIMITS, Reschedule,
+    Network, NodeEnvFile, OnExhausted, OnLoss, Placement, Port, Program, Protocol, Pull, RLIMITS, Reschedule,
     Resources, Restart, RestartOn, Rlimit, Spread, Task, TaskFile, Volume, VolumeSource,
 };
 use templates::templates;
@@ -434,6 +434,11 @@ fn group(kind: JobType) -> impl Strategy<Value = Group> {
                 };
                 with_valid_ports(Group {
                     stop_after,
+                    on_loss: match (count % 3, kind) {
+                        (0, JobType::Service) if stop_after.is_none() && !singleton => OnLoss::KeepOriginal,
+                        (1, JobType::Service | JobType::Batch | JobType::SysBatch) => OnLoss::Wait,
+                        _ => OnLoss::KeepReplacement,
+                    },
                     singleton: singleton && !kind.is_per_node() && count <= 1,
                     count,
                     ports,

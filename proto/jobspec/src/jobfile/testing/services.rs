@@ -49,7 +49,8 @@ fn check() -> impl Strategy<Value = Check> {
 }
 
 fn address() -> impl Strategy<Value = Address> {
-    prop_oneof![Just(Address::Private), Just(Address::Public), any::<IpAddr>().prop_map(Address::At)]
+    let fixed = any::<IpAddr>().prop_filter("a usable address", |ip| !ip.to_canonical().is_unspecified());
+    prop_oneof![Just(Address::Private), Just(Address::Public), fixed.prop_map(Address::At)]
 }
 
 fn meta() -> impl Strategy<Value = BTreeMap<String, String>> {

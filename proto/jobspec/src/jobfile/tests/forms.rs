@@ -264,13 +264,13 @@ fn relative_paths_are_relative_to_the_file() {
 }
 
 #[test]
-fn fence_is_stop_after_or_the_lease_for_singletons() {
+fn fence_is_stop_after_or_outlasts_a_leader_failure_for_singletons() {
     let group = &job("name: a\ncommand: b\ndisconnect: {stop_after: 10s}\n").groups["a"];
     assert_eq!((group.stop_after, group.singleton), (Some(Duration::from_secs(10)), false));
     let lease = Duration::from_secs(4);
     assert_eq!(group.fence(lease), Some(Duration::from_secs(10)));
     let group = &job("name: a\ncommand: b\nsingleton: true\n").groups["a"];
-    assert_eq!((group.stop_after, group.fence(lease)), (None, Some(lease)));
+    assert_eq!((group.stop_after, group.fence(lease)), (None, Some(Duration::from_secs(10))));
     let group = &job("name: a\ncommand: b\nsingleton: true\ndisconnect: {stop_after: 1m}\n").groups["a"];
     assert_eq!(group.fence(lease), Some(Duration::from_secs(60)), "`stop_after` overrides the lease");
     assert_eq!(job("name: a\ncommand: b\n").groups["a"].fence(lease), None);
@@ -456,6 +456,8 @@ groups:
       healthy_deadline: 5m
     disconnect:
       stop_after: none
+      replace: true
+      on_return: keep_replacement
     singleton: false
     tasks:
       web:

@@ -127,3 +127,15 @@ fn registration_settings_are_parsed_and_validated() {
         assert!(output.contains(expected), "{text}: {output}");
     }
 }
+
+#[test]
+fn services_that_consul_would_refuse_are_rejected() {
+    let job = |service: &str| format!("name: web\ncommand: x\nservices: [{service}]\n");
+    for address in ["0.0.0.0", "'::'", "'0:0:0:0:0:0:0:0'", "'::ffff:0.0.0.0'"] {
+        let errors = errors_of(&job(&format!("{{address: {address}}}")));
+        assert!(errors.contains("clients cannot connect to the address"), "{errors}");
+    }
+    assert!(errors_of(&job("{address: '[::]'}")).contains("`address`"));
+    assert!(errors_of(&job("{meta: {consul-version: a}}")).contains("invalid service `meta` entry"));
+    group(&job("{address: 10.0.0.1, meta: {consul_version: a}}"));
+}
