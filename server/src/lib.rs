@@ -13,6 +13,7 @@ pub mod leader;
 pub mod membership;
 pub mod metrics;
 pub mod raft;
+pub mod recovery;
 pub mod server;
 pub mod sessions;
 pub mod status;

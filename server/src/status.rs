@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use proto::ids::ServerId;
+use proto::time::{Timestamp, now};
 use proto::view::{ServerList, ServerView, Version};
 use proto::wire::WIRE_VERSION;
 use server_core::membership::bootstrap::PeerInfo;
@@ -42,16 +43,19 @@ pub async fn servers(
         free_disk: cluster.free_disk(),
         certificate_expires_at: membership
             .and_then(|membership| membership.local_info().certificate_expires_at),
+        clock_offset_ms: Some(0),
     };
     let members = cluster.raft().members();
+    let asked_at = now();
     let peer_infos = join_all(members.iter().map(|status| probe(membership, own_id, status))).await;
+    let round_trip = (asked_at, now().max(asked_at));
     let last = cluster.raft_metrics();
     let applied = peer_infos.iter().flatten().map(|info| info.applied);
     let last = applied.chain(last.applied).max().unwrap_or(0);
     let mut items: Vec<ServerView> = members
         .iter()
         .zip(&peer_infos)
-        .map(|(status, info)| view(&this, status, info.as_ref(), last))
+        .map(|(status, info)| view(&this, status, info.as_ref(), last, round_trip))
         .collect();
     if let Some(own) = items.iter_mut().find(|server| server.id == own_id) {
         own.lag = Some(last.saturating_sub(cluster.raft_metrics().applied.unwrap_or(0)));
@@ -73,7 +77,13 @@ pub(crate) async fn probe(
     (info.server.id == status.member.id).then_some(info)
 }
 
-fn view(this: &ServerView, status: &MemberStatus, peer_info: Option<&PeerInfo>, last: u64) -> ServerView {
+fn view(
+    this: &ServerView,
+    status: &MemberStatus,
+    peer_info: Option<&PeerInfo>,
+    last: u64,
+    (asked_at, answered_at): (Timestamp, Timestamp),
+) -> ServerView {
     if status.member.id == this.id.0 {
         return ServerView { voter: status.is_voter, ..this.clone() };
     }
@@ -93,5 +103,6 @@ fn view(this: &ServerView, status: &MemberStatus, peer_info: Option<&PeerInfo>, 
         }),
         free_disk: peer_info.and_then(|info| info.free_disk),
         certificate_expires_at: peer_info.and_then(|info| info.certificate_expires_at),
+        clock_offset_ms: peer_info.map(|info| info.wall.offset_from(info.wall.clamp(asked_at, answered_at))),
     }
 }

@@ -26,6 +26,7 @@ pub fn one_line(text: &str) -> String {
 #[must_use]
 pub const fn runner_up_reason(score: DecidingScore) -> &'static str {
     match score {
+        DecidingScore::StartFailure => "the group recently failed to start there",
         DecidingScore::Affinity => "lower affinity score",
         DecidingScore::Spread => "worse spread score",
         DecidingScore::Domain => "more allocations of the group in its failure domain",

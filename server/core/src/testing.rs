@@ -83,7 +83,7 @@ impl World {
     }
 
     pub fn apply(&mut self, kind: Kind) -> Applied {
-        self.state.apply(Command::internal(self.state.now, kind))
+        self.state.apply(Command::internal(self.state.steady_time(), kind))
     }
 
     pub fn put(&mut self, job: Job) -> Outcome {
@@ -153,7 +153,7 @@ impl World {
                 health: None,
                 templates_changed: false,
             };
-            let status = AllocStatus { id: alloc.id, seq: self.reports - 1000, state, tasks: vec![task] };
+            let status = AllocStatus::new(alloc.id, self.reports - 1000, state, vec![task]);
             self.report_on(alloc.node, status);
         }
         self.advance(2000);

@@ -17,7 +17,9 @@ pub(super) fn snapshot_overdue(
 ) -> Option<Condition> {
     let scheduled = snapshots.filter(|scheduled| {
         let last = Timestamp(scheduled.counts.last_ms.load(Ordering::Relaxed));
-        scheduled.counts.failed.load(Ordering::Relaxed) > 0 && now.since(last) > scheduled.schedule.every * 2
+        // The last backup is dated in the future if the clock was set back since.
+        let age = now.since(last).max(last.since(now));
+        scheduled.counts.failed.load(Ordering::Relaxed) > 0 && age > scheduled.schedule.every * 2
     })?;
     let (to, time) = (scheduled.to.display(), show_duration(scheduled.schedule.every * 2));
     let summary = format!(

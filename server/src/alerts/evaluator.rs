@@ -50,6 +50,7 @@ pub(super) async fn run(
         observed: Observed::default(),
         due: BTreeSet::new(),
         next_recheck: Instant::now(),
+        clock_offset_ms: 0,
     };
     loop {
         evaluator.wait_for_channel().await;
@@ -77,6 +78,8 @@ struct Evaluator {
     due: BTreeSet<JobKey>,
     /// When to recheck all jobs that have a problem or an open alert.
     next_recheck: Instant,
+    /// The sum of the clock steps when `observed` was begun.
+    clock_offset_ms: i64,
 }
 
 impl Evaluator {
@@ -133,6 +136,11 @@ impl Evaluator {
             if file.channels.is_empty() {
                 return None;
             }
+            // The start times in `observed` do not move with a clock step, so evaluate everything again.
+            if std::mem::replace(&mut self.clock_offset_ms, state.clock_offset_ms) != state.clock_offset_ms {
+                (self.observed, self.due) = (Observed::default(), all_jobs(&state));
+                return Some(Instant::now());
+            }
             self.cluster_checks(&state, now);
             let decision = decide(&file, &state.alerts, &self.observed, &cluster_epoch(&state), now);
             self.observed.one_shots.clear();
@@ -184,7 +192,7 @@ impl Evaluator {
         }
     }
 
-    /// Marks the jobs that an event affects as due. Returns whether the event requires an evaluation.
+    /// Marks the jobs that an event affects as due. Returns whether to evaluate them at once.
     fn handle_event(&mut self, file: &File, event: &Arc<Event>) -> bool {
         let is_one_shot = file.wants_one_off_alerts() && self.queue_one_shot(event);
         let is_failure = match event.kind {
@@ -193,6 +201,8 @@ impl Evaluator {
             EventKind::DeploymentFailed | EventKind::RolloutHalted => true,
             EventKind::NodeLost | EventKind::MassLoss => true,
             EventKind::MonitoredDown | EventKind::ChannelDown => true,
+            // A stop resolves the job's alert, so that a failure after the next start is a separate one.
+            EventKind::JobStopped => true,
             // The node's Docker daemon may have become unavailable or available again.
             EventKind::NodeReturned => {
                 let state = self.alerting.cluster.snapshot();
@@ -203,9 +213,8 @@ impl Evaluator {
             }
             _ => false,
         };
-        if is_failure {
-            self.due.extend(event.subject.job_key());
-        }
+        // Other events may begin an outage too, such as a drain. The next periodic pass evaluates their jobs.
+        self.due.extend(event.subject.job_key());
         is_failure || is_one_shot
     }
 

@@ -2,11 +2,14 @@
 //! sends its own notification.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use proto::model::{Action, Alert, AlertKind, Message};
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 use server_core::alerts::conditions::new_alert;
+use server_core::membership::recovery::RECOVERY_ADVICE;
 use tokio::time::{sleep, timeout};
 
 use super::{Alerting, ConfigCache, cluster_epoch};
@@ -15,13 +18,56 @@ use crate::alerts::receivers::{Delivery, deliver};
 /// Time without a leader before the first server sends an alert; an election takes about a second. Each
 /// further server waits this much longer than the previous one.
 const LEADERLESS_DELAY: Duration = Duration::from_secs(10);
-/// Maximum delivery attempts per channel. The network itself may be down.
+/// Maximum delivery attempts per channel after a leader has been elected.
 const MAX_ATTEMPTS: u32 = 30;
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Name of the file in the data directory that holds the open incident.
+const FILE: &str = "no-leader-alert.json";
+
+/// A period without a leader. It is saved once a channel has been notified, so that the resolution is also sent
+/// after a restart of the server or a recovery.
+#[derive(Deserialize, Serialize)]
+struct Incident {
+    since_ms: u64,
+    /// The prefix of the message ids.
+    prefix: String,
+    /// The channels that have accepted the alert.
+    notified: BTreeSet<String>,
+}
+
+impl Incident {
+    fn path(alerting: &Alerting) -> Option<PathBuf> {
+        Some(alerting.membership.as_ref()?.data_dir().join(FILE))
+    }
+
+    fn load(alerting: &Alerting) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(Self::path(alerting)?).ok()?).ok()
+    }
+
+    fn save(&self, alerting: &Alerting) {
+        if let (Some(path), Ok(bytes)) = (Self::path(alerting), serde_json::to_vec(self))
+            && let Err(error) = proto::fs::write_atomic(&path, &bytes, 0o600)
+        {
+            tracing::warn!(%error, "cannot save the no-leader alert; a restart would lose its resolution");
+        }
+    }
+
+    /// Sends the notifications that are still due, and then removes the saved incident.
+    async fn report(self, alerting: &Alerting) {
+        notify(alerting, self).await;
+        if let Some(path) = Self::path(alerting) {
+            // The file is missing if no channel was notified.
+            std::fs::remove_file(path).ok();
+        }
+    }
+}
 
 /// Sends an alert when the cluster has no leader, and another when it has one again. Runs on every server
 /// until canceled.
 pub async fn run(alerting: Alerting) {
+    if let Some(incident) = Incident::load(&alerting) {
+        incident.report(&alerting).await;
+    }
     let mut leadership = alerting.cluster.leadership();
     loop {
         let has_leader = leadership.borrow_and_update().is_leader || leadership.borrow().leader.is_some();
@@ -43,60 +89,97 @@ pub async fn run(alerting: Alerting) {
             Ok(false) => return,
             Err(_) => {}
         }
-        notify(&alerting, Action::Firing, since).await;
-        if leadership.wait_for(|now| now.is_leader || now.leader.is_some()).await.is_err() {
-            return;
-        }
-        notify(&alerting, Action::Resolved, since).await;
+        let (epoch, server) = (cluster_epoch(&alerting.cluster.snapshot()), alerting.cluster.member().server);
+        let prefix = format!("{epoch}-leaderless-{server}-{}", since.0);
+        Incident { since_ms: since.0, prefix, notified: BTreeSet::new() }.report(&alerting).await;
     }
 }
 
-/// Sends the no-leader alert or its resolution to the channels that the rules select. Retries of the alert
-/// stop once a leader is elected.
-async fn notify(alerting: &Alerting, action: Action, since: Timestamp) {
-    let state = alerting.cluster.snapshot();
+/// Sends the no-leader alert to the channels that the rules select, and its resolution once a leader is elected.
+/// A channel gets the resolution only after it has received the alert, however late that is.
+async fn notify(alerting: &Alerting, mut incident: Incident) {
+    let (state, since) = (alerting.cluster.snapshot(), Timestamp(incident.since_ms));
     let mut config = ConfigCache::default();
     let file = config.get(alerting, &state);
     let summary = format!(
-        "server {} has had no leader for at least 10s: either it is partitioned from the other servers, or the cluster has no leader. Without a leader, tasks keep running, but changes and rescheduling are not possible",
+        "server {} has had no leader for at least 10s: either it is partitioned from the other servers, or the cluster has no leader. Without a leader, tasks keep running, but changes and rescheduling are not possible; {RECOVERY_ADVICE}",
         alerting.name
     );
     let mut alert = new_alert(AlertKind::NoLeader, "cluster leader".to_owned(), since, summary);
     alert.next = "minijob server members".to_owned();
-    let now = alerting.cluster.now();
-    alert.ended = (action == Action::Resolved).then_some(now);
     let Some(selected) = file.select(&alert) else { return };
-    if state.alerts.muted_until(&alert.subject, now).is_some() {
-        return;
-    }
-    let alert = Alert { severity: selected.severity, ..alert };
-    let id = format!(
-        "{}-leaderless-{}-{}-{}",
-        cluster_epoch(&state),
-        alerting.cluster.member().server,
-        since.0,
-        action.as_str()
-    );
-    let message = Message { id, action, at: now, quiet: false, alerts: vec![alert], more: 0, dropped: 0 };
-    let mut pending: Vec<(&String, BTreeSet<String>)> =
-        selected.channels.iter().map(|name| (name, BTreeSet::new())).collect();
-    for _ in 0..MAX_ATTEMPTS {
-        let mut failed = Vec::new();
-        for (name, mut done) in pending {
-            let Some(channel) = file.channels.get(name) else { continue };
-            let (secrets, message) = (&config.secrets, &message);
-            let delivery =
-                Delivery { file: &file, channel, secrets, message, reference: "", done: &mut done };
-            if let Err(error) = deliver(delivery).await {
-                tracing::warn!(channel = name, error = error.error, "cannot deliver the no-leader alert");
-                failed.push((name, done));
-            }
+    alert.severity = selected.severity;
+    let mut leadership = alerting.cluster.leadership();
+    let mut has_leader_within = async move |time: Duration| {
+        timeout(time, leadership.wait_for(|now| now.is_leader || now.leader.is_some())).await.is_ok()
+    };
+    while state.alerts.muted_until(&alert.subject, alerting.cluster.now()).is_some() {
+        if has_leader_within(RETRY_INTERVAL).await {
+            return;
         }
-        pending = failed;
-        let now = alerting.cluster.leadership().borrow().clone();
-        if pending.is_empty() || (action == Action::Firing && (now.is_leader || now.leader.is_some())) {
+    }
+    let prefix = incident.prefix.clone();
+    let message = |action: Action, ended: Option<Timestamp>| {
+        let (id, alerts) = (format!("{prefix}-{}", action.as_str()), vec![Alert { ended, ..alert.clone() }]);
+        Message { id, action, at: alerting.cluster.now(), quiet: false, alerts, more: 0, dropped: 0 }
+    };
+    let firing = message(Action::Firing, None);
+    let queue = |channel| Queue {
+        delivered: incident.notified.contains(&channel).into(),
+        channel,
+        done: BTreeSet::new(),
+    };
+    let mut queues: Vec<Queue> = selected.channels.into_iter().map(queue).collect();
+    loop {
+        send(&config, &mut queues, &[&firing]).await;
+        let notified = queues.iter().filter(|queue| queue.delivered > 0).map(|queue| queue.channel.clone());
+        let notified: BTreeSet<String> = notified.collect();
+        if notified != incident.notified {
+            incident.notified = notified;
+            incident.save(alerting);
+        }
+        if has_leader_within(RETRY_INTERVAL).await {
+            break;
+        }
+    }
+    let resolved = message(Action::Resolved, Some(alerting.cluster.now()));
+    for _ in 0..MAX_ATTEMPTS {
+        // Stop retrying if the leader is lost again, so that the new alert is not delayed.
+        if send(&config, &mut queues, &[&firing, &resolved]).await || !has_leader_within(Duration::ZERO).await
+        {
             return;
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// The delivery state of one channel.
+struct Queue {
+    channel: String,
+    /// The number of messages that the channel has accepted.
+    delivered: usize,
+    /// The recipients that have accepted the next message.
+    done: BTreeSet<String>,
+}
+
+/// Delivers to each channel, in order, the messages that it has not accepted yet. Returns whether none is left.
+async fn send(config: &ConfigCache, queues: &mut [Queue], messages: &[&Message]) -> bool {
+    let (file, secrets) = (&*config.file, &*config.secrets);
+    for queue in queues.iter_mut() {
+        while let Some((message, channel)) =
+            messages.get(queue.delivered).zip(file.channels.get(&queue.channel))
+        {
+            let delivery = Delivery { file, channel, secrets, message, reference: "", done: &mut queue.done };
+            if let Err(error) = deliver(delivery).await {
+                tracing::warn!(
+                    channel = queue.channel,
+                    error = error.error,
+                    "cannot deliver the no-leader alert"
+                );
+                break;
+            }
+            (queue.delivered, queue.done) = (queue.delivered + 1, BTreeSet::new());
+        }
+    }
+    queues.iter().all(|queue| queue.delivered == messages.len())
 }

@@ -1,6 +1,7 @@
 //! Evaluates alerts and delivers notifications. `server_core::alerts` makes the decisions; this module runs
 //! the loops and does the I/O.
 
+mod clock_checks;
 mod cluster_checks;
 mod evaluator;
 mod heartbeat;

@@ -1,4 +1,4 @@
-//! Polls the servers for alert conditions: quorum at risk, low disk space and expiring certificates.
+//! Polls the servers for alert conditions: quorum at risk, low disk space, expiring certificates and clock skew.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use server_core::state::State;
 use tokio::sync::watch;
 
 use super::Alerting;
+use super::clock_checks::ClockChecks;
 use crate::status;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -23,7 +24,13 @@ const MIN_VOTERS: usize = 3;
 /// first poll.
 pub(super) fn initial_findings(state: &State) -> Vec<Finding> {
     let is_of_server = |kind| {
-        matches!(kind, AlertKind::QuorumAtRisk | AlertKind::DiskPressure | AlertKind::CertificateExpiring)
+        matches!(
+            kind,
+            AlertKind::QuorumAtRisk
+                | AlertKind::DiskPressure
+                | AlertKind::CertificateExpiring
+                | AlertKind::ClockSkew
+        )
     };
     let open = state.alerts.open.values().filter(|alert| is_of_server(alert.kind));
     open.map(|alert| (alert.subject.clone(), SubjectStatus::Unknown)).collect()
@@ -31,23 +38,18 @@ pub(super) fn initial_findings(state: &State) -> Vec<Finding> {
 
 pub(super) async fn run(alerting: Alerting, findings: watch::Sender<Vec<Finding>>) {
     let (cluster, membership) = (&alerting.cluster, alerting.membership.as_ref());
+    let mut clocks = ClockChecks::new(cluster);
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // Skip polling while no channel is configured.
-        if cluster.snapshot().alerts.channels.is_empty() {
-            findings.send_replace(Vec::new());
-            continue;
-        }
         let list = status::servers(cluster, membership, &alerting.name, "").await;
         let now = cluster.now();
         let each = list.items.iter().flat_map(|server| check_server(server, now));
-        findings.send_replace(
-            quorum_at_risk(&list.items, now).into_iter().map(Finding::from).chain(each).collect(),
-        );
+        let each = each.chain(clocks.check(&list.items));
+        findings.send_replace(quorum_at_risk(&list.items, now).into_iter().chain(each).collect());
     }
 }
 
-fn quorum_at_risk(servers: &[ServerView], now: Timestamp) -> Option<Condition> {
+fn quorum_at_risk(servers: &[ServerView], now: Timestamp) -> Option<Finding> {
     let voters: Vec<_> = servers.iter().filter(|server| server.voter).collect();
     let unreachable: Vec<&str> =
         voters.iter().filter(|server| !server.reachable).map(|server| server.name.as_str()).collect();
@@ -55,14 +57,19 @@ fn quorum_at_risk(servers: &[ServerView], now: Timestamp) -> Option<Condition> {
     if voters.len() < MIN_VOTERS || unreachable.is_empty() || voters.len() - unreachable.len() > majority {
         return None;
     }
+    let subject = "cluster quorum".to_owned();
+    if voters.len() - unreachable.len() < majority {
+        // This server is about to lose its leadership, and the no-leader alert reports that.
+        return Some((subject, SubjectStatus::Unknown));
+    }
     let summary = format!(
         "cannot reach server {}: the cluster of {} servers still has a quorum, but cannot survive another server failure",
         unreachable.join(", "),
         voters.len()
     );
-    let mut alert = new_alert(AlertKind::QuorumAtRisk, "cluster quorum".to_owned(), now, summary);
+    let mut alert = new_alert(AlertKind::QuorumAtRisk, subject, now, summary);
     alert.next = "minijob server members".to_owned();
-    Some(alert.into())
+    Some(Condition::with_causes(alert, unreachable).into())
 }
 
 fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> {
@@ -72,17 +79,19 @@ fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> {
         return vec![(disk, SubjectStatus::Unknown), (certificate, SubjectStatus::Unknown)];
     }
     let full = server.free_disk.filter(|free| *free < FREE_DISK_BYTES * 2).map(|free| {
+        let level = if free < FREE_DISK_BYTES { "full" } else { "nearly full" };
         let (free, minimum) = (show_size(free >> 20 << 20), show_size(FREE_DISK_BYTES));
         let summary =
             format!("server {name} has only {free} of free disk space; it rejects writes below {minimum}");
-        new_alert(AlertKind::DiskPressure, disk, now, summary)
+        Condition::with_causes(new_alert(AlertKind::DiskPressure, disk, now, summary), [level])
     });
     let expiring = server.certificate_expires_at.filter(|expires_at| expires_at.since(now) < EXPIRY_WARNING_THRESHOLD).map(|expires_at| {
         let summary =
             format!("the certificate of server {name} expires at {expires_at} and has not been renewed; see the server log for the cause");
-        new_alert(AlertKind::CertificateExpiring, certificate, now, summary)
+        let level = if expires_at <= now { "expired" } else { "" };
+        Condition::with_causes(new_alert(AlertKind::CertificateExpiring, certificate, now, summary), [level])
     });
-    full.into_iter().chain(expiring).map(|alert| Condition::from(alert).into()).collect()
+    full.into_iter().chain(expiring).map(Finding::from).collect()
 }
 
 #[cfg(test)]
@@ -105,6 +114,7 @@ mod tests {
             version: None,
             free_disk: Some(1 << 40),
             certificate_expires_at: Some(NOW.plus(EXPIRY_WARNING_THRESHOLD * 2)),
+            clock_offset_ms: Some(0),
         }
     }
 
@@ -141,8 +151,16 @@ mod tests {
             quorum_at_risk(&[server(1), unreachable(2)], NOW).is_none(),
             "two servers never tolerate a failure"
         );
-        let condition =
-            quorum_at_risk(&[server(1), server(2), unreachable(3)], NOW).expect("the quorum is at risk");
+        assert_eq!(
+            quorum_at_risk(&[server(1), unreachable(2), unreachable(3)], NOW),
+            Some(("cluster quorum".to_owned(), SubjectStatus::Unknown)),
+            "the quorum is lost"
+        );
+        let Some((_, SubjectStatus::Firing(condition))) =
+            quorum_at_risk(&[server(1), server(2), unreachable(3)], NOW)
+        else {
+            panic!("the quorum is at risk");
+        };
         assert!(
             condition
                 .alert

@@ -17,6 +17,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
 
+use server_core::membership::recovery::RECOVERY_ADVICE;
+
 use super::Context;
 use super::routes::Mode;
 use crate::api::handlers::{Caller, Capabilities, Capability};
@@ -159,8 +161,9 @@ pub(super) async fn destination(
                 true => "no leader: this server cannot reach a quorum",
                 false => "no leader",
             };
-            Err(Error::new(Kind::NotLeader, message)
-                .hint("run `minijob server members` to see which servers are down"))
+            let hint =
+                format!("run `minijob server members` to see which servers are down; {RECOVERY_ADVICE}");
+            Err(Error::new(Kind::NotLeader, message).hint(hint))
         }
     }
 }

@@ -1,76 +1,59 @@
-//! The clock that the leader uses for command timestamps.
+//! The clock for command timestamps and the leader's timers. `docs/design/time.md` explains the design.
 
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use proto::time::{BootTime, Timestamp};
+use proto::time::{BootTime, Timestamp, boottime};
 
-/// How far the clock may run ahead of the elapsed boot time.
-const MAX_AHEAD: Duration = Duration::from_secs(1);
+use crate::fsm::View;
 
-/// Wall-clock time, bounded by the monotonic boot clock.
-///
-/// It does not follow the wall clock backward, and follows a forward jump by at most 1 s. Otherwise a jump
-/// would expire every timer in the state at once. Each new leader epoch resynchronizes it with the wall
-/// clock.
-#[derive(Debug)]
+/// The cluster's steady time: that of the last applied command, continued with this host's monotonic clock.
+/// A change of the wall clock does not affect it.
 pub struct Clock {
-    anchor: Mutex<Anchor>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Anchor {
-    wall: Timestamp,
-    boot: BootTime,
+    view: Arc<View>,
+    /// The leader's own reference point. The last command alone would lose the duration of each commit.
+    anchor: Mutex<Option<(Timestamp, BootTime)>>,
 }
 
 impl Clock {
-    /// Creates a clock that starts at the wall-clock time, or at the state's time if that is later.
-    #[must_use]
-    pub fn new(state: Timestamp) -> Self {
-        Self { anchor: Mutex::new(Anchor::at(proto::time::now().max(state), proto::time::boottime())) }
+    pub(super) fn new(view: Arc<View>) -> Self {
+        Self { view, anchor: Mutex::default() }
     }
 
+    /// Returns the steady time, or `None` if this server does not lead and has applied no command.
+    pub(super) fn steady(&self) -> Option<Timestamp> {
+        let (anchor, now) = (*self.anchor(), boottime());
+        anchor.into_iter().chain(self.view.last_command()).map(|(time, at)| time.plus(now.since(at))).max()
+    }
+
+    /// Returns the state time that a command would have now. On a server that does not lead, returns the
+    /// wall-clock time, because its last command may be long ago.
     #[must_use]
     pub fn now(&self) -> Timestamp {
-        let anchor = *self.anchor.lock().unwrap_or_else(PoisonError::into_inner);
-        anchor.read(proto::time::now(), proto::time::boottime())
+        let is_leading = self.anchor().is_some();
+        match self.steady().filter(|_| is_leading) {
+            Some(steady) => steady.shifted(self.view.snapshot().clock_offset_ms),
+            None => proto::time::now(),
+        }
     }
 
-    /// Resynchronizes with the wall clock, but never to before the state's time. Called when a leader epoch
-    /// starts.
-    pub fn reset(&self, state: Timestamp) {
-        let anchor = Anchor::at(proto::time::now().max(state), proto::time::boottime());
-        *self.anchor.lock().unwrap_or_else(PoisonError::into_inner) = anchor;
-    }
-}
-
-impl Anchor {
-    fn at(wall: Timestamp, boot: BootTime) -> Self {
-        Self { wall, boot }
+    /// Makes this server the source of the steady time, starting at `steady`.
+    pub(crate) fn lead(&self, steady: Timestamp) {
+        *self.anchor() = Some((steady, boottime()));
     }
 
-    fn read(self, wall: Timestamp, boot: BootTime) -> Timestamp {
-        let steady = self.wall.plus(boot.since(self.boot));
-        wall.clamp(steady, steady.plus(MAX_AHEAD))
+    /// Advances the leader's time without a clock step, which shortens all timers.
+    pub(crate) fn advance(&self, by_ms: i64) {
+        if let Some(steady) = self.steady() {
+            self.lead(steady.shifted(by_ms));
+        }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    /// Takes the time from the replicated commands again.
+    pub(crate) fn follow(&self) {
+        *self.anchor() = None;
+    }
 
-    #[test]
-    fn wall_clock_jump_moves_time_by_at_most_one_second() {
-        let anchor = Anchor::at(Timestamp(1_000_000), BootTime(500));
-        let later = BootTime(10_500);
-        assert_eq!(anchor.read(Timestamp(1_010_000), later), Timestamp(1_010_000));
-        assert_eq!(
-            anchor.read(Timestamp(1_010_300), later),
-            Timestamp(1_010_300),
-            "a small step is followed"
-        );
-        assert_eq!(anchor.read(Timestamp(9_999_999), later), Timestamp(1_011_000));
-        assert_eq!(anchor.read(Timestamp(0), later), Timestamp(1_010_000), "a backward jump is ignored");
+    fn anchor(&self) -> MutexGuard<'_, Option<(Timestamp, BootTime)>> {
+        self.anchor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

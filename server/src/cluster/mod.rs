@@ -3,6 +3,7 @@
 
 mod clock;
 mod disk;
+mod skew;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,9 @@ use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, timeout_at};
 
 pub use clock::Clock;
+pub use skew::ClockSkew;
 
+use server_core::membership::recovery::RECOVERY_ADVICE;
 use server_core::state::{Command, Kind, Outcome, State, encode_command};
 
 use crate::fsm::{EventBatch, StateMachine, View};
@@ -33,6 +36,7 @@ struct Shared {
     view: Arc<View>,
     member: Member,
     clock: Clock,
+    skew: ClockSkew,
     disk: disk::Disk,
     /// This server's leader epoch while its leader loops run. Only `leader::epoch` sets it.
     leader_epoch: watch::Sender<Option<LeaderEpoch>>,
@@ -48,9 +52,10 @@ impl Cluster {
         let (fsm, view) = StateMachine::new();
         let disk = disk::Disk::new(&config.data_dir);
         let raft = raft::Handle::start(config, fsm).await?;
-        let clock = Clock::new(view.snapshot().now);
+        let clock = Clock::new(view.clone());
+        let skew = ClockSkew::default();
         let leader_epoch = watch::Sender::new(None);
-        Ok(Self { shared: Arc::new(Shared { raft, view, member, clock, disk, leader_epoch }) })
+        Ok(Self { shared: Arc::new(Shared { raft, view, member, clock, skew, disk, leader_epoch }) })
     }
 
     /// Proposes an internal command and waits until it is applied. A rejection by the state machine is
@@ -64,7 +69,7 @@ impl Cluster {
 
     /// Like [`Cluster::propose`], but the error shows whether a failed command may still be applied.
     pub(crate) async fn try_propose(&self, kind: Kind) -> Result<Outcome, ProposeError> {
-        self.send(&Command::internal(self.now(), kind)).await
+        self.send(&Command::internal(self.command_time().await, kind)).await
     }
 
     /// Proposes a client's write and waits until it is applied. A repeated request with the same id and body
@@ -78,7 +83,7 @@ impl Cluster {
     /// - `too_large` if the command exceeds the size limit.
     pub async fn write(&self, actor: &str, request: RequestId, kind: Kind) -> Result<Outcome, Error> {
         self.shared.disk.accepts_writes()?;
-        let command = Command { now: self.now(), request, actor: actor.to_owned(), kind };
+        let command = Command { now: self.command_time().await, request, actor: actor.to_owned(), kind };
         match self.send(&command).await.map_err(to_api_error)? {
             Outcome::Rejected(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),
@@ -89,7 +94,16 @@ impl Cluster {
         self.shared.raft.propose(Bytes::from(encode_command(command))).await
     }
 
-    /// Returns the current time as used for command timestamps.
+    /// Returns the timestamp for a new command. Only the first command of a cluster takes the wall clock.
+    pub(crate) async fn command_time(&self) -> Timestamp {
+        if self.shared.clock.steady().is_none() {
+            // The log may hold commands that are not applied yet. If this fails, the proposal fails too.
+            self.confirm_leadership().await.ok();
+        }
+        self.shared.clock.steady().unwrap_or_else(proto::time::now)
+    }
+
+    /// Returns the current state time on the leader, and the wall-clock time on other servers.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.shared.clock.now()
@@ -216,7 +230,7 @@ impl Cluster {
             raft::ReadError::NotLeader { addr } => to_api_error(ProposeError::NotLeader { addr }),
             raft::ReadError::Stopped => to_api_error(ProposeError::Stopped),
             raft::ReadError::Unconfirmed => Error::new(ErrorKind::Unavailable, error.to_string())
-                .hint("run `minijob server members` to see which servers are down, or use --stale to read this server's local state"),
+                .hint(format!("run `minijob server members` to see which servers are down, or use --stale to read this server's local state; {RECOVERY_ADVICE}")),
         })
     }
 
@@ -245,6 +259,10 @@ impl Cluster {
 
     pub(crate) fn view(&self) -> &Arc<View> {
         &self.shared.view
+    }
+
+    pub(crate) fn skew(&self) -> &ClockSkew {
+        &self.shared.skew
     }
 
     pub(crate) fn clock(&self) -> &Clock {

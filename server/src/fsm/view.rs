@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::ArcSwap;
 use proto::ids::Revision;
 use proto::model::Event;
+use proto::time::{BootTime, Timestamp, boottime};
 use server_core::state::{Changes, State, Touches};
 use tokio::sync::{Notify, broadcast, watch};
 
@@ -20,6 +21,7 @@ pub type EventBatch = Arc<[Arc<Event>]>;
 pub struct View {
     state: ArcSwap<State>,
     revision: watch::Sender<Revision>,
+    last_command: Mutex<Option<(Timestamp, BootTime)>>,
     dirty_jobs: DirtyJobs,
     touched: Mutex<Touches>,
     nodes_wake: Notify,
@@ -32,6 +34,7 @@ impl Default for View {
         Self {
             state: ArcSwap::from_pointee(State::default()),
             revision: watch::Sender::new(Revision(0)),
+            last_command: Mutex::default(),
             dirty_jobs: DirtyJobs::default(),
             touched: Mutex::default(),
             nodes_wake: Notify::new(),
@@ -46,6 +49,13 @@ impl View {
     #[must_use]
     pub fn snapshot(&self) -> Arc<State> {
         self.state.load_full()
+    }
+
+    /// Returns the steady time of the latest state and when this server applied it, or `None` before the
+    /// first command.
+    #[must_use]
+    pub fn last_command(&self) -> Option<(Timestamp, BootTime)> {
+        *self.last_command.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Subscribes to the revision of the latest state.
@@ -93,6 +103,10 @@ impl View {
 
     /// Stores the new snapshot before waking subscribers, so that a woken subscriber always sees the change.
     pub(super) fn publish(&self, state: &State, changes: Changes) {
+        if state.revision != *self.revision.borrow() {
+            let applied = (state.steady_time(), boottime());
+            *self.last_command.lock().unwrap_or_else(PoisonError::into_inner) = Some(applied);
+        }
         self.store(state, changes.nodes);
         self.dirty_jobs.absorb(state.revision, changes.jobs, changes.freed_nodes);
         self.revision.send_if_modified(|current| {

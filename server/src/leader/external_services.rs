@@ -5,6 +5,7 @@ use std::time::Duration;
 use proto::ids::NodeId;
 use proto::model::MonitoredResource;
 use server_core::state::Kind;
+use server_core::state::admission::is_raised_by_servers;
 
 use crate::cluster::Cluster;
 use crate::sessions::ExternalServiceReports;
@@ -20,7 +21,11 @@ pub(super) async fn run(cluster: Cluster, reports: ExternalServiceReports) {
         let all = updates.borrow_and_update().clone();
         let state = cluster.snapshot();
         let has_changed = |node: &NodeId, reported: &[MonitoredResource]| {
-            state.nodes.get(node).is_some_and(|record| *record.monitored != *reported)
+            let is_reported = |resource: &&MonitoredResource| !is_raised_by_servers(resource);
+            state
+                .nodes
+                .get(node)
+                .is_some_and(|record| !record.monitored.iter().filter(is_reported).eq(reported))
         };
         let changed = all.into_iter().filter(|(node, (_, reported))| has_changed(node, reported));
         let mut all_done = true;

@@ -1,11 +1,14 @@
 //! Polls the known peers until this server has bootstrapped or joined a cluster.
 
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+
 use futures::future::join_all;
 use proto::time::now;
 use server_core::membership::bootstrap::{BootstrapStep, PeerInfo, RecordIntent, Server};
 use tokio::time::{Instant, sleep};
 
-use super::{Membership, PeerEntry, intent, wire};
+use super::{Membership, PeerEntry, intent, join_list, wire};
 use crate::membership::POLL_INTERVAL;
 
 /// The last logged bootstrap step, kept so that each step is logged once.
@@ -35,10 +38,15 @@ pub(super) async fn run(membership: &Membership) {
     }
 }
 
-/// Polls all known peers concurrently.
+/// Resolves the join list and polls all known peers concurrently.
 async fn poll_peers(membership: &Membership) {
-    let own = &membership.shared.config.own.addr;
-    let addrs: Vec<String> = membership.peers().keys().filter(|addr| *addr != own).cloned().collect();
+    let super::Config { own, join, .. } = &membership.shared.config;
+    let list = join_all(join.iter().map(|entry| join_list::resolve(entry, own))).await;
+    let mut addrs: BTreeSet<String> = list.iter().flatten().map(|address| address.addr.clone()).collect();
+    *membership.shared.join_list.lock().unwrap_or_else(PoisonError::into_inner) = list;
+    let peers = membership.peers().clone();
+    addrs.extend(peers.into_iter().filter(|(_, entry)| entry.last_info.is_some()).map(|(addr, _)| addr));
+    addrs.remove(&own.addr);
     join_all(addrs.iter().map(|addr| poll_peer(membership, addr))).await;
 }
 

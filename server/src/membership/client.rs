@@ -11,9 +11,13 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::membership::PEERS_MAX;
+use crate::membership::fitness::CONNECT_TIMEOUT;
 use crate::raft::{Dial, Purpose};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Time for the probed server to connect, and one slow round trip.
+const PROBE_TIMEOUT: Duration = CONNECT_TIMEOUT.saturating_add(Duration::from_millis(400));
 
 /// Time for the leader to make two membership changes.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -39,6 +43,15 @@ impl PeerClients {
     pub(super) async fn join(&self, addr: &str, own: v1::PeerInfo) -> Result<v1::JoinResponse, Error> {
         let mut client = self.client(addr)?;
         response(addr, timeout(JOIN_TIMEOUT, client.join(v1::JoinRequest { from: Some(own) })).await)
+    }
+
+    pub(super) async fn probe(
+        &self,
+        addr: &str,
+        request: v1::ProbeRequest,
+    ) -> Result<v1::ProbeResponse, Error> {
+        let mut client = self.client(addr)?;
+        response(addr, timeout(PROBE_TIMEOUT, client.probe(request)).await)
     }
 
     fn client(&self, addr: &str) -> Result<Client, Error> {

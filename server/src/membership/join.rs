@@ -1,6 +1,7 @@
 //! Adds joining servers as learners and promotes them to voters once they have caught up. Runs on the leader.
 
 use proto::error::{Error, Kind};
+use proto::ids::ClusterEpoch;
 use server_core::membership::bootstrap::{self, Admission, PeerInfo, RecordIntent, Server};
 use tokio::time::sleep;
 
@@ -24,7 +25,9 @@ pub(super) async fn admit(membership: &Membership, joiner: &PeerInfo) -> Result<
     let members: Vec<_> = raft.members().iter().map(|status| server_of(&status.member)).collect();
     // A founding member has a bootstrap intent instead of a join intent, but already belongs to this cluster.
     let belongs = joiner.cluster == cluster_id && joiner.formed;
-    if joiner.intent != Some(RecordIntent::Join(cluster_id)) && !belongs {
+    // A replacement server may have been started before the cluster was recovered.
+    let is_ours = |id| id == cluster_id || cluster.snapshot().descends_from(ClusterEpoch(id));
+    if !matches!(joiner.intent, Some(RecordIntent::Join(id)) if is_ours(id)) && !belongs {
         let message =
             format!("server {} has not agreed to join this cluster, {cluster_id:x}", joiner.server.name);
         return Err(Error::new(Kind::Refused, message));

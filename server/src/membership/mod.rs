@@ -9,10 +9,12 @@ pub mod certificates;
 mod client;
 mod cluster_version;
 mod dead_servers;
-mod disk_space;
+mod fitness;
 mod intent;
 mod join;
+mod join_list;
 mod key_rotation;
+mod quorum;
 mod service;
 mod wire;
 
@@ -28,12 +30,15 @@ use proto::wire::{WIRE_VERSION, v1};
 use tokio::time::Instant;
 
 pub use intent::IntentError;
+pub use quorum::replaced_notice;
 pub use service::Service;
 
 use server_core::membership::bootstrap::{PeerInfo, RecordIntent, Server, decide};
+use server_core::membership::leadership_transfer::Defect;
 use server_core::state::{MAX_CLUSTER_VERSION, State};
 
 use self::client::PeerClients;
+use self::join_list::JoinAddress;
 use crate::cluster::Cluster;
 use crate::membership::certificates::Certificates;
 use crate::raft::{ClusterId, DISK_VERSION, Dial, Member, MemberStatus, PEER_WIRE_OLDEST};
@@ -78,8 +83,12 @@ struct Shared {
     intent: Mutex<Option<RecordIntent>>,
     /// Known peers, by their dialed or advertised address.
     peers: Mutex<BTreeMap<String, PeerEntry>>,
+    /// The addresses that each entry of the join list resolved to most recently.
+    join_list: Mutex<Vec<Vec<JoinAddress>>>,
     /// Serializes membership changes.
     change_lock: tokio::sync::Mutex<()>,
+    /// The result of the leader's last fitness check. The lock serializes the checks.
+    last_defect: tokio::sync::Mutex<Option<Defect>>,
 }
 
 /// The last known status of a peer address.
@@ -107,12 +116,15 @@ impl Membership {
     /// [`IntentError`] if the intent file is unreadable or corrupt.
     pub fn new(config: Config, cluster: Cluster) -> Result<Self, IntentError> {
         let intent = intent::read(&config.data_dir)?;
-        let peers = config.join.iter().map(|addr| (addr.clone(), PeerEntry::default())).collect();
+        // Set before the server listens, so that it never accepts Raft messages from another cluster.
+        config.cluster.set(cluster.snapshot().cluster_id().map_or(0, |id| id.0));
         let shared = Shared {
             clients: PeerClients::new(config.dial.clone()),
             intent: Mutex::new(intent),
-            peers: Mutex::new(peers),
+            peers: Mutex::default(),
+            join_list: Mutex::default(),
             change_lock: tokio::sync::Mutex::new(()),
+            last_defect: tokio::sync::Mutex::new(None),
             config,
             cluster,
         };
@@ -133,10 +145,30 @@ impl Membership {
             key_rotation::run(&self),
             dead_servers::run(&self),
             cluster_version::run(&self),
-            disk_space::run(&self),
             address::run(&self),
             self.publish_cluster_id()
         );
+    }
+
+    pub(crate) fn data_dir(&self) -> &std::path::Path {
+        &self.shared.config.data_dir
+    }
+
+    /// Logs each loss of the quorum. Returns only if the cluster was recovered without this server, with the
+    /// message for the operator. The server must then stop.
+    pub async fn watch_quorum(&self) -> String {
+        quorum::watch(self).await
+    }
+
+    /// Returns whether a majority of the voters responds, including this server.
+    pub async fn reaches_quorum(&self) -> bool {
+        let members = self.shared.cluster.raft().members();
+        let is_voter = |id| members.iter().any(|status| status.member.id == id && status.is_voter);
+        let own = self.local_info().cluster;
+        let all = self.all_peer_info().await;
+        let voters = all.iter().filter(|(member, _)| is_voter(member.id));
+        let responds = |info: &PeerInfo| !info.has_replaced(own);
+        voters.clone().filter(|(_, info)| info.as_ref().is_some_and(responds)).count() > voters.count() / 2
     }
 
     /// Exchanges status with the server at `addr` and returns its status.
@@ -188,7 +220,7 @@ impl Membership {
     #[must_use]
     pub fn local_info(&self) -> PeerInfo {
         let Shared { config, cluster, .. } = &*self.shared;
-        let formed = !cluster.raft().members().is_empty();
+        let (formed, state) = (!cluster.raft().members().is_empty(), cluster.snapshot());
         let mut own = PeerInfo {
             server: config.own.clone(),
             wire: WIRE_VERSION,
@@ -196,7 +228,8 @@ impl Membership {
             state: MAX_CLUSTER_VERSION,
             disk: DISK_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            cluster: cluster.snapshot().cluster_id().map_or(0, |id| id.0),
+            cluster: state.cluster_id().map_or(0, |id| id.0),
+            replaces: state.ancestor_epochs.iter().map(|epoch| epoch.0).collect(),
             formed,
             expect: config.expect,
             visible_peers: [config.own.id].into(),
@@ -208,6 +241,7 @@ impl Membership {
                 .certificates
                 .as_ref()
                 .and_then(Certificates::certificate_expires_at),
+            wall: proto::time::now(),
         };
         let fresh = self.fresh_peers().into_iter().filter(is_candidate);
         own.visible_peers.extend(fresh.map(|peer| peer.server.id));
@@ -228,18 +262,12 @@ impl Membership {
     /// Returns how many other servers could take part in a bootstrap, including those that have not responded
     /// yet.
     fn potential_peers(&self) -> usize {
-        let own = &self.shared.config.own;
-        let mut ids = std::collections::BTreeSet::new();
-        let mut silent = 0;
-        for (addr, entry) in self.peers().iter() {
-            match &entry.last_info {
-                Some((info, _)) if info.expect > 1 => drop(ids.insert(info.server.id)),
-                Some(_) => {}
-                None => silent += usize::from(*addr != own.addr),
-            }
-        }
-        ids.remove(&own.id);
-        ids.len() + silent
+        let Config { own, expect, .. } = &self.shared.config;
+        let list = self.shared.join_list.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let peers = self.peers();
+        let known =
+            peers.iter().filter_map(|(addr, entry)| Some((addr.as_str(), &entry.last_info.as_ref()?.0)));
+        join_list::count_others(own, *expect, &list, &known.collect())
     }
 
     /// Records the status of a peer that contacted this server, so that discovery polls it too.

@@ -1,10 +1,10 @@
-//! The `Peer` gRPC service: status exchange and join requests.
+//! The `Peer` gRPC service: status exchange, probes and join requests.
 
 use proto::error::{Error, Kind};
 use proto::wire::v1;
 use tonic::{Request, Response, Status};
 
-use super::{Membership, join, joined, wire};
+use super::{Membership, PEERS_MAX, fitness, join, joined, wire};
 
 pub struct Service {
     membership: Membership,
@@ -25,6 +25,14 @@ impl v1::peer_server::Peer for Service {
             self.membership.record_peer(info);
         }
         Ok(Response::new(wire::info_to_wire(&self.membership.local_info())))
+    }
+
+    async fn probe(&self, request: Request<v1::ProbeRequest>) -> Result<Response<v1::ProbeResponse>, Status> {
+        let v1::ProbeRequest { mut addresses, needed } = request.into_inner();
+        addresses.truncate(PEERS_MAX);
+        let connected = fitness::can_connect(&addresses, needed as usize).await;
+        let status = Some(wire::info_to_wire(&self.membership.local_info()));
+        Ok(Response::new(v1::ProbeResponse { connected, status }))
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {

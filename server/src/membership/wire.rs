@@ -16,6 +16,7 @@ pub(super) fn info_to_wire(info: &PeerInfo) -> v1::PeerInfo {
         version: info.version.clone(),
         server: Some(server_to_wire(&info.server)),
         cluster: info.cluster,
+        replaces: info.replaces.clone(),
         formed: info.formed,
         expect: info.expect,
         reachable: info.visible_peers.iter().copied().collect(),
@@ -24,6 +25,7 @@ pub(super) fn info_to_wire(info: &PeerInfo) -> v1::PeerInfo {
         keys: info.keys.clone(),
         free_disk_bytes: info.free_disk,
         certificate_expires_at_ms: info.certificate_expires_at.map_or(0, |at| at.0),
+        wall_ms: info.wall.0,
     }
 }
 
@@ -42,6 +44,7 @@ pub(super) fn info_from_wire(info: v1::PeerInfo) -> Result<PeerInfo, Error> {
         cluster: info.cluster,
         formed: info.formed,
         expect: info.expect,
+        replaces: info.replaces,
         visible_peers: info.reachable.into_iter().collect(),
         intent: match info.intent {
             Some(intent) => Some(intent_from_wire(intent).ok_or_else(bad)?),
@@ -51,6 +54,7 @@ pub(super) fn info_from_wire(info: v1::PeerInfo) -> Result<PeerInfo, Error> {
         keys: info.keys,
         free_disk: info.free_disk_bytes,
         certificate_expires_at: Some(Timestamp(info.certificate_expires_at_ms)).filter(|at| at.0 > 0),
+        wall: Timestamp(info.wall_ms),
     })
 }
 
@@ -107,6 +111,7 @@ mod tests {
                 disk: 6,
                 version: "1.2".into(),
                 cluster: 5,
+                replaces: vec![4],
                 formed: true,
                 expect: 3,
                 visible_peers: [1, 2].into(),
@@ -115,6 +120,7 @@ mod tests {
                 keys: vec![7, 8],
                 free_disk: Some(1 << 30),
                 certificate_expires_at: Some(Timestamp(5)),
+                wall: Timestamp(6),
             };
             assert_eq!(info_from_wire(info_to_wire(&info)).unwrap(), info);
         }

@@ -74,6 +74,24 @@ impl Config {
             snapshots: None,
         }
     }
+
+    /// Copies the configuration for a later start. The copy keeps the port bound.
+    ///
+    /// # Errors
+    /// Fails if the process has too many open files.
+    pub fn try_clone(&self) -> std::io::Result<Self> {
+        Ok(Self {
+            data_dir: self.data_dir.clone(),
+            name: self.name.clone(),
+            listener: self.listener.try_clone()?,
+            advertise: self.advertise.clone(),
+            key: self.key.clone(),
+            old_key: self.old_key.clone(),
+            join: self.join.clone(),
+            snapshots: self.snapshots.clone(),
+            ..*self
+        })
+    }
 }
 
 /// An error starting a server.
@@ -96,6 +114,9 @@ pub enum StartError {
     /// The certificates in the data directory are unusable, or a new one cannot be created.
     #[error("cannot use this server's certificates")]
     Certificates(#[source] certificates::Error),
+    /// The cluster was recovered without this server. Contains the message for the operator.
+    #[error("{0}")]
+    Replaced(String),
     /// The token file is invalid.
     #[error(
         "the file `token` in the data directory does not contain a valid token; fix it, or remove it to generate a new one"
@@ -110,6 +131,7 @@ pub struct Handle {
     addr: SocketAddr,
     identity: Identity,
     certificates: Option<Certificates>,
+    membership: Membership,
     stop: CancellationToken,
     tasks: TaskTracker,
     fatal: watch::Receiver<Option<String>>,
@@ -124,7 +146,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let Config { data_dir, name, listener, advertise, timings, .. } = config;
     let Config { overrides, key, old_key, join, expect, snapshots, .. } = config;
     let is_multi_server = !join.is_empty() || expect > 1;
-    require_key(is_multi_server, key.as_ref())?;
+    check_preconditions(&data_dir, is_multi_server, key.as_ref())?;
     let (listener, addr) = into_async_listener(listener).map_err(StartError::Listen)?;
     let shared_token = key.as_ref().map(api::Token::from_key);
     let shared = shared_token.as_ref().map(api::Token::reveal);
@@ -160,8 +182,8 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let alerts = Alerting::new(cluster.clone(), secret_store.clone(), Some(membership.clone()), &name);
     tasks.spawn(stop.clone().run_until_cancelled_owned(notify_when_leaderless(alerts.clone())));
     let leader = {
-        let cluster = cluster.clone();
-        LeaderContext { cluster, leases, monitored, overrides, snapshots, alerts }
+        let (cluster, membership) = (cluster.clone(), certificates.is_some().then(|| membership.clone()));
+        LeaderContext { cluster, membership, leases, monitored, overrides, snapshots, alerts }
     };
     tasks.spawn(leader::run(leader, cluster.leadership(), stop.clone()));
     spawn_background_tasks((&tasks, &stop), &cluster, &hub, &membership, certificates.clone());
@@ -184,8 +206,9 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let tls = certificates.as_ref().map(Certificates::acceptor);
     tasks.spawn(api::serve(listener, api::router(context, services), tls, stop.clone()));
     let (fatal_tx, fatal) = watch::channel(None);
-    tasks.spawn(stop.clone().run_until_cancelled_owned(watch_for_failure(cluster.clone(), fatal_tx)));
-    Ok(Handle { cluster, hub, addr, identity, certificates, stop, tasks, fatal })
+    let failure = watch_for_failure(cluster.clone(), membership.clone(), fatal_tx);
+    tasks.spawn(stop.clone().run_until_cancelled_owned(failure));
+    Ok(Handle { cluster, hub, addr, identity, certificates, membership, stop, tasks, fatal })
 }
 
 /// Spawns the tasks for agent sessions, membership and certificates.
@@ -203,8 +226,15 @@ fn spawn_background_tasks(
     }
 }
 
-/// Servers authenticate each other with the cluster key, so a multi-server cluster requires one.
-fn require_key(is_multi_server: bool, key: Option<&ClusterKey>) -> Result<(), StartError> {
+fn check_preconditions(
+    data_dir: &Path,
+    is_multi_server: bool,
+    key: Option<&ClusterKey>,
+) -> Result<(), StartError> {
+    if let Some(notice) = membership::replaced_notice(data_dir) {
+        return Err(StartError::Replaced(notice));
+    }
+    // Servers authenticate each other with the cluster key, so a multi-server cluster requires one.
     if is_multi_server && key.is_none() { Err(StartError::NoKey) } else { Ok(()) }
 }
 
@@ -347,6 +377,12 @@ impl Handle {
         self.fatal.clone()
     }
 
+    /// Waits until `operator raft recover` needs the data directory. The caller must then stop the server, wait
+    /// for [`crate::recovery::pause::finished`] and start it again. Cancel-safe.
+    pub async fn recovery_requested(&self) {
+        crate::recovery::pause::requested(self.membership.data_dir(), &self.membership).await;
+    }
+
     /// Closes agent sessions, transfers leadership, ends open requests, and syncs and closes the log. The
     /// data directory can be reopened when this returns.
     pub async fn stop(self) {
@@ -362,13 +398,17 @@ impl Handle {
     }
 }
 
-/// Reports the first fatal error of Raft or the state machine.
-async fn watch_for_failure(cluster: Cluster, fatal_tx: watch::Sender<Option<String>>) {
+/// Reports the first fatal error of Raft or the state machine, or that this server was replaced.
+async fn watch_for_failure(
+    cluster: Cluster,
+    membership: Membership,
+    fatal_tx: watch::Sender<Option<String>>,
+) {
     let (mut log, mut state) = (cluster.raft_failure(), cluster.view().broken());
     let reason = tokio::select! {
         Ok(reason) = log.wait_for(Option::is_some) => reason.clone(),
         Ok(reason) = state.wait_for(Option::is_some) => reason.clone(),
-        else => None,
+        notice = membership.watch_quorum() => Some(notice),
     };
     if let Some(reason) = &reason {
         tracing::error!(reason, "fatal error; this server must stop");

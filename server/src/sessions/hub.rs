@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::agent_rpc::{self, AgentRequest, PendingCalls};
+use super::duplicates::Duplicates;
 use super::exec::{ExecAgentSide, ExecChannels, ExecSpec};
 use super::leases::LeaseTable;
 use super::logs::{self, LogsSpec};
@@ -51,6 +52,7 @@ struct Shared {
     /// Notified whenever a session becomes ready for requests.
     arrivals: Notify,
     calls: PendingCalls,
+    duplicates: Duplicates,
     log_conns: ReverseConns<logs::Reader>,
     exec_conns: ReverseConns<ExecAgentSide>,
     closing: CancellationToken,
@@ -60,6 +62,8 @@ struct Shared {
 #[derive(Clone)]
 pub(super) struct SessionHandle {
     pub(super) generation: Generation,
+    /// Identifies the agent process.
+    instance: u64,
     /// State changes that affect this node.
     pub(super) changes: Arc<PendingChanges>,
     /// Canceled when a newer session replaces this one.
@@ -80,6 +84,7 @@ impl Hub {
             sessions: Mutex::default(),
             arrivals: Notify::new(),
             calls: PendingCalls::default(),
+            duplicates: Duplicates::default(),
             log_conns: ReverseConns::default(),
             exec_conns: ReverseConns::default(),
             closing: CancellationToken::new(),
@@ -87,8 +92,13 @@ impl Hub {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Passes state changes to the sessions of the affected nodes. Runs until canceled.
+    /// Passes state changes to the sessions of the affected nodes, and clears the conditions of duplicate
+    /// agents that are gone. Runs until canceled.
     pub async fn run(self) {
+        tokio::join!(self.pass_changes(), self.shared.duplicates.expire(&self.shared.cluster));
+    }
+
+    async fn pass_changes(&self) {
         loop {
             let (touches, state) = self.shared.cluster.view().changed_nodes().await;
             let sessions = self.sessions();
@@ -212,13 +222,23 @@ impl Hub {
     }
 
     /// Adds a session and closes any older session of the node. Returns `None` if a newer session exists.
-    pub(super) fn insert_session(&self, node: NodeId, generation: Generation) -> Option<SessionHandle> {
+    pub(super) fn insert_session(
+        &self,
+        node: NodeId,
+        generation: Generation,
+        instance: u64,
+    ) -> Option<SessionHandle> {
         let mut sessions = self.sessions();
         if sessions.get(&node).is_some_and(|entry| entry.generation > generation) {
             return None;
         }
-        let entry =
-            SessionHandle { generation, changes: Arc::default(), close: CancellationToken::new(), out: None };
+        let entry = SessionHandle {
+            generation,
+            instance,
+            changes: Arc::default(),
+            close: CancellationToken::new(),
+            out: None,
+        };
         if let Some(older) = sessions.insert(node, entry.clone()) {
             older.close.cancel();
         }
@@ -242,6 +262,27 @@ impl Hub {
         drop(sessions);
         self.shared.monitored.remove(node, generation);
         self.shared.calls.abandon(node, generation);
+    }
+
+    /// Returns the agent process that has the node's session.
+    pub(super) fn instance_of(&self, node: NodeId) -> Option<u64> {
+        self.sessions().get(&node).map(|entry| entry.instance)
+    }
+
+    /// Returns whether the agent of the node's current session responds within `time_limit`. Returns early if
+    /// the session ends.
+    pub(super) async fn ping(&self, node: NodeId, time_limit: Duration) -> bool {
+        let entry = self.sessions().get(&node).cloned();
+        let Some(SessionHandle { generation, out: Some(out), .. }) = entry else { return false };
+        let Ok(mut pending) = self.shared.calls.register(node, generation) else { return false };
+        let kind = Some(v1::agent_request::Kind::Ping(v1::Ping {}));
+        let request = v1::AgentRequest { number: pending.number, kind, ..Default::default() };
+        self.send(node, &out, server_message::Kind::Request(request)).is_ok()
+            && matches!(timeout(time_limit, &mut pending.response).await, Ok(Ok(_)))
+    }
+
+    pub(super) fn duplicates(&self) -> &Duplicates {
+        &self.shared.duplicates
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
@@ -308,7 +349,7 @@ mod tests {
         let reached =
             async || hub.wait_for_session(node, Duration::ZERO).await.ok().map(|(generation, _)| generation);
         let (out, _agent) = mpsc::channel(1);
-        hub.insert_session(node, Generation(2)).unwrap();
+        hub.insert_session(node, Generation(2), 0).unwrap();
         assert_eq!(reached().await, None);
         hub.mark_registered(node, Generation(1), out.clone());
         assert_eq!(reached().await, None, "an older generation does not make the session ready");

@@ -67,6 +67,12 @@ impl LeaseTable {
         *self.leases.lock().unwrap_or_else(PoisonError::into_inner) = leases;
     }
 
+    /// Returns whether a node that is up has been silent for at least half a lease.
+    pub(crate) fn has_silent_node(&self, state: &State) -> bool {
+        let leases = self.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        leases.as_ref().is_some_and(|leases| !leases.silent(state, boottime()).is_empty())
+    }
+
     /// Checks all leases. Returns the commands to propose, in order, and the delay until the next check. A
     /// reschedule pause comes before the node losses that cause it.
     pub(crate) fn decide(&self, state: &State, time: Timestamp) -> (Vec<Kind>, Duration) {

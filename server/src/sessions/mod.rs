@@ -2,12 +2,14 @@
 
 mod agent_rpc;
 pub mod desired;
+mod duplicates;
 mod exec;
 mod hub;
 mod inbox;
 mod leases;
 mod logs;
 mod node_reports;
+mod node_time;
 mod pending_changes;
 mod reverse_conn;
 mod service;

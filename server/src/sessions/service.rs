@@ -36,7 +36,8 @@ impl v1::agent_server::Agent for Service {
         let (out, messages) = mpsc::channel(SESSION_MESSAGES_QUEUED);
         let member_identity = request.extensions().get::<Peer>().and_then(|peer| peer.identity.as_ref());
         let member_identity = member_identity.map(|identity| identity.member.clone());
-        tokio::spawn(session::run(self.hub.clone(), member_identity, request.into_inner(), out));
+        let source = request.remote_addr().map(|addr| addr.ip());
+        tokio::spawn(session::run(self.hub.clone(), member_identity, source, request.into_inner(), out));
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 

@@ -88,10 +88,13 @@ impl Agent {
             allocs,
             position,
             hello_revision: hello.revision,
+            claim: None,
         };
         send(&up, agent_message::Kind::Register(register)).await;
-        let Some(server_message::Kind::Registered(registered)) = next(&mut down).await? else {
-            panic!("the response to a registration must be `Registered`")
+        let registered = match next(&mut down).await? {
+            Some(server_message::Kind::Registered(registered)) => registered,
+            Some(server_message::Kind::Refused(refused)) => return Err(Status::aborted(refused.message)),
+            other => panic!("unexpected response to a registration: {other:?}"),
         };
         let mut agent = Self {
             connector: connector.clone(),
@@ -121,7 +124,8 @@ impl Agent {
         let beating = tokio::spawn(async move {
             loop {
                 let heartbeat = v1::Heartbeat { boottime_ms: boottime().0, fenced: false };
-                let message = v1::AgentMessage { kind: Some(agent_message::Kind::Heartbeat(heartbeat)) };
+                let message =
+                    v1::AgentMessage { kind: Some(agent_message::Kind::Heartbeat(heartbeat)), wall_ms: 0 };
                 if up.send(message).await.is_err() {
                     return;
                 }
@@ -248,7 +252,7 @@ pub(crate) async fn connect(
 
 pub(crate) async fn send(up: &mpsc::Sender<v1::AgentMessage>, kind: agent_message::Kind) {
     // If the stream is closed, the test fails when it waits for the response.
-    up.send(v1::AgentMessage { kind: Some(kind) }).await.ok();
+    up.send(v1::AgentMessage { kind: Some(kind), wall_ms: 0 }).await.ok();
 }
 
 /// Returns the next message. The end of the stream is reported as a `cancelled` error.
@@ -274,5 +278,5 @@ fn observed(id: u64, seq: u64, state: AllocState) -> AllocStatus {
         health: None,
         templates_changed: false,
     };
-    AllocStatus { id: proto::ids::AllocId(id), seq, state, tasks: vec![task] }
+    AllocStatus::new(proto::ids::AllocId(id), seq, state, vec![task])
 }

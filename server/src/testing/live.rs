@@ -64,6 +64,7 @@ impl LiveCluster {
             let alerts = crate::alerts::Alerting::standalone(cluster.clone());
             let context = LeaderContext {
                 cluster: cluster.clone(),
+                membership: None,
                 leases,
                 monitored,
                 overrides,
@@ -148,7 +149,7 @@ impl LiveCluster {
             let job = &snapshot.jobs.get(&alloc.job).expect("the job").current().job;
             let names = job.groups[&*alloc.group].tasks.keys();
             let tasks = names.map(|name| running(name, snapshot.now)).collect();
-            AllocStatus { id: alloc.id, seq, state, tasks }
+            AllocStatus::new(alloc.id, seq, state, tasks)
         };
         let statuses = live.map(status).collect();
         let generation = record.generation;

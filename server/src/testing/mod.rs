@@ -152,7 +152,8 @@ impl World {
     pub(crate) fn report(&mut self, id: AllocId, state: AllocState, tasks: Vec<TaskStatus>) {
         self.seq += 1;
         let node = self.state.allocs.get(id).expect("the allocation").node;
-        let statuses = vec![AllocStatus { id, seq: self.seq, state, tasks }];
+        let ports = [("http".to_owned(), 20_000)].into();
+        let statuses = vec![AllocStatus { ports, ..AllocStatus::new(id, self.seq, state, tasks) }];
         self.apply(Kind::AllocStatus { node, generation: self.generation(node.0), statuses });
     }
 

@@ -5,45 +5,85 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    ALERT_TAIL_BYTES, Alert, AlertKind, DEFAULT_NAMESPACE, Event, EventKind, Health, JobAlerts, Liveness,
-    MonitoredKind, MonitoredState, Severity,
+    ALERT_TAIL_BYTES, Alert, AlertKind, JobAlerts, Liveness, MonitoredKind, MonitoredState, Severity,
 };
-use proto::names::alloc_name;
 use proto::time::Timestamp;
 
+pub use super::jobs::evaluate_job;
 use crate::format::{approx_duration, node_name, one_line};
-use crate::health::{RescheduleInfo, exit_series, group_counts, job_health};
-use crate::state::{Alloc, JobRecord, NodeRecord, State};
+use crate::state::{Alloc, NodeRecord, State};
 
-/// Number of consecutive exits that counts as a crash loop.
-const CRASH_LOOP_EXITS: usize = 3;
 /// How long a node-lost alert waits for the node's allocations to be replaced and become healthy.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A job failure this close in time to the loss of one of its nodes is attributed to that loss.
-const NODE_LOSS_WINDOW: Duration = Duration::from_secs(30);
 /// The alert subject used when many nodes are lost at once.
 const MASS_LOSS_SUBJECT: &str = "cluster nodes";
 /// Maximum number of groups or nodes listed in the details of an alert.
-const MAX_LISTED: usize = 10;
+pub(super) const MAX_LISTED: usize = 10;
+/// Maximum number of current causes of a subject. The most serious and the most recent ones are kept.
+pub(super) const MAX_CAUSES: usize = 30;
 
-/// A problem that may cause a notification.
+/// The problems of one subject.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Condition {
-    /// The alert to send, without its id and delivery state.
+    /// Describes the subject as a whole, without an id and delivery state.
     pub alert: Alert,
+    /// Each cause is routed, notified and acknowledged by itself.
+    pub causes: Vec<Cause>,
     /// The job's own alert settings.
     pub job_alerts: JobAlerts,
-    /// The subject that caused this problem, such as a lost node. Receivers of that alert do not receive this one.
-    pub caused_by: Option<String>,
     /// The failure is final, so reminders stop after a day.
     pub is_final: bool,
     /// Delays the first notification until this time, when more will be known.
     pub not_before: Option<Timestamp>,
 }
 
+/// One thing that is wrong with a subject.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Cause {
+    /// Identifies the cause within its subject. An id that is new to an alert causes a notification, so it
+    /// contains no output, times or counters. Related causes share the text before the first colon.
+    pub id: String,
+    /// Describes the cause. The rules are matched against this.
+    pub alert: Alert,
+    /// How long the cause must last before it counts. With `None` it counts at once, and the `for` of a rule
+    /// is measured from the subject's first failure.
+    pub grace: Option<Duration>,
+    /// See [`proto::model::AlertCause::outage`].
+    pub is_outage: bool,
+    /// The subject that explains this cause, such as a lost node. The cause does not count while that subject
+    /// fires and its alert goes to the same channels.
+    pub caused_by: Option<String>,
+}
+
+impl Cause {
+    /// Creates a cause that is identified by the alert's kind and by `detail`, which may be empty.
+    #[must_use]
+    pub fn new(alert: Alert, detail: &str) -> Self {
+        let id = format!("{} {detail}", alert.kind.as_str()).trim_end().to_owned();
+        Self { id, alert, grace: None, is_outage: false, caused_by: None }
+    }
+}
+
+impl Condition {
+    /// Creates a condition with one cause for each of `details`, such as the names of unreachable servers.
+    #[must_use]
+    pub fn with_causes<'d>(alert: Alert, details: impl IntoIterator<Item = &'d str>) -> Self {
+        let causes = details.into_iter().take(MAX_CAUSES).map(|it| Cause::new(alert.clone(), it)).collect();
+        Self { alert, causes, job_alerts: JobAlerts::default(), is_final: false, not_before: None }
+    }
+
+    /// Marks all causes as outages, or as none.
+    #[must_use]
+    pub fn outage(mut self, is_outage: bool) -> Self {
+        self.causes.iter_mut().for_each(|cause| cause.is_outage = is_outage);
+        self
+    }
+}
+
 impl From<Alert> for Condition {
+    /// Creates a condition whose only cause is the alert's kind.
     fn from(alert: Alert) -> Self {
-        Self { alert, job_alerts: JobAlerts::default(), caused_by: None, is_final: false, not_before: None }
+        Self::with_causes(alert, [""])
     }
 }
 
@@ -78,6 +118,9 @@ pub fn new_alert(kind: AlertKind, subject: String, since: Timestamp, summary: St
         reason: String::new(),
         tail: String::new(),
         next: String::new(),
+        causes: Default::default(),
+        updates: 0,
+        notified_severity: None,
         notification_count: 0,
         first_notified_at: None,
         last_notified_at: None,
@@ -94,106 +137,12 @@ pub fn subject_of_job(key: &JobKey) -> String {
     format!("job {}/{}", key.namespace, key.name)
 }
 
-/// Returns the alert status of a job, based on its health and its latest failure.
-#[must_use]
-pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> SubjectStatus {
-    let health = job_health(state, record, &group_counts(state, record), now);
-    match health.health {
-        Health::Failing | Health::Waiting => {}
-        Health::Pending => return SubjectStatus::Unknown,
-        Health::Healthy => return SubjectStatus::Resolved(""),
-        Health::Complete => return SubjectStatus::Resolved("complete"),
-        Health::Stopped => return SubjectStatus::Resolved("stopped"),
+/// Returns the subject under which the loss of a node is reported.
+pub(super) fn subject_of_loss(state: &State, node: &NodeRecord) -> String {
+    match is_in_mass_loss(state, node) {
+        true => MASS_LOSS_SUBJECT.to_owned(),
+        false => format!("node {}", node.identity.name),
     }
-    let since = health.down_since.unwrap_or(now).min(now);
-    let last = last_failure(record).filter(|_| health.health == Health::Failing);
-    let kind = match health.health {
-        Health::Waiting => AlertKind::Unplaceable,
-        _ => failure_kind(state, record, last),
-    };
-    let caused_by = causing_node_loss(state, record, kind, since, now);
-    let key = &record.key;
-    // The summary of a failing job starts with the name of an allocation, which includes the job's name.
-    let summary = match health.health {
-        Health::Waiting => format!("{key}: {}", health.summary),
-        _ if key.namespace == DEFAULT_NAMESPACE => health.summary,
-        _ => format!("{}/{}", key.namespace, health.summary),
-    };
-    let mut alert = new_alert(kind, subject_of_job(key), since, summary);
-    (alert.namespace, alert.job) = (Some(key.namespace.clone()), Some(key.name.clone()));
-    alert.next = format!("minijob why {key}");
-    if let Some(event) = last {
-        let subject = &event.subject;
-        alert.alloc = match (&subject.group, subject.index) {
-            (Some(group), Some(index)) => Some(alloc_name(&key.name, group, index)),
-            _ => None,
-        };
-        alert.task.clone_from(&subject.task);
-        alert.node = subject.node.map(|node| node_name(state, node).into_owned());
-        alert.reason.clone_from(&event.reason);
-        alert.tail = truncate_tail(&event.tail).to_owned();
-    }
-    let job_alerts = record.current().job.alerts.clone();
-    let is_final = kind == AlertKind::RetriesExhausted && record.current().job.is_batch();
-    SubjectStatus::Firing(Box::new(Condition { job_alerts, caused_by, is_final, ..alert.into() }))
-}
-
-/// Returns the event that best explains why a job is failing: the latest unrequested task exit or failed
-/// health check.
-fn last_failure(record: &JobRecord) -> Option<&Event> {
-    let is_failure = |event: &&Event| match event.kind {
-        EventKind::TaskExited => event.reason != "stopped",
-        EventKind::TaskUnhealthy => true,
-        _ => false,
-    };
-    record.events.iter().rev().map(|event| &**event).find(is_failure)
-}
-
-fn failure_kind(state: &State, record: &JobRecord, last: Option<&Event>) -> AlertKind {
-    let retries_exhausted = |name: &String, group: &crate::state::GroupState| {
-        let is_empty = |index: u32| record.occupant_of(name, index).is_none();
-        let reschedule = RescheduleInfo::new(state, record, name);
-        let is_last = |index, slot| reschedule.as_ref().is_some_and(|info| info.next(index, slot).is_final());
-        group.failed.iter().any(|(index, slot)| is_empty(*index) && is_last(*index, slot))
-    };
-    if record.groups.iter().any(|(name, group)| retries_exhausted(name, group)) {
-        return AlertKind::RetriesExhausted;
-    }
-    let Some(last) = last else { return AlertKind::CheckFailing };
-    if last.kind == EventKind::TaskUnhealthy {
-        return AlertKind::CheckFailing;
-    }
-    let (group, index) = (last.subject.group.as_deref().unwrap_or_default(), last.subject.index.unwrap_or(0));
-    let series = exit_series(record, group, index, last.subject.task.as_deref());
-    match series {
-        Some(series) if series.exits.len() >= CRASH_LOOP_EXITS => AlertKind::CrashLoop,
-        _ if last.reason == "oom" => AlertKind::OutOfMemory,
-        _ => AlertKind::TaskFailed,
-    }
-}
-
-/// Returns the subject of the node loss that caused a job's problem, if any. A loss counts as the cause if it
-/// is recent, or if a lost allocation cannot be placed.
-fn causing_node_loss(
-    state: &State,
-    record: &JobRecord,
-    kind: AlertKind,
-    since: Timestamp,
-    now: Timestamp,
-) -> Option<String> {
-    let is_cause = |node: &NodeRecord, is_empty: bool| {
-        let is_recent =
-            now.since(node.since) < NODE_LOSS_WINDOW && since.plus(NODE_LOSS_WINDOW) >= node.since;
-        node.liveness == Liveness::Down && (is_recent || (kind == AlertKind::Unplaceable && is_empty))
-    };
-    record.lost.iter().find_map(|(group, index, id)| {
-        let node = state.nodes.get(&state.allocs.get(*id)?.node)?;
-        let is_empty = record.occupant_of(group, *index).is_none();
-        is_cause(node, is_empty).then(|| match is_in_mass_loss(state, node) {
-            true => MASS_LOSS_SUBJECT.to_owned(),
-            false => format!("node {}", node.identity.name),
-        })
-    })
 }
 
 /// Returns whether a node is part of a mass loss, which is reported in a single alert.
@@ -206,15 +155,14 @@ fn is_in_mass_loss(state: &State, node: &NodeRecord) -> bool {
 #[must_use]
 pub fn node_lost(state: &State, node: &NodeRecord, now: Timestamp) -> Option<Condition> {
     let name = &node.identity.name;
-    // A reinstalled host registers as a new node with the same name.
-    let is_replaced = || state.nodes.named(name).any(|other| other.registered_at > node.registered_at);
-    if node.liveness == Liveness::Up || is_in_mass_loss(state, node) || is_replaced() {
+    if node.liveness == Liveness::Up || is_in_mass_loss(state, node) || node.is_replaced() {
         return None;
     }
     let lost: Vec<&Alloc> =
         node.allocs.iter().filter_map(|id| state.allocs.get(*id)).filter(|alloc| alloc.lost).collect();
     let is_desired = |alloc: &&&Alloc| state.jobs.get(&alloc.job).is_some_and(|record| !record.stopped);
-    let lost: Vec<&&Alloc> = lost.iter().filter(is_desired).collect();
+    // Terminal allocations belong to an earlier loss of the node.
+    let lost: Vec<&&Alloc> = lost.iter().filter(is_desired).filter(|it| !it.is_terminal()).collect();
     let (mut down, mut waiting) = (Vec::new(), BTreeSet::new());
     let mut moved = 0;
     for alloc in &lost {
@@ -245,7 +193,7 @@ pub fn node_lost(state: &State, node: &NodeRecord, now: Timestamp) -> Option<Con
     down.truncate(MAX_LISTED);
     down.extend((more > 0).then(|| format!("and {more} more groups")));
     alert.details = down;
-    Some(Condition { not_before, ..alert.into() })
+    Some(Condition { not_before, ..alert.into() }.outage(!lost.is_empty()))
 }
 
 enum Replacement {
@@ -287,7 +235,11 @@ fn mass_loss(state: &State, now: Timestamp) -> Option<Condition> {
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
     alert.details = vec![format!("lost: {}{more}", names.join(", "))];
     alert.next = "minijob node list".to_owned();
-    Some(alert.into())
+    let mut nodes: Vec<_> = pause.nodes.iter().filter_map(|node| state.nodes.get(node)).collect();
+    nodes.sort_by_key(|node| std::cmp::Reverse(node.since));
+    let lost: Vec<String> =
+        nodes.iter().take(MAX_CAUSES).map(|it| format!("node: {}", it.identity.name)).collect();
+    Some(Condition::with_causes(alert, lost.iter().map(String::as_str)).outage(true))
 }
 
 /// An alert subject and its status.
@@ -301,24 +253,38 @@ impl From<Condition> for Finding {
 
 /// Returns a finding for each monitored resource of a node that is down. The status is unknown while the node
 /// is lost.
-fn external_services_down(node: &NodeRecord) -> impl Iterator<Item = Finding> + '_ {
+fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl Iterator<Item = Finding> + 's {
     let name = &node.identity.name;
     let down = node.monitored.iter().filter(|resource| resource.state == MonitoredState::Down);
     down.map(move |resource| {
         let subject = format!("{} {}@{name}", resource.kind.as_str(), resource.name);
-        if node.liveness != Liveness::Up {
+        // A duplicate agent is often the reason why the node is down.
+        if node.liveness != Liveness::Up && resource.name != crate::state::admission::DUPLICATE_AGENT {
             return (subject, SubjectStatus::Unknown);
         }
         let kind = match resource.kind {
             MonitoredKind::Container | MonitoredKind::Unit => AlertKind::ExternalServiceDown,
             MonitoredKind::Disk => AlertKind::DiskPressure,
             MonitoredKind::Certificate => AlertKind::CertificateExpiring,
+            MonitoredKind::Agent => AlertKind::NodeCondition,
         };
         let mut alert = new_alert(kind, subject, resource.since, resource.down_message(name));
         alert.node = Some(name.clone());
-        alert.next = format!("minijob status {}", resource.name);
-        Condition::from(alert).into()
+        alert.next = match resource.kind {
+            MonitoredKind::Agent => format!("minijob node status {name}"),
+            _ => format!("minijob status {}", resource.name),
+        };
+        let allocs = resource.allocs.iter().filter_map(|id| state.allocs.get(*id));
+        let jobs: BTreeSet<String> = allocs.map(|alloc| format!("affects job {}", alloc.job)).collect();
+        alert.details = jobs.into_iter().take(MAX_LISTED).collect();
+        Condition::with_causes(alert, [leading_words(&resource.message)]).into()
     })
+}
+
+/// Returns the start of a message up to its first number or explanation, such as `nearly full`. It names the
+/// problem, while the rest changes over time.
+fn leading_words(message: &str) -> &str {
+    message.split(|c: char| c.is_ascii_digit() || ":;(".contains(c)).next().unwrap_or_default()
 }
 
 /// Returns the problems of nodes, external services, alert channels and deployments.
@@ -335,7 +301,7 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     });
     let rollouts = state.jobs.iter().flat_map(|(_, record)| super::rollouts::conditions(state, record, now));
     let troubles = lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts);
-    troubles.map(Finding::from).chain(nodes().flat_map(|node| external_services_down(node))).collect()
+    troubles.map(Finding::from).chain(nodes().flat_map(|node| external_services_down(state, node))).collect()
 }
 
 /// Returns at most the last `ALERT_TAIL_BYTES` of task output, starting at a line boundary if possible.
@@ -376,6 +342,8 @@ mod tests {
             state: MonitoredState::Down,
             message: "it is full".to_owned(),
             since: world.state.now,
+            blocks: None,
+            allocs: Vec::new(),
         };
         world.apply(Kind::PutMonitored { node, generation, resources: vec![disk] });
         let of_disk = |world: &World| {

@@ -1,10 +1,16 @@
 //! Alerting: [`conditions`] finds problems in the state, [`routing`] decides which notifications to send, and [`render`] formats
 //! them for each receiver.
 
+mod causes;
+pub mod clock_skew;
 pub mod conditions;
+mod jobs;
 mod observed;
 pub mod render;
 mod rollouts;
 pub mod routing;
+#[cfg(test)]
+mod tests;
 
+pub use causes::describe;
 pub use observed::{Observed, Resolved};

@@ -51,6 +51,14 @@ impl Observed {
         let present: BTreeSet<&String> = found.iter().map(|(subject, _)| subject).collect();
         let is_gone = |subject: &&String| job_of(subject).is_none() && !present.contains(subject);
         let gone: Vec<String> = self.firing.keys().chain(&self.unknown).filter(is_gone).cloned().collect();
+        // A job whose problem was explained by one of these subjects may have recovered with it.
+        let is_explained = |condition: &Condition| {
+            condition.causes.iter().any(|cause| cause.caused_by.as_ref().is_some_and(|it| gone.contains(it)))
+        };
+        let explained = self.firing.iter().filter(|(_, condition)| is_explained(condition));
+        for key in explained.filter_map(|(subject, _)| job_of(subject)).collect::<Vec<_>>() {
+            self.update_job(state, &key, now);
+        }
         for subject in gone {
             let node = subject.strip_prefix("node ").or_else(|| Some(subject.rsplit_once('@')?.1));
             let is_purged = node.is_some_and(|name| state.nodes.named(name).next().is_none());
@@ -74,9 +82,9 @@ impl Observed {
         let had_problem = self.unknown.remove(&subject) || before.is_some();
         match status {
             SubjectStatus::Firing(mut condition) => {
-                // Some conditions have no start time of their own, so keep the earliest observation.
-                let since = before.map_or(condition.alert.since, |before| before.alert.since);
-                condition.alert.since = condition.alert.since.min(since);
+                if let Some(before) = before {
+                    keep_start_times(&mut condition, &before);
+                }
                 self.resolved.remove(&subject);
                 self.firing.insert(subject, *condition);
             }
@@ -90,6 +98,19 @@ impl Observed {
                     self.resolved.insert(subject, Resolved { since: now, reason });
                 }
             }
+        }
+    }
+}
+
+/// Keeps the earliest observation of each cause, because some causes have no start time of their own.
+fn keep_start_times(condition: &mut Condition, before: &Condition) {
+    // The time in which a job was only starting is not part of its failure.
+    if before.causes.iter().any(|cause| cause.grace.is_none()) {
+        condition.alert.since = condition.alert.since.min(before.alert.since);
+    }
+    for cause in &mut condition.causes {
+        if let Some(before) = before.causes.iter().find(|before| before.id == cause.id) {
+            cause.alert.since = cause.alert.since.min(before.alert.since);
         }
     }
 }

@@ -23,7 +23,9 @@ pub(super) fn conditions<'s>(
     let halted = reported_halts(state, record).map(|(group, halt)| halted_rollout(record, group, halt));
     failed_deployment(state, record, now).into_iter().chain(halted).map(|mut alert| {
         (alert.namespace, alert.job) = (Some(record.key.namespace.clone()), Some(record.key.name.clone()));
-        Condition { job_alerts: record.current().job.alerts.clone(), ..alert.into() }
+        // A deployment that fails again after an operator resumed it is reported at once.
+        let is_deployment = alert.kind != AlertKind::RolloutHalted;
+        Condition { job_alerts: record.current().job.alerts.clone(), ..alert.into() }.outage(is_deployment)
     })
 }
 

@@ -1,4 +1,4 @@
-//! Garbage-collects terminal allocations by age and by count per job.
+//! Garbage-collects terminal allocations by age and by count per job, and nodes that were replaced.
 
 use std::time::Duration;
 
@@ -23,7 +23,10 @@ impl Controller for GcController {
         let allocs: Vec<AllocId> =
             state.jobs.iter().flat_map(|(_, job)| collectable(state, job, now)).take(BATCH).collect();
         let full = allocs.len() == BATCH;
-        let proposals = if allocs.is_empty() { Vec::new() } else { vec![Kind::Gc(Gc { allocs })] };
+        let mut proposals = if allocs.is_empty() { Vec::new() } else { vec![Kind::Gc(Gc { allocs })] };
+        let replaced =
+            state.nodes.iter().filter(|(_, node)| node.is_replaced() && state.is_node_disposable(node, now));
+        proposals.extend(replaced.map(|(node, _)| Kind::PurgeNode { node: *node }));
         Step { proposals, wake_at: Some(if full { now } else { now.plus(INTERVAL) }) }
     }
 
@@ -35,7 +38,8 @@ impl Controller for GcController {
 fn collectable(state: &State, job: &JobRecord, now: Timestamp) -> Vec<AllocId> {
     let settings = &state.settings;
     let excess = job.terminal.len().saturating_sub(settings.alloc_history_limit);
-    let old = |at: Option<Timestamp>| at.is_some_and(|at| now.since(at) > settings.alloc_gc_threshold);
+    let old =
+        |at: Option<Timestamp>| at.is_some_and(|at| state.age_of(at, now) > settings.alloc_gc_threshold);
     let ended =
         job.terminal.iter().enumerate().filter(|(at, id)| {
             *at < excess || state.allocs.get(**id).is_some_and(|alloc| old(alloc.ended_at))
@@ -47,6 +51,7 @@ fn collectable(state: &State, job: &JobRecord, now: Timestamp) -> Vec<AllocId> {
             let expires_at = alloc.lost_at.zip(alloc.fence).map(|(at, fence)| at.plus(fence_wait(fence)));
             alloc.lost
                 && !alloc.holds_resources
+                && !job.awaits_return(alloc)
                 && old(alloc.lost_at)
                 && expires_at.is_none_or(|expires_at| expires_at <= now)
         })

@@ -1,29 +1,33 @@
 //! Job health: the status of a job, the cause of a problem and the time when it began.
 
+mod cause;
 mod checks;
 mod counts;
 mod deployment;
 mod exit_series;
 mod reschedule;
 
+pub(crate) use cause::Cause;
 pub use checks::failing_check;
 pub use counts::{GroupCounts, group_counts, is_current, live};
 pub use deployment::deployment_view;
 pub(crate) use deployment::{halt_message, reported_halts};
-pub(crate) use exit_series::exit_series;
 pub use reschedule::{NextAttempt, RescheduleInfo, after_failure, shortage, waiting};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use proto::model::{ExitReason, HealthInterval, TaskExit, TaskPhase, TaskStatus};
+use proto::model::{
+    AlertKind, ExitReason, Group, HealthInterval, Lifecycle, RestartOn, TaskExit, TaskPhase, TaskStatus,
+};
 use proto::names::alloc_name;
 use proto::time::Timestamp;
 use proto::view::Health;
 
 use crate::format::node_name;
 use crate::format::one_line;
-use crate::state::{Alloc, FailedSlot, JobRecord, State};
+use crate::state::{Alloc, FailedSlot, JobRecord, MIN_HEALTHY_TIME, State};
+use exit_series::{ExitSeries, exit_series};
 
 /// Maximum length of the cause that is stored with a health interval.
 const HEALTH_MESSAGE_CHARS: usize = 200;
@@ -52,25 +56,6 @@ impl JobHealth {
     }
 }
 
-/// One problem of a job.
-struct Cause {
-    health: Health,
-    since: Option<Timestamp>,
-    text: String,
-    /// The next step. It is never truncated, because it may contain a command.
-    next: String,
-    /// The next step without advice.
-    next_summary: String,
-    next_at: Option<Timestamp>,
-}
-
-impl Cause {
-    /// Creates a cause without a next step.
-    fn new(health: Health, since: Option<Timestamp>, text: String) -> Self {
-        Self { health, since, text, next: String::new(), next_summary: String::new(), next_at: None }
-    }
-}
-
 /// Returns a job's health, which is the worst health of its groups. The counts must come from the same state;
 /// `now` may be later than the state's time.
 ///
@@ -93,9 +78,9 @@ pub fn job_health(
         let message = if remaining == 0 { String::new() } else { format!("{remaining} still stopping") };
         return JobHealth::without_problem(Health::Stopped, message);
     }
-    let mut causes = failures(state, record, now.max(state.now));
-    causes.extend(waits(state, record, counts_by_group));
-    causes.extend(pending_causes(state, record, counts_by_group));
+    let mut causes = job_causes(state, record, counts_by_group, now);
+    let mut shown = BTreeSet::new();
+    causes.retain(|cause| cause.alloc.is_none_or(|id| shown.insert(id)));
     let Some(worst) = causes.iter().map(|cause| cause.health).min() else {
         let complete =
             record.current().job.is_batch() && counts_by_group.values().all(GroupCounts::is_complete);
@@ -119,6 +104,19 @@ pub fn job_health(
         summary: format_causes(&causes, |cause| &cause.next_summary),
         next_at: next_step_at(&causes),
     }
+}
+
+/// Returns every problem of a job that is not stopped: failures, then unplaced and pending groups.
+pub(crate) fn job_causes(
+    state: &State,
+    record: &JobRecord,
+    counts_by_group: &BTreeMap<&str, GroupCounts>,
+    now: Timestamp,
+) -> Vec<Cause> {
+    let mut causes = failures(state, record, now.max(state.now));
+    causes.extend(waits(state, record, counts_by_group));
+    causes.extend(pending_causes(state, record, counts_by_group));
+    causes
 }
 
 /// Describes a halted rollout, or a health-gated deployment that is unfinished or was rolled back. Otherwise
@@ -194,20 +192,29 @@ fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<Cause> {
     let is_rolling_back = version.deployment.rollback_of.is_some() && version.deployment.status.is_active();
     let is_relevant = |alloc: &&Alloc| alloc.is_occupant() && (!is_rolling_back || version.is_run_by(alloc));
     let active = || live(state, record).filter(|alloc| alloc.is_active()).filter(is_relevant);
-    // Report one cause per allocation. An unreachable Docker daemon explains failing checks, and failing
-    // checks explain restarts.
-    let down = |alloc: &Alloc| docker_unreachable(state, record, alloc).or_else(|| unhealthy(state, alloc));
-    let looping = active().filter(|alloc| down(alloc).is_none());
-    let looping = looping.filter_map(|alloc| crash_loop(state, record, alloc, now));
-    empty.chain(active().filter_map(down)).chain(looping).collect()
+    // An unreachable Docker daemon explains failing checks, and failing checks explain restarts.
+    let down = |alloc: &Alloc| match docker_unreachable(state, record, alloc) {
+        Some(cause) => vec![cause],
+        None => unhealthy(state, alloc),
+    };
+    let looping = active().flat_map(|alloc| {
+        let tasks = unrecovered_tasks(state, record, alloc, now);
+        tasks.into_iter().map(move |task| crash_loop(state, record, alloc, task, now))
+    });
+    empty.chain(active().flat_map(down)).chain(looping).collect()
 }
 
-/// Returns the cause for a running allocation with a failing health check.
-fn unhealthy(state: &State, alloc: &Alloc) -> Option<Cause> {
-    let (task, check) = failing_check(alloc).filter(|(_, check)| check.is_failing())?;
-    let (name, node) = (alloc.name(), node_name(state, alloc.node));
-    let text = format!("{name} on {node}{} is unhealthy: {}", task_label(alloc, task), check.message);
-    Some(Cause::new(Health::Failing, Some(check.since), text))
+/// Returns a cause for each task with a failing health check, oldest first.
+fn unhealthy(state: &State, alloc: &Alloc) -> Vec<Cause> {
+    let failing = alloc.tasks.iter().filter_map(|task| {
+        let check = task.health.as_ref().filter(|check| check.is_failing())?;
+        let (name, node) = (alloc.name(), node_name(state, alloc.node));
+        let text = format!("{name} on {node}{} is unhealthy: {}", task_label(alloc, task), check.message);
+        Some(Cause::new(Health::Failing, Some(check.since), text).of(alloc, Some(&task.name), "health check"))
+    });
+    let mut causes: Vec<Cause> = failing.collect();
+    causes.sort_by_key(|cause| cause.since);
+    causes
 }
 
 /// Returns the cause for an allocation whose containers are in an unknown state because the Docker daemon is
@@ -218,7 +225,7 @@ fn docker_unreachable(state: &State, record: &JobRecord, alloc: &Alloc) -> Optio
     let error = node.identity.attributes.get("docker.error")?;
     let (name, node) = (alloc.name(), &node.identity.name);
     let text = format!("{name} on {node}: the Docker daemon is not responding: {error}");
-    Some(Cause::new(Health::Failing, None, text))
+    Some(Cause::new(Health::Failing, None, text).of(alloc, None, "Docker daemon"))
 }
 
 fn failed_slot(
@@ -240,10 +247,24 @@ fn failed_slot(
     });
     let node = node_name(state, slot.node);
     let task = failure.map(|(task, _)| task.name.as_str());
-    let since = exit_series(record, group, index, task).map_or(slot.failed_at, |series| series.since);
+    let series = exit_series(state, record, (group, slot.last), task);
+    let (since, exits) = series.map_or((slot.failed_at, 0), |series| (series.since, series.exits.len()));
     let text = format!("{} failed on {node}{detail}", alloc_name(&record.key.name, group, index));
     let cause = Cause::new(Health::Failing, Some(since), text);
+    let mut cause = match last.zip(failure) {
+        Some((alloc, (task, exit))) => cause.of_exit(alloc, &task.name, &exit.reason, exits),
+        None => Cause {
+            kind: AlertKind::TaskFailed,
+            id: format!("{group}: failed"),
+            group: group.to_owned(),
+            ..cause
+        },
+    };
     let Some(next) = next else { return cause };
+    if next.is_final() {
+        // Each final failure needs an operator, and stays the same when its allocation is garbage collected.
+        (cause.kind, cause.id) = (AlertKind::RetriesExhausted, format!("{group}: allocation {}", slot.last));
+    }
     Cause {
         next: format!("; {next}"),
         next_summary: format!("; {}", next.summary()),
@@ -252,77 +273,91 @@ fn failed_slot(
     }
 }
 
-/// Returns the cause for an allocation whose task crashed and has not yet recovered.
-fn crash_loop(state: &State, record: &JobRecord, alloc: &Alloc, now: Timestamp) -> Option<Cause> {
-    let (task, exit) = unrecovered_task(state, record, alloc, now)?;
+/// Returns the cause for a task that crashed and has not yet recovered.
+fn crash_loop(
+    state: &State,
+    record: &JobRecord,
+    alloc: &Alloc,
+    (task, exit): (&TaskStatus, &TaskExit),
+    now: Timestamp,
+) -> Cause {
+    let is_own = alloc.tasks.iter().any(|own| std::ptr::eq(own, task));
     let of = task.max_attempts.map_or(String::new(), |max_attempts| format!(" of {max_attempts}"));
     let attempt = format!("; attempt {}{of}", task.restart_attempt);
     let (next, next_at) = match task.phase {
         // The exit belongs to the previous allocation.
-        _ if !alloc.tasks.iter().any(|own| std::ptr::eq(own, task)) => (String::new(), None),
+        _ if !is_own => (String::new(), None),
         TaskPhase::Backoff(until) => (attempt, Some(until)),
         TaskPhase::Ended => (String::new(), None),
         _ => (attempt, None),
     };
-    let series = exit_series(record, &alloc.group, alloc.index, Some(&task.name));
+    let series = exit_series(state, record, (&alloc.group, alloc.id), Some(&task.name));
     let how = match series.as_ref().and_then(|series| series.describe_count(now)) {
         Some(count) => format!(" is in a crash loop: {count}, last: {}", exit.reason),
         None => format!(": {}", exit.reason),
     };
     let text =
         format!("{} on {}{}{how}", alloc.name(), node_name(state, alloc.node), task_label(alloc, task));
-    let since = series.map_or(exit.at, |series| series.since);
-    Some(Cause {
-        health: Health::Failing,
-        since: Some(since),
-        text,
-        next_summary: next.clone(),
-        next,
-        next_at,
-    })
+    let (since, exits) = series.map_or((exit.at, 1), |series| (series.since, series.exits.len()));
+    let cause =
+        Cause::new(Health::Failing, Some(since), text).of_exit(alloc, &task.name, &exit.reason, exits);
+    let exited = if is_own { Some(alloc.id) } else { alloc.previous };
+    Cause { next_summary: next.clone(), next, next_at, exited, ..cause }
 }
 
-/// Returns a task that has not recovered from a crash, with its last exit. The task may belong to the
-/// allocation that this one replaced.
-fn unrecovered_task<'s>(
+/// Returns the tasks that have not recovered from a crash, each with its last exit. A task may belong to the
+/// failed allocation that this one replaced.
+fn unrecovered_tasks<'s>(
     state: &'s State,
     record: &JobRecord,
     alloc: &'s Alloc,
     now: Timestamp,
-) -> Option<(&'s TaskStatus, &'s TaskExit)> {
-    let ran = alloc.running_since.map_or(Duration::ZERO, |since| now.since(since));
-    let too_short = |task: &TaskStatus, min_exits: usize| {
-        let series = exit_series(record, &alloc.group, alloc.index, Some(&task.name));
-        let series = series.filter(|series| series.exits.len() >= min_exits);
-        series.and_then(|series| series.recovery_time()).is_some_and(|min_run_time| ran < min_run_time)
+) -> Vec<(&'s TaskStatus, &'s TaskExit)> {
+    let series_of =
+        |task: &TaskStatus| exit_series(state, record, (&alloc.group, alloc.id), Some(&task.name));
+    let is_too_short = |series: &ExitSeries| {
+        // The restart of another task resets `running_since`.
+        let since = alloc.running_since.into_iter().chain(series.restarted_at).min();
+        let ran = since.map_or(Duration::ZERO, |since| now.since(since));
+        series.recovery_time().is_some_and(|min_run_time| ran < min_run_time)
     };
-    let own = alloc.tasks.iter().find_map(|task| {
-        let exit = unexpected_exit(record, &alloc.group, task)?;
-        let down = match task.phase {
-            TaskPhase::Backoff(_) => true,
-            // A hook that exited successfully is done. Report a finished task only if it failed.
-            TaskPhase::Ended => !exit.reason.is_success(),
-            TaskPhase::Starting | TaskPhase::Running => {
-                (!alloc.healthy && task.restart_attempt > 1) || too_short(task, 1)
-            }
-            TaskPhase::Waiting | TaskPhase::Stopping => false,
-        };
-        down.then_some((task, exit))
-    });
-    let before = alloc.previous.filter(|_| alloc.replacements > 0).and_then(|id| state.allocs.get(id));
-    let inherited = || {
-        let tasks = before.into_iter().flat_map(|before| before.tasks.iter());
-        let exits = tasks.filter_map(|task| Some((task, unexpected_exit(record, &alloc.group, task)?)));
-        exits.into_iter().find(|(task, _)| too_short(task, 2))
+    let is_down = |(task, exit): &(&TaskStatus, &TaskExit)| match task.phase {
+        TaskPhase::Backoff(_) => true,
+        // A hook that exited successfully is done. Report a finished task only if it failed.
+        TaskPhase::Ended => !exit.reason.is_success(),
+        TaskPhase::Starting | TaskPhase::Running => {
+            let series = series_of(task);
+            let reported_at = series.as_ref().and_then(|series| series.exits.last().copied());
+            // An exit from before the allocation's last stable run does not explain why it is unhealthy now.
+            let is_latest = reported_at.unwrap_or(exit.at.plus(MIN_HEALTHY_TIME)) >= alloc.awaited_since;
+            // While no leader is reachable, the exit and the restart merge into one report.
+            let is_new = reported_at.is_some_and(|at| now.since(at) < MIN_HEALTHY_TIME);
+            (task.restart_attempt > 1 && (is_new || (is_latest && !alloc.healthy)))
+                || series.is_some_and(|series| is_too_short(&series))
+        }
+        TaskPhase::Waiting | TaskPhase::Stopping => false,
     };
-    own.or_else(inherited)
+    let exits = |alloc: &'s Alloc| {
+        alloc.tasks.iter().filter_map(move |task| Some((task, unexpected_exit(record, &alloc.group, task)?)))
+    };
+    let own: Vec<_> = exits(alloc).filter(is_down).collect();
+    let before = alloc.previous.filter(|_| own.is_empty() && alloc.replacements > 0);
+    let is_looping = |series: ExitSeries| series.exits.len() >= 2 && is_too_short(&series);
+    let inherited = before.and_then(|id| state.allocs.get(id)).into_iter().flat_map(exits);
+    inherited.filter(|(task, _)| series_of(task).is_some_and(is_looping)).chain(own).collect()
 }
 
-/// Returns a task's last exit if it was unexpected. For a service, even exit code 0 is unexpected.
+/// Returns a task's last exit if it was unexpected. Even exit code 0 is unexpected from a service's task that
+/// is meant to keep running.
 fn unexpected_exit<'t>(record: &JobRecord, group: &str, task: &'t TaskStatus) -> Option<&'t TaskExit> {
-    let service = record.current().job.groups.get(group).is_some_and(|group| !group.kind.is_batch());
+    let keeps_running = |group: &Group| {
+        let lifecycle = group.tasks.get(&task.name).map_or(Lifecycle::Main, |spec| spec.lifecycle);
+        !group.kind.is_batch()
+            && (lifecycle == Lifecycle::Main || lifecycle.is_sidecar())
+            && group.restart_of(&task.name).on == RestartOn::Any
+    };
     task.last_exit.as_ref().filter(|exit| match exit.reason {
-        ExitReason::Exit(0) => service,
+        ExitReason::Exit(0) => record.current().job.groups.get(group).is_some_and(|it| keeps_running(it)),
         ExitReason::Stopped => false,
         _ => true,
     })
@@ -353,7 +388,9 @@ fn waits<'s>(
             0 => format!("{name} has no node to run on: {}", waits.message),
             count => format!("{} of {name} cannot be placed: {}", allocations(count), waits.message),
         };
-        Cause::new(Health::Waiting, Some(since), text)
+        let id = format!("v{} {name}", record.current().version);
+        let cause = Cause::new(Health::Waiting, Some(since), text);
+        Cause { kind: AlertKind::Unplaceable, id, group: name.clone(), ..cause }
     })
 }
 
@@ -370,7 +407,7 @@ fn pending_causes(
 
 fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupCounts) -> Cause {
     let of_group = live(state, record).filter(|alloc| *alloc.group == *group && alloc.is_occupant());
-    let of_group: Vec<&Alloc> = of_group.collect();
+    let of_group: Vec<&Alloc> = of_group.filter(|alloc| !is_past_loss(state, record, alloc)).collect();
     let starting = counts.current - counts.current_healthy;
     let older = of_group.iter().filter(|alloc| alloc.is_active() && !is_current(record, alloc)).count();
     let lost: Vec<&&Alloc> = of_group.iter().filter(|alloc| alloc.lost).collect();
@@ -397,7 +434,8 @@ fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupC
         .find_map(|alloc| failing_check(alloc));
     let why = why.map_or(String::new(), |(task, check)| format!(": task {}: {}", task.name, check.message));
     let text = format!("{group}: {}{why}", parts.join(", "));
-    Cause::new(Health::Pending, since, text)
+    let (kind, id) = (AlertKind::StartOverdue, format!("v{} {group}", record.current().version));
+    Cause { kind, id, group: group.to_owned(), ..Cause::new(Health::Pending, since, text) }
 }
 
 /// Returns when the outage of an allocation's slot began, if the slot was lost or failed and is not healthy
@@ -406,13 +444,33 @@ fn outage(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<Timestamp>
     if alloc.lost {
         return alloc.lost_at;
     }
-    if !alloc.is_active() || alloc.healthy {
+    if !alloc.is_active() || has_recovered(alloc) {
         return None;
     }
     let before = alloc.previous.and_then(|id| state.allocs.get(id));
     let lost_at = before.filter(|before| before.lost).and_then(|before| before.lost_at);
-    let failing = || exit_series(record, &alloc.group, alloc.index, None).map(|series| series.since);
+    let failing = || exit_series(state, record, (&alloc.group, alloc.id), None).map(|series| series.since);
     lost_at.or_else(|| (alloc.replacements > 0).then(failing).flatten())
+}
+
+/// Returns whether an allocation is healthy or has been, which ends the outage of its predecessor.
+fn has_recovered(alloc: &Alloc) -> bool {
+    alloc.healthy || alloc.awaited_since > alloc.created_at
+}
+
+/// Returns whether an allocation is lost but no longer the reason why its slot does not serve.
+pub(crate) fn is_past_loss(state: &State, record: &JobRecord, alloc: &Alloc) -> bool {
+    if !alloc.lost {
+        return false;
+    }
+    let (group, index) = (&*alloc.group, alloc.index);
+    if let Some(occupant) = record.occupant_of(group, index).and_then(|id| state.allocs.get(id)) {
+        return occupant.previous != Some(alloc.id) || has_recovered(occupant);
+    }
+    let mut newer = record.terminal.range(alloc.id..).filter_map(|id| state.allocs.get(*id));
+    record.lost_of(group, index) != Some(alloc.id)
+        || record.current().job.groups.get(group).is_none_or(|spec| !spec.has_slot(index))
+        || newer.any(|other| other.is_occupant() && (&*other.group, other.index) == (group, index))
 }
 
 fn allocations(count: u32) -> String {

@@ -2,18 +2,15 @@
 
 use std::fmt;
 
+use proto::model::AllocState;
 use proto::names::alloc_name;
 use proto::time::Timestamp;
 use proto::view::Waiting;
 
-use crate::format::node_name;
 use crate::scheduler::{
     NextReschedule, Shortage, advice, has_unmet_dependency, next_reschedule, with_progress,
 };
 use crate::state::{Alloc, FailedSlot, GroupState, JobRecord, State, Wait};
-
-/// The maximum number of nodes named in one message. The rest are only counted.
-const NODES_NAMED: usize = 3;
 
 /// The next step for a failed slot. It is displayed with its advice and without its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +54,6 @@ pub struct RescheduleInfo<'s> {
     record: &'s JobRecord,
     name: &'s str,
     group_state: &'s GroupState,
-    is_system: bool,
     /// Set only if a failed slot is still due for rescheduling.
     prediction: Option<NextReschedule>,
 }
@@ -73,34 +69,29 @@ impl<'s> RescheduleInfo<'s> {
             true => NextReschedule::Feasible,
             false => next_reschedule(state, record, name),
         });
-        Some(Self { state, record, name, group_state, is_system, prediction })
+        Some(Self { state, record, name, group_state, prediction })
     }
 
     /// Returns the next step for a failed slot.
     pub fn next(&self, index: u32, slot: &FailedSlot) -> NextAttempt {
-        let job = &self.record.key;
-        let fix_job =
-            format!("fix the cause, then run `minijob restart {job}` or submit a corrected job file");
-        let is_excluded = self.group_state.avoid.contains(&slot.node);
         match (slot.due, &self.prediction) {
             (None, _) => {
-                let name = alloc_name(&job.name, self.name, index);
-                NextAttempt::never(&format!("fix the cause, then run `minijob restart {name}`"))
+                let job = &self.record.key;
+                let last = self.state.allocs.get(slot.last);
+                // A slot can be restarted by name only while its last allocation is retained.
+                let target =
+                    last.map_or_else(|| job.to_string(), |_| alloc_name(&job.name, self.name, index));
+                let is_once =
+                    self.record.current().job.groups.get(self.name).is_some_and(|it| it.runs_at_most_once());
+                let first = match is_once && last.is_none_or(|last| last.state != AllocState::Failed) {
+                    true => "it was interrupted, so check whether its work is done",
+                    false => "fix the cause",
+                };
+                NextAttempt::never(&format!("{first}, then run `minijob restart {target}`"))
             }
-            (Some(_), _) if self.is_system && is_excluded => {
-                NextAttempt::never(&format!("{}; {fix_job}", self.excluded_nodes()))
-            }
-            (Some(_), Some(NextReschedule::AllNodesExcluded)) => NextAttempt::never(&format!(
-                "{}, and there is no other node; {fix_job}",
-                self.excluded_nodes()
-            )),
             (Some(_), Some(NextReschedule::Blocked(reason))) => NextAttempt::rescheduling(
                 None,
                 format!("rescheduling as soon as a node is available: {reason}"),
-            ),
-            (due, _) if is_excluded => NextAttempt::rescheduling(
-                due,
-                format!("{}; rescheduling on another node", self.excluded_nodes()),
             ),
             (due, _) => NextAttempt::rescheduling(due, "rescheduling".to_owned()),
         }
@@ -109,8 +100,7 @@ impl<'s> RescheduleInfo<'s> {
     /// Returns the earliest time at which a failed slot is rescheduled, if a node can take it.
     pub fn next_at(&self) -> Option<Timestamp> {
         let open = matches!(self.prediction, Some(NextReschedule::Feasible));
-        let is_tried = |slot: &&FailedSlot| !(self.is_system && self.group_state.avoid.contains(&slot.node));
-        self.group_state.failed.values().filter(is_tried).filter_map(|slot| slot.due).min().filter(|_| open)
+        self.group_state.failed.values().filter_map(|slot| slot.due).min().filter(|_| open)
     }
 
     /// Like `waiting`, but with advice. Scans all nodes if any allocation is unplaced.
@@ -119,12 +109,10 @@ impl<'s> RescheduleInfo<'s> {
         Some(Waiting { advice: advice(self.state, self.record, self.name), ..waiting })
     }
 
-    /// Returns the unplaced allocations, including failed ones for which no node is available. If every node
-    /// is excluded, the slots are reported as failures instead.
+    /// Returns the unplaced allocations, including failed ones for which no node is available.
     pub fn waiting(&self) -> Option<Waiting> {
         let failed = self.group_state.failed.values().filter(|slot| slot.due.is_some()).count();
         match (&self.group_state.wait, &self.prediction) {
-            (_, Some(NextReschedule::AllNodesExcluded)) => None,
             (None, Some(NextReschedule::Blocked(why))) => {
                 let count = u32::try_from(failed).unwrap_or(u32::MAX);
                 Some(Waiting { count, message: why.clone(), advice: String::new() })
@@ -136,18 +124,6 @@ impl<'s> RescheduleInfo<'s> {
     /// Returns whether the group is blocked by a dependency rather than by capacity.
     pub fn is_blocked_by_dependency(&self) -> bool {
         self.group_state.wait.is_some() && has_unmet_dependency(self.state, self.record, self.name)
-    }
-
-    /// Formats the excluded nodes, such as `n1 is excluded for this version`.
-    fn excluded_nodes(&self) -> String {
-        let known = self.group_state.avoid.iter().filter(|id| self.state.nodes.get(id).is_some());
-        let mut names: Vec<String> = known.map(|id| node_name(self.state, *id).into_owned()).collect();
-        names.sort_unstable();
-        let verb = if names.len() == 1 { "is" } else { "are" };
-        let more = names.len().saturating_sub(NODES_NAMED);
-        names.truncate(NODES_NAMED);
-        let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-        format!("{}{more} {verb} excluded for this version", names.join(", "))
     }
 }
 

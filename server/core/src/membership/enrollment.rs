@@ -25,7 +25,7 @@ pub enum PkiStep {
     CreateCa,
     /// Write the local CA to the replicated state.
     StoreCa,
-    /// Issue this server's certificate with the state's CA.
+    /// Issue this server's certificate with the state's CA, or with the local one until the state has a CA.
     IssueCertificate,
     /// Delete the local CA, because the state has one.
     RemoveLocalCa,
@@ -41,7 +41,8 @@ pub enum PkiStep {
 pub const fn decide(status: PkiStatus) -> PkiStep {
     match status {
         PkiStatus { has_cluster_ca: true, is_enrolled: false, .. }
-        | PkiStatus { has_cluster_ca: true, is_renewal_due: true, .. } => PkiStep::IssueCertificate,
+        | PkiStatus { has_cluster_ca: true, is_renewal_due: true, .. }
+        | PkiStatus { has_local_ca: true, is_renewal_due: true, .. } => PkiStep::IssueCertificate,
         PkiStatus { has_cluster_ca: true, has_local_ca: true, .. } => PkiStep::RemoveLocalCa,
         PkiStatus { has_cluster_ca: true, is_leader: true, has_token: false, .. } => PkiStep::StoreToken,
         PkiStatus { has_cluster_ca: false, is_leader: true, has_local_ca: true, .. } => PkiStep::StoreCa,
@@ -111,6 +112,12 @@ mod tests {
         );
         let all = PkiStatus { has_cluster_ca: true, is_enrolled: true, ..PkiStatus::default() };
         assert_eq!(decide(all), PkiStep::Idle, "a follower does not store the token");
+    }
+
+    #[test]
+    fn expired_certificate_is_replaced_before_the_cluster_has_a_ca() {
+        let expired = PkiStatus { has_local_ca: true, is_renewal_due: true, ..PkiStatus::default() };
+        assert_eq!(decide(expired), PkiStep::IssueCertificate);
     }
 
     #[test]

@@ -5,3 +5,4 @@ pub mod bootstrap;
 pub mod election;
 pub mod enrollment;
 pub mod leadership_transfer;
+pub mod recovery;

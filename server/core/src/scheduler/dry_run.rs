@@ -17,8 +17,8 @@ use super::explain::advice::{Shortage, advice};
 use super::scheduler_state::SchedulerState;
 use super::{Decision, PlacementInfo, desired_slots, has_unmet_dependency, schedule_scored, with_progress};
 use crate::state::{
-    Alloc, Cause, Command, DeploymentAction, Kind, MIN_HEALTHY_TIME, Outcome, Plan, PlanItem, Rejection,
-    RolloutStep, State, Wait,
+    Alloc, Cause, DeploymentAction, Kind, MIN_HEALTHY_TIME, Outcome, Plan, PlanItem, Rejection, RolloutStep,
+    State, Wait,
 };
 
 /// The maximum number of scheduler runs in a simulation without a rollout. Normally one stops old allocations,
@@ -76,7 +76,7 @@ pub fn dry_run(state: &State, job: Job, now: Timestamp) -> Result<DryRun, Reject
     let key = job.key.clone();
     let mut after = state.clone();
     let put = Kind::PutJob { job: Box::new(job), expected: None, message: String::new() };
-    let (changed, version) = match after.apply(Command::internal(now, put)).outcome {
+    let (changed, version) = match after.apply_at(now, put).outcome {
         Outcome::Written { changed, version, .. } => (changed, version),
         Outcome::Rejected(rejection) => return Err(rejection),
         _ => (false, JobVersion(0)),
@@ -172,7 +172,7 @@ impl DryRun {
             }
         }
         let plan = Plan { leader_epoch: leader_epoch.epoch, seq: state.last_plan_seq + 1, ..plan };
-        state.apply(Command::internal(now, Kind::ApplyPlan(plan)));
+        state.apply_at(now, Kind::ApplyPlan(plan));
         for (name, progress) in state.jobs.get(key).iter().flat_map(|it| &it.current().deployment.groups) {
             if let Some(rollout) = &mut self.group(name).rollout {
                 rollout.downtime |= progress.down_since.is_some();
@@ -278,11 +278,10 @@ fn simulate_starts(state: &mut State, key: &JobKey, first_new: AllocId) -> bool 
     let longest = current.job.groups.values().map(|group| group.update.min_healthy_time).max();
     let later = state.now.plus(longest.unwrap_or_default().max(MIN_HEALTHY_TIME));
     let healthy = changed.iter().map(|(id, _)| *id).collect();
-    state.apply(Command::internal(later, Kind::PutHealth { healthy }));
+    state.apply_at(later, Kind::PutHealth { healthy });
     let promote =
         Kind::ChangeDeployment { key: key.clone(), version: None, action: DeploymentAction::Promote };
-    let is_promoted =
-        matches!(state.apply(Command::internal(later, promote)).outcome, Outcome::Written { .. });
+    let is_promoted = matches!(state.apply_at(later, promote).outcome, Outcome::Written { .. });
     is_promoted || !changed.is_empty()
 }
 
@@ -302,11 +301,8 @@ fn report(state: &mut State, id: AllocId, next: AllocState, now: Timestamp) {
         templates_changed: false,
     });
     let seq = alloc.reported.1.saturating_add(1);
-    let status = AllocStatus { id, seq, state: next, tasks: task.into_iter().collect() };
-    state.apply(Command::internal(
-        now,
-        Kind::AllocStatus { node: alloc.node, generation, statuses: vec![status] },
-    ));
+    let status = AllocStatus::new(id, seq, next, task.into_iter().collect());
+    state.apply_at(now, Kind::AllocStatus { node: alloc.node, generation, statuses: vec![status] });
 }
 
 #[cfg(test)]

@@ -164,7 +164,7 @@ fn place_group<'s>(
     for slot in &diff.place {
         by_version.entry(slot.fallback.unwrap_or(current.version)).or_default().push(*slot);
     }
-    let waits = [&diff.dependency_wait, &diff.failure_wait, &diff.fence_wait, &diff.pause_wait];
+    let waits = [&diff.dependency_wait, &diff.failure_wait, &diff.loss_wait];
     let mut reasons: Vec<String> = waits.into_iter().filter(|wait| !wait.is_empty()).cloned().collect();
     // Slots that are blocked for other reasons are reported too, but freed capacity does not wake them.
     let mut count = diff.blocked;

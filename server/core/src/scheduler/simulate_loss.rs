@@ -12,7 +12,7 @@ use super::dry_run::{ROUNDS, force_at_once, simulate_stops};
 use super::explain::advice::{Shortage, advice};
 use super::schedule_with;
 use super::scheduler_state::SchedulerState;
-use crate::state::{Command, Kind, LivenessChange, Outcome, Plan, Rejection, State};
+use crate::state::{Kind, LivenessChange, Outcome, Plan, Rejection, State};
 
 /// The predicted effect of losing some nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -102,7 +102,7 @@ struct Simulation {
 
 impl Simulation {
     fn apply(&mut self, kind: Kind) -> Outcome {
-        self.state.apply(Command::internal(self.now, kind)).outcome
+        self.state.apply_at(self.now, kind).outcome
     }
 
     /// Schedules and applies plans until nothing changes, for at most `ROUNDS` rounds.

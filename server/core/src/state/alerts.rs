@@ -80,8 +80,8 @@ pub enum AlertChange {
         messages: Vec<(BTreeSet<String>, Message)>,
         /// The sequence number of the latest message after this change.
         last_message: u64,
-        /// The latest message sequence number that the leader saw. Prevents a duplicate of this change from
-        /// being applied.
+        /// The latest message sequence number that the leader saw. Prevents a duplicate or outdated change
+        /// from being applied.
         expected_last_message: u64,
     },
     /// Drops a message that an otherwise working channel rejected permanently.
@@ -136,6 +136,12 @@ pub enum AlertPart {
 }
 
 impl Alerts {
+    /// Makes an [`AlertChange::Notify`] that was decided before now have no effect, so that it cannot undo a
+    /// change to an open alert. The leader then decides again.
+    pub(super) fn outdate_decisions(&mut self) {
+        self.last_message += 1;
+    }
+
     /// Splits the alerting state into snapshot records. Returns no records if alerting was never used.
     pub fn parts(&self) -> impl Iterator<Item = AlertPart> + '_ {
         let head = (self.config_revision > Revision(0) || !self.mutes.is_empty()).then(|| AlertPart::Head {

@@ -27,7 +27,8 @@ pub const COMMAND_BYTES_MAX: usize = 256 << 10;
 /// A replicated change, with its actor and timestamp.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
-    /// The leader's clock when it proposed the command. State time is the maximum of these values.
+    /// The leader's steady time when it proposed the command. It excludes all clock steps, so a command that
+    /// is in flight during a step does not undo it. See [`super::State::steady_time`].
     pub now: Timestamp,
     /// The idempotency key of a client write. Unset for internal commands.
     pub request: RequestId,
@@ -59,6 +60,13 @@ pub enum Kind {
         /// The cluster epoch to use if the cluster does not have one yet.
         cluster_epoch: ClusterEpoch,
     },
+    /// Moves the state time to the leader's wall clock. Every timer keeps its remaining time.
+    StepClock {
+        #[serde(with = "stored")]
+        to: Timestamp,
+    },
+    /// Only advances the state time, so that a restarted server knows how long an idle cluster has run.
+    Tick,
     /// Submits a job.
     PutJob {
         #[serde(with = "stored")]
@@ -157,6 +165,10 @@ pub enum Kind {
     DrainNode { node: NodeId, step: DrainStep },
     /// Removes a node that is down.
     PurgeNode { node: NodeId },
+    /// Stops the allocations that run on a node but are unknown to the servers.
+    StopUnknown { node: NodeId },
+    /// Records that a second agent uses a node's ID or name. `None` records that it is gone.
+    ReportDuplicate { node: NodeId, message: Option<String> },
     /// Records the allocation statuses that an agent reported.
     AllocStatus {
         node: NodeId,
@@ -209,6 +221,14 @@ pub enum Kind {
         cluster_epoch: ClusterEpoch,
         /// Restore even if this overwrites the jobs of a different cluster.
         force: bool,
+    },
+    /// Continues the state as a new cluster after the loss of the quorum. It is never proposed: `operator raft
+    /// recover` appends it to the log of a stopped server.
+    Recover {
+        /// The new cluster epoch, which is also the new cluster id.
+        cluster_epoch: ClusterEpoch,
+        /// The name of the surviving server.
+        survivor: String,
     },
 }
 
@@ -358,6 +378,8 @@ pub struct RunnerUp {
 /// The first score on which the chosen node beat the runner-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DecidingScore {
+    /// The group has recently failed to start on the other node.
+    StartFailure,
     /// The node matches the job's affinities better.
     Affinity,
     /// The node's spread value is further below its target.

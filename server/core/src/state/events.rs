@@ -5,6 +5,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, Vector};
 use proto::ids::{JobKey, NodeId, Revision};
 use proto::model::{Event, EventKind, Severity, Subject};
+use proto::time::Timestamp;
 
 use super::{Changes, State};
 
@@ -29,6 +30,10 @@ impl RecentEvents {
         }
     }
 
+    pub(super) fn for_each_time(&mut self, visit: &mut impl FnMut(&mut Timestamp)) {
+        self.0.iter_mut().for_each(|event| visit(&mut Arc::make_mut(event).time));
+    }
+
     /// Returns the events, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
         self.0.iter()
@@ -51,6 +56,13 @@ impl EventLog {
 
     pub fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(&node);
+    }
+
+    pub(super) fn for_each_time(&mut self, visit: &mut impl FnMut(&mut Timestamp)) {
+        for node in self.nodes.keys().copied().collect::<Vec<_>>() {
+            self.nodes.entry(node).or_default().for_each_time(visit);
+        }
+        self.cluster.for_each_time(visit);
     }
 
     fn push(&mut self, event: Arc<Event>, limit: usize) {

@@ -56,13 +56,17 @@ impl State {
     /// I1: the node is not overcommitted, and its usage totals equal the sums over its allocations.
     fn check_node(&self, id: NodeId, node: &NodeRecord, violations: &mut Vec<String>) {
         let mut sum = node.orphans.values().fold(Resources::default(), |sum, part| sum.plus(*part));
-        let mut ports: BTreeMap<u16, AllocId> = BTreeMap::new();
+        let (mut ports, mut fixed) = (Vec::new(), BTreeMap::<u16, AllocId>::new());
         for alloc in
             node.allocs.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| alloc.holds_resources)
         {
             sum = sum.plus(alloc.resources);
-            for (_, port) in alloc.ports.iter() {
-                let duplicate = ports.insert(*port, alloc.id);
+            ports.extend(alloc.ports.iter().map(|(_, port)| *port));
+            // The servers do not choose dynamic ports, so only static ones are certain to differ.
+            let spec = self.jobs.get(&alloc.job).and_then(|record| record.spec_of(alloc));
+            let is_static = |name: &str| spec.and_then(|spec| spec.ports.get(name)?.number).is_some();
+            for (_, port) in alloc.ports.iter().filter(|(name, _)| is_static(name)) {
+                let duplicate = fixed.insert(*port, alloc.id);
                 ensure(violations, duplicate.is_none(), || {
                     format!("I1: port {port} of node {id} is assigned to both {} and {duplicate:?}", alloc.id)
                 });
@@ -80,7 +84,8 @@ impl State {
         ensure(violations, sum == node.used, || {
             format!("I1: node {id} records a usage of {:?}, but its allocations use {sum:?}", node.used)
         });
-        ensure(violations, node.ports.iter().eq(ports.keys().copied()), || {
+        ports.sort_unstable();
+        ensure(violations, node.ports.iter().eq(ports), || {
             format!("I1: the port table of node {id} is inconsistent")
         });
         ensure(violations, self.nodes.is_draining(id) == node.is_draining(), || {

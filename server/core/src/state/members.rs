@@ -26,7 +26,7 @@ pub struct OperatorToken {
     pub initial: bool,
 }
 
-/// A revoked member. The record is kept until the member's last certificate has expired.
+/// A revoked member. The record is kept at least until the member's last certificate has expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
     /// `server` or `agent`.

@@ -1,6 +1,7 @@
 //! The replicated state. [`State::apply`] is the only way to change it, and a clone is a constant-time
 //! snapshot.
 
+pub mod admission;
 mod alerts;
 mod apply;
 pub mod backup;
@@ -64,7 +65,6 @@ pub use node_table::{FittingNode, Load, NodeTable, ResourceRequest, Row, RowInde
 pub use nodes::ALLOCS_PER_NODE;
 pub use nodes::Nodes;
 pub use ports::Ports;
-pub use ports::{DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST};
 pub use records::MIN_HEALTHY_TIME;
 pub use records::{Alloc, FailedSlot, GroupState, JobRecord, NodeRecord, Restarting, VersionRecord, Wait};
 pub use reschedule_pause::ReschedulePause;
@@ -101,8 +101,15 @@ pub struct State {
     pub revision: Revision,
     /// The id of the next allocation.
     pub next_id: u64,
-    /// The latest timestamp of any applied command. It never decreases, even if a leader's clock goes back.
+    /// The state time: the latest timestamp of any applied command, plus `clock_offset_ms`. It follows the
+    /// leader's wall clock, and only [`Kind::StepClock`] can decrease it.
     pub now: Timestamp,
+    /// The sum of all clock steps.
+    pub clock_offset_ms: i64,
+    /// The state time after the last long forward step. See [`State::age_of`].
+    pub clock_jumped_at: Timestamp,
+    /// The records that the last long clock step has moved, if it was a backward step.
+    pub moved_back: MovedRecords,
     /// Selects the behavior of `apply`. The leader raises it when all servers support a higher version.
     pub cluster_version: u32,
     /// The current leader and the revision at which its leadership began.
@@ -143,10 +150,20 @@ pub struct State {
     pub staging: Option<Staging>,
 }
 
+/// The effect of a clock step on recorded times, such as those of events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MovedRecords {
+    /// Only later records move.
+    pub after: Timestamp,
+    pub by_ms: i64,
+}
+
 /// The time and revision of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestorePoint {
     pub at: Timestamp,
+    /// The backup knew every allocation of its cluster epoch with a lower ID.
+    pub next_id: u64,
     pub revision: Revision,
 }
 
@@ -171,6 +188,9 @@ impl Default for State {
             revision: Revision(0),
             next_id: 1,
             now: Timestamp(0),
+            clock_offset_ms: 0,
+            clock_jumped_at: Timestamp(0),
+            moved_back: MovedRecords::default(),
             cluster_version: 1,
             leader_epoch: None,
             last_plan_seq: 0,

@@ -22,7 +22,29 @@ pub struct Nodes {
     domains: imbl::OrdSet<(Arc<str>, NodeId)>,
     classes: Classes,
     table: NodeTable,
+    flagged: Flagged,
+}
+
+/// The nodes that are in a rare state, so that finding them needs no scan.
+#[derive(Clone, Debug, Default)]
+struct Flagged {
     draining: imbl::OrdSet<NodeId>,
+    impaired: imbl::OrdSet<NodeId>,
+}
+
+impl Flagged {
+    fn sync(&mut self, record: &NodeRecord) {
+        let is_impaired = record.monitored.iter().any(|condition| condition.blocks.is_some());
+        for (set, is_member) in
+            [(&mut self.draining, record.is_draining()), (&mut self.impaired, is_impaired)]
+        {
+            if is_member {
+                set.insert(record.identity.id);
+            } else if !set.is_empty() {
+                set.remove(&record.identity.id);
+            }
+        }
+    }
 }
 
 impl Nodes {
@@ -46,7 +68,7 @@ impl Nodes {
     /// change the node's identity, use `insert` instead.
     pub fn get_mut(&mut self, id: &NodeId) -> Option<NodeMut<'_>> {
         let record = self.rows.get_mut(id)?;
-        Some(NodeMut { record, table: &mut self.table, draining: &mut self.draining })
+        Some(NodeMut { record, table: &mut self.table, flagged: &mut self.flagged })
     }
 
     /// Returns the nodes with this name. At most one of them is up.
@@ -66,14 +88,19 @@ impl Nodes {
     /// Returns the ids of the draining nodes.
     #[must_use]
     pub fn draining(&self) -> &imbl::OrdSet<NodeId> {
-        &self.draining
+        &self.flagged.draining
+    }
+
+    /// Returns the nodes that have a condition that prevents some or all tasks from starting.
+    pub fn impaired(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
+        self.flagged.impaired.iter().filter_map(|id| self.rows.get(id))
     }
 
     /// Returns whether the node is draining.
     #[must_use]
     pub fn is_draining(&self, id: NodeId) -> bool {
         // This is called for every allocation, and usually no node is draining.
-        !self.draining.is_empty() && self.draining.contains(&id)
+        !self.draining().is_empty() && self.draining().contains(&id)
     }
 
     /// Returns whether any node has a failure domain.
@@ -91,7 +118,7 @@ impl Nodes {
         self.names.insert((Arc::from(record.identity.name.as_str()), id));
         self.domains.extend(domain(&record).map(|domain| (domain, id)));
         self.table.put(id, row(&record), class);
-        sync_draining(&mut self.draining, &record);
+        self.flagged.sync(&record);
         self.rows.insert(id, record);
     }
 
@@ -99,7 +126,8 @@ impl Nodes {
     pub fn remove(&mut self, id: &NodeId) -> Option<Arc<NodeRecord>> {
         self.unindex(*id);
         self.table.remove(*id);
-        self.draining.remove(id);
+        self.flagged.draining.remove(id);
+        self.flagged.impaired.remove(id);
         self.rows.remove(id)
     }
 
@@ -131,11 +159,11 @@ impl Nodes {
     }
 }
 
-/// A guard for modifying a node record. Dropping it updates the node table and the set of draining nodes.
+/// A guard for modifying a node record. Dropping it updates the node table and the indexes.
 pub struct NodeMut<'a> {
     record: &'a mut NodeRecord,
     table: &'a mut NodeTable,
-    draining: &'a mut imbl::OrdSet<NodeId>,
+    flagged: &'a mut Flagged,
 }
 
 impl Deref for NodeMut<'_> {
@@ -155,17 +183,7 @@ impl DerefMut for NodeMut<'_> {
 impl Drop for NodeMut<'_> {
     fn drop(&mut self) {
         self.table.update(self.record.identity.id, row(self.record));
-        sync_draining(self.draining, self.record);
-    }
-}
-
-/// Updates the set of draining nodes to match `record`.
-fn sync_draining(draining: &mut imbl::OrdSet<NodeId>, record: &NodeRecord) {
-    let id = record.identity.id;
-    if record.is_draining() {
-        draining.insert(id);
-    } else if !draining.is_empty() {
-        draining.remove(&id);
+        self.flagged.sync(self.record);
     }
 }
 
@@ -182,6 +200,5 @@ pub(super) fn row(node: &NodeRecord) -> Row {
         alloc_slots: ALLOCS_PER_NODE.saturating_sub(node.alloc_count) as u32,
         cpu_millis: Amount { total: all.cpu_millis, free: free.cpu_millis },
         memory_bytes: Amount { total: all.memory_bytes, free: free.memory_bytes },
-        dynamic_ports: node.ports.free_dynamic(),
     }
 }

@@ -2,59 +2,44 @@
 
 use std::fmt;
 
-use imbl::OrdSet;
+use imbl::OrdMap;
 
-/// First dynamic host port. The range lies above common service ports and below the kernel's ephemeral range.
-pub const DYNAMIC_PORT_FIRST: u16 = 20_000;
-/// Last dynamic host port, inclusive.
-pub const DYNAMIC_PORT_LAST: u16 = 32_000;
-
-/// The set of used ports, with a running count of those in the dynamic range.
+/// The static ports that allocations reserve, and the dynamic ports that the agent has reported.
+///
+/// Each port has a count of its holders. There can be two, because an agent may choose a dynamic port before it
+/// receives an allocation with the same static port, and because its reports arrive one at a time.
 #[derive(Clone, Default)]
-pub struct Ports {
-    taken: OrdSet<u16>,
-    dynamic: u32,
-}
+pub struct Ports(OrdMap<u16, u32>);
 
 impl Ports {
-    /// Marks a port as used. Does nothing if it already is.
+    /// Adds a holder of a port.
     pub fn insert(&mut self, port: u16) {
-        let new = self.taken.insert(port).is_none();
-        self.dynamic += u32::from(new && is_dynamic(port));
+        *self.0.entry(port).or_insert(0) += 1;
     }
 
-    /// Frees a port. Does nothing if it is already free.
+    /// Removes one holder of a port. Does nothing if the port is free.
     pub fn remove(&mut self, port: u16) {
-        let was_taken = self.taken.remove(&port).is_some();
-        self.dynamic -= u32::from(was_taken && is_dynamic(port));
+        if let Some(holders) = self.0.remove(&port).filter(|holders| *holders > 1) {
+            self.0.insert(port, holders - 1);
+        }
     }
 
     /// Returns whether a port is in use.
     #[must_use]
     pub fn contains(&self, port: u16) -> bool {
-        self.taken.contains(&port)
+        self.0.contains_key(&port)
     }
 
-    /// Returns the used ports in ascending order.
+    /// Returns the used ports in ascending order, once for each holder.
     pub fn iter(&self) -> impl Iterator<Item = u16> {
-        self.taken.iter().copied()
-    }
-
-    /// Returns the number of free ports in the dynamic range.
-    #[must_use]
-    pub const fn free_dynamic(&self) -> u32 {
-        (DYNAMIC_PORT_LAST - DYNAMIC_PORT_FIRST) as u32 + 1 - self.dynamic
+        self.0.iter().flat_map(|(port, holders)| std::iter::repeat_n(*port, *holders as usize))
     }
 }
 
 impl fmt::Debug for Ports {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.taken.fmt(f)
+        f.debug_set().entries(self.iter()).finish()
     }
-}
-
-const fn is_dynamic(port: u16) -> bool {
-    port >= DYNAMIC_PORT_FIRST && port <= DYNAMIC_PORT_LAST
 }
 
 #[cfg(test)]
@@ -62,17 +47,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_dynamic_ports_are_counted_and_only_once() {
+    fn port_is_in_use_until_its_last_holder_is_removed() {
         let mut ports = Ports::default();
-        let all = ports.free_dynamic();
-        for port in [80, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST, DYNAMIC_PORT_LAST + 1] {
-            ports.insert(port);
-        }
-        assert_eq!(ports.free_dynamic(), all - 2);
-        for port in [80, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_FIRST] {
-            ports.remove(port);
-        }
-        assert_eq!(ports.free_dynamic(), all - 1);
-        assert_eq!(ports.iter().collect::<Vec<_>>(), [DYNAMIC_PORT_LAST, DYNAMIC_PORT_LAST + 1]);
+        [25_000, 80, 25_000].into_iter().for_each(|port| ports.insert(port));
+        assert_eq!(ports.iter().collect::<Vec<_>>(), [80, 25_000, 25_000]);
+        ports.remove(25_000);
+        assert!(ports.contains(25_000));
+        ports.remove(25_000);
+        ports.remove(25_000);
+        assert_eq!(ports.iter().collect::<Vec<_>>(), [80]);
     }
 }

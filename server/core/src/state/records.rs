@@ -1,14 +1,14 @@
 //! The rows of the state's tables.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdSet;
 use proto::ids::{AllocId, Generation, JobKey, JobVersion, NodeId, Revision};
 use proto::model::{
-    AllocState, Desired, Eligibility, Group, HealthInterval, Job, Liveness, MonitoredResource, NodeIdentity,
-    Port, Resources, TaskStatus,
+    AllocState, BlockedStarts, Desired, Eligibility, Group, HealthInterval, Job, Liveness, MonitoredResource,
+    NodeIdentity, Resources, TaskStatus,
 };
 use proto::names::alloc_name;
 use proto::time::Timestamp;
@@ -112,8 +112,6 @@ pub struct GroupState {
     pub restarts: imbl::OrdMap<u32, Restarting>,
     /// For a system group, the slot assigned to each node.
     pub node_slots: NodeSlots,
-    /// Nodes on which the current spec version failed to start with a permanent error.
-    pub avoid: BTreeSet<NodeId>,
     /// Set while some allocations of the group cannot be placed.
     pub wait: Option<Wait>,
     /// The rollouts whose last replacement failed, at most one per cause. See [`super::State::halts`].
@@ -137,7 +135,6 @@ impl GroupState {
 
     /// Removes all state about a node, including that of its slot.
     pub(super) fn remove_node(&mut self, node: NodeId) {
-        self.avoid.remove(&node);
         if let Some(slot) = self.node_slots.remove(node) {
             self.done.remove(&slot);
             self.failed.remove(&slot);
@@ -287,12 +284,15 @@ pub struct NodeRecord {
     pub used: Resources,
     /// The host ports in use.
     pub ports: Ports,
-    /// Where the search for the next dynamic port starts, so that a freed port is not reused immediately.
-    pub port_cursor: u16,
     /// The node's allocations that have not been garbage collected.
     pub allocs: OrdSet<AllocId>,
     /// Allocations that the node runs but this state does not know, with their resources.
     pub orphans: BTreeMap<AllocId, Resources>,
+    /// The orphans that an operator has asked to stop.
+    pub orphans_to_stop: Vec<AllocId>,
+    /// Fenced allocations that an earlier executor of this node may still run. They stay lost, their fences are
+    /// not renewed, and reports about them are ignored, until a registration after their fences have expired.
+    pub inherited: Vec<AllocId>,
     /// The usage at the last registration. It can exceed the capacity, because an agent keeps its allocations
     /// running after its host shrinks or when the servers do not know them. The servers only reject further
     /// placements.
@@ -318,6 +318,16 @@ impl NodeRecord {
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.drain.as_ref().is_some_and(|drain| drain.completed_at.is_none())
+    }
+
+    /// Returns a condition that prevents the tasks of `group` from starting on the node, such as a full disk.
+    #[must_use]
+    pub fn start_blocker(&self, group: &Group) -> Option<&MonitoredResource> {
+        self.monitored.iter().find(|condition| match condition.blocks {
+            Some(BlockedStarts::All) => true,
+            Some(BlockedStarts::Containers) => group.has_containers(),
+            None => false,
+        })
     }
 
     /// Returns whether the node is up and eligible for new allocations.
@@ -369,7 +379,8 @@ pub struct Alloc {
     pub holds_resources: bool,
     /// The reserved resources. A replacement on hold omits those that the occupant holds on the same node.
     pub resources: Resources,
-    /// The reserved host ports, sorted by name, with the same exception. See [`Self::host_ports`].
+    /// The reserved static ports, with the same exception, and the dynamic ports that the agent has reported.
+    /// Sorted by name.
     pub ports: Arc<[(String, u16)]>,
     /// When the allocation was placed.
     pub created_at: Timestamp,
@@ -415,7 +426,7 @@ impl Alloc {
         self.ports.iter().any(|(_, own)| *own == port)
     }
 
-    /// Returns all host ports by name, including the static ones that the allocation does not hold yet.
+    /// Returns the known host ports by name, including the static ones that the allocation does not hold yet.
     #[must_use]
     pub fn host_ports(&self, spec: &Group) -> Vec<(String, u16)> {
         let reserved = |name: &String| self.ports.iter().find(|(own, _)| own == name).map(|(_, port)| *port);
@@ -428,9 +439,4 @@ impl Alloc {
     pub fn name(&self) -> String {
         alloc_name(&self.job.name, &self.group, self.index)
     }
-}
-
-/// Returns the static ports of a group.
-pub fn static_ports(ports: &BTreeMap<String, Port>) -> impl Iterator<Item = u16> {
-    ports.values().filter_map(|port| port.number)
 }

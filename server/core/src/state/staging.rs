@@ -20,7 +20,7 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 #[derive(Clone, Debug)]
 pub struct Staging {
     upload: u64,
-    updated_at: Timestamp,
+    pub(super) updated_at: Timestamp,
     chunks: imbl::Vector<Bytes>,
     bytes: u64,
 }

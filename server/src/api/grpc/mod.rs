@@ -157,6 +157,12 @@ impl v1::control_server::Control for Control {
         reply(handlers::purge_node(&self.context.cluster, &caller, id, &body.node).await?)
     }
 
+    async fn stop_unknown(&self, request: Request<v1::StopUnknownRequest>) -> Reply<v1::WriteReply> {
+        let (caller, body) = split_request(request)?;
+        let id = request_id(&body.request_id)?;
+        reply(handlers::stop_unknown(&self.context.cluster, &caller, id, &body.node).await?)
+    }
+
     async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> Reply<v1::WriteReply> {
         let (caller, body) = split_request(request)?;
         let id = request_id(&body.request_id)?;

@@ -35,6 +35,8 @@ pub fn list_alerts(cluster: &Cluster, caller: &Caller) -> Result<AlertList, Erro
     let sees =
         |namespace: &Option<String>| namespace.as_ref().is_none_or(|namespace| caller.can_access(namespace));
     let mut list = views::alert_list(&state);
+    // The state time of an idle cluster can be a minute old.
+    list.mutes.retain(|mute| mute.until > cluster.now());
     list.items.retain(|alert| sees(&alert.namespace));
     if caller.require(Capability::Operator).is_err() {
         list.file.clear();
@@ -213,7 +215,8 @@ pub async fn list_chats(
     Ok(ChatList { items, next: None, revision: cluster.snapshot().revision, warnings: vec![name] })
 }
 
-/// Acknowledges an alert, which stops reminders and escalation. Acknowledging it again changes nothing.
+/// Acknowledges the reported causes of an alert, which stops their reminders and escalation. A later cause is
+/// notified as usual.
 ///
 /// # Errors
 /// `forbidden`, `not_found`, or any write error.

@@ -58,12 +58,15 @@ pub(super) fn why(state: &State, name: &str) -> Option<Explanation> {
         proto::model::MonitoredKind::Container => format!("`docker logs {name}`"),
         proto::model::MonitoredKind::Unit => format!("`journalctl -u {name}`"),
         proto::model::MonitoredKind::Disk => format!("`df -h {name}`"),
-        proto::model::MonitoredKind::Certificate => "`journalctl -u minijob-agent`".to_owned(),
+        proto::model::MonitoredKind::Certificate | proto::model::MonitoredKind::Agent => {
+            "`journalctl -u minijob-agent`".to_owned()
+        }
     };
-    let next = format!(
-        "minijob monitors this resource but does not manage it; run {command} on {} for details",
-        first.node_name
-    );
+    let note = match first.monitored.kind.is_node_condition() {
+        true => "the condition clears by itself when its cause is gone",
+        false => "minijob monitors this resource but does not manage it",
+    };
+    let next = format!("{note}; run {command} on {} for details", first.node_name);
     Some(Explanation {
         name: name.to_owned(),
         headline: describe(first),

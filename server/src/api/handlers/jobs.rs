@@ -175,7 +175,9 @@ pub async fn list_jobs(
     let is_requested = |namespace: &String| only.as_ref().is_none_or(|only| only == namespace);
     let is_listed =
         |record: &JobRecord| is_requested(&record.key.namespace) && caller.can_access(&record.key.namespace);
-    Ok(views::job_list(&state, is_listed, cluster.now()))
+    let mut list = views::job_list(&state, is_listed, cluster.now());
+    list.warnings.extend(cluster.skew().warnings());
+    Ok(list)
 }
 
 /// Returns the detailed status of a job.

@@ -123,7 +123,7 @@ fn all_members(state: &State, servers: &[MemberStatus]) -> BTreeMap<ServerId, Me
         servers.iter().map(|status| view(status.member.id, Role::Server.as_str(), &status.member.name));
     let of_nodes = state.nodes.iter().map(|(id, node)| view(id.0, Role::Agent.as_str(), &node.identity.name));
     let mut all: BTreeMap<_, _> = of_servers.chain(of_nodes).map(|view| (view.id, view)).collect();
-    for (id, revocation) in state.revoked.iter().filter(|(_, revocation)| revocation.until > state.now) {
+    for (id, revocation) in &state.revoked {
         let member =
             all.entry(ServerId(*id)).or_insert_with(|| view(*id, &revocation.role, &revocation.name));
         (member.revoked, member.revoked_until) = (true, Some(revocation.until));

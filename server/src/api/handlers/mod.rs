@@ -46,7 +46,9 @@ pub use jobs::{PutJob, job_status, list_jobs, put_job, stop_job};
 pub use keys::{key_status, set_operator_token};
 pub use loss::{LostNodes, plan_loss};
 pub use members::{list_members, reinstate_member, revoke_member};
-pub use nodes::{Drain, cancel_drain, drain_node, list_nodes, node_status, purge_node, set_eligibility};
+pub use nodes::{
+    Drain, cancel_drain, drain_node, list_nodes, node_status, purge_node, set_eligibility, stop_unknown,
+};
 pub use prometheus::scrape_targets;
 pub use reschedule_pause::resume_rescheduling;
 pub use servers::{list_servers, remove_server};

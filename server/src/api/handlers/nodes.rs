@@ -75,6 +75,21 @@ pub async fn purge_node(
     write_result(cluster.write(&caller.actor, request, Kind::PurgeNode { node }).await?)
 }
 
+/// Stops the allocations that run on a node but are unknown to the servers. Changes nothing if there are none.
+///
+/// # Errors
+/// The errors of [`node_status`] and [`Cluster::write`], or `refused` if the node is down.
+pub async fn stop_unknown(
+    cluster: &Cluster,
+    caller: &Caller,
+    request: RequestId,
+    text: &str,
+) -> Result<WriteResult, Error> {
+    caller.require(Capability::Operator)?;
+    let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
+    write_result(cluster.write(&caller.actor, request, Kind::StopUnknown { node }).await?)
+}
+
 /// The options of a node drain.
 #[derive(Clone, Debug, Default)]
 pub struct Drain {

@@ -102,6 +102,16 @@ pub(crate) async fn uncordon(
     Ok(Json(handlers::set_eligibility(&context.cluster, &caller, id, &name, eligibility).await?))
 }
 
+pub(crate) async fn stop_unknown(
+    State(context): State<Context>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    Body(body): Body<PlainBody>,
+) -> Result<Json<WriteResult>, HttpError> {
+    let id = request_id(body.request_id.as_deref())?;
+    Ok(Json(handlers::stop_unknown(&context.cluster, &caller, id, &name).await?))
+}
+
 pub(crate) async fn purge(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,

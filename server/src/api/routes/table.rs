@@ -49,6 +49,7 @@ pub(in crate::api) const RPCS: &[Rpc] = &[
     // Nodes.
     ("Control/SetEligibility", Needs(Operator), LeaderWrite),
     ("Control/PurgeNode", Needs(Operator), LeaderWrite),
+    ("Control/StopUnknown", Needs(Operator), LeaderWrite),
     ("Control/DrainNode", Needs(Operator), LeaderWrite),
     ("Control/ResumeRescheduling", Needs(Operator), LeaderWrite),
     ("Control/ListNodes", Needs(Read), LeaderRead),
@@ -82,9 +83,11 @@ pub(in crate::api) const RPCS: &[Rpc] = &[
     ("Agent/Exec", Needs(Node), LocalWrite),
     ("Enrollment/Renew", Needs(Node), LocalWrite),
     ("Enrollment/Enroll", Enrollment, LocalWrite),
+    ("Enrollment/RenewExpired", Enrollment, LocalWrite),
     // Other servers.
     ("Peer/Status", ClusterKey, LocalWrite),
     ("Peer/Join", ClusterKey, LocalWrite),
+    ("Peer/Probe", ClusterKey, LocalWrite),
     ("Raft/PreVote", Needs(Peer), LocalWrite),
     ("Raft/Vote", Needs(Peer), LocalWrite),
     ("Raft/Append", Needs(Peer), LocalWrite),
@@ -174,6 +177,7 @@ fn cluster_endpoints() -> Vec<Endpoint> {
         endpoint!(delete "/v1/nodes/{name}", Needs(Operator), LeaderWrite, "Remove a node that is down", &[REQUEST_ID], json::<WriteResult>(), nodes::purge),
         endpoint!(post "/v1/nodes/{name}/cordon", Needs(Operator), LeaderWrite, "Stop placing new allocations on a node", &[], PlainBody, json::<WriteResult>(), nodes::cordon),
         endpoint!(post "/v1/nodes/{name}/uncordon", Needs(Operator), LeaderWrite, "Resume placing new allocations on a node", &[], PlainBody, json::<WriteResult>(), nodes::uncordon),
+        endpoint!(post "/v1/nodes/{name}/stop-unknown", Needs(Operator), LeaderWrite, "Stop the allocations on a node that the servers do not know", &[], PlainBody, json::<WriteResult>(), nodes::stop_unknown),
         endpoint!(post "/v1/nodes/{name}/drain", Needs(Operator), LeaderWrite, "Drain a node, or change the deadline of its drain", &[], nodes::DrainBody, json::<WriteResult>(), nodes::drain),
         endpoint!(delete "/v1/nodes/{name}/drain", Needs(Operator), LeaderWrite, "Cancel the drain of a node", &[REQUEST_ID], json::<WriteResult>(), nodes::cancel_drain),
         endpoint!(get "/v1/servers", Needs(Read), LocalRead, "List the servers of the cluster", &[], json::<ServerList>(), nodes::servers),

@@ -120,6 +120,7 @@ fn more(world: &World, alloc: AllocId) -> BTreeMap<&'static str, Value> {
         version: Some(crate::status::version()),
         free_disk: Some(40 << 30),
         certificate_expires_at: Some(world.now),
+        clock_offset_ms: Some(0),
     };
     let explanation = views::of_alloc(state, state.allocs.get(alloc).expect("it"));
     let version = web.current();

@@ -38,7 +38,7 @@ fn trust(ca: &Ca) -> Trust {
 
 impl TlsRig {
     async fn leading() -> Self {
-        let ca = Ca::create("c1", proto::time::now()).unwrap();
+        let ca = Ca::create("c1").unwrap();
         let credentials = Credentials::for_member(issue(&ca, Role::Server, "s1", 1), trust(&ca));
         let rig = Rig::serving_with(LiveCluster::leading().await, Some(credentials.acceptor())).await;
         Self { ca, credentials, rig }
@@ -113,7 +113,7 @@ async fn a_new_certificate_takes_effect_without_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn errors_identify_foreign_ca_and_plaintext_port() {
     let secure = TlsRig::leading().await;
-    let other = Ca::create("c2", proto::time::now()).unwrap();
+    let other = Ca::create("c2").unwrap();
     let error = secure
         .connect_error(&Credentials::for_client(trust(&other)), ExpectedServer::default())
         .await

@@ -1,11 +1,13 @@
 //! The list of open and resolved alerts, channels and mutes.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use jobspec::alertfile;
 use proto::ids::JobKey;
 use proto::view::{AlertList, ChannelView};
-use server_core::alerts::conditions::{SubjectStatus, evaluate_job, subject_of_job};
+use server_core::alerts::conditions::{SubjectStatus, evaluate_cluster, evaluate_job, subject_of_job};
+use server_core::alerts::describe;
 use server_core::state::State;
 
 use crate::alerts::no_channel_warning;
@@ -15,7 +17,9 @@ use crate::alerts::no_channel_warning;
 pub fn alert_list(state: &State) -> AlertList {
     let alerts = &state.alerts;
     let mut items: Vec<_> = alerts.open.values().map(|alert| alert.as_ref().clone()).collect();
-    items.sort_by_key(|alert| (Reverse(alert.severity), Reverse(alert.id)));
+    // A stored alert is not updated for every change of its text, so describe the current state.
+    let others = if items.is_empty() { Vec::new() } else { evaluate_cluster(state, state.now) };
+    let mut others: BTreeMap<String, SubjectStatus> = others.into_iter().collect();
     for alert in &mut items {
         let key = alert
             .namespace
@@ -25,12 +29,21 @@ pub fn alert_list(state: &State) -> AlertList {
         // The alerts of a deployment or a rollout do not depend on the health of the job.
         let record =
             key.filter(|key| alert.subject == subject_of_job(key)).and_then(|key| state.jobs.get(&key));
-        if record.is_some_and(|record| {
-            matches!(evaluate_job(state, record, state.now), SubjectStatus::Resolved(_))
-        }) {
+        let status = record.map(|record| evaluate_job(state, record, state.now));
+        let has_recovered = match status.or_else(|| others.remove(&alert.subject)) {
+            Some(SubjectStatus::Firing(condition)) => {
+                describe(alert, Some(&condition), &[]);
+                false
+            }
+            Some(SubjectStatus::Resolved(_)) => true,
+            Some(SubjectStatus::Unknown) => false,
+            None => alert.causes.values().all(|cause| cause.recovered),
+        };
+        if has_recovered {
             alert.summary.push_str("; recovered, and will be resolved if it stays healthy");
         }
     }
+    items.sort_by_key(|alert| (Reverse(alert.severity), Reverse(alert.id)));
     items.extend(alerts.resolved.iter().rev().map(|alert| alert.as_ref().clone()));
     let file = alertfile::read("alerts.yml", &alerts.text).unwrap_or_default();
     let channels = alerts.channels.iter().map(|(name, outbox)| ChannelView {

@@ -20,6 +20,7 @@ use server_core::state::images::all;
 use server_core::state::{Alloc, JobRecord, State};
 
 use super::alloc::alloc_of;
+use super::conditions;
 use super::deployment::{latest_failure, rolled_back, with_cause};
 use crate::alerts::no_channel_warning;
 
@@ -58,6 +59,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         images: all(&record.current().job),
         deployment: deployment_view(state, record, record.current(), now),
         rolled_back: rolled_back(state, record, now),
+        warnings: conditions::of_job(state, record).into_iter().map(|line| line.text).collect(),
         groups: counts.iter().map(shown).collect(),
         allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
     }

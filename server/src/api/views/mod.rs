@@ -2,6 +2,7 @@
 
 mod alerts;
 mod alloc;
+mod conditions;
 mod deployment;
 mod event;
 mod explain;

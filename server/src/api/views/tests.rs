@@ -245,13 +245,15 @@ fn cannot_start(world: &World, name: &str) -> TaskStatus {
 }
 
 #[test]
-fn start_failure_on_only_node_is_not_retried() {
+fn start_failure_without_attempts_is_not_retried() {
     let mut world = World::new(1);
-    world.put(&job("web", 1));
+    let mut spec = job("web", 1);
+    spec.groups.values_mut().for_each(|group| group.reschedule.attempts = Some(0));
+    world.put(&spec);
     let id = world.place("web", 0, 1);
     let task = cannot_start(&world, "web");
     world.report(id, AllocState::Failed, vec![task]);
-    let next = "will not be retried: n1 is excluded for this version, and there is no other node; fix the cause, then run `minijob restart web` or submit a corrected job file";
+    let next = "will not be retried: fix the cause, then run `minijob restart web.0`";
     let why = format!("web.0 failed on n1: could not start: /no/such: No such file or directory; {next}");
     for due in [false, true] {
         let shown = status(&world, "web");
@@ -266,12 +268,11 @@ fn start_failure_on_only_node_is_not_retried() {
             "the list omits the advice"
         );
         world.advance(60);
-        world.wait("web", 1, "1 of 1 node cannot start it");
     }
 }
 
 #[test]
-fn common_advice_is_stated_once() {
+fn common_next_step_is_stated_once() {
     let mut world = World::new(1);
     world.put(&job("web", 3));
     let ids: Vec<_> = (0..3).map(|index| world.place("web", index, 1)).collect();
@@ -281,34 +282,31 @@ fn common_advice_is_stated_once() {
     }
     let shown = status(&world, "web");
     let why = &shown.summary.message;
-    assert_eq!((why.matches("`minijob restart web`").count(), why.matches("failed on n1").count()), (1, 2));
-    assert!(why.contains("; and 1 more; will not be retried: n1 is excluded"), "{why}");
+    assert_eq!((why.matches("rescheduling").count(), why.matches("failed on n1").count()), (1, 2));
+    assert!(why.contains("; and 1 more; rescheduling"), "{why}");
     let text = "could not start: /no/such: No such file or directory";
     assert_eq!(shown.allocs[0].tasks[0].last_exit_text, text, "a failed start has no duration");
     let record = world.state.jobs.get(&JobKey::new("default", "web")).expect("the job");
     let next = of_job(&world.state, record, world.now).next;
     assert_eq!(next.len(), 1, "{next:?}");
-    assert!(
-        next[0].text.starts_with("3 allocations of web: will not be retried: n1 is excluded"),
-        "{next:?}"
-    );
+    assert!(next[0].text.starts_with("3 allocations of web: rescheduling"), "{next:?}");
 }
 
 #[test]
-fn start_failure_is_rescheduled_on_another_node() {
-    let mut world = World::new(2);
+fn start_failure_is_rescheduled_even_on_the_only_node() {
+    let mut world = World::new(1);
     world.put(&job("web", 1));
     let id = world.place("web", 0, 1);
     let task = cannot_start(&world, "web");
     world.report(id, AllocState::Failed, vec![task]);
     let shown = status(&world, "web");
     let at = shown.groups["web"].next_at.expect("a reschedule is planned");
-    let next = "n1 is excluded for this version; rescheduling on another node";
+    let next = "rescheduling";
     assert_eq!((shown.allocs[0].next.as_str(), shown.allocs[0].next_at), (next, Some(at)));
     assert!(shown.summary.message.ends_with(next), "{}", shown.summary.message);
-    world.lose(2);
+    world.lose(1);
     let shown = status(&world, "web");
-    let why = "1 of 2 nodes is down, 1 of 2 nodes cannot start it (could not start: /no/such: No such file or directory)";
+    let why = "the only node is down";
     assert_eq!(shown.allocs[0].next, format!("rescheduling as soon as a node is available: {why}"));
     assert_eq!(shown.groups["web"].next_at, None, "no reschedule time is known");
     assert_eq!(shown.groups["web"].waiting.as_ref().map(|waiting| waiting.count), Some(1));
@@ -322,6 +320,32 @@ fn completed_hook_is_not_a_failure() {
     let hook = TaskStatus { phase: TaskPhase::Ended, ..backoff(&world, "prepare", ExitReason::Exit(0), 1) };
     world.report(id, AllocState::Running, vec![hook, running("web", world.now)]);
     assert_eq!(brief(&world, "web").0, Health::Pending, "{}", status(&world, "web").summary.message);
+}
+
+#[test]
+fn hook_that_completes_in_each_allocation_is_not_a_crash_loop() {
+    let mut world = World::new(1);
+    let mut spec = job("web", 1);
+    for group in spec.groups.values_mut() {
+        let mut hook = group.tasks["web"].clone();
+        hook.lifecycle = proto::model::Lifecycle::Prestart { sidecar: false };
+        group.tasks.insert("prepare".into(), hook);
+    }
+    world.put(&spec);
+    let ended = |world: &World, name, reason| TaskStatus {
+        phase: TaskPhase::Ended,
+        ..backoff(world, name, reason, 1)
+    };
+    let first = world.place("web", 0, 1);
+    let tasks =
+        vec![ended(&world, "prepare", ExitReason::Exit(0)), ended(&world, "web", ExitReason::Signal(9))];
+    world.report(first, AllocState::Failed, tasks);
+    world.advance(6);
+    let second = world.place("web", 0, 1);
+    let tasks = vec![ended(&world, "prepare", ExitReason::Exit(0)), running("web", world.now)];
+    world.report(second, AllocState::Running, tasks);
+    let message = status(&world, "web").summary.message;
+    assert!(!message.contains("prepare"), "{message}");
 }
 
 #[test]
@@ -466,7 +490,7 @@ fn job_is_failing_when_docker_is_unavailable() {
     let mut away = identity(1);
     away.attributes.insert("docker.error".into(), "/run/d.sock: Connection refused".into());
     let alloc = world.state.allocs.get(id).expect("the allocation");
-    let held = AllocStatus { id, seq: 0, state: alloc.state, tasks: alloc.tasks.to_vec() };
+    let held = AllocStatus::new(id, 0, alloc.state, alloc.tasks.to_vec());
     let reported = vec![(world.state.cluster_epoch.expect("a cluster"), held, alloc.resources)];
     world.apply(Kind::RegisterNode { identity: away, reported, seen: None });
     let shown = status(&world, "web").summary;

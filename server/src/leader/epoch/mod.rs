@@ -9,10 +9,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::{controller_loop, external_services, job_health, liveness, scheduler_loop};
+use super::{clock, controller_loop, external_services, fitness, job_health, liveness, scheduler_loop};
 use crate::alerts::{self, Alerting};
 use crate::backup::scheduled::{self, ScheduledBackups};
 use crate::cluster::Cluster;
+use crate::membership::Membership;
 use crate::raft::Leadership;
 use crate::sessions::{ExternalServiceReports, LeaseTable};
 
@@ -23,6 +24,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub struct LeaderContext {
     pub cluster: Cluster,
+    /// Access to the other servers. `None` if there can be none.
+    pub membership: Option<Membership>,
     /// Node leases, renewed by agent sessions.
     pub leases: LeaseTable,
     /// The external services and node conditions that agents report.
@@ -59,6 +62,7 @@ pub async fn run(
         }
         let lost = leadership_lost(leadership.clone());
         run_epoch(&context, lost, &stop).await;
+        context.cluster.clock().follow();
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
@@ -85,11 +89,11 @@ async fn run_epoch(context: &LeaderContext, lost: impl Future<Output = ()>, stop
     tracing::info!(%leader_epoch, "became the leader");
     context.leases.begin(&cluster.snapshot());
     cluster.set_leader_epoch(Some(leader_epoch));
-    let mut loops = spawn_loops(context, leader_epoch);
+    let mut loops = JoinSet::new();
     tokio::select! {
         () = &mut lost => tracing::info!(%leader_epoch, "lost leadership"),
         () = epoch_superseded(cluster, leader_epoch) => tracing::info!(%leader_epoch, "a newer leader epoch has started"),
-        ended = loops.join_next() => tracing::error!(?ended, "a leader loop exited; starting a new leader epoch"),
+        () = supervise(context, leader_epoch, &mut loops) => {}
         () = stop.cancelled() => {}
     }
     cluster.set_leader_epoch(None);
@@ -98,17 +102,42 @@ async fn run_epoch(context: &LeaderContext, lost: impl Future<Output = ()>, stop
     context.leases.end();
 }
 
+/// Runs the loops, and restarts them around each clock step, because their timers hold state times. Returns
+/// if the epoch cannot continue.
+async fn supervise(context: &LeaderContext, leader_epoch: LeaderEpoch, loops: &mut JoinSet<()>) {
+    while synchronize_clock(context).await {
+        *loops = spawn_loops(context, leader_epoch);
+        tokio::select! {
+            ended = loops.join_next() => {
+                return tracing::error!(?ended, "a leader loop exited; starting a new leader epoch");
+            }
+            () = clock::wall_clock_stepped(&context.cluster) => loops.shutdown().await,
+        }
+    }
+}
+
+/// Steps the state time to this server's wall clock, unless a server with a better clock takes over. Returns false
+/// if the step is necessary and fails.
+async fn synchronize_clock(context: &LeaderContext) -> bool {
+    fitness::before_clock_step(&context.cluster, context.membership.as_ref()).await;
+    clock::synchronize(&context.cluster).await
+}
+
 fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()> {
     let cluster = || context.cluster.clone();
     let mut loops = JoinSet::new();
     loops.spawn(scheduler_loop::run(cluster(), context.leases.clone(), leader_epoch));
-    loops.spawn(liveness::run(cluster(), context.leases.clone()));
+    loops.spawn(liveness::run(cluster(), context.leases.clone(), context.membership.clone()));
+    if let Some(membership) = context.membership.clone() {
+        loops.spawn(fitness::run(cluster(), context.leases.clone(), membership));
+    }
     loops.spawn(controller_loop::run(cluster(), "health", AllocHealthController));
     loops.spawn(controller_loop::run(cluster(), "gc", GcController));
     loops.spawn(controller_loop::run(cluster(), "drain", DrainController));
     loops.spawn(controller_loop::run(cluster(), "mass_loss", MassLossController));
     loops.spawn(external_services::run(cluster(), context.monitored.clone()));
     loops.spawn(job_health::run(cluster()));
+    loops.spawn(clock::tick(cluster()));
     alerts::spawn(&mut loops, &context.alerts, context.snapshots.as_ref());
     if let Some(scheduled) = context.snapshots.clone() {
         loops.spawn(scheduled::run(cluster(), scheduled));
@@ -120,7 +149,10 @@ fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()
 /// server's epoch followed.
 async fn begin(context: &LeaderContext) -> Option<LeaderEpoch> {
     let cluster = &context.cluster;
-    cluster.clock().reset(cluster.snapshot().now);
+    cluster.clock().lead(cluster.command_time().await);
+    if !synchronize_clock(context).await {
+        return None;
+    }
     let member = cluster.member();
     let kind = Kind::EstablishLeadership {
         server: member.server,

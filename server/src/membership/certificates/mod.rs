@@ -207,7 +207,7 @@ impl Certificates {
     /// # Errors
     /// Fails if a certificate cannot be created or written.
     pub fn bootstrap_ca(&self, cluster: &str, now: Timestamp) -> Result<(), Error> {
-        let ca = self.load_or_create_ca(cluster, now)?;
+        let ca = self.load_or_create_ca(cluster)?;
         if self.shared.credentials.is_enrolled() {
             return Ok(());
         }
@@ -238,12 +238,12 @@ impl Certificates {
 
     /// Returns the local CA, creating it if necessary. A new CA is written to disk before it issues any
     /// certificate.
-    fn load_or_create_ca(&self, cluster: &str, now: Timestamp) -> Result<Arc<Ca>, Error> {
+    fn load_or_create_ca(&self, cluster: &str) -> Result<Arc<Ca>, Error> {
         let mut local_ca = lock(&self.shared.local_ca);
         if let Some(ca) = &*local_ca {
             return Ok(ca.clone());
         }
-        let ca = Arc::new(Ca::create(cluster, now).map_err(Error::Issue)?);
+        let ca = Arc::new(Ca::create(cluster).map_err(Error::Issue)?);
         self.shared.dir.save_authority(&ca).map_err(Error::Files)?;
         *local_ca = Some(ca.clone());
         Ok(ca)

@@ -68,6 +68,11 @@ async fn step(certificates: &Certificates, cluster: &Cluster) -> Result<Duration
             tracing::info!("issued a new certificate for this server");
         }
         PkiStep::RemoveLocalCa => {
+            // After a crash, the log may not show that the CA is committed. A server whose certificate has
+            // expired then could neither issue a new one nor reach the others to find out.
+            if cluster.snapshot_to_disk().await.is_err() {
+                return Ok(wait);
+            }
             certificates.shared.dir.remove_authority().map_err(Error::Files)?;
             *lock(&certificates.shared.local_ca) = None;
         }

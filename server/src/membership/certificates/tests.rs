@@ -38,7 +38,7 @@ fn ca_is_created_once_and_reloaded_after_restart() {
 fn state_ca_decrypts_only_with_its_cluster_key() {
     let (dir, key) = (tempfile::tempdir().unwrap(), ClusterKey::generate().unwrap());
     let certificates = Certificates::open(config(&dir, "s1", &key), NOW).unwrap();
-    let ca = Ca::create("c", NOW).unwrap();
+    let ca = Ca::create("c").unwrap();
     let state = state_of(certificates.sealed(&ca).unwrap());
     assert_eq!(certificates.authority(&state).unwrap().certificate_pem(), ca.certificate_pem());
     let sealed = &state.authority.as_ref().unwrap().sealed;

@@ -24,6 +24,8 @@ pub(crate) struct ContactState {
     lost: Option<(Vote, Instant)>,
     /// Whether the last poll got responses from fewer servers than a quorum.
     pub(crate) is_cut_off: bool,
+    /// This server starts no election before this time.
+    abstains_until: Instant,
 }
 
 impl ContactState {
@@ -41,6 +43,7 @@ impl LeaderContact {
             grant: PreVoteGrant::default(),
             lost: None,
             is_cut_off: false,
+            abstains_until: Instant::now(),
         }))
     }
 
@@ -124,10 +127,19 @@ impl LeaderContact {
         self.0.borrow().leader_at.elapsed()
     }
 
-    /// Returns how much longer this server defers to another candidate.
+    /// Keeps this server from starting an election for `time`. It still votes.
+    pub(crate) fn abstain(&self, time: Duration) {
+        self.0.send_if_modified(|contact_state| {
+            contact_state.abstains_until = Instant::now() + time;
+            false
+        });
+    }
+
+    /// Returns how much longer this server defers to other candidates.
     pub(crate) fn defer_for(&self, own: u64) -> Duration {
         let contact_state = self.0.borrow();
-        contact_state.grant.hold_off(own, contact_state.leader_at.elapsed())
+        let abstains_for = contact_state.abstains_until.saturating_duration_since(Instant::now());
+        contact_state.grant.hold_off(own, contact_state.leader_at.elapsed()).max(abstains_for)
     }
 
     /// Subscribes to the loss and recovery of leader contact.

@@ -33,6 +33,10 @@ pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of elections that the target of a leadership transfer starts at most.
 const TRANSFER_ATTEMPTS: u32 = 4;
 
+/// Number of election timeouts for which a server starts no election after it has transferred its leadership. If
+/// it receives no requests, it would otherwise miss its successor's election and compete with it.
+const ABSTENTION_TIMEOUTS: u32 = 3;
+
 /// Starts elections and answers the pre-vote requests of other servers. Cheap to clone.
 pub(crate) struct Elections<M: Fsm> {
     own_id: u64,
@@ -82,6 +86,8 @@ impl<M: Fsm> Elections<M> {
     pub(super) async fn run(self) {
         let mut metrics = self.raft.server_metrics();
         let mut election_timeout = self.election_timeout();
+        // The elections that this server has started since its last contact with a leader.
+        let mut elections = 0;
         loop {
             let (voters, state, vote) = {
                 let metrics = metrics.borrow_and_update();
@@ -89,6 +95,9 @@ impl<M: Fsm> Elections<M> {
             };
             let is_leader = state.is_leader();
             let since_contact = self.silent_for(&voters);
+            if since_contact < self.timings.election_min {
+                elections = 0;
+            }
             let step = decide(ElectionState {
                 own_id: self.own_id,
                 voters: &voters,
@@ -119,7 +128,9 @@ impl<M: Fsm> Elections<M> {
                 ElectionStep::PreVote => {
                     self.contact.mark_lost(vote, since_contact);
                     election_timeout = self.election_timeout();
-                    Some(self.pre_vote(&voters).await.unwrap_or(self.timings.heartbeat / 4))
+                    let wait = self.pre_vote(&voters, elections).await;
+                    elections += u32::from(wait.is_some());
+                    Some(wait.unwrap_or(self.timings.heartbeat / 4))
                 }
             };
             let changed = match pause {
@@ -163,13 +174,14 @@ impl<M: Fsm> Elections<M> {
     }
 
     /// Runs a pre-vote and starts an election if a quorum grants it. Returns how long to wait for the result,
-    /// or `None` if no election was started.
-    async fn pre_vote(&self, voters: &Voters) -> Option<Duration> {
+    /// or `None` if no election was started. The wait grows with the number of `failed` elections, because with
+    /// slow disks each retry would otherwise cancel an election that is about to succeed.
+    async fn pre_vote(&self, voters: &Voters, failed: u32) -> Option<Duration> {
         let time_limit = self.timings.vote_timeout();
         let last_log = self.log.last().await.ok()?;
         let grants = |answer: &v1::PreVoteResponse| answer.result() == v1::RaftPreVoteResult::Granted;
         let has_quorum = self.poll(voters, last_log, grants, Purpose::Log, time_limit).await;
-        let election_wait = time_limit / 4 + jitter(time_limit * 3 / 4);
+        let election_wait = time_limit / 4 + jitter(time_limit * 3 / 4) + time_limit * failed.min(2);
         if !(has_quorum
             && self.contact.try_become_candidate(self.own_id, self.timings.election_min, election_wait))
         {
@@ -304,6 +316,7 @@ impl<M: Fsm> Elections<M> {
         let mut link = self.links.get(next, &peer).ok()?;
         let request = v1::TimeoutNowRequest { route: Some(link.route()), vote: codec::encode_vote(&vote) };
         tracing::info!(next = peer.name, "transferring leadership");
+        self.contact.abstain(self.timings.election_max * ABSTENTION_TIMEOUTS);
         let result = link.log.timeout_now(request).await.ok()?;
         result.into_inner().campaigning.then_some(next)
     }

@@ -3,13 +3,22 @@
 use std::collections::BTreeSet;
 
 use proto::wire::v1::raft_server::RaftServer;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::Handle;
 use crate::raft::fsm::Fsm;
 use crate::raft::members::{self, Member, MemberStatus, MembershipError};
 use crate::raft::reads::ReadError;
 use crate::raft::transport::service::Service;
+
+/// Ends the pause of proposals. The loss of leadership cancels the task that transfers it.
+struct ResumeOnDrop<'p>(&'p watch::Sender<bool>);
+
+impl Drop for ResumeOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.send_replace(false);
+    }
+}
 
 impl<M: Fsm> Handle<M> {
     /// Returns the Raft gRPC service, to be served on [`crate::raft::Config::addr`]. It does no
@@ -88,11 +97,11 @@ impl<M: Fsm> Handle<M> {
     }
 
     /// Transfers leadership to one of `targets`, pausing proposals for at most `TRANSFER_TIMEOUT`. This
-    /// server stays the leader if no target takes over in time.
+    /// server stays the leader if no target takes over in time. Cancel-safe.
     pub async fn transfer_leadership_to(&self, targets: &BTreeSet<u64>) {
         self.shared.pausing.send_replace(true);
+        let _resume = ResumeOnDrop(&self.shared.pausing);
         self.shared.elections.transfer_leadership(Some(targets)).await;
-        self.shared.pausing.send_replace(false);
     }
 
     /// Waits until all previously acknowledged writes are applied here, so that a following read is

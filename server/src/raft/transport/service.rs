@@ -68,7 +68,15 @@ impl<M: Fsm> Service<M> {
 
     /// Checks a message's routing header and returns the sender's id.
     fn accept(&self, route: Option<&v1::Route>) -> Result<u64, Status> {
-        self.own.accept(route).map_err(|misdirected| Status::failed_precondition(misdirected.to_string()))
+        let from = self.own.accept(route).map_err(|error| Status::failed_precondition(error.to_string()))?;
+        // A starting server sends no cluster id for a moment, and it may date from before a recovery.
+        let is_unchecked = self.own.cluster.get().is_some() && route.is_some_and(|route| route.cluster == 0);
+        if is_unchecked
+            && self.raft.server_metrics().borrow().membership_config.membership().get_node(&from).is_none()
+        {
+            return Err(Status::unavailable("the sender has no cluster id and is not a member"));
+        }
+        Ok(from)
     }
 
     /// Returns the latest known vote. Reads it from the metrics, because openraft's main task may be blocked

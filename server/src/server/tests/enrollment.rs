@@ -91,7 +91,7 @@ impl TlsServer {
             hello_revision,
             ..v1::Register::default()
         };
-        let first = v1::AgentMessage { kind: Some(agent_message::Kind::Register(register)) };
+        let first = v1::AgentMessage { kind: Some(agent_message::Kind::Register(register)), wall_ms: 0 };
         let up = tokio_stream::iter([first]).chain(tokio_stream::pending());
         let mut down = self.agent(credentials).session(up).await?.into_inner();
         loop {
@@ -135,6 +135,30 @@ async fn agent_can_register_only_as_its_enrolled_node() {
     let operator = Credentials::for_client(pki::tls::Trust::from_pem(&credentials.trust_pem()).unwrap());
     let refused = Error::from(&fixture.register(&operator, 3).await.expect_err("no certificate"));
     assert!(refused.message.contains("requires the certificate of a cluster member"), "{refused:?}");
+}
+
+/// Without the cluster key, a certificate is exchanged only for a registered node that has its private key.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn renewal_without_client_certificate_needs_a_known_node_and_the_same_key() {
+    let fixture = TlsServer::start().await;
+    let credentials = fixture.enroll(&fixture.key, 1).await.expect("the key is valid");
+    let (addr, trust) = (fixture.addr(), || pki::tls::Trust::from_pem(&credentials.trust_pem()).unwrap());
+    let (own, _) = enroll_client::renew(&addr, &credentials).await.expect("a member can renew");
+    let renew = async || enroll_client::renew_expired(&addr, &own, trust()).await.map(drop);
+    assert!(renew().await.is_err_and(|error| error.to_string().contains("not registered")));
+    let _session = fixture.register(&credentials, 1).await.expect("the node registers");
+    renew().await.expect("the node is up");
+
+    let channel = TlsDialer::new(Credentials::for_client(trust())).dial(&addr, Purpose::Calls).unwrap();
+    let stolen = v1::RenewExpiredRequest {
+        request: pki::PendingIdentity::new().unwrap().request().to_vec().into(),
+        certificate: own.certificate().to_vec().into(),
+    };
+    let refused = v1::enrollment_client::EnrollmentClient::new(channel).renew_expired(stolen).await;
+    assert!(refused.is_err_and(|status| status.message().contains("not for the key")));
+    fixture.set_revoked(1, true).await;
+    sleep(Duration::from_secs(1)).await;
+    assert!(renew().await.is_err_and(|error| error.to_string().contains("revoked")));
 }
 
 /// A member renews its certificate using its current one. The CA is unchanged after a restart.

@@ -16,6 +16,7 @@ use server_core::state::{Alloc, Role, State, Touched};
 #[derive(Clone, Debug)]
 pub struct DesiredSet {
     node: NodeId,
+    cluster_epoch: Option<ClusterEpoch>,
     sent: BTreeMap<AllocId, SentAlloc>,
     reported: BTreeMap<AllocId, ReportedAlloc>,
 }
@@ -31,9 +32,8 @@ enum SentAlloc {
 /// An allocation as the agent reported it.
 #[derive(Clone, Copy, Debug)]
 struct ReportedAlloc {
-    /// Whether it was placed in the current cluster epoch. Only then may servers stop it without having a
-    /// record of it.
-    is_current_epoch: bool,
+    /// The cluster epoch in which it was placed.
+    epoch: Option<ClusterEpoch>,
     is_terminal: bool,
 }
 
@@ -61,22 +61,16 @@ impl DesiredSet {
         reported: impl IntoIterator<Item = (ClusterEpoch, &'a AllocStatus)>,
     ) -> Self {
         let reported = reported.into_iter().map(|(epoch, status)| {
-            (
-                status.id,
-                ReportedAlloc {
-                    is_current_epoch: Some(epoch) == cluster_epoch,
-                    is_terminal: status.state.is_terminal(),
-                },
-            )
+            (status.id, ReportedAlloc { epoch: Some(epoch), is_terminal: status.state.is_terminal() })
         });
-        Self { node, sent: BTreeMap::new(), reported: reported.collect() }
+        Self { node, cluster_epoch, sent: BTreeMap::new(), reported: reported.collect() }
     }
 
     /// Records a status report. An allocation that is reported as terminal again is released again.
     pub fn record_report(&mut self, id: AllocId, is_terminal: bool) {
         self.reported
             .entry(id)
-            .or_insert(ReportedAlloc { is_current_epoch: true, is_terminal })
+            .or_insert(ReportedAlloc { epoch: self.cluster_epoch, is_terminal })
             .is_terminal = is_terminal;
     }
 
@@ -123,13 +117,20 @@ impl DesiredSet {
     fn diff_missing(&mut self, state: &State, id: AllocId, delta: &mut Delta) {
         let known = state.allocs.get(id).is_some();
         match self.reported.get(&id).copied() {
-            // It was placed in this cluster epoch and then garbage collected, so it was terminal.
-            Some(reported) if reported.is_current_epoch && !known && id.0 < state.next_id => {
+            Some(reported) if reported.epoch.is_some_and(|epoch| state.has_removed(epoch, id)) => {
                 if reported.is_terminal {
                     self.release(id, delta)
                 } else {
                     self.stop(id, Duration::ZERO, delta)
                 }
+            }
+            Some(reported)
+                if reported.is_terminal && self.sent.get(&id) == Some(&SentAlloc::Stop) && !known =>
+            {
+                self.release(id, delta);
+            }
+            Some(_) if state.nodes.get(&self.node).is_some_and(|node| node.orphans_to_stop.contains(&id)) => {
+                self.stop(id, Duration::ZERO, delta);
             }
             Some(_) => {}
             None if !known => drop(self.sent.remove(&id)),
@@ -190,6 +191,31 @@ impl DesiredSet {
     }
 }
 
+/// Returns the stops for an agent whose registration as `node` was refused. A clone stops everything, because
+/// its original runs the same allocations. Any other agent stops what the servers no longer want.
+pub(super) fn stops_for_refused(
+    state: &State,
+    node: NodeId,
+    reported: &[(ClusterEpoch, AllocStatus)],
+    is_clone: bool,
+) -> Delta {
+    let is_unwanted = |alloc: &Alloc| {
+        let job = state.jobs.get(alloc.job.as_ref());
+        let occupant = job.and_then(|job| job.occupant_of(&alloc.group, alloc.index));
+        let is_replaced = alloc.lost && occupant.is_some_and(|other| other != alloc.id);
+        let is_stopped =
+            alloc.is_terminal() || alloc.desired != Desired::Run || job.is_some_and(|job| job.stopped);
+        alloc.node == node && (is_replaced || is_stopped)
+    };
+    let (mut set, mut delta) = (DesiredSet::new(node, None, []), Delta::default());
+    for (epoch, AllocStatus { id, .. }) in reported.iter().filter(|(_, status)| !status.state.is_terminal()) {
+        if is_clone || state.has_removed(*epoch, *id) || state.allocs.get(*id).is_some_and(is_unwanted) {
+            set.stop(*id, Duration::ZERO, &mut delta);
+        }
+    }
+    delta
+}
+
 /// Builds the spec of an allocation for its agent. Returns `None` if its job version is no longer stored.
 fn spec(state: &State, alloc: &Alloc) -> Option<v1::AllocSpec> {
     let record = state.jobs.get(alloc.job.as_ref())?;
@@ -203,7 +229,6 @@ fn spec(state: &State, alloc: &Alloc) -> Option<v1::AllocSpec> {
         index: alloc.index,
         meta: described.meta.clone(),
         spec: Some(job::group_to_wire(&with_canary_tags(group, alloc))),
-        ports: alloc.host_ports(group).into_iter().map(|(name, port)| (name, u32::from(port))).collect(),
         fence_ms: alloc.fence.map_or(0, millis),
         fence_token: alloc.created.0,
         hold: alloc.is_held(),

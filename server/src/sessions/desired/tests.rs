@@ -18,10 +18,8 @@ fn node() -> NodeId {
 }
 
 fn session(held: &[(ClusterEpoch, u64, AllocState)]) -> DesiredSet {
-    let held: Vec<(ClusterEpoch, AllocStatus)> = held
-        .iter()
-        .map(|(of, id, state)| (*of, AllocStatus { id: AllocId(*id), seq: 1, state: *state, tasks: vec![] }))
-        .collect();
+    let held: Vec<(ClusterEpoch, AllocStatus)> =
+        held.iter().map(|(of, id, state)| (*of, AllocStatus::new(AllocId(*id), 1, *state, vec![]))).collect();
     DesiredSet::new(node(), Some(CLUSTER_EPOCH), held.iter().map(|(of, status)| (*of, status)))
 }
 
@@ -31,7 +29,7 @@ fn desired_statuses(delta: &Delta) -> Vec<(u64, v1::DesiredStatus)> {
 
 fn report(world: &mut World, id: u64, state: AllocState) {
     let generation = world.state.nodes.get(&node()).unwrap().generation;
-    let statuses = vec![AllocStatus { id: AllocId(id), seq: 9, state, tasks: vec![] }];
+    let statuses = vec![AllocStatus::new(AllocId(id), 9, state, vec![])];
     world.apply(Kind::AllocStatus { node: node(), generation, statuses });
 }
 

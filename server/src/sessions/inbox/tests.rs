@@ -3,7 +3,7 @@ use proto::model::AllocState;
 use super::*;
 
 fn status(id: u64, seq: u64) -> AllocStatus {
-    AllocStatus { id: AllocId(id), seq, state: AllocState::Running, tasks: vec![] }
+    AllocStatus::new(AllocId(id), seq, AllocState::Running, vec![])
 }
 
 fn batch(ids: &[u64], seq: u64, bytes: usize) -> Vec<(AllocStatus, usize)> {
@@ -57,10 +57,17 @@ fn oversized_report_loses_only_its_output() {
         ..Default::default()
     };
     let tasks: Vec<_> = (0..100).map(task).collect();
-    let report = v1::AllocStatus { id: 1, seq: 2, state: v1::AllocState::Failed.into(), tasks };
+    let report = v1::AllocStatus {
+        id: 1,
+        seq: 2,
+        state: v1::AllocState::Failed.into(),
+        tasks,
+        ports: [("http".to_owned(), 20_000)].into(),
+    };
     let (status, bytes) = read(report).unwrap();
     assert!(bytes <= STATUS_BYTES_MAX, "{bytes} bytes");
     assert_eq!(status.tasks.len(), 100);
+    assert_eq!(status.ports["http"], 20_000);
     let ends = status.tasks.iter().filter_map(|task| task.last_exit.as_ref());
     assert!(ends.clone().all(|end| end.reason == proto::model::ExitReason::Exit(3) && end.tail.is_empty()));
     assert_eq!(ends.count(), 100);

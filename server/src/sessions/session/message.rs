@@ -1,8 +1,11 @@
 //! Builds messages to an agent. Every allocation set carries the position of the state that it was built
 //! from.
 
+use std::sync::Arc;
+
 use prost::Message as _;
-use proto::ids::{ClusterEpoch, Revision};
+use proto::ids::{ClusterEpoch, NodeId, Revision};
+use proto::model::NodeIdentity;
 use proto::time::millis;
 use proto::wire::v1::{self, server_message::Kind};
 use server_core::state::State;
@@ -23,12 +26,23 @@ pub fn position(state: &State) -> v1::Position {
 }
 
 /// Builds the response to a registration. If the agent knows an earlier cluster epoch that this one was
-/// restored from, the response names it as the predecessor.
-pub(super) fn registered(state: &State, agent_epoch: Option<ClusterEpoch>) -> Kind {
+/// restored from, the response names it as the predecessor. `earlier` holds the identities that had the ID or
+/// the name of `node` before the registration.
+pub(super) fn registered(
+    state: &State,
+    agent_epoch: Option<ClusterEpoch>,
+    node: NodeId,
+    earlier: &[Arc<NodeIdentity>],
+) -> Kind {
     let previous = agent_epoch.filter(|known| state.descends_from(*known)).or(state.previous_cluster_epoch);
     Kind::Registered(v1::Registered {
         position: Some(position(state)),
         previous_cluster_epoch: previous.map_or(0, |id| id.0),
+        replaced_nodes: earlier.iter().filter(|it| it.id != node).map(|it| it.id.0).collect(),
+        earlier_executors: earlier
+            .iter()
+            .filter_map(|it| it.attributes.get(NodeIdentity::EXECUTOR).cloned())
+            .collect(),
         heartbeat_ms: millis(state.settings.heartbeat),
         node_timeout_ms: millis(state.settings.node_timeout),
     })
@@ -36,8 +50,9 @@ pub(super) fn registered(state: &State, agent_epoch: Option<ClusterEpoch>) -> Ki
 
 /// Builds the response to a heartbeat. `state` must be the state that renewed the lease, so that the agent
 /// learns of a shorter timeout as soon as it applies.
-pub fn heartbeat_ack(state: &State, boottime_ms: u64) -> v1::HeartbeatAck {
+pub fn heartbeat_ack(hub: &Hub, state: &State, boottime_ms: u64) -> v1::HeartbeatAck {
     v1::HeartbeatAck {
+        servers: hub.cluster().raft().members().into_iter().map(|status| status.member.addr).collect(),
         boottime_ms,
         heartbeat_ms: millis(state.settings.heartbeat),
         node_timeout_ms: millis(state.settings.node_timeout),
@@ -79,7 +94,7 @@ pub fn increment(state: &State, base: Revision, delta: Delta) -> Vec<Kind> {
     first.into_iter().chain(parts.map(|part| Kind::Complete(complete_part(state, part)))).collect()
 }
 
-fn complete_part(state: &State, part: Delta) -> v1::CompleteSet {
+pub(super) fn complete_part(state: &State, part: Delta) -> v1::CompleteSet {
     v1::CompleteSet {
         position: Some(position(state)),
         assignments: part.assignments,

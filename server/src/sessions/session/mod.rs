@@ -3,10 +3,12 @@
 //! The session ends when the node is marked down, when the node starts a newer session, or when this server
 //! loses leadership. An agent that reads too slowly is disconnected.
 
+mod admit;
 mod fence_renewal;
 pub mod message;
 mod register;
 
+use std::net::IpAddr;
 use std::pin::pin;
 
 use pki::Member;
@@ -22,6 +24,7 @@ use super::Hub;
 use super::desired::DesiredSet;
 use super::hub::{Outgoing, SessionHandle};
 use super::inbox::{self, Inbox, ReportOutcome};
+use super::node_time::NodeClock;
 use fence_renewal::{FenceHeartbeat, FenceRenewal};
 
 /// The reason that a session ended.
@@ -45,12 +48,13 @@ impl From<Error> for SessionEnd {
 pub(super) async fn run(
     hub: Hub,
     certified: Option<Member>,
+    source: Option<IpAddr>,
     inbound: Streaming<v1::AgentMessage>,
     out: Outgoing,
 ) {
     let closing = hub.closing().clone();
     let served = async {
-        match register::open(&hub, certified, inbound, &out).await {
+        match register::open(&hub, certified, source, inbound, &out).await {
             Ok(session) => session.serve().await,
             Err(end) => end,
         }
@@ -119,9 +123,13 @@ impl Session {
     }
 
     fn handle(&mut self, message: v1::AgentMessage) -> Result<(), SessionEnd> {
+        let clock = NodeClock::new(message.wall_ms, self.hub.cluster().now());
+        if let Some(offset_ms) = clock.offset_ms() {
+            self.hub.cluster().skew().record_node(self.node, offset_ms);
+        }
         match message.kind {
             Some(agent_message::Kind::Heartbeat(heartbeat)) => self.heartbeat(&heartbeat),
-            Some(agent_message::Kind::Status(batch)) => self.handle_status(batch),
+            Some(agent_message::Kind::Status(batch)) => self.handle_status(batch, clock),
             Some(agent_message::Kind::NeedComplete(_)) => {
                 self.desired.reset();
                 self.send_complete_set()
@@ -136,7 +144,11 @@ impl Session {
             Some(agent_message::Kind::Monitored(report)) => {
                 // Skip resources of a kind that this version does not know.
                 let all = report.all.into_iter().take(MAX_MONITORED_PER_NODE).map(monitored::from_wire);
-                self.hub.monitored().put(self.node, self.generation, all.flatten().collect());
+                self.hub.monitored().put(
+                    self.node,
+                    self.generation,
+                    all.flatten().map(|it| clock.convert_resource(it)).collect(),
+                );
                 Ok(())
             }
             // Ignore messages of a newer agent that this version does not know.
@@ -151,28 +163,36 @@ impl Session {
             self.checked = state.revision;
         }
         self.hub.leases().renew(&state, self.node, self.generation);
+        if state.must_register_again(self.node, self.hub.cluster().now()) {
+            return Err(conflict("the fence of the previous boot has expired; registering again").into());
+        }
         if heartbeat.fenced {
             self.fences.begin(self.hub.cluster(), heartbeat.boottime_ms);
         }
-        self.send(server_message::Kind::HeartbeatAck(message::heartbeat_ack(&state, heartbeat.boottime_ms)))
+        let ack = message::heartbeat_ack(&self.hub, &state, heartbeat.boottime_ms);
+        self.send(server_message::Kind::HeartbeatAck(ack))
     }
 
     /// Renews the node's fences from a confirmed heartbeat. The renewal is recorded before it is sent.
     fn renew_fences(&mut self, fence_heartbeat: &FenceHeartbeat) -> Result<(), SessionEnd> {
         let is_current = || self.check(&self.hub.cluster().snapshot()).is_ok();
+        let state = self.hub.cluster().snapshot();
+        let inherited = state.nodes.get(&self.node).into_iter().flat_map(|node| &node.inherited);
         match self.hub.leases().acknowledge(self.node, fence_heartbeat.arrived, is_current) {
             true => self.send(server_message::Kind::FenceAck(v1::FenceAck {
                 boottime_ms: fence_heartbeat.boottime_ms,
+                withheld: inherited.map(|id| id.0).collect(),
             })),
             // The session is no longer valid. The next heartbeat ends it with the reason.
             false => Ok(()),
         }
     }
 
-    fn handle_status(&mut self, batch: v1::StatusBatch) -> Result<(), SessionEnd> {
+    fn handle_status(&mut self, batch: v1::StatusBatch, clock: NodeClock) -> Result<(), SessionEnd> {
         let reports: Result<Vec<_>, _> = batch.statuses.into_iter().map(inbox::read).collect();
-        let reports = reports.map_err(|bad| Error::new(ErrorKind::Invalid, bad.to_string()))?;
-        for (status, _) in &reports {
+        let mut reports = reports.map_err(|bad| Error::new(ErrorKind::Invalid, bad.to_string()))?;
+        for (status, _) in &mut reports {
+            clock.convert_status(status);
             self.desired.record_report(status.id, status.state.is_terminal());
         }
         let taken = self.inbox.accept(batch.batch, reports);

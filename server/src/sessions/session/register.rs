@@ -1,5 +1,7 @@
 //! Starts a session: the agent registers with the allocations it has and receives the complete desired set.
 
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use pki::Member;
@@ -9,7 +11,7 @@ use proto::ids::{ClusterEpoch, Generation, LeaderEpoch, Revision};
 use proto::model::{AllocStatus, NodeIdentity, Resources};
 use proto::wire::v1::{self, agent_message, server_message};
 use proto::wire::{BadMessage, agent, job, status};
-use server_core::state::{Kind, Outcome, State};
+use server_core::state::{Kind, Outcome, State, admission};
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 
@@ -17,6 +19,8 @@ use super::super::Hub;
 use super::super::desired::DesiredSet;
 use super::super::hub::Outgoing;
 use super::super::inbox::{self, Inbox};
+use super::super::node_time::NodeClock;
+use super::admit::{Applicant, admit};
 use super::fence_renewal::FenceRenewal;
 use super::{Session, SessionEnd, message, superseded};
 use crate::sessions::FIRST_MESSAGE_TIMEOUT;
@@ -37,32 +41,49 @@ struct Registration {
 pub(super) async fn open(
     hub: &Hub,
     certified: Option<Member>,
+    source: Option<IpAddr>,
     mut inbound: Streaming<v1::AgentMessage>,
     out: &Outgoing,
 ) -> Result<Session, SessionEnd> {
     let leader_epoch = wait_for_leader_epoch(hub).await.ok_or(SessionEnd::NotLeader)?;
-    let hello = v1::Hello { revision: hub.cluster().snapshot().revision.0 };
+    let hello = v1::Hello { revision: hub.cluster().snapshot().revision.0, leader_epoch: leader_epoch.0 };
     if out.try_send(Ok(v1::ServerMessage { kind: Some(server_message::Kind::Hello(hello)) })).is_err() {
         return Err(SessionEnd::Disconnected);
     }
     let first = timeout(FIRST_MESSAGE_TIMEOUT, inbound.message()).await;
     let first = first.map_err(|_| invalid("an agent must register first, within 5s"))?;
-    let Ok(Some(v1::AgentMessage { kind: Some(agent_message::Kind::Register(register)) })) = first else {
+    let Ok(Some(v1::AgentMessage { kind: Some(agent_message::Kind::Register(register)), wall_ms })) = first
+    else {
         return Err(invalid("an agent must register first").into());
     };
     let (position, seen) = (register.position, Revision(register.hello_revision));
-    let registration = read(register)?;
+    let claim = register.claim.clone().unwrap_or_default();
+    let mut registration = read(register)?;
+    let clock = NodeClock::new(wall_ms, hub.cluster().now());
+    registration.allocs.iter_mut().for_each(|(_, status, _)| clock.convert_status(status));
     if let Some(certified) = &certified {
         check_identity(&registration.identity, certified)?;
     }
     let agent_epoch = position.map(|at| ClusterEpoch(at.cluster_epoch)).filter(|id| id.0 != 0);
     check_cluster(&hub.cluster().snapshot(), agent_epoch)?;
     let node = registration.identity.id;
-    keep_lease(hub, &registration.identity);
     let reported: Vec<(ClusterEpoch, AllocStatus)> =
         registration.allocs.iter().map(|(of, status, _)| (*of, status.clone())).collect();
+    let (identity, has_certificate) = (&registration.identity, certified.is_some());
+    if hub.instance_of(node) == Some(claim.instance) && claim.refused() == v1::Duplicate::Unspecified {
+        // The probe of the abandoned session takes time.
+        keep_lease(hub, identity);
+    }
+    admit(
+        hub,
+        &Applicant { identity, seen, claim: &claim, reported: &reported, source, has_certificate },
+        out,
+    )
+    .await?;
+    keep_lease(hub, identity);
+    let earlier = earlier_identities(&hub.cluster().snapshot(), identity);
     let generation = register_node(hub, registration, seen).await?;
-    let Some(entry) = hub.insert_session(node, generation) else {
+    let Some(entry) = hub.insert_session(node, generation, claim.instance) else {
         return Err(superseded().into());
     };
     let state = hub.cluster().snapshot();
@@ -82,10 +103,15 @@ pub(super) async fn open(
         checked: Revision(0),
         fences: FenceRenewal::default(),
     };
-    session.send(message::registered(&state, agent_epoch))?;
+    session.send(message::registered(&state, agent_epoch, node, &earlier))?;
     session.send_complete_set()?;
     hub.mark_registered(node, generation, out.clone());
     Ok(session)
+}
+
+/// Returns the stored identities that have the ID or the name of `identity`.
+fn earlier_identities(state: &State, identity: &NodeIdentity) -> Vec<Arc<NodeIdentity>> {
+    admission::contested(state, identity).into_iter().map(|node| node.identity.clone()).collect()
 }
 
 /// Rejects an agent whose node id or name differs from its certificate.

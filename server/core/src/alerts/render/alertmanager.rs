@@ -13,8 +13,8 @@ const TEST_ALERT_TTL: Duration = Duration::from_secs(60);
 
 /// Renders a message as an Alertmanager request body.
 ///
-/// Alertmanager identifies an alert by its labels, which include the severity. When the severity rises or the
-/// alert resolves, the body therefore also ends the alert under all other severities.
+/// Alertmanager identifies an alert by its labels, and does not notify again while they stay the same. The labels
+/// therefore include the number of the update. When they change, the body also ends the alert under the old ones.
 #[must_use]
 pub fn alertmanager(message: &Message) -> Value {
     let render = |alert: &Alert| {
@@ -23,16 +23,18 @@ pub fn alertmanager(message: &Message) -> Value {
             Action::Test => message.at.plus(TEST_ALERT_TTL),
             _ => message.at.plus(ALERT_TTL),
         };
-        let present = alert_json(alert, alert.severity, ends);
-        let changed = matches!(message.action, Action::SeverityRaised | Action::Resolved);
-        let others = Severity::ALL.into_iter().filter(|other| changed && *other != alert.severity);
-        let before: Vec<Value> = others.map(|other| alert_json(alert, other, message.at)).collect();
-        std::iter::once(present).chain(before).collect::<Vec<_>>()
+        let present = (alert.updates, alert.severity);
+        let is_update = matches!(message.action, Action::Firing | Action::SeverityRaised);
+        let last_update = alert.updates.saturating_sub(is_update.into());
+        let before =
+            alert.notified_severity.map(|severity| (last_update, severity)).filter(|it| *it != present);
+        let before = before.map(|labels| alert_json(alert, labels, message.at));
+        std::iter::once(alert_json(alert, present, ends)).chain(before).collect::<Vec<_>>()
     };
     message.alerts.iter().flat_map(render).collect()
 }
 
-fn alert_json(alert: &Alert, severity: Severity, ends: Timestamp) -> Value {
+fn alert_json(alert: &Alert, (update, severity): (u32, Severity), ends: Timestamp) -> Value {
     let mut labels = serde_json::Map::new();
     let mut label = |name: &str, text: Option<&str>| {
         if let Some(text) = text.filter(|text| !text.is_empty()) {
@@ -47,6 +49,7 @@ fn alert_json(alert: &Alert, severity: Severity, ends: Timestamp) -> Value {
     // Job alerts have no `node` label, so a job that fails on several nodes in turn remains one alert.
     label("node", alert.node.as_deref().filter(|_| alert.job.is_none()));
     label("alert_id", Some(&alert.id.to_string()));
+    label("update", Some(&update.to_string()));
     json!({
         "labels": labels,
         "annotations": {

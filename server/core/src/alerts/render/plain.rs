@@ -36,10 +36,6 @@ pub fn headline(message: &Message, alert: &Alert) -> String {
                 (_, how @ ("stopped" | "complete" | "purged")) => {
                     format!("{name} is {how} after failing for {duration}")
                 }
-                // No notification was sent for this alert, so include its summary.
-                _ if alert.notification_count == 0 => {
-                    format!("{}; recovered after {duration}", alert.summary)
-                }
                 _ => format!("{name} recovered after {duration}"),
             }
         }

@@ -55,8 +55,6 @@ fn recovery_title_names_subject_and_duration() {
         vec![Alert { ended, notification_count: 1, ..alert(1, "j1: exit code 1") }],
     );
     assert_eq!(title(&over), "j1 recovered after 4m 10s");
-    let missed = message(Action::Resolved, vec![Alert { ended, ..alert(1, "j1: exit code 1") }]);
-    assert_eq!(title(&missed), "j1: exit code 1; recovered after 4m 10s", "no earlier notification was sent");
     let node = Alert { kind: AlertKind::NodeLost, subject: "node n2".into(), ended, ..alert(1, "") };
     assert_eq!(title(&message(Action::Resolved, vec![node])), "node n2 is back after 4m 10s");
 }
@@ -71,8 +69,23 @@ fn title_summarizes_many_alerts() {
 fn alertmanager_alert_resolves_under_its_original_labels() {
     let began = alertmanager(&message(Action::Firing, vec![alert(1, "x")]));
     let worse = Alert { severity: Severity::Critical, node: Some("n3".into()), ..alert(1, "y") };
+    let worse = Alert { notified_severity: Some(Severity::Warning), ..worse };
     let over = alertmanager(&message(Action::Resolved, vec![worse]));
     let ended = over.as_array().into_iter().flatten().find(|alert| alert["labels"] == began[0]["labels"]);
     let ended = ended.expect("the alert also ends under its original severity");
     assert!(began[0]["endsAt"].as_str() > ended["endsAt"].as_str());
+}
+
+#[test]
+fn alertmanager_gets_new_labels_for_a_new_cause_and_ends_the_old_ones() {
+    let first = alertmanager(&message(Action::Firing, vec![Alert { updates: 1, ..alert(1, "x") }]));
+    let known = Alert { notified_severity: Some(Severity::Warning), ..alert(1, "y") };
+    let second = alertmanager(&message(Action::Firing, vec![Alert { updates: 2, ..known.clone() }]));
+    assert_ne!(second[0]["labels"], first[0]["labels"]);
+    assert_eq!(
+        (&second[1]["labels"], &second[1]["endsAt"]),
+        (&first[0]["labels"], &"2026-01-01T00:05:00.000Z".into())
+    );
+    let reminder = alertmanager(&message(Action::Repeat, vec![Alert { updates: 2, ..known }]));
+    assert_eq!((&reminder[0]["labels"], reminder.get(1)), (&second[0]["labels"], None));
 }

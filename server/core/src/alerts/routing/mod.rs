@@ -1,7 +1,7 @@
 //! Decides which notifications to send, from the current conditions and the alerts that are already open.
 //!
-//! Quiet hours, mutes and rate limits delay notifications but never drop alerts. An alert that still fires is
-//! sent when the delay ends.
+//! A channel is notified of every cause that the rules route to it. Rate limits delay that notification, which is
+//! sent even if the cause has ended by then. After a mute or quiet hours, the causes that still last are sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,15 +11,15 @@ use jobspec::alertfile::{Alerting, Channel, Routing};
 use proto::model::{ALERTS_PER_MESSAGE, Action, Alert, AlertKind, Message, Severity};
 use proto::time::Timestamp;
 
-use super::conditions::Condition;
+use super::causes::{self, describe, unnotified};
+use super::conditions::{Cause, Condition};
 use super::{Observed, Resolved};
 use crate::state::{AlertChange, Alerts, COMMAND_BYTES_MAX, RATE_LIMIT_MESSAGES};
 
 /// Maximum number of alerts in one decision.
 const ALERTS_PER_DECISION: usize = 150;
-/// Maximum size of the alerts in one decision. Each appears again in its messages, and all must fit in one
-/// command.
-const ALERT_BYTES_PER_DECISION: usize = COMMAND_BYTES_MAX / 3;
+/// The size of the alerts and messages at which a decision takes no further alert. All must fit in one command.
+const ALERT_BYTES_PER_DECISION: usize = COMMAND_BYTES_MAX / 2;
 
 /// How long a subject must stay healthy before its alert resolves, indexed by the number of its recently
 /// resolved alerts. The growing delay limits a flapping job to a few messages per day.
@@ -69,12 +69,11 @@ pub fn decide(
     for condition in observed.firing.values() {
         router.handle_firing(condition);
     }
-    for alert in stored.open.values() {
-        if !observed.firing.contains_key(&alert.subject) && !observed.unknown.contains(&alert.subject) {
-            router.handle_resolved(
-                alert,
-                observed.resolved.get(&alert.subject).copied().unwrap_or(Resolved { since: now, reason: "" }),
-            );
+    for alert in stored.open.values().filter(|alert| !observed.firing.contains_key(&alert.subject)) {
+        let resolved = observed.resolved.get(&alert.subject).copied();
+        match observed.unknown.contains(&alert.subject) {
+            true => router.handle_unknown(alert),
+            false => router.handle_resolved(alert, resolved.unwrap_or(Resolved { since: now, reason: "" })),
         }
     }
     for condition in &observed.one_shots {
@@ -87,13 +86,21 @@ pub fn decide(
 const ALERT_OVERHEAD_BYTES: usize = 500;
 
 /// Alerts with the same channels, action and silent flag are grouped into one message.
-type GroupKey = (BTreeSet<String>, Action, bool);
+type GroupKey = (Action, BTreeSet<String>, bool);
+
+/// The result of an attempt to report an alert's new causes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Report {
+    Nothing,
+    RateLimited,
+    Sent,
+}
 
 struct Router<'a> {
     observed: &'a Observed,
     /// Open alerts, by subject.
     open: BTreeMap<&'a str, &'a Arc<Alert>>,
-    /// Estimated total size of `alerts`.
+    /// Estimated total size of `alerts` and `notifications`.
     bytes: usize,
     file: &'a Alerting,
     stored: &'a Alerts,
@@ -119,123 +126,192 @@ impl Router<'_> {
     }
 
     fn handle_firing(&mut self, condition: &Condition) {
-        let before = self.open.get(condition.alert.subject.as_str()).map(|alert| (*alert).clone());
-        if self.is_inhibited(condition) {
+        let before = self.open.get(condition.alert.subject.as_str()).map(|alert| &***alert);
+        let current: Vec<(&Cause, Routing)> = condition
+            .causes
+            .iter()
+            .filter_map(|cause| Some((cause, self.route(condition, cause, before)?)))
+            .collect();
+        if (before.is_none() && current.is_empty()) || self.is_full() {
             return;
         }
-        let Some(mut selected) = self.file.select_for(&condition.alert, &condition.job_alerts) else {
-            return;
-        };
-        if condition.alert.kind == AlertKind::ChannelDown {
+        let mut alert = before.cloned().unwrap_or_else(|| {
+            self.next_id += 1;
+            Alert { id: self.next_id - 1, ..condition.alert.clone() }
+        });
+        causes::observe(&mut alert, &current, condition.alert.since, self.now);
+        if self.report_new_causes(&mut alert, Some(condition), false) == Report::Nothing {
+            self.remind(&mut alert, condition, &current);
+        }
+        // A delayed alert is stored too, so that operators can list it and a later leader sends it.
+        if before != Some(&alert) {
+            describe(&mut alert, Some(condition), &[]);
+            self.store(alert);
+        }
+    }
+
+    /// Returns the routing of a cause, or `None` if no rule matches it or it does not count yet.
+    fn route(&mut self, condition: &Condition, cause: &Cause, open: Option<&Alert>) -> Option<Routing> {
+        let mut routing = self.file.select_for(&cause.alert, &condition.job_alerts)?;
+        if cause.alert.kind == AlertKind::ChannelDown {
             // Do not report a failing channel through that same channel.
-            selected.channels.retain(|name| !condition.alert.subject.ends_with(&format!(" {name}")));
+            routing.channels.retain(|name| !cause.alert.subject.ends_with(&format!(" {name}")));
         }
-        let due = condition.alert.since.plus(selected.wait).max(condition.not_before.unwrap_or_default());
-        if before.is_none() && due > self.now {
-            return self.wake(due);
+        if open.and_then(|alert| alert.causes.get(&cause.id)).is_some_and(|stored| stored.ended.is_none()) {
+            return Some(routing);
         }
-        let mut alert = condition.alert.clone();
-        alert.severity = selected.severity;
-        let Some(before) = before else {
-            if !self.is_full() {
-                alert.id = self.next_id;
-                self.next_id += 1;
-                self.notify(alert, Action::Firing, &selected);
+        let other = cause.caused_by.as_ref().and_then(|subject| self.observed.firing.get(subject));
+        let other = other.and_then(|other| self.file.select_for(&other.alert, &other.job_alerts));
+        if other.is_some_and(|other| other.channels.is_superset(&routing.channels)) {
+            return None;
+        }
+        let due = match cause.grace {
+            Some(grace) => cause.alert.since.plus(grace.max(routing.wait)),
+            None => condition.alert.since.plus(routing.wait),
+        };
+        let due = due.max(condition.not_before.unwrap_or_default());
+        if due > self.now {
+            self.wake(due);
+            return None;
+        }
+        Some(routing)
+    }
+
+    /// Notifies the channels that have not been notified of some cause, unless a delay applies. `is_closing` means
+    /// that the alert is about to be resolved.
+    fn report_new_causes(
+        &mut self,
+        alert: &mut Alert,
+        condition: Option<&Condition>,
+        is_closing: bool,
+    ) -> Report {
+        let now = self.now;
+        causes::renew_returned(alert, is_closing, now).into_iter().for_each(|at| self.wake(at));
+        causes::end_acknowledgment(alert);
+        let (mut new, mut dropped) = (Vec::new(), Vec::new());
+        for (id, cause) in alert.causes.iter().filter(|(_, cause)| unnotified(cause).next().is_some()) {
+            let related = causes::related_delay(alert, id).filter(|until| *until > now && !is_closing);
+            match (self.silenced_until(&alert.subject, cause.severity), related) {
+                // A mute or quiet hours end with a notification of what is still wrong, and of nothing else.
+                (Some(_), _) if cause.ended.is_some() => dropped.push(id.clone()),
+                (Some(until), _) | (None, Some(until)) => self.wake(until),
+                (None, None) => new.push(id.clone()),
             }
-            return;
-        };
-        let is_worse = alert.kind > before.kind;
-        alert.kind = alert.kind.max(before.kind);
-        carry_over(&mut alert, &before);
-        let action = match self.due_action(&alert, &selected, (is_worse, condition.is_final)) {
-            Ok(action) => action,
-            Err(next) => return next.into_iter().for_each(|at| self.wake(at)),
-        };
-        if !self.is_full() {
-            self.notify(alert, action, &selected);
         }
+        alert.causes.retain(|id, _| !dropped.contains(id));
+        let reported = || new.iter().filter_map(|id| alert.causes.get(id));
+        let Some(worst) = reported().map(|cause| (cause.severity, cause.kind)).max() else {
+            return Report::Nothing;
+        };
+        let channels: BTreeSet<String> = reported().flat_map(unnotified).cloned().collect();
+        if let Some(until) = self.rate_limited_until(worst.0, &channels) {
+            self.wake(until);
+            return Report::RateLimited;
+        }
+        let known = alert.causes.values().filter(|cause| !cause.notified.is_disjoint(&channels));
+        let is_worse =
+            known.map(|cause| (cause.severity, cause.kind)).max().is_some_and(|known| worst > known);
+        for (_, cause) in alert.causes.iter_mut().filter(|(id, _)| new.contains(id)) {
+            cause.notified.extend(cause.channels.iter().cloned());
+        }
+        alert.updates += 1;
+        self.notify(
+            alert,
+            condition,
+            &new,
+            if is_worse { Action::SeverityRaised } else { Action::Firing },
+            channels,
+        );
+        Report::Sent
     }
 
-    /// Returns whether the alert for this condition's cause already notifies the same receivers.
-    fn is_inhibited(&self, condition: &Condition) -> bool {
-        let other = condition.caused_by.as_ref().and_then(|subject| self.observed.firing.get(subject));
-        let is_routed = |other: &Condition| self.file.select_for(&other.alert, &other.job_alerts).is_some();
-        condition.job_alerts.channels.is_empty() && other.is_some_and(is_routed)
-    }
-
-    /// Returns the notification that is due for an open alert. If none is due, `Err` holds the time of the
-    /// next one, if any.
-    fn due_action(
-        &self,
-        alert: &Alert,
-        selected: &Routing,
-        (is_worse, is_past): (bool, bool),
-    ) -> Result<Action, Option<Timestamp>> {
-        if alert.acknowledged.is_some() {
-            return Err(None);
-        }
-        let (Some(first), Some(last)) = (alert.first_notified_at, alert.last_notified_at) else {
-            return Ok(Action::Firing);
+    /// Sends a reminder or an escalation if one is due for the causes that are not acknowledged.
+    fn remind(&mut self, alert: &mut Alert, condition: &Condition, current: &[(&Cause, Routing)]) {
+        let is_open = |(cause, _): &&(&Cause, Routing)| {
+            alert.causes.get(&cause.id).is_some_and(|it| !it.acknowledged && !it.notified.is_empty())
         };
-        if is_worse {
-            return Ok(Action::SeverityRaised);
-        }
+        let open: Vec<&Routing> = current.iter().filter(is_open).map(|(_, routing)| routing).collect();
+        let severity = open.iter().map(|routing| routing.severity).max();
+        let (Some(severity), Some(last)) = (severity, alert.last_notified_at) else { return };
+        let first = alert.first_notified_at.unwrap_or(last);
         let escalate = self.file.escalate.as_ref().filter(|_| !alert.escalated);
         let escalates = escalate.map(|escalate| first.plus(escalate.after));
-        if escalates.is_some_and(|at| at <= self.now) {
-            return Ok(Action::Escalated);
+        let again = open.iter().filter_map(|routing| next_reminder(&routing.remind, first, last)).min();
+        let again = again.filter(|at| !condition.is_final || at.since(first) < FINAL_REMINDER_PERIOD);
+        let Some(due) = again.into_iter().chain(escalates).min() else { return };
+        let escalate = escalate.filter(|_| escalates.is_some_and(|at| at <= self.now));
+        let routed = open.iter().flat_map(|routing| &routing.channels);
+        let channels: BTreeSet<String> =
+            routed.chain(escalate.iter().flat_map(|it| &it.to)).cloned().collect();
+        let delays =
+            [self.silenced_until(&alert.subject, severity), self.rate_limited_until(severity, &channels)];
+        let due = delays.into_iter().flatten().fold(due, Timestamp::max);
+        if due > self.now {
+            return self.wake(due);
         }
-        let again = next_reminder(&selected.remind, first, last);
-        let again = again.filter(|at| !is_past || at.since(first) < FINAL_REMINDER_PERIOD);
-        match again {
-            Some(at) if at <= self.now => Ok(Action::Repeat),
-            again => Err(again.into_iter().chain(escalates).min()),
-        }
+        alert.escalated |= escalate.is_some();
+        let action = if escalate.is_some() { Action::Escalated } else { Action::Repeat };
+        self.notify(alert, Some(condition), &[], action, channels);
     }
 
-    fn notify(&mut self, mut alert: Alert, action: Action, selected: &Routing) {
-        let mut channels = selected.channels.clone();
-        if action == Action::Escalated {
-            alert.escalated = true;
-            channels.extend(self.file.escalate.iter().flat_map(|escalate| escalate.to.iter().cloned()));
+    /// Queues a notification that leads with the causes in `reported`.
+    fn notify(
+        &mut self,
+        alert: &mut Alert,
+        condition: Option<&Condition>,
+        reported: &[String],
+        action: Action,
+        mut channels: BTreeSet<String>,
+    ) {
+        // Alertmanager replaces its copy of the alert with each notification, so it must not miss one.
+        channels.extend(alert.channels.keys().filter(|name| is_alertmanager(self.file, name)).cloned());
+        alert.notification_count += 1;
+        alert.first_notified_at.get_or_insert(self.now);
+        alert.last_notified_at = Some(self.now);
+        for name in &channels {
+            alert.channels.entry(name.clone()).or_default();
         }
-        if let Some(until) = self.delayed_until(&alert, &channels) {
-            self.wake(until);
-            // A delayed alert is still stored so that operators can list it, but only once.
-            if self.stored.open.contains_key(&alert.id) {
-                return;
-            }
-        } else if !channels.is_empty() {
-            alert.notification_count += 1;
-            alert.first_notified_at = alert.first_notified_at.or(Some(self.now));
-            alert.last_notified_at = Some(self.now);
-            for name in &channels {
-                alert.channels.entry(name.clone()).or_default();
-            }
-            self.notifications.entry((channels, action, false)).or_default().push(alert.clone());
-        } else if self.stored.open.contains_key(&alert.id) {
+        let mut sent = alert.clone();
+        describe(&mut sent, condition, reported);
+        alert.notified_severity = Some(sent.severity);
+        self.queue((action, channels, false), sent);
+    }
+
+    /// Adds an alert to the message for a set of channels.
+    fn queue(&mut self, key: GroupKey, mut alert: Alert) {
+        // The details list the causes. Their notification state would only make the message larger.
+        alert.causes.clear();
+        let has_alertmanager = key.1.iter().any(|name| is_alertmanager(self.file, name));
+        let group = self.notifications.entry(key).or_default();
+        let copies = usize::from(has_alertmanager) + usize::from(group.len() < ALERTS_PER_MESSAGE);
+        self.bytes += copies * stored_size(&alert);
+        group.push(alert);
+    }
+
+    /// Sends what a rate limit has delayed, while the status of the alert's subject is unknown.
+    fn handle_unknown(&mut self, before: &Alert) {
+        if self.is_full() {
             return;
         }
-        self.store(alert);
+        let mut alert = before.clone();
+        self.report_new_causes(&mut alert, None, false);
+        if alert != *before {
+            self.store(alert);
+        }
     }
 
-    /// Returns the time until which notifications for an alert are delayed, for any reason.
-    fn delayed_until(&self, alert: &Alert, channels: &BTreeSet<String>) -> Option<Timestamp> {
-        self.silenced_until(alert).into_iter().chain(self.rate_limited_until(alert, channels)).max()
-    }
-
-    /// Returns the time until which a mute or quiet hours silence an alert.
-    fn silenced_until(&self, alert: &Alert) -> Option<Timestamp> {
-        let muted = self.stored.muted_until(&alert.subject, self.now);
-        let quiet = self.file.quiet_hours.as_ref().filter(|quiet| alert.severity < quiet.except);
+    /// Returns the time until which a mute or quiet hours silence a notification.
+    fn silenced_until(&self, subject: &str, severity: Severity) -> Option<Timestamp> {
+        let muted = self.stored.muted_until(subject, self.now);
+        let quiet = self.file.quiet_hours.as_ref().filter(|quiet| severity < quiet.except);
         muted.into_iter().chain(quiet.and_then(|quiet| quiet.until(self.now))).max()
     }
 
     /// Returns the time until which any of the channels is rate limited. Critical alerts have twice the
     /// limit, so that other alerts cannot block them.
-    fn rate_limited_until(&self, alert: &Alert, channels: &BTreeSet<String>) -> Option<Timestamp> {
+    fn rate_limited_until(&self, severity: Severity, channels: &BTreeSet<String>) -> Option<Timestamp> {
         let limit =
-            if alert.severity == Severity::Critical { RATE_LIMIT_MESSAGES } else { RATE_LIMIT_MESSAGES / 2 };
+            if severity == Severity::Critical { RATE_LIMIT_MESSAGES } else { RATE_LIMIT_MESSAGES / 2 };
         let limited = channels.iter().filter_map(|name| {
             let made = &self.stored.channels.get(name)?.recent_times;
             let nth = made.get(made.len().checked_sub(limit)?)?;
@@ -244,49 +320,50 @@ impl Router<'_> {
         limited.max()
     }
 
-    fn handle_resolved(&mut self, alert: &Alert, Resolved { since, reason }: Resolved) {
-        let episodes = self.stored.resolved.iter().filter(|ended| {
-            ended.subject == alert.subject && ended.ended.is_some_and(|at| self.now.since(at) < FLAP_WINDOW)
-        });
-        let delay = match episodes.count() {
-            _ if !reason.is_empty() => Duration::ZERO,
-            0 if alert.job.is_none() => NON_JOB_RESOLVE_DELAY,
-            count => RESOLVE_DELAYS[count.min(RESOLVE_DELAYS.len() - 1)],
-        };
-        if self.now.since(since) < delay {
-            return self.wake(since.plus(delay));
-        }
-        // If rate limiting held back every notification for this alert, report it now together with its
-        // resolution.
-        let missed = self
-            .file
-            .select(alert)
-            .filter(|_| alert.notification_count == 0 && self.silenced_until(alert).is_none());
-        let missed = missed.map(|selected| selected.channels).unwrap_or_default();
-        if let Some(until) = self.rate_limited_until(alert, &missed) {
-            return self.wake(until);
-        }
+    fn handle_resolved(&mut self, before: &Alert, Resolved { since, reason }: Resolved) {
         if self.is_full() {
             return;
         }
-        let mut alert = alert.clone();
+        // A job that a user stopped or that completed is not flapping.
+        let episodes = self.stored.resolved.iter().filter(|ended| {
+            ended.subject == before.subject
+                && !["stopped", "complete", "purged"].contains(&&*ended.reason)
+                && ended.ended.is_some_and(|at| self.now.since(at) < FLAP_WINDOW)
+        });
+        let delay = match episodes.count() {
+            _ if !reason.is_empty() => Duration::ZERO,
+            0 if before.job.is_none() => NON_JOB_RESOLVE_DELAY,
+            count => RESOLVE_DELAYS[count.min(RESOLVE_DELAYS.len() - 1)],
+        };
+        let is_due = self.now.since(since) >= delay;
+        if !is_due {
+            self.wake(since.plus(delay));
+        }
+        let mut alert = before.clone();
+        causes::recover(&mut alert, since);
+        // The alert stays open until every delayed cause has been reported.
+        if self.report_new_causes(&mut alert, None, is_due) != Report::RateLimited && is_due {
+            self.resolve(&mut alert, since, reason);
+        }
+        if alert != *before {
+            self.store(alert);
+        }
+    }
+
+    fn resolve(&mut self, alert: &mut Alert, since: Timestamp, reason: &str) {
         alert.ended = Some(since);
         if !reason.is_empty() {
             reason.clone_into(&mut alert.reason);
         }
-        let mut channels: BTreeSet<String> = alert.channels.keys().cloned().collect();
-        if alert.notification_count == 0 {
-            channels = missed;
-        }
-        let is_muted = self.stored.muted_until(&alert.subject, self.now).is_some();
+        let channels: BTreeSet<String> = alert.channels.keys().cloned().collect();
         if !channels.is_empty() {
             // Channels that received the alert always receive its resolution. During a mute or quiet hours it
             // is sent silently.
             let hours = self.file.quiet_hours.as_ref();
-            let quiet = is_muted || hours.is_some_and(|quiet| quiet.until(self.now).is_some());
-            self.notifications.entry((channels, Action::Resolved, quiet)).or_default().push(alert.clone());
+            let quiet = self.stored.muted_until(&alert.subject, self.now).is_some()
+                || hours.is_some_and(|quiet| quiet.until(self.now).is_some());
+            self.queue((Action::Resolved, channels, quiet), alert.clone());
         }
-        self.store(alert);
     }
 
     fn handle_one_shot(&mut self, moment: &Condition) {
@@ -299,14 +376,12 @@ impl Router<'_> {
             return;
         }
         self.next_id += 1;
-        self.notifications.entry((selected.channels, Action::Firing, true)).or_default().push(alert.clone());
+        self.queue((Action::Firing, selected.channels, true), alert.clone());
         self.store(alert);
     }
 
     fn store(&mut self, alert: Alert) {
-        let texts =
-            alert.details.iter().map(String::len).sum::<usize>() + alert.summary.len() + alert.tail.len();
-        self.bytes += texts + ALERT_OVERHEAD_BYTES;
+        self.bytes += stored_size(&alert);
         self.alerts.push(alert);
     }
 
@@ -314,14 +389,12 @@ impl Router<'_> {
         let Self { mut alerts, notifications: sent, wake_at, now, stored, file, .. } = self;
         let mut last_message = stored.last_message;
         let mut messages = Vec::new();
-        for ((channels, action, quiet), mut alerts) in sent {
+        for ((action, channels, quiet), mut alerts) in sent {
             alerts.sort_by_key(|alert| (std::cmp::Reverse(alert.severity), alert.id));
-            let is_manager =
-                |name: &String| matches!(file.channels.get(name), Some(Channel::Alertmanager(_)));
             // Alertmanager tracks each alert separately, so it must receive every alert and never just a
             // count.
             let (managers, others): (BTreeSet<String>, BTreeSet<String>) =
-                channels.into_iter().partition(is_manager);
+                channels.into_iter().partition(|name| is_alertmanager(file, name));
             let mut post = |channels: &BTreeSet<String>, alerts: &[Alert], more: usize| {
                 last_message += 1;
                 let id = format!("{cluster_epoch}-{last_message}");
@@ -367,15 +440,15 @@ fn next_reminder(times: &[Duration], first: Timestamp, last: Timestamp) -> Optio
     Some(at.plus(*every * u32::try_from(passed).unwrap_or(u32::MAX)))
 }
 
-/// Copies the id, start time, delivery state and acknowledgment from the stored alert.
-fn carry_over(alert: &mut Alert, before: &Alert) {
-    alert.id = before.id;
-    alert.since = before.since;
-    alert.notification_count = before.notification_count;
-    (alert.first_notified_at, alert.last_notified_at) = (before.first_notified_at, before.last_notified_at);
-    alert.channels.clone_from(&before.channels);
-    alert.escalated = before.escalated;
-    alert.acknowledged.clone_from(&before.acknowledged);
+fn is_alertmanager(file: &Alerting, channel: &str) -> bool {
+    matches!(file.channels.get(channel), Some(Channel::Alertmanager(_)))
+}
+
+/// Estimates the encoded size of an alert, in bytes.
+fn stored_size(alert: &Alert) -> usize {
+    let causes = alert.causes.iter().map(|(id, it)| id.len() + it.summary.len() + ALERT_OVERHEAD_BYTES / 2);
+    let texts = alert.details.iter().chain([&alert.summary, &alert.tail]).map(String::len);
+    causes.chain(texts).sum::<usize>() + ALERT_OVERHEAD_BYTES
 }
 
 #[cfg(test)]

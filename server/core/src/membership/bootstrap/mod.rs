@@ -43,6 +43,8 @@ pub struct PeerInfo {
     pub version: String,
     /// The cluster ID, or 0 if the server has no cluster or does not know the ID yet.
     pub cluster: u64,
+    /// The IDs of the clusters that this server's cluster has replaced by a recovery or a restore.
+    pub replaces: Vec<u64>,
     /// Whether the server's Raft log contains a membership.
     pub formed: bool,
     /// The `--bootstrap-expect` value, or 0 if the server does not bootstrap.
@@ -59,6 +61,16 @@ pub struct PeerInfo {
     pub free_disk: Option<u64>,
     /// When the server's certificate expires. `None` if it has no certificate or does not report it.
     pub certificate_expires_at: Option<Timestamp>,
+    /// The server's wall clock when it reported this status.
+    pub wall: Timestamp,
+}
+
+impl PeerInfo {
+    /// Returns whether this server's cluster has replaced the cluster with this ID.
+    #[must_use]
+    pub fn has_replaced(&self, cluster: u64) -> bool {
+        cluster != self.cluster && self.replaces.contains(&cluster)
+    }
 }
 
 /// A server's next bootstrap action.
@@ -95,11 +107,14 @@ pub enum Admission {
 
 /// Returns a server's next bootstrap step. `reports` are the recent status reports of its peers. `others` is
 /// the number of other configured or discovered servers, excluding those that have reported that they do not
-/// bootstrap.
+/// bootstrap. With `--bootstrap-expect 1`, only configured servers count.
 #[must_use]
 pub fn decide(local: &PeerInfo, reports: &[PeerInfo], others: usize) -> BootstrapStep {
     let mut peers = BTreeMap::new();
-    for peer in reports {
+    // A server that returns with its data from before a recovery must not block the others.
+    let is_replaced =
+        |peer: &PeerInfo| reports.iter().chain([local]).any(|other| other.has_replaced(peer.cluster));
+    for peer in reports.iter().filter(|peer| !is_replaced(peer)) {
         if peer.server.id != local.server.id {
             peers.insert(peer.server.id, peer);
         } else if peer.server.addr != local.server.addr {
@@ -227,7 +242,8 @@ fn form(local: &PeerInfo, servers: &[Server], peers: &Peers<'_>) -> BootstrapSte
 
 /// Returns the next step of a server that intends to join `cluster`.
 fn join(cluster: u64, peers: &Peers<'_>) -> BootstrapStep {
-    if let Some(peer) = peers.values().find(|peer| peer.formed && peer.cluster == cluster) {
+    let is_target = |peer: &PeerInfo| peer.formed && (peer.cluster == cluster || peer.has_replaced(cluster));
+    if let Some(peer) = peers.values().find(|peer| is_target(peer)) {
         return BootstrapStep::RequestJoin(peer.server.clone());
     }
     match peers.values().find(|peer| are_different_clusters(cluster, peer.cluster)) {
@@ -253,11 +269,23 @@ fn choose_intent(local: &PeerInfo, peers: &Peers<'_>, others: usize) -> Bootstra
     if let Some(peer) = formed.first() {
         return BootstrapStep::Wait(format!("server {} is creating a cluster", peer.server.name));
     }
-    if local.expect < 2 {
-        let next = "start the first servers with --bootstrap-expect set to their number";
-        return BootstrapStep::Wait(format!("no existing cluster found yet; to create a new one, {next}"));
+    let wait = |reason: &str| BootstrapStep::Wait(reason.to_owned());
+    match (local.expect, others) {
+        (0, 0) if peers.is_empty() => wait(
+            "--join lists only this server: add --bootstrap-expect 1 to create a cluster of one, or list the servers \
+             of an existing cluster",
+        ),
+        (0, _) => wait(
+            "no existing cluster found yet; to create a new one, start the first servers with --bootstrap-expect set \
+             to their number",
+        ),
+        (1, 0) => BootstrapStep::RecordIntent(RecordIntent::Form(vec![local.server.clone()])),
+        (1, _) if peers.values().all(|peer| peer.expect == 0) => wait(
+            "waiting for the other addresses in --join, which may belong to an existing cluster; to create a cluster \
+             of one, remove them from --join",
+        ),
+        _ => new_cluster(local, peers, others),
     }
-    new_cluster(local, peers, others)
 }
 
 /// Returns the next step of a bootstrapping server that has found no existing cluster.

@@ -20,6 +20,7 @@ fn fresh(id: u64) -> PeerInfo {
         disk: 1,
         version: "0.1.0".into(),
         cluster: 0,
+        replaces: vec![],
         formed: false,
         expect: 3,
         visible_peers: [id].into(),
@@ -28,6 +29,7 @@ fn fresh(id: u64) -> PeerInfo {
         keys: vec![],
         free_disk: None,
         certificate_expires_at: None,
+        wall: proto::time::Timestamp(0),
     }
 }
 
@@ -54,6 +56,31 @@ const SET: [u64; 3] = [1, 2, 3];
 
 fn set() -> Vec<Server> {
     SET.map(server).to_vec()
+}
+
+#[test]
+fn single_expected_server_forms_only_if_no_other_address_could_be_a_cluster() {
+    let expecting = |id, expect| PeerInfo { expect, ..fresh(id) };
+    let own = expecting(1, 1);
+    let alone = BootstrapStep::RecordIntent(RecordIntent::Form(vec![server(1)]));
+    assert_eq!(decide(&own, &[], 0), alone);
+    assert_eq!(decide(&own, std::slice::from_ref(&own), 0), alone, "another spelling of its own address");
+    assert_eq!(decide(&own, &[expecting(2, 0)], 0), alone, "the other server waits to join");
+    assert!(waits(&decide(&own, &[], 1)), "the other address is unreachable");
+    assert!(refusal(decide(&own, &[expecting(2, 1), expecting(3, 1)], 2)).contains("set it to 3"));
+    assert_eq!(decide(&own, &[member(2, 7)], 1), BootstrapStep::RecordIntent(RecordIntent::Join(7)));
+    let advice = decide(&expecting(1, 0), &[], 0);
+    assert!(matches!(advice, BootstrapStep::Wait(text) if text.contains("add --bootstrap-expect 1")));
+}
+
+#[test]
+fn servers_from_before_a_recovery_are_ignored() {
+    let (recovered, old) = (PeerInfo { replaces: vec![7], ..member(1, 8) }, member(2, 7));
+    assert_eq!(decide(&recovered, std::slice::from_ref(&old), 2), BootstrapStep::Done);
+    let both = [old, recovered];
+    assert_eq!(decide(&fresh(3), &both, 2), BootstrapStep::RecordIntent(RecordIntent::Join(8)));
+    let early = PeerInfo { intent: Some(RecordIntent::Join(7)), ..fresh(3) };
+    assert_eq!(decide(&early, &both, 2), BootstrapStep::RequestJoin(server(1)));
 }
 
 #[test]

@@ -60,9 +60,8 @@ struct Advisor<'a> {
     /// Among the nodes that lack CPU or memory, the one whose total capacity is closest to the request.
     largest: Option<Row>,
     rules: BTreeSet<ConstraintViolation>,
-    cannot_start: bool,
+    impaired: Option<NodeId>,
     full: bool,
-    no_dynamic_ports: bool,
     /// A down node that would otherwise fit, and a down node that would not.
     down: (Option<NodeId>, Option<NodeId>),
 }
@@ -83,9 +82,8 @@ impl<'a> Advisor<'a> {
             closest: None,
             largest: None,
             rules: BTreeSet::new(),
-            cannot_start: false,
+            impaired: None,
             full: false,
-            no_dynamic_ports: false,
             down: (None, None),
         };
         for (row_index, row) in capacity.table.all() {
@@ -104,14 +102,13 @@ impl<'a> Advisor<'a> {
             FilterReason::Cordoned if is_only_reason => self.cordoned = least(self.cordoned),
             FilterReason::Cordoned => {}
             FilterReason::Constraint(rule) => drop(self.rules.insert(rule)),
-            FilterReason::CannotStart => self.cannot_start = true,
+            FilterReason::Impaired => self.impaired = least(self.impaired),
             FilterReason::Full => self.full = true,
             FilterReason::Cpu | FilterReason::Memory => self.record_shortfall(row),
             FilterReason::Port(port) => {
                 let node = least(self.port.map(|(_, node)| node));
                 self.port = node.map(|node| (port, node));
             }
-            FilterReason::DynamicPorts => self.no_dynamic_ports = true,
             // A reservation ends without any action.
             FilterReason::Reserved => {}
         }
@@ -203,9 +200,10 @@ impl<'a> Advisor<'a> {
     }
 
     fn other_advice(&self) -> Option<String> {
-        let job = &self.record.key;
-        if self.cannot_start {
-            return Some(format!("fix the cause, then run `minijob restart {job}`"));
+        if let Some(name) = self.impaired.and_then(|node| self.name_of(node)) {
+            return Some(format!(
+                "fix the problem that `minijob node status {name}` shows; the job then starts by itself"
+            ));
         }
         if let Some(node) = self.down.0 {
             return self.down_advice(node);
@@ -213,7 +211,7 @@ impl<'a> Advisor<'a> {
         if let Some(rule) = self.rules.first() {
             return Some(self.constraint_advice(*rule));
         }
-        if self.full || self.no_dynamic_ports {
+        if self.full {
             return Some("add a node; `minijob node status` lists the current nodes".to_owned());
         }
         self.down_advice(self.down.1?)

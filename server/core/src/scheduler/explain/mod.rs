@@ -71,7 +71,12 @@ pub(super) fn describe_reason(
         FilterReason::Cordoned if count == 1 => format!("{nodes} is cordoned"),
         FilterReason::Cordoned => format!("{nodes} are cordoned"),
         FilterReason::Constraint(rule) => describe_constraint(request, rule, nodes, count),
-        FilterReason::CannotStart => format!("{nodes} cannot start it{}", start_error(state, request)),
+        FilterReason::Impaired => {
+            let node = state.nodes.get(&first);
+            let cause = node
+                .and_then(|node| Some(node.start_blocker(request.spec())?.down_message(&node.identity.name)));
+            format!("{nodes} cannot start it ({})", cause.unwrap_or_default())
+        }
         FilterReason::Full if count == 1 => {
             format!("{nodes} has reached the limit of {ALLOCS_PER_NODE} allocations")
         }
@@ -94,7 +99,6 @@ pub(super) fn describe_reason(
                     .map_or_else(String::new, |node| port_holder_suffix(state, node, port))
             )
         }
-        FilterReason::DynamicPorts => format!("{nodes} lack{s} dynamic ports"),
         FilterReason::Reserved => {
             let is = if count == 1 { "is" } else { "are" };
             let job_name = capacity
@@ -141,18 +145,6 @@ fn describe_constraint(request: &Request, rule: ConstraintViolation, nodes: &str
             format!("{nodes} {has} the same `{distinct}` as another allocation of the group")
         }
     }
-}
-
-/// Returns the exit reason of the group's latest failure in parentheses, or an empty string.
-fn start_error(state: &State, request: &Request) -> String {
-    let Some(group) = state.jobs.get(request.job.as_ref()).and_then(|record| record.group(&request.group))
-    else {
-        return String::new();
-    };
-    let last = group.failed.values().max_by_key(|slot| (slot.failed_at, slot.last));
-    let alloc = last.and_then(|slot| state.allocs.get(slot.last));
-    let end = alloc.and_then(|alloc| alloc.tasks.iter().find_map(|task| task.last_exit.as_ref()));
-    end.map(|end| format!(" ({})", end.reason)).unwrap_or_default()
 }
 
 /// Returns the allocation that holds a port on a node.

@@ -58,7 +58,7 @@ pub(crate) fn advice(
             format!("run `minijob node drain {name} --cancel` to let it start there")
         }
         FilterReason::Cordoned => format!("run `minijob node uncordon {name}` to let it start there"),
-        FilterReason::CannotStart => format!("fix the cause, then run `minijob restart {}`", record.key),
+        FilterReason::Impaired => format!("fix the problem that `minijob node status {name}` shows"),
         FilterReason::Constraint(_) => {
             format!("check the node's attributes with `minijob node status {name}`")
         }

@@ -27,12 +27,12 @@ pub(super) struct Request {
     pub(super) group: String,
     pub(super) need: ResourceRequest,
     pub(super) static_ports: Vec<u16>,
-    /// The nodes on which the group failed to start permanently.
-    pub(super) avoid: BTreeSet<NodeId>,
+    /// The nodes with a condition that prevents the group's tasks from starting.
+    impaired: BTreeSet<NodeId>,
     /// The job's position in the scheduling order.
     pub(super) precedence: Precedence,
     pub(super) constraints: Constraints,
-    version: Arc<VersionRecord>,
+    pub(super) version: Arc<VersionRecord>,
 }
 
 impl Request {
@@ -54,17 +54,16 @@ impl Request {
         cache: &mut FeasibilityCache,
     ) -> Option<Self> {
         let spec = version.job.groups.get(group)?;
-        let own_state = record.group(group).filter(|_| version.version == record.current().version);
+        let impaired = state.nodes.impaired().filter(|node| node.start_blocker(spec).is_some());
         let fixed = |port: &Port| port.number;
         let static_ports: Vec<u16> = spec.ports.values().filter_map(fixed).collect();
         let Resources { cpu_millis, memory_bytes } = spec.resources();
-        let dynamic_ports = (spec.ports.len() - static_ports.len()) as u32;
         Some(Self {
             job: record.key.clone(),
             group: group.to_owned(),
-            need: ResourceRequest { cpu_millis, memory_bytes, dynamic_ports },
+            need: ResourceRequest { cpu_millis, memory_bytes },
             static_ports,
-            avoid: own_state.map(|state| state.avoid.clone()).unwrap_or_default(),
+            impaired: impaired.map(|node| node.identity.id).collect(),
             precedence: Precedence::of(record),
             constraints: Constraints::new(state, spec, group_allocs(state, record, group), cache),
             version: version.clone(),
@@ -91,20 +90,20 @@ impl Request {
     /// Returns the capacity that an allocation needs in addition to that of `old`.
     pub(super) fn need_beyond(&self, old: &Alloc) -> ResourceRequest {
         let Resources { cpu_millis, memory_bytes } = old.additional(self.spec().resources());
-        ResourceRequest { cpu_millis, memory_bytes, ..self.need }
+        ResourceRequest { cpu_millis, memory_bytes }
     }
 
     /// Returns whether capacity is the only requirement. This is the common case and skips the per-node
     /// checks.
     pub(super) fn needs_capacity_only(&self) -> bool {
-        self.static_ports.is_empty() && self.avoid.is_empty() && self.constraints.is_empty()
+        self.static_ports.is_empty() && self.impaired.is_empty() && self.constraints.is_empty()
     }
 
     /// Returns the filter by node class, or `None` if capacity is the only requirement and no node is
     /// reserved.
     pub(super) fn class_filter(&self, state: &State, capacity: &ProposedCapacity<'_>) -> Option<ClassFilter> {
         let by_node = !self.static_ports.is_empty()
-            || !self.avoid.is_empty()
+            || !self.impaired.is_empty()
             || !capacity.has_no_reservations()
             || self.constraints.needs_node_check();
         (!self.needs_capacity_only() || !capacity.has_no_reservations()).then(|| ClassFilter {
@@ -126,7 +125,7 @@ impl Request {
         let capacity_only = self.needs_capacity_only();
         !is_reserved
             && (capacity_only
-                || (!self.avoid.contains(&node)
+                || (!self.impaired.contains(&node)
                     && self.constraints.violation(state, class, node).is_none()
                     && self.conflicting_port(node, capacity).is_none()))
     }
@@ -199,8 +198,8 @@ impl Request {
         {
             return Some(FilterReason::Constraint(violation));
         }
-        if self.avoid.contains(&row.node) {
-            return Some(FilterReason::CannotStart);
+        if self.impaired.contains(&row.node) {
+            return Some(FilterReason::Impaired);
         }
         if row.alloc_slots == 0 {
             return Some(FilterReason::Full);
@@ -213,9 +212,6 @@ impl Request {
         }
         if let Some(port) = self.conflicting_port(row.node, capacity) {
             return Some(FilterReason::Port(port));
-        }
-        if row.dynamic_ports < self.need.dynamic_ports {
-            return Some(FilterReason::DynamicPorts);
         }
         capacity.blocking_reservation(row.node, self).map(|_| FilterReason::Reserved)
     }
@@ -268,11 +264,10 @@ pub(super) enum FilterReason {
     Down,
     Cordoned,
     Constraint(ConstraintViolation),
-    CannotStart,
+    Impaired,
     Full,
     Cpu,
     Memory,
     Port(u16),
-    DynamicPorts,
     Reserved,
 }

@@ -9,6 +9,7 @@ use proto::time::Timestamp;
 
 use super::group::GroupView;
 use super::{GroupDiff, SlotRequest};
+use crate::fence::Fences;
 use crate::state::{Alloc, State};
 
 /// A slot index and its allocation.
@@ -16,13 +17,14 @@ type FilledSlot = (u32, AllocId);
 
 impl GroupView<'_> {
     /// Computes the changes that bring the group to its count.
-    pub(super) fn diff(mut self, state: &State, now: Timestamp) -> GroupDiff {
+    pub(super) fn diff(mut self, state: &State, fences: &Fences, now: Timestamp) -> GroupDiff {
         let mut diff = GroupDiff { group: self.name.to_owned(), ..GroupDiff::default() };
         self.stop_done(&mut diff);
+        self.stop_stranded(state, &mut diff);
         self.scale_down(state, &mut diff);
         let waits_for = self.update_directly(state, &mut diff);
         self.advance_replacements(state, &mut diff, now);
-        self.fill(state, &mut diff, now);
+        self.fill(state, fences, &mut diff, now);
         let may_deploy = waits_for.is_empty();
         self.filter_fills(waits_for, &mut diff, state);
         self.begin_replacements(state, may_deploy, &mut diff, now);
@@ -39,6 +41,17 @@ impl GroupView<'_> {
         let done = self.active.iter().filter(|alloc| self.group_state.done.contains(&alloc.index));
         let done: BTreeSet<AllocId> = done.map(|alloc| alloc.id).collect();
         self.stop_all(&done, StopReason::ScaledDown, diff);
+    }
+
+    /// Stops the allocations that were placed just before their node reported that it cannot start them. Their
+    /// slots are refilled without waiting for the restart attempts to run out.
+    fn stop_stranded(&mut self, state: &State, diff: &mut GroupDiff) {
+        let mut stranded = BTreeSet::new();
+        for node in state.nodes.impaired().filter(|node| node.start_blocker(self.group).is_some()) {
+            let here = self.active.iter().filter(|alloc| alloc.node == node.identity.id);
+            stranded.extend(here.filter(|it| !it.has_started() && self.is_current(it)).map(|alloc| alloc.id));
+        }
+        self.stop_all(&stranded, StopReason::NodeUnsuitable, diff);
     }
 
     /// Stops surplus allocations: unhealthy ones first, then outdated or draining ones, then those on the
@@ -93,13 +106,12 @@ impl GroupView<'_> {
 
     /// Requests placements for the missing allocations: failed slots when they are due, then the lowest free
     /// indexes.
-    fn fill(&self, state: &State, diff: &mut GroupDiff, now: Timestamp) {
+    fn fill(&self, state: &State, fences: &Fences, diff: &mut GroupDiff, now: Timestamp) {
         let mut missing = self.target.saturating_sub(self.active.len() + self.stopping.len());
         let mut used: BTreeSet<u32> =
             self.active.iter().chain(&self.stopping).map(|alloc| alloc.index).collect();
         used.extend(self.group_state.done.iter());
-        missing -= self.wait_for_fences(state, &mut used, missing, diff, now);
-        missing -= self.wait_for_pause(state, &mut used, missing, diff);
+        missing -= self.wait_for_lost((state, fences), &mut used, missing, diff, now);
         for (index, slot) in &self.group_state.failed {
             if missing == 0 {
                 return;

@@ -5,10 +5,8 @@ use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, JobVersion};
 use proto::model::{Desired, Group, StopReason};
-use proto::time::Timestamp;
 
 use super::GroupDiff;
-use super::fenced::Fenced;
 use crate::scheduler::dependencies;
 use crate::state::{
     Alloc, Cause, Deployment, GroupState, JobRecord, PlanStop, PlanUpdate, Role, State, steps,
@@ -30,12 +28,8 @@ pub(super) struct GroupView<'a> {
     pub(super) stopping: Vec<&'a Alloc>,
     pub(super) replacements: Vec<&'a Alloc>,
     pub(super) leaving: Vec<&'a Alloc>,
-    /// The slots of the occupants that are lost or otherwise set aside.
-    pub(super) lost: Vec<u32>,
-    /// The lost occupants whose fence has not expired.
-    pub(super) fences: Vec<Fenced<'a>>,
-    /// The lost slots that the reschedule pause blocks, each with its release time.
-    pub(super) paused: Vec<(u32, Timestamp)>,
+    /// The occupants that are lost or otherwise set aside.
+    pub(super) lost: Vec<&'a Alloc>,
 }
 
 static EMPTY_GROUP_STATE: std::sync::LazyLock<GroupState> = std::sync::LazyLock::new(GroupState::default);
@@ -57,12 +51,10 @@ impl<'a> GroupView<'a> {
             replacements: Vec::new(),
             leaving: Vec::new(),
             lost: Vec::new(),
-            fences: Vec::new(),
-            paused: Vec::new(),
         };
         for alloc in allocs.iter().copied() {
             match alloc.role {
-                Role::Occupant if alloc.lost => view.lost.push(alloc.index),
+                Role::Occupant if alloc.lost => view.lost.push(alloc),
                 _ if alloc.lost => {}
                 Role::Occupant if alloc.desired != Desired::Run || view.is_unfinished_step(alloc) => {
                     view.stopping.push(alloc);

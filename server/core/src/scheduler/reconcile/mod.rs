@@ -2,14 +2,13 @@
 //! choosing nodes.
 //!
 //! A slot is an index of a group. A stopping allocation fills its slot until it has exited, so a group never
-//! exceeds its count, except for the replacements of a rollout. A lost allocation is replaced immediately, or after its fence
-//! has expired, or when the reschedule pause ends.
+//! exceeds its count, except for the replacements of a rollout. A lost allocation is replaced
+//! immediately, unless `lost` finds a reason to wait.
 
 mod count;
-mod fenced;
 mod group;
+mod lost;
 mod outcome;
-mod paused;
 mod rollout;
 mod system;
 
@@ -41,10 +40,9 @@ pub(super) struct GroupDiff {
     pub(super) blocked: u32,
     /// The message about unmet dependencies, or empty.
     pub(super) dependency_wait: String,
-    /// The message about unexpired fences, or empty. Those slots count toward `blocked`.
-    pub(super) fence_wait: String,
-    /// The message about the reschedule pause, or empty. Those slots count toward `blocked`.
-    pub(super) pause_wait: String,
+    /// The message about lost allocations that may not be replaced yet, or empty. Those slots count toward
+    /// `blocked`.
+    pub(super) loss_wait: String,
     /// The message about slots whose version has failed, or empty. Those slots count toward `blocked`.
     pub(super) failure_wait: String,
     /// This system group has no eligible node.
@@ -123,9 +121,7 @@ pub(super) fn reconcile(
                 let view = GroupView::new(record, name, group, &allocs);
                 match group.kind.is_per_node() {
                     true => view.diff_system(state, &SystemGroup::new(state, group, cache), now),
-                    false => {
-                        view.with_fences(&allocs, fences).with_pause(&allocs, state, now).diff(state, now)
-                    }
+                    false => view.diff(state, fences, now),
                 }
             }
             Some(_) => stop_all(name, &allocs, StopReason::JobStopped),

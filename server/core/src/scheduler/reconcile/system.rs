@@ -63,7 +63,7 @@ impl GroupView<'_> {
         self.stop_all(&ids(&unsuitable), StopReason::NodeUnsuitable, diff);
         let spared_ids = ids(&spared);
         self.active.retain(|alloc| !spared_ids.contains(&alloc.id));
-        self.lost.extend(spared.iter().map(|alloc| alloc.index));
+        self.lost.extend(&spared);
         spared.len()
     }
 
@@ -101,7 +101,7 @@ impl GroupView<'_> {
         }
         new.sort_by_cached_key(|id| (state.nodes.get(id).map(|node| node.identity.name.clone()), *id));
         let present = self.active.iter().chain(&self.stopping).map(|alloc| alloc.index);
-        let taken: BTreeSet<u32> = present.chain(self.lost.iter().copied()).collect();
+        let taken: BTreeSet<u32> = present.chain(self.lost.iter().map(|alloc| alloc.index)).collect();
         let mut free = (0u32..).filter(|index| slots.node_of(*index).is_none() && !taken.contains(index));
         for node in new {
             let Some(index) = free.next() else { return };
@@ -110,10 +110,6 @@ impl GroupView<'_> {
     }
 
     fn fill_slot(&self, index: u32, node: NodeId, diff: &mut GroupDiff, now: Timestamp) {
-        // After a permanent start failure, the node is retried only after a spec change or a manual restart.
-        if self.group_state.avoid.contains(&node) {
-            return;
-        }
         match self.group_state.failed.get(&index).map(|slot| slot.due) {
             Some(None) => {}
             Some(Some(due)) if due > now => diff.wake_by(due),

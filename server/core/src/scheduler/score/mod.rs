@@ -1,9 +1,10 @@
-//! Ranks feasible nodes: by affinity and spread, then by the fewest allocations of the group in the failure
-//! domain and on the node, then by bin packing, then by the lowest id.
+//! Ranks feasible nodes: by recent start failures, then by affinity and spread, then by the fewest allocations of
+//! the group in the failure domain and on the node, then by bin packing, then by the lowest id.
 
 pub(super) mod binpack;
 pub(super) mod domain;
 pub(super) mod spread;
+mod start_failures;
 pub(super) mod top_k;
 
 use std::cmp::{Ordering, Reverse};
@@ -18,6 +19,7 @@ use crate::state::{Alloc, DecidingScore, RowIndex, RunnerUp, State};
 use binpack::BinPack;
 use domain::{Domain, Domains};
 use spread::Spreads;
+use start_failures::StartFailures;
 
 /// The feasible nodes for a group, grouped by spread values.
 pub(super) struct Candidates<'s> {
@@ -27,12 +29,15 @@ pub(super) struct Candidates<'s> {
     /// The number of the group's existing allocations, by row index. Empty if there are none.
     alloc_counts: Vec<u32>,
     binpack: BinPack,
+    start_failures: StartFailures,
     feasible: usize,
 }
 
 /// A feasible node. The derived order is its rank within a domain; lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Choice {
+    /// See [`StartFailures`].
+    penalty: u32,
     /// The negated affinity score, without the spread cost.
     affinity_cost: i64,
     pub(super) anti_affinity: u32,
@@ -86,6 +91,7 @@ impl<'s> Candidates<'s> {
                 .as_ref()
                 .map_or_else(|| capacity.table.load(), |class_filter| class_filter.load(&capacity.table)),
         );
+        let start_failures = StartFailures::of(state, request);
         let mut allowed = 0;
         let (simple, has_affinities) = (class_filter.is_none(), request.constraints.has_affinities());
         let fitting = capacity.table.each_fitting(request.need, &binpack, |fit| {
@@ -103,6 +109,7 @@ impl<'s> Candidates<'s> {
             };
             let anti_affinity = alloc_counts.get(fit.row_index.index()).copied().unwrap_or(0);
             let choice = Choice {
+                penalty: start_failures.penalty(fit.node),
                 affinity_cost,
                 anti_affinity,
                 binpack: fit.score,
@@ -113,15 +120,15 @@ impl<'s> Candidates<'s> {
             best.push(choice);
             // Nodes can be skipped only if bin packing alone decides. Otherwise any node may win, and
             // feasible nodes must be counted one by one.
-            let threshold = best
-                .worst()
-                .filter(|worst| simple && !has_affinities && has_no_spread && worst.anti_affinity == 0)?;
+            let threshold = best.worst().filter(|worst| {
+                simple && !has_affinities && has_no_spread && (worst.penalty, worst.anti_affinity) == (0, 0)
+            })?;
             Some((threshold.binpack, threshold.node))
         });
         let domains: Vec<Domain> = domains.into_heaps().collect();
         domains.iter().for_each(|domain| spreads.add_feasible(&domain.values));
         let feasible = if simple { fitting } else { allowed };
-        Self { state, domains, spreads, alloc_counts, binpack, feasible }
+        Self { state, domains, spreads, alloc_counts, binpack, start_failures, feasible }
     }
 
     /// Returns the number of nodes that were feasible for the first placement.
@@ -150,9 +157,11 @@ impl<'s> Candidates<'s> {
         request.constraints.record_placement(self.state, best.node);
         let values = self.domains[domain].values.clone();
         self.spreads.take(&values);
+        let penalty = self.start_failures.record_attempt(best.node);
         if request.fits(self.state, best.row_index, capacity) {
             let binpack = capacity.table.score(best.row_index, request.need, &self.binpack);
             self.domains[domain].heap.push(Reverse(Choice {
+                penalty,
                 anti_affinity: best.anti_affinity + 1,
                 binpack,
                 ..best
@@ -221,7 +230,8 @@ impl<'s> Candidates<'s> {
         let affinity_cost = -WEIGHT * request.constraints.affinity(self.state, class, node);
         let anti_affinity = self.alloc_counts.get(row_index.index()).copied().unwrap_or(0);
         let binpack = capacity.table.score(row_index, request.need, &self.binpack);
-        Some((number, Choice { affinity_cost, anti_affinity, binpack, node, row_index }))
+        let penalty = self.start_failures.penalty(node);
+        Some((number, Choice { penalty, affinity_cost, anti_affinity, binpack, node, row_index }))
     }
 
     /// Takes the best node across all domains, using `avoid` only if no other node is left.
@@ -300,10 +310,17 @@ impl DomainCost {
 
 impl Ord for Ranked {
     fn cmp(&self, other: &Self) -> Ordering {
-        let Choice { anti_affinity, binpack, node, .. } = self.choice;
+        let Choice { penalty, anti_affinity, binpack, node, .. } = self.choice;
         let others = &other.choice;
-        let rank = (self.cost, self.in_domain, anti_affinity, binpack, node);
-        rank.cmp(&(other.cost, other.in_domain, others.anti_affinity, others.binpack, others.node))
+        let rank = (penalty, self.cost, self.in_domain, anti_affinity, binpack, node);
+        rank.cmp(&(
+            others.penalty,
+            other.cost,
+            other.in_domain,
+            others.anti_affinity,
+            others.binpack,
+            others.node,
+        ))
     }
 }
 
@@ -320,6 +337,7 @@ impl Ranked {
         // Without a failure domain, the domain count equals the node count.
         let of_nodes = self.in_domain == own.anti_affinity && other.in_domain == others.anti_affinity;
         match () {
+            () if own.penalty != others.penalty => DecidingScore::StartFailure,
             () if self.cost != other.cost && own.affinity_cost < others.affinity_cost => {
                 DecidingScore::Affinity
             }
@@ -352,7 +370,7 @@ impl Ranked {
 impl Choice {
     /// Returns the choice for a slot that has a fixed node.
     pub(super) const fn only(node: NodeId, row_index: RowIndex) -> Self {
-        Self { affinity_cost: 0, anti_affinity: 0, binpack: 0, node, row_index }
+        Self { penalty: 0, affinity_cost: 0, anti_affinity: 0, binpack: 0, node, row_index }
     }
 
     /// Returns the node's current CPU and memory utilization in thousandths.

@@ -108,7 +108,7 @@ fn advice_changes_without_a_new_event() {
     let id = world.live("b")[0];
     world.apply(Kind::StopJob { key: JobKey::new("default", "b"), purge: false });
     world.settle();
-    let status = AllocStatus { id, seq: 9, state: AllocState::Stopped, tasks: vec![] };
+    let status = AllocStatus::new(id, 9, AllocState::Stopped, vec![]);
     world.report_on(world.alloc(id).node, status);
     world.put(with_resources(job("c", 1), 1000, 5 << 30));
     world.settle();

@@ -46,7 +46,7 @@ fn report_running(world: &mut World, id: AllocId) {
         health: None,
         templates_changed: false,
     };
-    world.report_on(alloc.node, AllocStatus { id, seq: 1, state: AllocState::Running, tasks: vec![task] });
+    world.report_on(alloc.node, AllocStatus::new(id, 1, AllocState::Running, vec![task]));
 }
 
 /// Returns the job's active allocations as sorted `group.index` strings.
@@ -182,10 +182,7 @@ fn replacements_do_not_wait_for_dependencies() {
     assert!(active(&world, "shop").contains(&"web.0".to_owned()), "{:?}", active(&world, "shop"));
     let web = active_alloc_of_group(&world, "web");
     world.apply(Kind::RestartAlloc { alloc: web });
-    world.report_on(
-        world.alloc(web).node,
-        AllocStatus { id: web, seq: 50, state: AllocState::Stopped, tasks: vec![] },
-    );
+    world.report_on(world.alloc(web).node, AllocStatus::new(web, 50, AllocState::Stopped, vec![]));
     world.settle();
     assert!(active(&world, "shop").contains(&"web.0".to_owned()), "a requested restart does not wait");
     world.check();

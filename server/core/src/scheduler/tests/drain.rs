@@ -121,7 +121,7 @@ fn unhealthy_replacement_is_retried_on_another_node() {
     world.settle();
     assert_eq!(world.alloc(first).desired, Desired::Stop(StopReason::Abandoned));
     assert!(world.alloc(old).is_active(), "the original allocation keeps running");
-    let status = AllocStatus { id: first, seq: 1, state: AllocState::Stopped, tasks: vec![] };
+    let status = AllocStatus::new(first, 1, AllocState::Stopped, vec![]);
     world.report_on(world.alloc(first).node, status);
     world.settle();
     assert_eq!(world.live("web"), [old], "the next attempt is delayed");
@@ -150,7 +150,7 @@ fn lost_or_failed_replacement_keeps_the_original() {
     assert_eq!(record.occupant_of("web", 0), Some(old));
     world.settle();
     let second = *world.live("web").last().expect("another");
-    let failed = AllocStatus { id: second, seq: 1, state: AllocState::Failed, tasks: vec![] };
+    let failed = AllocStatus::new(second, 1, AllocState::Failed, vec![]);
     world.report_on(world.alloc(second).node, failed);
     world.check();
     assert!(world.alloc(old).is_active());
@@ -199,7 +199,7 @@ fn batch_allocations_finish_and_system_allocations_stop_last() {
     let all_wanted = |world: &World| world.allocs_on(0).iter().all(|(_, wanted)| *wanted);
     assert_eq!((world.allocs_on(0).len(), all_wanted(&world)), (2, true), "both allocations keep running");
     let sum = world.live("sum").into_iter().find(|id| world.alloc(*id).node == world.node(0)).expect("one");
-    let done = AllocStatus { id: sum, seq: 1_000_000, state: AllocState::Complete, tasks: vec![] };
+    let done = AllocStatus::new(sum, 1_000_000, AllocState::Complete, vec![]);
     world.report(0, done);
     world.settle_healthy();
     assert_eq!(

@@ -62,7 +62,7 @@ impl Leader {
             proto::model::Desired::Run => AllocState::Complete,
             proto::model::Desired::Stop(_) => AllocState::Stopped,
         };
-        let status = AllocStatus { id, seq: 9000, state, tasks: vec![] };
+        let status = AllocStatus::new(id, 9000, state, vec![]);
         let generation = self.world.state.nodes.get(&node).expect("a node").generation;
         let applied = self.world.apply(Kind::AllocStatus { node, generation, statuses: vec![status] });
         self.run_scheduler(applied.changes.jobs, applied.changes.freed_nodes);

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    AllocState, AllocStatus, Desired, ExitReason, Job, StopReason, TaskExit, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, Desired, ExitReason, Job, NodeIdentity, StopReason, TaskExit, TaskPhase,
+    TaskStatus,
 };
 use proto::time::BootTime;
 
 use crate::fence::Fences;
 use crate::scheduler::{Decision, SchedulerState, schedule_with};
 use crate::state::{Gc, Kind, Outcome};
-use crate::testing::{World, job};
+use crate::testing::{World, job, node_identity};
 
 const FENCE: Duration = Duration::from_secs(10);
 const LAST_HEARTBEAT: u64 = 50_000;
@@ -66,7 +67,7 @@ fn report_fenced(world: &mut World, id: AllocId) {
         templates_changed: false,
     };
     let node = world.alloc(id).node;
-    world.report_on(node, AllocStatus { id, seq: 99, state: AllocState::Failed, tasks: vec![task] });
+    world.report_on(node, AllocStatus::new(id, 99, AllocState::Failed, vec![task]));
 }
 
 #[test]
@@ -106,7 +107,7 @@ fn returning_allocation_does_not_displace_its_lost_replacement() {
     world.plan(decision.plan);
     let second = world.live("web").into_iter().find(|id| *id != first).expect("a replacement was placed");
     world.lose(world.alloc(second).node);
-    let status = AllocStatus { id: first, seq: 9, state: AllocState::Starting, tasks: vec![] };
+    let status = AllocStatus::new(first, 9, AllocState::Starting, vec![]);
     world.register(original_node, vec![(crate::testing::CLUSTER_EPOCH, status)]);
     assert_eq!(world.alloc(first).desired, Desired::Stop(StopReason::NodeLost));
     assert!(
@@ -126,7 +127,7 @@ fn returning_allocation_does_not_resume_after_its_replacement_exited() {
     world.plan(decision.plan);
     let second = world.live("web").into_iter().find(|id| *id != first).expect("a replacement was placed");
     report_fenced(&mut world, second);
-    let status = AllocStatus { id: first, seq: 9, state: AllocState::Starting, tasks: vec![] };
+    let status = AllocStatus::new(first, 9, AllocState::Starting, vec![]);
     world.register(original_node, vec![(crate::testing::CLUSTER_EPOCH, status)]);
     assert_eq!(world.alloc(first).desired, Desired::Stop(StopReason::NodeLost));
     let decision = decide_at(&world, FENCE_EXPIRED);
@@ -188,7 +189,7 @@ fn node_that_returns_in_time_keeps_its_allocation() {
     let decision = decide_at(&world, LAST_HEARTBEAT);
     world.plan(decision.plan);
     let id = world.live("web")[0];
-    let status = AllocStatus { id, seq: 9, state: AllocState::Running, tasks: Vec::new() };
+    let status = AllocStatus::new(id, 9, AllocState::Running, Vec::new());
     world.register(original_node, vec![(crate::testing::CLUSTER_EPOCH, status)]);
     assert!(!world.alloc(id).lost);
     assert!(decide_at(&world, FENCE_EXPIRED).placements.is_empty());
@@ -242,11 +243,11 @@ fn node_cannot_be_purged_before_its_fences_expire() {
 }
 
 #[test]
-fn singleton_fence_is_the_node_timeout_at_placement() {
+fn singleton_fence_is_ten_seconds_by_default() {
     let mut single = job("web", 1);
     single.groups.values_mut().for_each(|group| group.singleton = true);
     let mut world = running(1, single);
-    assert_eq!(world.alloc(world.live("web")[0]).fence, Some(world.state.settings.node_timeout));
+    assert_eq!(world.alloc(world.live("web")[0]).fence, Some(std::time::Duration::from_secs(10)));
     let scale = Kind::ScaleJob { key: JobKey::new("default", "web"), group: String::new(), count: 2 };
     assert!(matches!(world.apply(scale).outcome, Outcome::Rejected(_)), "a singleton cannot be scaled up");
 }
@@ -262,4 +263,57 @@ fn purged_job_is_removed_with_its_last_lost_allocation() {
     world.apply(Kind::Gc(Gc { allocs: lost }));
     assert!(world.state.jobs.get(&key).is_none());
     world.check();
+}
+
+/// The new agent may report the allocation as running or as ended, or it may have no record of it.
+#[test]
+fn allocation_of_another_boot_or_executor_stays_lost_until_its_fence_expires() {
+    let rebooted = NodeIdentity { boot_id: "next".into(), ..node_identity(0) };
+    let attributes = [(NodeIdentity::EXECUTOR.to_owned(), "copy /data".to_owned())].into();
+    let copy = NodeIdentity { attributes, ..node_identity(0) };
+    for (identity, state) in
+        [(&rebooted, Some(AllocState::Running)), (&rebooted, Some(AllocState::Stopped)), (&copy, None)]
+    {
+        let mut world = running(1, fenced("web", 1));
+        let (id, node, epoch) =
+            (world.live("web")[0], world.node(0), world.state.cluster_epoch.expect("set"));
+        let register = |world: &mut World| {
+            let report = |state| (epoch, AllocStatus::new(id, 1, state, Vec::new()), Default::default());
+            let reported = state.map(report).into_iter().collect();
+            world.apply(Kind::RegisterNode { identity: identity.clone(), reported, seen: None });
+            world.settle();
+            world.check();
+        };
+        register(&mut world);
+        let expiry = world.state.fenced_until(id, world.state.now).expect("the allocation is lost");
+        world.report(0, AllocStatus::new(id, 2, AllocState::Failed, Vec::new()));
+        // The wait outlasts a restart of the new agent.
+        world.advance(5000);
+        world.lose(node);
+        register(&mut world);
+        assert_eq!(world.live("web"), [id]);
+        assert!(world.state.is_inherited(world.alloc(id)));
+        let due = [expiry.shifted(-1), expiry].map(|now| world.state.must_register_again(node, now));
+        assert_eq!(due, [false, true]);
+
+        world.advance(6200);
+        register(&mut world);
+        assert!(!world.state.must_register_again(node, world.state.now));
+        let live = world.live("web");
+        assert!(live.len() == 1 && !world.alloc(live[0]).lost, "{state:?}");
+        assert_eq!(live[0] == id, state == Some(AllocState::Running));
+    }
+}
+
+#[test]
+fn reboot_that_outlasts_the_fence_adds_no_wait() {
+    let mut world = running(1, fenced("web", 1));
+    let (id, epoch) = (world.live("web")[0], world.state.cluster_epoch.expect("set"));
+    world.lose(world.node(0));
+    world.advance(11_200);
+    let identity = NodeIdentity { boot_id: "next".into(), ..node_identity(0) };
+    let reported =
+        vec![(epoch, AllocStatus::new(id, 1, AllocState::Running, Vec::new()), Default::default())];
+    world.apply(Kind::RegisterNode { identity, reported, seen: None });
+    assert!(!world.alloc(id).lost);
 }

@@ -3,6 +3,7 @@
 mod advice;
 mod dependencies;
 mod deployments;
+mod disconnect;
 mod domains;
 mod drain;
 mod fairness;
@@ -11,6 +12,7 @@ mod loss;
 mod mass_loss;
 mod placement;
 mod properties;
+mod start_failures;
 mod system;
 mod volumes;
 
@@ -96,12 +98,12 @@ fn report_exit(world: &mut World, id: AllocId, reason: ExitReason) {
         health: None,
         templates_changed: false,
     };
-    world.report_on(alloc.node, AllocStatus { id, seq: 99, state, tasks: vec![task] });
+    world.report_on(alloc.node, AllocStatus::new(id, 99, state, vec![task]));
 }
 
 /// The status that an agent reports for a running allocation.
 fn running(id: AllocId) -> AllocStatus {
-    AllocStatus { id, seq: 99, state: AllocState::Running, tasks: Vec::new() }
+    AllocStatus::new(id, 99, AllocState::Running, Vec::new())
 }
 
 #[test]
@@ -216,25 +218,6 @@ fn failed_allocation_reuses_node_only_as_last_resort() {
     check(
         &world,
         "place web.0 on n0: best of 1 feasible nodes; 0 of the group already there; 2% cpu and 0% memory in use afterwards; it failed on this node, but no other node fits",
-    );
-}
-
-#[test]
-fn permanent_start_failure_excludes_the_node() {
-    let mut world = World::new(1);
-    world.put(job("web", 1));
-    world.settle_healthy();
-    let id = world.live("web")[0];
-    let message = "/opt/web: no such file".to_owned();
-    report_exit(
-        &mut world,
-        id,
-        ExitReason::StartFailed { step: "exec".into(), errno: 2, message, job_fault: true },
-    );
-    world.advance(5000);
-    check(
-        &world,
-        "1 of web.web wait: the only node cannot start it (could not start: /opt/web: no such file)",
     );
 }
 

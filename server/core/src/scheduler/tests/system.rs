@@ -59,7 +59,7 @@ fn wait(world: &World) -> Option<(u32, String)> {
 fn finish_on(world: &mut World, node: u64, state: AllocState) {
     let id = world.live("web").into_iter().find(|id| world.alloc(*id).node == world.node(node)).expect("one");
     let task = world.alloc(id).tasks.first().cloned();
-    let status = AllocStatus { id, seq: 99, state, tasks: task.into_iter().collect() };
+    let status = AllocStatus::new(id, 99, state, task.into_iter().collect());
     world.report(node, status);
 }
 
@@ -109,7 +109,7 @@ fn lost_node_keeps_its_slot_until_it_returns() {
     node_in(&mut world, 7, "r1");
     world.settle_healthy();
     assert_eq!(slots(&world), [(1, 1), (7, 2)].into(), "slot 0 belongs to the lost node");
-    let status = AllocStatus { id, seq: 5000, state: AllocState::Running, tasks: vec![] };
+    let status = AllocStatus::new(id, 5000, AllocState::Running, vec![]);
     world.register(0, vec![(crate::testing::CLUSTER_EPOCH, status)]);
     world.settle_healthy();
     assert_eq!(slots(&world), [(0, 0), (1, 1), (7, 2)].into());
@@ -171,7 +171,7 @@ fn allocation_stops_when_node_no_longer_matches() {
     world.settle_healthy();
     assert_eq!(slots(&world).len(), 3);
     let id = world.live("web").into_iter().find(|id| world.alloc(*id).node == world.node(2)).expect("one");
-    let held = AllocStatus { id, seq: 5000, state: AllocState::Running, tasks: vec![] };
+    let held = AllocStatus::new(id, 5000, AllocState::Running, vec![]);
     let mut identity = node_identity(2);
     identity.attributes.insert("meta.rack".into(), "r2".to_owned());
     let reported = vec![(crate::testing::CLUSTER_EPOCH, held, Resources::default())];
@@ -250,7 +250,7 @@ fn rolling_update_waits_for_placement_on_new_node() {
     node_in(&mut world, 5, "r1");
     world.settle();
     let held = world.live("web").into_iter().find(|id| world.alloc(*id).is_held()).expect("a replacement");
-    let prepared = AllocStatus { id: held, seq: 1, state: AllocState::Prepared, tasks: vec![] };
+    let prepared = AllocStatus::new(held, 1, AllocState::Prepared, vec![]);
     world.report_on(world.alloc(held).node, prepared);
     world.settle();
     assert_eq!(slots(&world).len(), 4, "nothing stops while the new node's allocation is not healthy");

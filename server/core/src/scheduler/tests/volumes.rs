@@ -205,7 +205,7 @@ fn failed_allocation_is_rescheduled_on_the_bound_node() {
         world.settle_healthy();
         assert_eq!(db_node(&world), original_node);
     }
-    // The binding also holds if the task cannot start on that node. The failure is reported instead.
+    // The binding also holds if the task cannot start on that node.
     let alloc = world.alloc(world.live("db")[0]).clone();
     report_failed(
         &mut world,
@@ -214,17 +214,7 @@ fn failed_allocation_is_rescheduled_on_the_bound_node() {
     );
     world.advance(600_000);
     world.settle();
-    assert_eq!(db_node(&world), None);
-    assert!(
-        wait_message(&world).starts_with("its volumes are on n0, which cannot start it"),
-        "{}",
-        wait_message(&world)
-    );
-    assert!(
-        current_advice(&world).starts_with("fix the cause, then run `minijob restart db`"),
-        "{}",
-        current_advice(&world)
-    );
+    assert_eq!(db_node(&world), original_node);
 }
 
 fn report_failed(world: &mut World, alloc: &Alloc, reason: ExitReason) {
@@ -241,7 +231,7 @@ fn report_failed(world: &mut World, alloc: &Alloc, reason: ExitReason) {
         health: None,
         templates_changed: false,
     };
-    let status = AllocStatus { id: alloc.id, seq: 99_999, state: AllocState::Failed, tasks: vec![task] };
+    let status = AllocStatus::new(alloc.id, 99_999, AllocState::Failed, vec![task]);
     world.report_on(alloc.node, status);
 }
 
@@ -419,4 +409,41 @@ fn shared_or_read_only_volumes_do_not_bind() {
     assert!(
         !with_volume(crate::testing::system("db", JobType::System), path()).groups["db"].has_local_data()
     );
+}
+
+#[test]
+fn reinstalled_node_does_not_inherit_volumes_silently() {
+    let mut world = running(db(1));
+    let old = db_node(&world).expect("it runs");
+    world.lose(old);
+    let identity = proto::model::NodeIdentity { id: NodeId(77), ..node_identity(world.index_of(old)) };
+    let name = identity.name.clone();
+    let events = world.apply(Kind::RegisterNode { identity, reported: vec![], seen: None }).changes.events;
+    assert!(events.iter().any(|event| event.message.contains("minijob volume move")), "{events:?}");
+    assert_eq!(world.state.nodes.named(&name).map(|node| node.identity.id).collect::<Vec<_>>(), [NodeId(77)]);
+    world.settle();
+    assert_eq!(db_node(&world), None, "the data may be gone");
+
+    let collect = |world: &World| {
+        use crate::controllers::Controller as _;
+        crate::controllers::GcController.decide(&world.state, world.state.now).proposals
+    };
+    assert_eq!(collect(&world), []);
+    let to = Some(NodeId(77));
+    assert!(apply_changed(&mut world, Kind::RebindVolume { key: key(), group: None, index: None, to }));
+    assert_eq!(collect(&world), [Kind::PurgeNode { node: old }]);
+    world.check();
+}
+
+#[test]
+fn refused_clone_never_takes_over_a_node_with_volumes() {
+    use crate::state::admission::{self, Admission, Claim, Duplicate, Presence};
+    let mut world = running(db(1));
+    let node = db_node(&world).expect("placed");
+    world.lose(node);
+    world.advance(60_000);
+    let (clone, duplicate) = (node_identity(world.index_of(node)), Duplicate::NodeId);
+    let claim = Claim { is_copy: false, refused: Some(duplicate) };
+    let decision = admission::decide(&world.state, &clone, claim, world.state.now, |_| Presence::Absent);
+    assert_eq!(decision, Admission::Refuse { node, duplicate, is_proven: false });
 }

@@ -51,8 +51,8 @@ impl State {
                 }
                 self.alerts_written(changed)
             }
-            AlertChange::Notify { messages, expected_last_message, .. }
-                if !messages.is_empty() && expected_last_message != self.alerts.last_message =>
+            AlertChange::Notify { expected_last_message, .. }
+                if expected_last_message != self.alerts.last_message =>
             {
                 Outcome::Done
             }
@@ -113,10 +113,10 @@ impl State {
         }
         self.alerts.channels = outboxes;
         self.prune_alert_channels(channels);
+        self.alerts.outdate_decisions();
     }
 
-    /// Removes deleted channels from the open alerts. An alert that loses all its channels is notified again
-    /// through the remaining ones. If no channels remain, all open alerts are dropped.
+    /// Removes deleted channels from the open alerts. If no channels remain, all open alerts are dropped.
     fn prune_alert_channels(&mut self, channels: &BTreeSet<String>) {
         if channels.is_empty() {
             self.alerts.open.clear();
@@ -129,19 +129,21 @@ impl State {
             }
             let alert = Arc::make_mut(alert);
             alert.channels.retain(|name, _| channels.contains(name));
+            for cause in alert.causes.values_mut() {
+                cause.channels.retain(|name| channels.contains(name));
+                cause.notified.retain(|name| channels.contains(name));
+            }
             if alert.channels.is_empty() {
                 (alert.notification_count, alert.first_notified_at, alert.last_notified_at) = (0, None, None);
             }
         }
     }
 
-    /// Stores the leader's version of an alert, keeping any acknowledgment and delivery references recorded
-    /// in the meantime.
+    /// Stores the leader's version of an alert, keeping the delivery references recorded in the meantime.
     fn store_alert(&mut self, mut alert: Alert) {
         let alerts = &mut self.alerts;
         match alerts.open.get(&alert.id) {
             Some(existing) => {
-                alert.acknowledged = existing.acknowledged.clone().or(alert.acknowledged);
                 for (channel, reference) in &existing.channels {
                     alert.channels.entry(channel.clone()).or_default().clone_from(reference);
                 }
@@ -192,10 +194,11 @@ impl State {
         // An empty id means that a test notification was delivered.
         let message = at.map(|at| outbox.queue.remove(at));
         outbox.delivered_at = Some(now);
-        if message.is_some() {
-            outbox.dropped = 0;
-        }
+        let has_dropped = message.is_some() && std::mem::take(&mut outbox.dropped) > 0;
         let was_failing = outbox.failing.take();
+        if has_dropped {
+            self.notify_again(channel);
+        }
         for notified in message.iter().flat_map(|message| &message.alerts) {
             let Some(alert) = self.alerts.open.get_mut(&notified.id) else { continue };
             let existing = Arc::make_mut(alert).channels.entry(channel.to_owned()).or_default();
@@ -209,9 +212,23 @@ impl State {
         }
     }
 
+    /// Makes the lasting causes new to a channel that has lost messages.
+    fn notify_again(&mut self, channel: &str) {
+        let ids: Vec<u64> = self.alerts.open.keys().copied().collect();
+        for id in ids {
+            let Some(alert) = self.alerts.open.get_mut(&id) else { continue };
+            for cause in Arc::make_mut(alert).causes.values_mut().filter(|cause| cause.ended.is_none()) {
+                cause.notified.remove(channel);
+            }
+        }
+        self.alerts.outdate_decisions();
+    }
+
+    /// Acknowledges the causes that the user can know of. A cause whose notification is delayed is not among
+    /// them, unless no notification can be expected because of a mute or because none was ever sent.
     fn acknowledge(&mut self, alert: u64, by: &str) -> Outcome {
         let now = self.now;
-        let Some(existing) = self.alerts.open.get_mut(&alert) else {
+        let Some(existing) = self.alerts.open.get(&alert) else {
             let message = match self.alerts.resolved.iter().any(|ended| ended.id == alert) {
                 true => format!("alert {alert} is already resolved"),
                 false => format!("alert {alert} not found"),
@@ -221,9 +238,19 @@ impl State {
                     .hint("list the firing alerts with `minijob alert list`"),
             );
         };
-        let changed = existing.acknowledged.is_none();
+        let covers_all =
+            existing.notification_count == 0 || self.alerts.muted_until(&existing.subject, now).is_some();
+        let mut updated = existing.as_ref().clone();
+        for cause in updated.causes.values_mut() {
+            cause.acknowledged |= covers_all || !cause.notified.is_empty();
+        }
+        if updated.causes.values().all(|cause| cause.acknowledged || cause.ended.is_some()) {
+            updated.acknowledged.get_or_insert_with(|| Acknowledgment { by: by.to_owned(), at: now });
+        }
+        let changed = updated != **existing;
         if changed {
-            Arc::make_mut(existing).acknowledged = Some(Acknowledgment { by: by.to_owned(), at: now });
+            self.alerts.open.insert(alert, Arc::new(updated));
+            self.alerts.outdate_decisions();
         }
         self.alerts_written(changed)
     }

@@ -1,31 +1,30 @@
 //! Accounts for node capacity: taken at placement, and released when the allocation ends or its node is lost.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use proto::ids::{AllocId, NodeId};
-use proto::model::{Group, Port, Resources};
+use proto::model::{Group, Resources};
 
-use crate::state::records::static_ports;
-use crate::state::{
-    ALLOCS_PER_NODE, Alloc, Changes, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST, NodeRecord, State,
-};
+use crate::state::{ALLOCS_PER_NODE, Alloc, Changes, NodeRecord, State};
 
-/// The resources and ports that one allocation reserves.
-pub(super) struct Footprint<'g> {
+/// The resources and static ports that one allocation reserves.
+pub(super) struct Footprint {
     pub(super) resources: Resources,
-    pub(super) ports: Cow<'g, BTreeMap<String, Port>>,
+    pub(super) ports: Arc<[(String, u16)]>,
 }
 
-impl<'g> Footprint<'g> {
+impl Footprint {
     /// `shared` is the allocation on the same node whose resources and ports are taken over later.
-    pub(super) fn new(group: &'g Group, shared: Option<&Alloc>) -> Self {
-        let mut footprint = Self { resources: group.resources(), ports: Cow::Borrowed(&group.ports) };
-        if let Some(old) = shared {
-            footprint.resources = old.additional(footprint.resources);
-            footprint.ports.to_mut().retain(|_, port| !port.number.is_some_and(|it| old.holds_port(it)));
+    pub(super) fn new(group: &Group, shared: Option<&Alloc>) -> Self {
+        let fixed = group.ports.iter().filter_map(|(name, port)| port.number.map(|it| (name.clone(), it)));
+        let ports: Vec<_> =
+            fixed.filter(|(_, port)| !shared.is_some_and(|old| old.holds_port(*port))).collect();
+        Self {
+            resources: shared.map_or_else(|| group.resources(), |old| old.additional(group.resources())),
+            // The default `Arc` is shared, which avoids a heap allocation when there are no ports.
+            ports: if ports.is_empty() { Arc::default() } else { ports.into() },
         }
-        footprint
     }
 }
 
@@ -59,12 +58,45 @@ impl State {
         }
     }
 
+    /// Records the dynamic ports that an agent has reported for an allocation. Other names are ignored.
+    pub(super) fn observe_ports(
+        &mut self,
+        alloc: &Alloc,
+        mut reported: BTreeMap<String, u16>,
+        changes: &mut Changes,
+    ) {
+        if reported.is_empty() {
+            return;
+        }
+        let Some(spec) = self.jobs.get(&alloc.job).and_then(|record| record.spec_of(alloc)) else { return };
+        reported.retain(|name, _| spec.ports.get(name).is_some_and(|port| port.number.is_none()));
+        for (name, port) in alloc.ports.iter() {
+            reported.entry(name.clone()).or_insert(*port);
+        }
+        let ports: Arc<[(String, u16)]> = reported.into_iter().collect();
+        if ports == alloc.ports {
+            return;
+        }
+        if alloc.holds_resources
+            && let Some(mut node) = self.nodes.get_mut(&alloc.node)
+        {
+            ports.iter().for_each(|(_, port)| node.ports.insert(*port));
+            alloc.ports.iter().for_each(|(_, port)| node.ports.remove(*port));
+            if alloc.ports.iter().any(|(_, port)| !node.ports.contains(*port)) {
+                changes.freed_nodes.insert(alloc.node);
+            }
+        }
+        if let Some(alloc) = self.allocs.get_mut(alloc.id) {
+            alloc.ports = ports;
+        }
+    }
+
     /// Returns the resource that the node lacks for `count` more allocations, or `None` if they
     /// fit.
     pub(super) fn exhausted_resource(
         &self,
         node: NodeId,
-        footprint: &Footprint<'_>,
+        footprint: &Footprint,
         count: u32,
     ) -> Option<&'static str> {
         let record = self.nodes.get(&node)?;
@@ -79,12 +111,8 @@ impl State {
         if requested.memory_bytes.saturating_mul(count) > free.memory_bytes {
             return Some("memory");
         }
-        let mut fixed = static_ports(&footprint.ports).peekable();
-        if fixed.peek().is_some() && (count > 1 || fixed.any(|port| record.ports.contains(port))) {
-            return Some("ports");
-        }
-        let dynamic = footprint.ports.values().filter(|port| port.number.is_none()).count() as u64;
-        (dynamic.saturating_mul(count) > u64::from(record.ports.free_dynamic())).then_some("ports")
+        let is_taken = |(_, port): &(String, u16)| count > 1 || record.ports.contains(*port);
+        footprint.ports.iter().any(is_taken).then_some("ports")
     }
 }
 
@@ -93,43 +121,4 @@ pub(super) fn add_usage(node: &mut NodeRecord, resources: Resources, ports: &[(S
     node.alloc_count += 1;
     node.used = node.used.plus(resources);
     ports.iter().for_each(|(_, port)| node.ports.insert(*port));
-}
-
-/// Picks the host ports for one allocation. Dynamic ports are the next free ones after the node's cursor.
-///
-/// Returns `None` if a static port is in use or no dynamic port is free. Only the cursor is modified; the
-/// caller marks the ports as used.
-pub(super) fn pick_ports(
-    node: &mut NodeRecord,
-    desired: &BTreeMap<String, Port>,
-) -> Option<Vec<(String, u16)>> {
-    let mut picked: Vec<(String, u16)> = Vec::with_capacity(desired.len());
-    let mut fixed: Vec<u16> = static_ports(desired).collect();
-    if fixed.iter().any(|port| node.ports.contains(*port)) {
-        return None;
-    }
-    for (name, port) in desired {
-        let number = match port.number {
-            Some(number) => number,
-            None => {
-                let number = next_port(node, &fixed)?;
-                fixed.push(number);
-                number
-            }
-        };
-        picked.push((name.clone(), number));
-    }
-    Some(picked)
-}
-
-fn next_port(node: &mut NodeRecord, taken: &[u16]) -> Option<u16> {
-    let span = DYNAMIC_PORT_LAST - DYNAMIC_PORT_FIRST + 1;
-    for _ in 0..span {
-        let port = node.port_cursor;
-        node.port_cursor = if port >= DYNAMIC_PORT_LAST { DYNAMIC_PORT_FIRST } else { port + 1 };
-        if !node.ports.contains(port) && !taken.contains(&port) {
-            return Some(port);
-        }
-    }
-    None
 }

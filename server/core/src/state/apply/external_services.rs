@@ -4,6 +4,7 @@
 use proto::ids::{Generation, NodeId};
 use proto::model::{EventKind, MonitoredResource, MonitoredState, Severity, Subject};
 
+use crate::state::admission::is_raised_by_servers;
 use crate::state::events::EventDraft;
 use crate::state::{Changes, Outcome, State};
 
@@ -24,6 +25,19 @@ impl State {
         else {
             return Outcome::Done;
         };
+        resources.retain(|resource| !is_raised_by_servers(resource));
+        resources.extend(record.monitored.iter().filter(|resource| is_raised_by_servers(resource)).cloned());
+        self.replace_monitored(node, resources, changes)
+    }
+
+    /// Stores the monitored resources of a node, and records an event for each that went down or recovered.
+    pub(super) fn replace_monitored(
+        &mut self,
+        node: NodeId,
+        resources: Vec<MonitoredResource>,
+        changes: &mut Changes,
+    ) -> Outcome {
+        let Some(record) = self.nodes.get(&node).cloned() else { return Outcome::Done };
         let is_down = |resource: &MonitoredResource| resource.state == MonitoredState::Down;
         let previous = |resource: &MonitoredResource| {
             record.monitored.iter().find(|other| (other.kind, &other.name) == (resource.kind, &resource.name))
@@ -72,6 +86,14 @@ impl State {
             }
         });
         let merged: Vec<MonitoredResource> = merged.collect();
+        let blocked = |all: &[MonitoredResource]| all.iter().filter_map(|resource| resource.blocks).max();
+        if blocked(&merged) < blocked(&record.monitored) {
+            self.mark_node_available(node, changes);
+        } else if blocked(&merged) > blocked(&record.monitored) {
+            // The scheduler moves the allocations that have not started yet.
+            let allocs = record.allocs.iter().filter_map(|id| self.allocs.get(*id));
+            changes.jobs.extend(allocs.filter(|it| it.is_active()).map(|alloc| alloc.job.as_ref().clone()));
+        }
         if let Some(mut record) = self.nodes.get_mut(&node) {
             record.monitored = merged.into();
         }
@@ -92,7 +114,7 @@ mod tests {
     fn unit(state: MonitoredState) -> MonitoredResource {
         let reason = if state == MonitoredState::Down { "exited with 1" } else { "" };
         let (kind, name) = (MonitoredKind::Unit, "nginx.service".to_owned());
-        MonitoredResource { kind, name, state, message: reason.into(), since: Timestamp(1) }
+        MonitoredResource::new(kind, name, state, reason.into(), Timestamp(1))
     }
 
     #[test]

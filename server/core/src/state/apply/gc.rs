@@ -59,6 +59,10 @@ impl State {
     pub(super) fn remove_purged_node_alloc(&mut self, id: AllocId, changes: &mut Changes) {
         let Some(alloc) = self.allocs.get(id) else { return };
         let (job, live) = (alloc.job.clone(), !alloc.is_terminal());
+        if live {
+            let alloc = alloc.clone();
+            self.fail_if_interrupted(&alloc, &alloc, changes);
+        }
         self.remove_alloc(id, changes);
         if live {
             changes.jobs.insert(job.as_ref().clone());

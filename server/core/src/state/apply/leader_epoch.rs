@@ -15,6 +15,10 @@ impl State {
         changes: &mut Changes,
     ) -> Outcome {
         self.cluster_epoch.get_or_insert(cluster_epoch);
+        // A recovered server may be started much later. Agents can register only from now on.
+        if let (None, Some(restored)) = (self.leader_epoch, &mut self.restored) {
+            restored.at = self.now;
+        }
         self.leader_epoch = Some(LeaderEpochRecord { epoch: self.current_revision(), server, boot_nonce });
         self.last_plan_seq = 0;
         self.restart_deadlines();

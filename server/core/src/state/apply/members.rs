@@ -23,19 +23,17 @@ impl State {
         self.member_written(changed)
     }
 
-    /// Revokes or reinstates a member, and drops expired revocations.
+    /// Revokes or reinstates a member. Expired revocations are dropped only to make room, because a server
+    /// whose clock was ahead may have issued a certificate that outlasts them.
     pub(super) fn revoke_member(&mut self, id: u64, revoked: Option<Revocation>) -> Outcome {
-        let now = self.now;
-        let unexpired: imbl::OrdMap<_, _> = self
-            .revoked
-            .iter()
-            .filter(|(_, revoked)| revoked.until > now)
-            .map(|(id, revoked)| (*id, revoked.clone()))
-            .collect();
-        let is_full = unexpired.len() >= MAX_REVOKED_MEMBERS && !unexpired.contains_key(&id);
-        if revoked.is_none() || !is_full {
-            self.revoked = unexpired;
+        let is_full = |all: &imbl::OrdMap<u64, _>| all.len() >= MAX_REVOKED_MEMBERS && !all.contains_key(&id);
+        if revoked.is_some() && is_full(&self.revoked) {
+            let oldest = self.revoked.iter().map(|(id, revoked)| (revoked.until, *id)).min();
+            if let Some((_, oldest)) = oldest.filter(|(until, _)| *until <= self.now) {
+                self.revoked.remove(&oldest);
+            }
         }
+        let is_full = is_full(&self.revoked);
         let changed = match revoked {
             Some(_) if is_full => {
                 let message = format!("the limit of {MAX_REVOKED_MEMBERS} revoked members has been reached");

@@ -3,6 +3,7 @@
 
 mod alerts;
 mod capacity;
+mod clock;
 mod cluster_version;
 mod deployments;
 mod drain;
@@ -11,8 +12,10 @@ mod gc;
 mod health;
 mod jobs;
 mod leader_epoch;
+mod lost;
 mod members;
 mod node_admin;
+mod node_identity;
 mod nodes;
 mod plans;
 mod replacements;
@@ -31,6 +34,7 @@ pub use members::MAX_REVOKED_MEMBERS;
 pub use plans::stop_reason_code;
 
 use proto::ids::{JobKey, Revision};
+use proto::time::Timestamp;
 
 use super::dedup::CachedResult;
 use super::{Applied, Changes, Command, Kind, Outcome, RecordError, State, codec};
@@ -51,6 +55,11 @@ impl State {
         self.apply_hashed(command, hash)
     }
 
+    /// Applies an internal command at the state time `now`, for predictions on a copy of the state.
+    pub fn apply_at(&mut self, now: Timestamp, kind: Kind) -> Applied {
+        self.apply(Command::internal(now.shifted(self.clock_offset_ms.saturating_neg()), kind))
+    }
+
     /// Decodes a log entry and applies it like [`State::apply`].
     ///
     /// # Errors
@@ -64,7 +73,7 @@ impl State {
     fn apply_hashed(&mut self, command: Command, hash: u64) -> Applied {
         let mut changes = Changes::default();
         self.revision = self.revision.next();
-        self.now = self.now.max(command.now);
+        self.now = self.now.max(command.now.shifted(self.clock_offset_ms));
         self.dedup.expire(self.now, DEDUP_MIN_ENTRIES);
         self.staging.take_if(|staging| staging.is_abandoned(self.now));
         if let Some(outcome) = self.dedup.lookup(command.request, hash) {
@@ -82,6 +91,8 @@ impl State {
             Kind::EstablishLeadership { server, boot_nonce, cluster_epoch } => {
                 self.establish_leadership(server, boot_nonce, cluster_epoch, changes)
             }
+            Kind::StepClock { to } => self.step_clock(to, changes),
+            Kind::Tick => Outcome::Done,
             Kind::PutJob { mut job, expected, message } => {
                 // Another command may have updated the digests since this one was proposed.
                 images::carry_over(self.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
@@ -111,6 +122,8 @@ impl State {
             }
             Kind::DrainNode { node, step } => self.drain_node(node, step, &command.actor, changes),
             Kind::PurgeNode { node } => self.purge_node(node, &command.actor, changes),
+            Kind::StopUnknown { node } => self.stop_unknown(node, &command.actor, changes),
+            Kind::ReportDuplicate { node, message } => self.report_duplicate(node, message, changes),
             Kind::ApplyPlan(plan) => self.apply_plan(plan, changes),
             Kind::RegisterNode { identity, reported, seen } => {
                 self.register_node(identity, reported, seen, changes)
@@ -133,6 +146,7 @@ impl State {
             Kind::ResumeRescheduling => self.resume_rescheduling(&command.actor, changes),
             Kind::PutOperatorToken(token) => self.put_operator_token(token),
             Kind::RestoreChunk { upload, offset, data } => self.stage(upload, offset, data),
+            Kind::Recover { cluster_epoch, survivor } => self.recover(cluster_epoch, &survivor, changes),
             Kind::Restore { upload, bytes, cluster_epoch, force } => {
                 self.restore(upload, bytes, cluster_epoch, force, &command.actor, changes)
             }

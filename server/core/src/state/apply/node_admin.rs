@@ -3,10 +3,11 @@
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
 use proto::model::{Eligibility, EventKind, Liveness, Subject};
+use proto::time::Timestamp;
 
 use crate::fence::fence_wait;
 use crate::state::events::EventDraft;
-use crate::state::{Changes, GroupState, Outcome, Rejection, State};
+use crate::state::{Changes, GroupState, NodeRecord, Outcome, Rejection, State};
 
 impl State {
     /// Cordons or uncordons a node. Setting the current value changes nothing.
@@ -49,23 +50,37 @@ impl State {
     /// node and its allocations are unknown to the servers.
     pub(super) fn purge_node(&mut self, id: NodeId, actor: &str, changes: &mut Changes) -> Outcome {
         let Some(node) = self.nodes.get(&id).cloned() else { return Outcome::Rejected(node_not_found(id)) };
+        if let Some(rejection) = self.reject_purge(&node, self.now) {
+            return Outcome::Rejected(rejection);
+        }
+        self.remove_node(id, changes);
+        let name = &node.identity.name;
+        let text = format!("node {name} ({id}) was purged by {actor}");
+        self.record(changes, EventDraft::info(EventKind::NodePurged, Subject::default(), text));
+        self.node_written(true)
+    }
+
+    /// Returns the reason why a node cannot be purged now, if there is one.
+    pub(super) fn reject_purge(&self, node: &NodeRecord, now: Timestamp) -> Option<Rejection> {
         let name = &node.identity.name;
         if node.liveness == Liveness::Up {
             let message = format!("node {name} is up: only a node that is down can be purged");
             let hint = "stop its agent first; the node is marked down when its lease expires";
-            return Outcome::Rejected(Rejection::new(ErrorKind::Refused, message).hint(hint));
+            return Some(Rejection::new(ErrorKind::Refused, message).hint(hint));
         }
         let allocs: Vec<AllocId> = node.allocs.iter().copied().collect();
         let fenced = allocs.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| !alloc.is_terminal());
         let expires_at = fenced.filter_map(|alloc| Some(alloc.lost_at?.plus(fence_wait(alloc.fence?)))).max();
-        if let Some(expires_at) = expires_at.filter(|expires_at| *expires_at > self.now) {
+        if let Some(expires_at) = expires_at.filter(|expires_at| *expires_at > now) {
             let message = format!("fenced allocations on node {name} may keep running until {expires_at}");
             let hint = "try again after that time; purging the node earlier could run them twice";
-            return Outcome::Rejected(Rejection::new(ErrorKind::Refused, message).hint(hint));
+            return Some(Rejection::new(ErrorKind::Refused, message).hint(hint));
         }
-        if let Some(rejection) = self.reject_if_volumes_bound(id, name) {
-            return Outcome::Rejected(rejection);
-        }
+        self.reject_if_volumes_bound(node.identity.id, name)
+    }
+
+    pub(super) fn remove_node(&mut self, id: NodeId, changes: &mut Changes) {
+        let allocs = self.nodes.get(&id).map(|node| node.allocs.clone()).unwrap_or_default();
         for alloc in allocs {
             self.remove_purged_node_alloc(alloc, changes);
         }
@@ -76,15 +91,11 @@ impl State {
             self.remove_node_from_job(&key, id);
             self.release_bindings_on(&key, id);
         }
-        let text = format!("node {name} ({id}) was purged by {actor}");
-        self.record(changes, EventDraft::info(EventKind::NodePurged, Subject::default(), text));
-        self.node_written(true)
     }
 
     fn remove_node_from_job(&mut self, key: &JobKey, id: NodeId) {
         let refers_to_node = |record: &crate::state::JobRecord| {
-            let mentions_node =
-                |group: &GroupState| group.avoid.contains(&id) || group.node_slots.slot_of(id).is_some();
+            let mentions_node = |group: &GroupState| group.node_slots.slot_of(id).is_some();
             record.groups.values().any(|group| mentions_node(group))
         };
         if !self.jobs.get(key).is_some_and(|record| refers_to_node(record)) {

@@ -11,10 +11,7 @@ use proto::model::{
 
 use super::plans::subject_of;
 use crate::state::events::EventDraft;
-use crate::state::{
-    Alloc, Changes, DYNAMIC_PORT_FIRST, JobRecord, LivenessChange, NodeRecord, Outcome, Rejection, Role,
-    State,
-};
+use crate::state::{Changes, LivenessChange, NodeRecord, Outcome, Rejection, Role, State};
 
 /// An allocation that an agent reports when it registers.
 type ReportedAlloc = (ClusterEpoch, AllocStatus, Resources);
@@ -35,23 +32,34 @@ impl State {
         {
             return Outcome::Rejected(rejection);
         }
-        let id = identity.id;
+        let (id, name) = (identity.id, identity.name.clone());
+        let inherited = self.inherit_fenced(&identity, changes);
         let generation = self.open_session(identity, changes);
-        let mut known_ids = Vec::new();
+        self.take_over_name(id, &name, changes);
+        inherited.iter().for_each(|alloc| self.acquire_resources(*alloc));
+        let (mut known_ids, mut unknown_ids) = (inherited.clone(), Vec::new());
         for (cluster_epoch, status, resources) in reported {
+            if inherited.contains(&status.id) {
+                continue;
+            }
             let ours = self.accepts_cluster_epoch(cluster_epoch)
                 && self.allocs.get(status.id).is_some_and(|alloc| alloc.node == id);
             if ours {
                 known_ids.push(status.id);
-                self.reconcile_reported(status.id, changes);
+                self.reconcile_reported(&status, changes);
                 self.observe(id, generation, status, changes);
             } else if !status.state.is_terminal() {
-                self.add_orphan(id, status.id, resources, changes);
+                let is_removed = self.has_removed(cluster_epoch, status.id);
+                unknown_ids.extend(Some(status.id).filter(|_| !is_removed));
+                self.add_orphan(id, &status, resources, is_removed, changes);
             }
         }
+        self.report_unknown(id, unknown_ids, changes);
         self.reconcile_missing(id, &known_ids, changes);
         if let Some(mut record) = self.nodes.get_mut(&id) {
             (record.usage_at_register, record.registered) = (record.used, self.revision);
+            let NodeRecord { orphans, orphans_to_stop, .. } = &mut *record;
+            orphans_to_stop.retain(|id| orphans.contains_key(id));
         }
         self.sync_shutdown_drain(id, changes);
         changes.nodes.node(id);
@@ -80,7 +88,7 @@ impl State {
         let record = self.nodes.get(&identity.id);
         if record.is_some_and(|record| record.identity.machine_id != identity.machine_id) {
             let message = format!(
-                "node id {} belongs to another host: is this a cloned VM? Stop the agent, delete `node_id` in its data directory and start it again",
+                "node id {} belongs to another host: is this a cloned VM? Delete `node_id` in its data directory and restart the agent",
                 identity.id
             );
             return Some(Rejection::new(ErrorKind::Conflict, message));
@@ -125,69 +133,29 @@ impl State {
         before.map_or(Generation(1), |(_, generation)| generation.next())
     }
 
-    /// Handles an allocation that the agent still has. It holds resources again, and a lost allocation is
-    /// reinstated unless it was replaced.
-    fn reconcile_reported(&mut self, id: AllocId, changes: &mut Changes) {
-        let Some(alloc) = self.allocs.get(id).cloned() else { return };
-        if alloc.is_terminal() {
-            return;
-        }
-        self.acquire_resources(id);
-        if !alloc.lost {
-            return;
-        }
-        let replaced = !alloc.is_occupant() || self.is_replaced(&alloc);
-        let at = self.current_revision();
-        let Some(found) = self.allocs.get_mut(id) else { return };
-        found.modified = at;
-        changes.jobs.insert(alloc.job.as_ref().clone());
-        if replaced {
-            if found.desired == Desired::Run {
-                found.desired = Desired::Stop(StopReason::NodeLost);
-            }
-            return;
-        }
-        (found.lost, found.lost_at) = (false, None);
-        self.record_setback(&alloc.job);
-        self.sync_slot(id);
-        let text = format!("{} was found running when its node came back", alloc.name());
-        self.record(changes, EventDraft::info(EventKind::AllocFound, subject_of(&alloc), text));
-    }
-
-    fn is_replaced(&self, lost: &crate::state::Alloc) -> bool {
-        let Some(record) = self.jobs.get(lost.job.as_ref()) else { return true };
-        let done = record.group(&lost.group).is_some_and(|group| group.done.contains(&lost.index));
-        // A newer lost allocation may still be running under its fence.
-        let newer = record.lost_of(&lost.group, lost.index).filter(|other| *other > lost.id);
-        let is_fenced = |id| self.allocs.get(id).is_some_and(|other| other.fence.is_some());
-        // The slot's volumes have since been bound to another node.
-        let has_moved =
-            record.bound_node(&lost.group, lost.index).is_some_and(|bound_node| bound_node != lost.node);
-        done || has_moved
-            || newer.is_some_and(is_fenced)
-            || self.has_fenced_successor(record, lost)
-            || record.filled.get(&lost.group).is_some_and(|slots| slots.contains_key(&lost.index))
-    }
-
-    /// Returns whether a newer fenced allocation has occupied the slot and terminated. That allocation had
-    /// the higher fencing token.
-    fn has_fenced_successor(&self, record: &JobRecord, lost: &Alloc) -> bool {
-        let is_successor = |id: &AllocId| {
-            let successor = self.allocs.get(*id).filter(|it| it.fence.is_some() && it.is_occupant());
-            successor
-                .is_some_and(|successor| (&successor.group, successor.index) == (&lost.group, lost.index))
-        };
-        lost.fence.is_some()
-            && record.terminal.range(lost.id..).skip_while(|id| **id == lost.id).any(is_successor)
-    }
-
-    fn add_orphan(&mut self, node: NodeId, id: AllocId, resources: Resources, changes: &mut Changes) {
+    fn add_orphan(
+        &mut self,
+        node: NodeId,
+        status: &AllocStatus,
+        resources: Resources,
+        is_removed: bool,
+        changes: &mut Changes,
+    ) {
+        let id = status.id;
         if let Some(mut record) = self.nodes.get_mut(&node) {
             // An id that is reported twice, for example from two clusters, is counted once.
             let before = record.orphans.insert(id, resources).unwrap_or_default();
             record.used = record.used.minus(before).unwrap_or_default().plus(resources);
         }
-        let text = format!("the agent reported allocation {id}, which is unknown to the servers");
+        let running = status.tasks.iter().filter(|task| task.pid != 0);
+        let tasks: String = running.map(|task| format!(" (task {}, pid {})", task.name, task.pid)).collect();
+        let fate = if is_removed {
+            "was removed in the meantime and is being stopped"
+        } else {
+            "is unknown to the servers"
+        };
+        let text =
+            format!("node {} reported allocation {id}{tasks}, which {fate}", self.node_display_name(node));
         let subject = Subject { alloc: Some(id), ..Subject::node(node) };
         self.record(
             changes,
@@ -276,7 +244,7 @@ impl State {
         self.mark_system_jobs(changes);
     }
 
-    fn lose_alloc(&mut self, id: AllocId, node_name: &str, changes: &mut Changes) {
+    pub(super) fn lose_alloc(&mut self, id: AllocId, node_name: &str, changes: &mut Changes) {
         let now = self.now;
         let Some(before) = self.allocs.get(id).filter(|alloc| !alloc.is_terminal()).cloned() else { return };
         self.release_resources(id, changes);
@@ -317,9 +285,10 @@ fn new_node(identity: NodeIdentity, now: proto::time::Timestamp) -> NodeRecord {
         alloc_count: 0,
         used: Resources::default(),
         ports: Default::default(),
-        port_cursor: DYNAMIC_PORT_FIRST,
         allocs: Default::default(),
         orphans: Default::default(),
+        orphans_to_stop: Vec::new(),
+        inherited: Vec::new(),
         usage_at_register: Resources::default(),
         registered: Revision(0),
         drain: None,

@@ -9,7 +9,7 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::AllocId;
 use proto::model::{AllocState, Desired, EventKind, Order, Severity, StopReason, Subject, SubjectJob};
 
-use super::capacity::{Footprint, add_usage, pick_ports};
+use super::capacity::{Footprint, add_usage};
 use crate::state::events::EventDraft;
 use crate::state::{
     Alloc, Cause, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate,
@@ -75,7 +75,7 @@ impl State {
         if node.generation != run.generation {
             return Err("generation changed");
         }
-        if !node.is_schedulable() {
+        if !node.is_schedulable() || node.start_blocker(group).is_some() {
             return Err("node is not schedulable");
         }
         let slots = run.first_index..run.first_index.saturating_add(run.count);
@@ -154,18 +154,16 @@ impl State {
         item: &PlanItem,
         version: &VersionRecord,
         run: &PlanRun,
-        (index, footprint): (u32, &Footprint<'_>),
+        (index, footprint): (u32, &Footprint),
         changes: &mut Changes,
     ) {
         let Some(group) = version.job.groups.get(&item.group) else { return };
         let Some(mut node) = self.nodes.get_mut(&run.node) else { return };
-        // `exhausted_resource` has checked the ports, so this cannot fail.
-        let Some(ports) = pick_ports(&mut node, &footprint.ports) else { return };
         let id = AllocId(self.next_id);
         self.next_id += 1;
         node.allocs.insert(id);
         let (resources, fence) = (footprint.resources, group.fence(self.settings.node_timeout));
-        add_usage(&mut node, resources, &ports);
+        add_usage(&mut node, resources, &footprint.ports);
         let identity = node.identity.clone();
         drop(node);
         let (previous, replacements) = self.begin_slot(&item.job, &item.group, index);
@@ -197,8 +195,7 @@ impl State {
             awaited_since: now,
             holds_resources: true,
             resources,
-            // The default `Arc` is shared, which avoids a heap allocation when there are no ports.
-            ports: if ports.is_empty() { Arc::default() } else { ports.into() },
+            ports: footprint.ports.clone(),
             reason: PlaceReason {
                 anti_affinity: run.reason.anti_affinity.saturating_add(index - run.first_index),
                 ..run.reason
@@ -324,6 +321,7 @@ pub const fn stop_reason_code(reason: StopReason) -> &'static str {
         StopReason::ScaledDown => "scaled_down",
         StopReason::Replaced => "replaced",
         StopReason::NodeLost => "node_lost",
+        StopReason::OriginalReturned => "original_returned",
         StopReason::Restarted => "restarted",
         StopReason::NodeUnsuitable => "node_unsuitable",
         StopReason::Preempted => "preempted",
@@ -339,8 +337,9 @@ const fn stop_reason_text(reason: StopReason) -> &'static str {
         StopReason::ScaledDown => "the group was scaled down",
         StopReason::Replaced => "replaced by a newer version",
         StopReason::NodeLost => "replaced while its node was lost",
+        StopReason::OriginalReturned => "the lost allocation that it replaced is back",
         StopReason::Restarted => "restart requested by a user",
-        StopReason::NodeUnsuitable => "its node no longer meets the constraints",
+        StopReason::NodeUnsuitable => "its node no longer meets the constraints or cannot start it",
         StopReason::Preempted => "preempted by a higher-priority job",
         StopReason::Drained => "its node is draining",
         StopReason::Abandoned => "it failed or is no longer needed as a replacement",

@@ -10,7 +10,7 @@ use crate::state::events::EventDraft;
 use crate::state::{Alloc, Changes, GroupState, Outcome, PlanStop, Rejection, Restarting, State};
 
 impl State {
-    /// Restarts an allocation. An active allocation is asked to stop. For a terminal one the slot is
+    /// Restarts an allocation. An active allocation is asked to stop, and a lost one is given up. For a terminal one the slot is
     /// reopened, even if it completed or exhausted its attempts. A restart that is already in progress
     /// changes nothing.
     pub(super) fn restart_alloc(&mut self, id: AllocId, actor: &str, changes: &mut Changes) -> Outcome {
@@ -26,7 +26,7 @@ impl State {
             self.request_stop(&PlanStop { alloc: id, reason }, changes);
             true
         } else {
-            self.reopen_slot(&alloc, actor, changes)
+            self.stop_awaiting(&alloc, changes) || self.reopen_slot(&alloc, actor, changes)
         };
         match self.job_written(&alloc.job, changed) {
             Outcome::Written { version, revision, .. } => Outcome::Written { changed, version, revision },
@@ -105,13 +105,11 @@ impl State {
     }
 }
 
-/// Clears a slot's completed or failed state. A manual restart also removes the slot's node from the nodes to
-/// avoid.
+/// Clears a slot's completed or failed state. Returns whether there was one.
 fn free_slot(state: &mut GroupState, alloc: &Alloc) -> bool {
     let failed = state.failed.remove(&alloc.index).is_some();
     let done = state.done.remove(&alloc.index).is_some();
     if failed || done {
-        state.avoid.remove(&alloc.node);
         state.restarts.insert(alloc.index, Restarting { last: alloc.id, node: alloc.node });
     }
     failed || done

@@ -1,4 +1,4 @@
-//! Replaces the state with a backup.
+//! Replaces the state with a backup, or continues it after the loss of the quorum.
 //!
 //! Ids stay unique across a restore: the state gets a new cluster epoch, and its revision and allocation ids
 //! exceed those of both the backup and the replaced state. Every node must register again. The restore also
@@ -56,14 +56,36 @@ impl State {
         };
         let meta = backup.meta;
         let after = self.restored_from(backup.state, cluster_epoch);
-        *self = after;
-        changes.jobs.extend(self.jobs.iter().map(|(key, _)| key.clone()));
-        self.nodes.iter().for_each(|(id, _)| changes.nodes.node(*id));
-        changes.freed_nodes.extend(self.nodes.iter().map(|(id, _)| *id));
         let message = format!(
             "{actor} restored the snapshot of {}: {} jobs, {} allocations",
             meta.taken_at, meta.jobs, meta.allocs
         );
+        self.replace_with(after, message, changes)
+    }
+
+    /// Restores the state from itself, because the lost servers may have had a newer state that agents have
+    /// seen. The cluster id changes too, so that the lost servers cannot take part in Raft if they return.
+    pub(super) fn recover(
+        &mut self,
+        cluster_epoch: ClusterEpoch,
+        survivor: &str,
+        changes: &mut Changes,
+    ) -> Outcome {
+        let mut from = self.clone();
+        // Fence tokens are revisions, and must exceed those that the lost servers have issued.
+        from.revision = Revision(from.revision.0 + ID_GAP);
+        let mut after = self.restored_from(from, cluster_epoch);
+        after.stable_id = Some(cluster_epoch);
+        let message =
+            format!("the cluster was recovered from server {survivor} after the loss of its quorum");
+        self.replace_with(after, message, changes)
+    }
+
+    fn replace_with(&mut self, after: Self, message: String, changes: &mut Changes) -> Outcome {
+        *self = after;
+        changes.jobs.extend(self.jobs.iter().map(|(key, _)| key.clone()));
+        self.nodes.iter().for_each(|(id, _)| changes.nodes.node(*id));
+        changes.freed_nodes.extend(self.nodes.iter().map(|(id, _)| *id));
         let draft = EventDraft::info(EventKind::StateRestored, Subject::default(), message);
         self.record(changes, draft.severity(Severity::Warning));
         Outcome::Written { changed: true, version: JobVersion(0), revision: self.current_revision() }
@@ -141,14 +163,19 @@ impl State {
         (state.authority, state.revoked) = (self.authority.clone(), self.revoked.clone());
         // Keep the current token, so that the operator who restores is not locked out.
         state.operator_token = self.operator_token.clone();
+        let next_id = state.next_id;
         state.next_id = state.next_id.max(self.next_id) + ID_GAP + (cluster_epoch.0 & 0xffff_ffff);
-        state.now = state.now.max(self.now);
+        if state.now > self.now {
+            // The backup was taken while a clock was ahead.
+            state.move_time_to(self.now);
+        }
+        (state.now, state.clock_offset_ms) = (self.now, self.clock_offset_ms);
         state.cluster_version = state.cluster_version.max(self.cluster_version);
         state.revision = revision;
         (state.leader_epoch, state.last_plan_seq, state.staging) = (None, 0, None);
         // A pause in the backup refers to node losses at the time of the backup.
         state.reschedule_pause = None;
-        state.restored = Some(RestorePoint { at: state.now, revision });
+        state.restored = Some(RestorePoint { at: state.now, next_id, revision });
         state.dedup.expire(state.now, 0);
         self.close_sessions(&mut state, revision);
         state

@@ -1,4 +1,4 @@
-//! Records slot failures: the reschedule time, the number of attempts and the nodes to avoid.
+//! Records slot failures: the reschedule time and the number of attempts.
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{AllocState, ExitReason, OnExhausted};
@@ -51,8 +51,7 @@ impl State {
         let now = self.now;
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
         let version = record.current().clone();
-        let is_current = version.is_run_by(alloc);
-        if record.stopped || alloc.lost || !(is_current || record.matches_slot(alloc)) {
+        if record.stopped || alloc.lost || !(version.is_run_by(alloc) || record.matches_slot(alloc)) {
             return;
         }
         let Some(group) = version.job.groups.get(alloc.group.as_ref()) else { return };
@@ -67,13 +66,9 @@ impl State {
             // immediately.
             AllocState::Failed if is_fenced_off(alloc) => {}
             AllocState::Failed => {
-                let is_permanent = is_permanent_start_failure(alloc);
-                if is_permanent && is_current {
-                    state.avoid.insert(alloc.node);
-                }
                 let ran = alloc.running_since.map_or(Default::default(), |since: Timestamp| now.since(since));
                 let replacements = if ran > group.reschedule.max_delay { 0 } else { alloc.replacements };
-                let reschedules = is_permanent || group.restart.on_exhausted == OnExhausted::Move;
+                let reschedules = group.restart.on_exhausted == OnExhausted::Move;
                 let has_attempts_left =
                     group.reschedule.attempts.is_none_or(|attempts| replacements < attempts);
                 let due = (reschedules && has_attempts_left)
@@ -86,18 +81,17 @@ impl State {
     }
 }
 
-/// Transient start errors: EAGAIN, ENOMEM, EBUSY, ENFILE, EMFILE, ETXTBSY, ENOSPC, EIO, EINTR, EDQUOT.
-const TRANSIENT_ERRNOS: [i32; 10] = [11, 12, 16, 23, 24, 26, 28, 5, 4, 122];
-
 /// Returns whether the allocation was stopped because its node could not reach the servers in time.
-fn is_fenced_off(alloc: &Alloc) -> bool {
+pub(super) fn is_fenced_off(alloc: &Alloc) -> bool {
     failed_task(alloc).is_some_and(|(_, exit)| exit.reason == ExitReason::Lease)
 }
 
-/// Returns whether a task failed to start with a permanent error.
-fn is_permanent_start_failure(alloc: &Alloc) -> bool {
-    failed_task(alloc).is_some_and(|(_, exit)| match exit.reason {
-        ExitReason::StartFailed { errno, job_fault, .. } => job_fault && !TRANSIENT_ERRNOS.contains(&errno),
-        _ => false,
-    })
+impl Alloc {
+    /// Returns whether the allocation failed because one of its tasks could not be started.
+    #[must_use]
+    pub fn failed_to_start(&self) -> bool {
+        self.state == AllocState::Failed
+            && failed_task(self)
+                .is_some_and(|(_, exit)| matches!(exit.reason, ExitReason::StartFailed { .. }))
+    }
 }

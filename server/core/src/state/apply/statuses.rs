@@ -12,6 +12,7 @@ use proto::model::{
 };
 use proto::time::Timestamp;
 
+use super::clock::keep_known_times;
 use super::plans::subject_of;
 use crate::duration::approx_duration;
 use crate::state::MIN_HEALTHY_TIME;
@@ -55,11 +56,16 @@ impl State {
             changes.nodes.alloc(node, id);
             return;
         }
-        if stamp <= before.reported || !before.state.can_transition_to(status.state) {
+        if self.is_inherited(&before)
+            || stamp <= before.reported
+            || !before.state.can_transition_to(status.state)
+        {
             return;
         }
+        self.observe_ports(&before, std::mem::take(&mut status.ports), changes);
         for task in &mut status.tasks {
             task.health = merge_check_result(&before, task);
+            keep_known_times(&before, task);
         }
         let now = self.now;
         let Some(alloc) = self.allocs.get_mut(id) else { return };
@@ -114,6 +120,12 @@ impl State {
             record.used = record.used.minus(resources).unwrap_or_default();
             changes.freed_nodes.insert(node);
         }
+        record.orphans_to_stop.retain(|id| *id != status.id);
+        let unknown = record.condition(crate::state::admission::UNKNOWN_ALLOCS).map(|it| it.allocs.clone());
+        drop(record);
+        if let Some(unknown) = unknown {
+            self.report_unknown(node, unknown, changes);
+        }
         changes.nodes.alloc(node, status.id);
     }
 
@@ -126,6 +138,7 @@ impl State {
         self.release_resources(after.id, changes);
         if after.is_occupant() {
             self.end_slot(&after);
+            self.fail_if_interrupted(before, &after, changes);
         }
         if let Some(alloc) = self.allocs.get_mut(after.id) {
             (alloc.ended_at, alloc.modified, alloc.healthy) = (Some(now), at, false);
@@ -296,8 +309,10 @@ pub(super) fn last_exit(alloc: &Alloc) -> Option<(&str, &TaskExit)> {
 /// Returns whether the allocation is running and each task is running, waiting or has exited successfully.
 fn all_tasks_running(alloc: &Alloc) -> bool {
     let fine = |task: &TaskStatus| match task.phase {
-        // Once all main tasks have started, the only waiting tasks are those that run after them.
-        TaskPhase::Running | TaskPhase::Waiting => true,
+        TaskPhase::Running => true,
+        // Once all main tasks have started, a task that has never run is one that runs after them. Any other
+        // waits for its turn after a reboot.
+        TaskPhase::Waiting => task.attempt == 0,
         TaskPhase::Ended => task.last_exit.as_ref().is_some_and(|exit| exit.reason.is_success()),
         _ => false,
     };

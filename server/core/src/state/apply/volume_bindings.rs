@@ -107,7 +107,7 @@ impl State {
     }
 
     /// Rejects purging a node that holds the volumes of a job.
-    pub(super) fn reject_if_volumes_bound(&self, node: NodeId, name: &str) -> Option<Rejection> {
+    pub(in crate::state) fn reject_if_volumes_bound(&self, node: NodeId, name: &str) -> Option<Rejection> {
         let is_bound = |record: &&JobRecord| {
             let here = |(group, index, bound_node): (&str, u32, NodeId)| {
                 bound_node == node && record.bound_node(group, index) == Some(node)

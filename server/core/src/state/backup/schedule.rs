@@ -74,7 +74,8 @@ impl Schedule {
         let mut own: Vec<(BackupName, &String)> =
             files.iter().filter_map(|file| parse_file_name(file).map(|parsed| (parsed, file))).collect();
         own.retain(|(parsed, _)| parsed.cluster_epoch == cluster_epoch);
-        own.sort();
+        // Backups that a wrong clock dated in the future go first. They would displace every new backup.
+        own.sort_by_key(|(parsed, _)| (parsed.taken_at <= now, *parsed));
         // A timestamp in the future comes from a wrong clock and must not delay the next backup.
         let last = own.iter().rev().map(|(parsed, _)| parsed.taken_at).find(|taken| *taken <= now);
         let wait = last.map_or(Duration::ZERO, |last| self.every.saturating_sub(now.since(last)));
@@ -155,6 +156,13 @@ mod tests {
             Duration::ZERO,
             "a backup dated in the future is ignored"
         );
+    }
+
+    #[test]
+    fn backups_dated_in_the_future_do_not_displace_a_new_one() {
+        let files = [600, 601, 1].map(|hours| file_name(&meta(5, hours)));
+        let actions = hourly(2).decide(&files, ClusterEpoch(5), Timestamp(BEGIN + HOUR));
+        assert_eq!((actions.remove.as_slice(), actions.wait), (&files[..1], Duration::from_millis(HOUR)));
     }
 
     #[test]

@@ -131,7 +131,6 @@ fn group_to_wire(group: &GroupState) -> v1::GroupRecord {
         done: group.done.iter().copied().collect(),
         failed: group.failed.iter().map(|(index, failed)| (*index, slot(failed))).collect(),
         node_slots: group.node_slots.iter().map(|(node, slot)| (node.0, slot)).collect(),
-        avoid: group.avoid.iter().map(|node| node.0).collect(),
         halts: group.halts.iter().map(to_msgpack).collect(),
         waiting_count: wait.map_or(0, |wait| wait.count),
         waiting_message: wait.map_or(String::new(), |wait| wait.message.clone()),
@@ -163,7 +162,6 @@ fn group_from_wire(group: v1::GroupRecord) -> Result<GroupState, BadMessage> {
             .map(|(index, restart_state)| (index, restart(restart_state)))
             .collect(),
         node_slots: group.node_slots.into_iter().map(|(node, slot)| (NodeId(node), slot)).collect(),
-        avoid: group.avoid.into_iter().map(NodeId).collect(),
         wait: Some(wait).filter(|wait| !wait.message.is_empty()),
     })
 }
@@ -177,7 +175,8 @@ pub(super) fn node_to_wire(node: &NodeRecord) -> v1::NodeRecord {
         cordoned: node.eligibility == Eligibility::Cordoned,
         since_ms: node.since.0,
         orphans: orphans.collect(),
-        port_cursor: u32::from(node.port_cursor),
+        orphans_to_stop: node.orphans_to_stop.iter().map(|id| id.0).collect(),
+        inherited: node.inherited.iter().map(|id| id.0).collect(),
         registered_ms: node.registered_at.0,
         registered: node.registered.0,
         drain: node.drain.as_ref().map(drain_to_wire),
@@ -201,9 +200,10 @@ pub(super) fn node_from_wire(node: v1::NodeRecord) -> Result<NodeRecord, BadMess
         used: orphans.values().fold(Default::default(), |sum: proto::model::Resources, part| sum.plus(*part)),
         alloc_count: 0,
         ports: Default::default(),
-        port_cursor: require(u16::try_from(node.port_cursor).ok(), "port_cursor")?,
         allocs: Default::default(),
         orphans,
+        orphans_to_stop: node.orphans_to_stop.into_iter().map(AllocId).collect(),
+        inherited: node.inherited.into_iter().map(AllocId).collect(),
         registered: Revision(node.registered),
         usage_at_register: node.usage_at_register.map(job::resources_from_wire).unwrap_or_default(),
         drain: node.drain.map(drain_from_wire),
@@ -243,8 +243,7 @@ fn drain_from_wire(drain: v1::DrainRecord) -> Drain {
 }
 
 pub(super) fn alloc_to_wire(alloc: &Alloc) -> v1::AllocRecord {
-    let observed =
-        AllocStatus { id: alloc.id, seq: alloc.reported.1, state: alloc.state, tasks: alloc.tasks.to_vec() };
+    let observed = AllocStatus::new(alloc.id, alloc.reported.1, alloc.state, alloc.tasks.to_vec());
     let reason = match alloc.desired {
         Desired::Run => None,
         Desired::Stop(reason) => Some(reason),
@@ -353,6 +352,7 @@ const fn deciding_score_to_wire(score: DecidingScore) -> v1::DecidingScore {
     match score {
         DecidingScore::Affinity => v1::DecidingScore::Affinity,
         DecidingScore::Spread => v1::DecidingScore::Spread,
+        DecidingScore::StartFailure => v1::DecidingScore::StartFailure,
         DecidingScore::Domain => v1::DecidingScore::Domain,
         DecidingScore::AntiAffinity => v1::DecidingScore::AntiAffinity,
         DecidingScore::BinPack => v1::DecidingScore::Fit,
@@ -366,6 +366,7 @@ fn runner_up_from_wire(node: u64, score: i32) -> Option<RunnerUp> {
     let score = match v1::DecidingScore::try_from(score) {
         Ok(v1::DecidingScore::Affinity) => DecidingScore::Affinity,
         Ok(v1::DecidingScore::Spread) => DecidingScore::Spread,
+        Ok(v1::DecidingScore::StartFailure) => DecidingScore::StartFailure,
         Ok(v1::DecidingScore::Domain) => DecidingScore::Domain,
         Ok(v1::DecidingScore::AntiAffinity) => DecidingScore::AntiAffinity,
         Ok(v1::DecidingScore::Fit) => DecidingScore::BinPack,

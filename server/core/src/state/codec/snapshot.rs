@@ -79,6 +79,10 @@ fn header(state: &State) -> v1::Header {
         revision: state.revision.0,
         next_id: state.next_id,
         now_ms: state.now.0,
+        clock_offset_ms: state.clock_offset_ms,
+        clock_jumped_ms: state.clock_jumped_at.0,
+        moved_back_after_ms: state.moved_back.after.0,
+        moved_back_by_ms: state.moved_back.by_ms,
         cluster_version: state.cluster_version,
         leader_epoch: state.leader_epoch.map_or(0, |leader_epoch| leader_epoch.epoch.0),
         last_plan_seq: state.last_plan_seq,
@@ -92,6 +96,7 @@ fn header(state: &State) -> v1::Header {
         raft_cluster_id: state.stable_id.map_or(0, |id| id.0),
         previous_epochs: state.ancestor_epochs.iter().map(|id| id.0).collect(),
         restored_ms: state.restored.map_or(0, |restored| restored.at.0),
+        restored_next_id: state.restored.map_or(0, |restored| restored.next_id),
         restored_revision: state.restored.map_or(0, |restored| restored.revision.0),
     }
 }
@@ -162,11 +167,16 @@ fn read_header(state: &mut State, header: v1::Header, supported: u32) -> Result<
     state.ancestor_epochs = header.previous_epochs.into_iter().map(ClusterEpoch).collect();
     state.restored = (header.restored_revision != 0).then_some(RestorePoint {
         at: Timestamp(header.restored_ms),
+        next_id: header.restored_next_id,
         revision: Revision(header.restored_revision),
     });
     state.revision = Revision(header.revision);
     state.next_id = header.next_id;
     state.now = Timestamp(header.now_ms);
+    state.clock_offset_ms = header.clock_offset_ms;
+    state.clock_jumped_at = Timestamp(header.clock_jumped_ms);
+    state.moved_back.after = Timestamp(header.moved_back_after_ms);
+    state.moved_back.by_ms = header.moved_back_by_ms;
     state.cluster_version = header.cluster_version;
     state.leader_epoch = (header.leader_epoch != 0).then_some(LeaderEpochRecord {
         epoch: Revision(header.leader_epoch),

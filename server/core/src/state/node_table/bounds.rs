@@ -45,7 +45,6 @@ impl Default for Bounds {
 struct Free {
     cpu_millis: u64,
     memory_bytes: u64,
-    dynamic_ports: u32,
     alloc_slots: u32,
 }
 
@@ -64,7 +63,6 @@ impl Free {
         Self {
             cpu_millis: row.cpu_millis.free,
             memory_bytes: row.memory_bytes.free,
-            dynamic_ports: row.dynamic_ports,
             alloc_slots: row.alloc_slots,
         }
     }
@@ -75,16 +73,12 @@ impl Free {
         Self {
             cpu_millis: pick(self.cpu_millis, other.cpu_millis),
             memory_bytes: pick(self.memory_bytes, other.memory_bytes),
-            dynamic_ports: small(self.dynamic_ports, other.dynamic_ports),
             alloc_slots: small(self.alloc_slots, other.alloc_slots),
         }
     }
 
     const fn is_enough(&self, need: ResourceRequest) -> bool {
-        self.alloc_slots > 0
-            && self.cpu_millis >= need.cpu_millis
-            && self.memory_bytes >= need.memory_bytes
-            && self.dynamic_ports >= need.dynamic_ports
+        self.alloc_slots > 0 && self.cpu_millis >= need.cpu_millis && self.memory_bytes >= need.memory_bytes
     }
 }
 

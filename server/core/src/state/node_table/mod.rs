@@ -53,8 +53,6 @@ pub struct ResourceRequest {
     /// Thousandths of a core.
     pub cpu_millis: u64,
     pub memory_bytes: u64,
-    /// The number of dynamic ports.
-    pub dynamic_ports: u32,
 }
 
 /// A schedulable node with enough free capacity.

@@ -18,8 +18,6 @@ pub struct Row {
     pub alloc_slots: u32,
     pub cpu_millis: Amount,
     pub memory_bytes: Amount,
-    /// The number of free dynamic ports.
-    pub dynamic_ports: u32,
 }
 
 /// The total and free amount of one resource.
@@ -48,7 +46,6 @@ impl Row {
             && self.alloc_slots > 0
             && self.cpu_millis.free >= need.cpu_millis
             && self.memory_bytes.free >= need.memory_bytes
-            && self.dynamic_ports >= need.dynamic_ports
     }
 
     /// Subtracts one allocation from the free capacity, saturating at zero.
@@ -56,7 +53,6 @@ impl Row {
         self.alloc_slots = self.alloc_slots.saturating_sub(1);
         self.cpu_millis.free = self.cpu_millis.free.saturating_sub(need.cpu_millis);
         self.memory_bytes.free = self.memory_bytes.free.saturating_sub(need.memory_bytes);
-        self.dynamic_ports = self.dynamic_ports.saturating_sub(need.dynamic_ports);
     }
 }
 
@@ -96,7 +92,6 @@ pub struct Page {
     /// A bitmask of the rows whose node is schedulable.
     schedulable: u64,
     alloc_slots: [u32; PAGE_ROWS],
-    dynamic_ports: [u32; PAGE_ROWS],
     class: [Class; PAGE_ROWS],
     cpu: Column,
     memory: Column,
@@ -135,7 +130,6 @@ impl Default for Page {
             occupied: 0,
             schedulable: 0,
             alloc_slots: [0; PAGE_ROWS],
-            dynamic_ports: [0; PAGE_ROWS],
             class: [Class::default(); PAGE_ROWS],
             cpu,
             memory,
@@ -150,8 +144,7 @@ impl Page {
         for offset in 0..PAGE_ROWS {
             let has_capacity = self.cpu.free[offset] >= need.cpu_millis
                 && self.memory.free[offset] >= need.memory_bytes
-                && self.alloc_slots[offset] > 0
-                && self.dynamic_ports[offset] >= need.dynamic_ports;
+                && self.alloc_slots[offset] > 0;
             fits |= u64::from(has_capacity) << offset;
         }
         fits & self.schedulable
@@ -208,7 +201,6 @@ impl Page {
             node: self.node[offset],
             schedulable: self.schedulable & (1 << offset) != 0,
             alloc_slots: self.alloc_slots[offset],
-            dynamic_ports: self.dynamic_ports[offset],
             cpu_millis: self.cpu.get(offset),
             memory_bytes: self.memory.get(offset),
         }
@@ -219,7 +211,6 @@ impl Page {
         self.occupied |= 1 << offset;
         self.schedulable = self.schedulable & !(1 << offset) | u64::from(row.schedulable) << offset;
         self.alloc_slots[offset] = row.alloc_slots;
-        self.dynamic_ports[offset] = row.dynamic_ports;
         self.cpu.set(offset, row.cpu_millis);
         self.memory.set(offset, row.memory_bytes);
     }

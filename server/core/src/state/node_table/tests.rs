@@ -10,11 +10,10 @@ fn row(node: u64, cpu: u64, memory: u64) -> Row {
         alloc_slots: 2,
         cpu_millis: Amount { total: 4000, free: cpu },
         memory_bytes: Amount { total: 8 << 30, free: memory },
-        dynamic_ports: 3,
     }
 }
 
-const NEED: ResourceRequest = ResourceRequest { cpu_millis: 1000, memory_bytes: 1 << 30, dynamic_ports: 1 };
+const NEED: ResourceRequest = ResourceRequest { cpu_millis: 1000, memory_bytes: 1 << 30 };
 
 fn fitting(table: &NodeTable) -> Vec<u64> {
     let mut nodes: Vec<u64> = table.fitting(NEED).map(|(_, row)| row.node.0).collect();
@@ -31,7 +30,6 @@ fn node_fits_only_if_schedulable_with_enough_capacity() {
         (3, row(3, 1000, (1 << 30) - 1)),
         (4, Row { schedulable: false, ..row(4, 4000, 8 << 30) }),
         (5, Row { alloc_slots: 0, ..row(5, 4000, 8 << 30) }),
-        (6, Row { dynamic_ports: 0, ..row(6, 4000, 8 << 30) }),
     ] {
         table.put(NodeId(node), lacking, Class::default());
     }

@@ -42,6 +42,7 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
         if health_info.message.is_empty() { String::new() } else { format!(": {}", health_info.message) };
     let mut present = vec![version(record)];
     present.extend(rollout::failure(state, record, now));
+    present.extend(super::conditions::of_job(state, record));
     present.extend(record.groups.iter().filter_map(|(group, group_state)| {
         let wait = group_state.wait.as_ref()?;
         let unplaced = RescheduleInfo::new(state, record, group)?.waiting()?;
@@ -90,6 +91,9 @@ pub fn of_alloc(state: &State, alloc: &Alloc) -> Explanation {
     present.extend(replaced(state, alloc));
     present.extend(status_lines(state, alloc));
     present.extend(drained(state, alloc));
+    if let Some(record) = state.jobs.get(&alloc.job) {
+        present.extend(super::conditions::of_allocs(state, record, std::iter::once(alloc)));
+    }
     let next = next_of_alloc(state, alloc);
     let past = past(state, None, state.events_of_job(&alloc.job), |event| {
         event.subject.alloc == Some(alloc.id) && event.kind != EventKind::AllocPlaced
@@ -345,7 +349,10 @@ fn of_task(name: &str, task: &TaskStatus) -> Option<ExplanationLine> {
     let tail = end.map(|end| end.tail.clone()).unwrap_or_default();
     let attempt = attempt_label(task);
     let text = match task.phase {
-        TaskPhase::Waiting => return None,
+        TaskPhase::Waiting if task.attempt == 0 => return None,
+        TaskPhase::Waiting => {
+            format!("task {} of {name} is waiting for earlier tasks after a reboot", task.name)
+        }
         TaskPhase::Running if end.is_none() => return None,
         TaskPhase::Running => {
             format!("task {} of {name} is running {attempt}{last}", task.name)

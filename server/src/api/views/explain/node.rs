@@ -45,7 +45,7 @@ pub fn of_node(state: &State, record: &NodeRecord, now: Timestamp) -> Explanatio
     present.extend(down.map(|one| {
         ExplanationLine::new(
             Some(one.since),
-            format!("{} {} is down: {}", one.kind.as_str(), one.name, one.message),
+            format!("{} {} is down: {}", one.kind.as_str(), one.name, one.reason()),
         )
     }));
     let next = match record.liveness {
@@ -89,6 +89,12 @@ fn eligibility_text(record: &NodeRecord) -> String {
         }
         _ if record.eligibility == Eligibility::Cordoned => {
             "it is cordoned: it keeps its allocations but accepts no new ones".to_owned()
+        }
+        _ if record.monitored.iter().any(|condition| condition.blocks.is_some()) => {
+            format!(
+                "its agent at {} is responding, but a problem prevents tasks from starting",
+                identity.address
+            )
         }
         _ => format!("its agent at {} is responding, and the node accepts new allocations", identity.address),
     }

@@ -1,6 +1,6 @@
 //! Explains deployments, and the allocations that share a slot during a rollout.
 
-use proto::model::{Desired, Event, StopReason};
+use proto::model::{Desired, Event, EventKind, Severity, StopReason};
 use proto::time::Timestamp;
 use proto::view::ExplanationLine;
 use server_core::format::node_name;
@@ -32,12 +32,19 @@ pub(super) fn label(state: &State, alloc: &Alloc) -> String {
     }
 }
 
-/// Returns a suffix that names the version behind an event's output, unless that is the current version.
+/// Returns a suffix that names the version behind a failure or its output, unless that is the current version.
 pub(super) fn output_version(state: &State, record: &JobRecord, event: &Event) -> Option<String> {
     let current = record.current();
-    let id = event.subject.alloc.filter(|_| !event.tail.is_empty())?;
-    match state.allocs.get(id) {
-        Some(alloc) => (alloc.version != current.version).then(|| format!(" (v{})", alloc.version)),
+    let is_crash = event.kind == EventKind::TaskExited && event.severity > Severity::Info;
+    let id = event.subject.alloc.filter(|_| is_crash || !event.tail.is_empty())?;
+    // An in-place update raises the version of an allocation, so look for the version at the time of the event.
+    let version = state.allocs.get(id).and_then(|alloc| {
+        let mut earlier = record.versions.iter().rev().filter(|it| it.revision <= event.revision);
+        let at_event = earlier.find(|it| it.version <= alloc.version && it.is_run_by(alloc));
+        at_event.map(|it| it.version).or((alloc.version == alloc.spec_version).then_some(alloc.version))
+    });
+    match version {
+        Some(version) => (version != current.version).then(|| format!(" (v{version})")),
         None => (event.revision < current.revision).then(|| format!(" (before v{})", current.version)),
     }
 }

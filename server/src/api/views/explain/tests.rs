@@ -148,7 +148,9 @@ fn exhausted_allocation_suggests_restart_command() {
 #[test]
 fn start_failure_on_only_node_shows_no_retry() {
     let mut world = World::new(1);
-    world.put(&job("web", 1));
+    let mut spec = job("web", 1);
+    spec.groups.values_mut().for_each(|group| group.reschedule.attempts = Some(0));
+    world.put(&spec);
     let id = world.place("web", 0, 1);
     let reason = ExitReason::StartFailed {
         job_fault: true,
@@ -159,8 +161,7 @@ fn start_failure_on_only_node_shows_no_retry() {
     let last_exit = Some(task_exit(reason, world.now, Duration::ZERO));
     world.report(id, AllocState::Failed, vec![TaskStatus { last_exit, ..failed(&world, TaskPhase::Ended) }]);
     world.advance(60);
-    world.wait("web", 1, "1 of 1 node cannot start it (could not start: no such file)");
-    let next = "next - web.0: will not be retried: n1 is excluded for this version, and there is no other node; fix the cause, then run `minijob restart web` or submit a corrected job file";
+    let next = "next - web.0: will not be retried: fix the cause, then run `minijob restart web.0`";
     for explanation in [of_web(&world), of_one(&world, id)] {
         assert!(text(&explanation).ends_with(next), "{}", text(&explanation));
         assert_eq!(explanation.next.len(), 1, "{}", text(&explanation));
@@ -268,4 +269,19 @@ fn explanation_of_large_job_is_bounded() {
         explanation.present.last().map(|one| one.text.as_str()),
         Some("and 20 more; `minijob status web` lists them")
     );
+}
+
+#[test]
+fn old_crash_keeps_its_version_after_in_place_updates() {
+    let mut world = World::new(1);
+    world.put(&job("web", 1));
+    let id = world.place("web", 0, 1);
+    world.healthy(id);
+    let last_exit = Some(task_exit(ExitReason::Exit(7), world.now, Duration::from_secs(1)));
+    world.report(id, AllocState::Running, vec![TaskStatus { last_exit, ..running("web", world.now) }]);
+    world.put(&job("web", 2));
+    world.put(&job("web", 3));
+    world.state.allocs.get_mut(id).expect("the allocation").version = proto::ids::JobVersion(2);
+    let shown = text(&of_web(&world));
+    assert!(shown.contains("ended: exit code 7 (v1)"), "{shown}");
 }

@@ -69,7 +69,7 @@ struct TlsCluster {
 
 impl TlsCluster {
     async fn formed() -> Self {
-        let ca = Ca::create("c1", proto::time::now()).unwrap();
+        let ca = Ca::create("c1").unwrap();
         let mut cluster = Self { ca, servers: BTreeMap::new(), members: vec![], _dirs: vec![] };
         for id in 1..=3 {
             cluster.start(id).await;
@@ -178,7 +178,7 @@ async fn mutual_tls_admits_only_servers() {
 async fn dialing_the_wrong_server_fails() {
     let cluster = TlsCluster::formed().await;
     cluster.add(1).await;
-    let other = Ca::create("c2", proto::time::now()).unwrap();
+    let other = Ca::create("c2").unwrap();
     let ours = TlsDialer::new(credentials(&cluster.ca, Role::Server, "s2", 2));
     let theirs = TlsDialer::new(credentials(&other, Role::Server, "s2", 2));
     let request = || v1::PreVoteRequest { route: None, last_log: codec::encode_mark(None) };

@@ -210,7 +210,7 @@ impl Cluster {
             templates_changed: self.stale.contains(&alloc.id),
             phase,
         };
-        AllocStatus { id: alloc.id, seq: alloc.reported.1 + 1, state, tasks: vec![task] }
+        AllocStatus::new(alloc.id, alloc.reported.1 + 1, state, vec![task])
     }
 
     fn elect_leader(&mut self) {

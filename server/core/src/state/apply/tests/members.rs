@@ -38,7 +38,7 @@ fn ca_can_be_resealed_but_not_replaced() {
 }
 
 #[test]
-fn revocation_is_kept_until_last_certificate_expires() {
+fn revocation_is_kept_until_its_room_is_needed() {
     let mut world = World::new(0);
     world.advance(1000);
     let now = world.state.now.0;
@@ -47,10 +47,14 @@ fn revocation_is_kept_until_last_certificate_expires() {
     assert!(changes(&mut world, revoke(2, now + 10_000)));
     world.advance(100);
     assert!(changes(&mut world, revoke(3, now + 10_000)));
-    assert_eq!(world.state.revoked.keys().copied().collect::<Vec<_>>(), [2, 3]);
+    assert_eq!(world.state.revoked.keys().copied().collect::<Vec<_>>(), [1, 2, 3]);
     assert!(changes(&mut world, Kind::RevokeMember { id: 2, revoked: None }));
     assert!(!changes(&mut world, Kind::RevokeMember { id: 2, revoked: None }));
-    assert_eq!(world.state.revoked.keys().copied().collect::<Vec<_>>(), [3]);
+    assert_eq!(world.state.revoked.keys().copied().collect::<Vec<_>>(), [1, 3]);
+    for id in 4..MAX_REVOKED_MEMBERS as u64 + 3 {
+        assert!(changes(&mut world, revoke(id, u64::MAX)));
+    }
+    assert_eq!(world.state.revoked.keys().take(2).copied().collect::<Vec<_>>(), [3, 4]);
 }
 
 #[test]

@@ -7,12 +7,11 @@ mod members;
 mod nodes;
 mod operator_commands;
 mod plans;
+mod ports;
 mod restore;
 mod settings;
 mod statuses;
 mod time;
-
-use std::collections::BTreeMap;
 
 use proto::ids::{
     AllocId, ClusterEpoch, Generation, JobKey, JobVersion, NodeId, RequestId, Revision, ServerId,
@@ -55,5 +54,5 @@ fn status(
         health: None,
         templates_changed: false,
     };
-    AllocStatus { id, seq, state, tasks: vec![task] }
+    AllocStatus::new(id, seq, state, vec![task])
 }

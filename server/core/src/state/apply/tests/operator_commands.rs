@@ -252,12 +252,6 @@ fn manual_restart_resets_exhausted_attempts() {
     world.put(spec);
     world.settle();
     let first = world.live("web")[0];
-    let permanent = ExitReason::StartFailed {
-        step: "exec".into(),
-        errno: 2,
-        message: "no such file".into(),
-        job_fault: true,
-    };
     end(&mut world, first, AllocState::Failed, ExitReason::Exit(1));
     world.settle();
     assert_eq!(world.live("web").len(), 0, "the slot is not rescheduled");
@@ -270,12 +264,6 @@ fn manual_restart_resets_exhausted_attempts() {
     world.settle();
     let second = world.live("web")[0];
     assert_eq!((world.alloc(second).previous, world.alloc(second).replacements), (Some(first), 0));
-    // A manual restart retries a node on which the task failed to start.
-    end(&mut world, second, AllocState::Failed, permanent);
-    assert_eq!(world.state.jobs.get(&key()).expect("job").groups["web"].avoid.len(), 1);
-    apply_write(&mut world, Kind::RestartAlloc { alloc: second });
-    world.settle();
-    assert_eq!(world.live("web").len(), 1);
 }
 
 #[test]

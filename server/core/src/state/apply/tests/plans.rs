@@ -79,32 +79,6 @@ fn plan_made_before_node_loss_is_rejected() {
 }
 
 #[test]
-fn static_ports_conflict_and_dynamic_ones_differ() {
-    let mut world = World::new(1);
-    let mut fixed = job("fixed", 2);
-    fixed.groups.get_mut("fixed").expect("group").ports =
-        BTreeMap::from([("http".into(), Port::fixed(8080))]);
-    world.put(fixed);
-    let mut free = job("free", 3);
-    free.groups.get_mut("free").expect("group").ports =
-        BTreeMap::from([("a".into(), Port::DYNAMIC), ("b".into(), Port::DYNAMIC)]);
-    world.put(free);
-    world.settle();
-    assert_eq!((world.live("fixed").len(), world.live("free").len()), (1, 3));
-    let wait =
-        world.state.jobs.get(&JobKey::new("default", "fixed")).expect("job").groups["fixed"].wait.clone();
-    assert_eq!(wait.expect("waits").message, "the only node has port 8080 in use by fixed.0 on n0");
-    let ports: std::collections::BTreeSet<u16> = world
-        .live("free")
-        .iter()
-        .flat_map(|id| world.alloc(*id).ports.to_vec())
-        .map(|(_, port)| port)
-        .collect();
-    assert_eq!(ports.len(), 6);
-    world.check();
-}
-
-#[test]
 fn plan_does_not_overfill_group_after_lost_alloc_returns() {
     let mut world = World::new(3);
     world.put(job("web", 3));

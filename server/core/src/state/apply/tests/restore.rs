@@ -317,6 +317,23 @@ fn nodes_have_time_to_find_the_servers_after_a_restore() {
 }
 
 #[test]
+fn recovery_keeps_allocations_and_skips_the_ids_of_the_lost_servers() {
+    let mut world = saved().0;
+    let (before, allocs) = (world.state.clone(), world.live("web"));
+    world.apply(Kind::Recover { cluster_epoch: ClusterEpoch(9), survivor: "s1".into() });
+    assert_eq!(world.live("web"), allocs);
+    assert_eq!(world.state.cluster_id(), Some(ClusterEpoch(9)));
+    assert!(world.state.descends_from(before.cluster_epoch.unwrap()));
+    assert!(world.state.next_id > before.next_id + (1 << 31));
+    assert!(world.state.revision.0 > before.revision.0 + (1 << 31));
+    let later = world.state.now.plus(RESTORE_GRACE_PERIOD * 2);
+    let kind =
+        Kind::EstablishLeadership { server: ServerId(1), boot_nonce: 1, cluster_epoch: ClusterEpoch(0) };
+    world.state.apply(Command::internal(later, kind));
+    assert_eq!(world.state.restored.map(|restored| restored.at), Some(later), "the grace period starts now");
+}
+
+#[test]
 fn restore_keeps_cluster_id_ca_and_token() {
     let mut old = saved().0;
     let authority = |trust: &str| Kind::PutAuthority(Authority { sealed: vec![1], trust: trust.into() });

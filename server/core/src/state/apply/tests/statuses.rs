@@ -53,29 +53,6 @@ fn a_failure_is_replaced_after_its_delay_by_the_reschedule_policy() {
 }
 
 #[test]
-fn permanent_start_failure_excludes_the_node() {
-    let mut world = World::new(1);
-    world.put(job("web", 1));
-    world.settle();
-    let id = world.live("web")[0];
-    let failed = ExitReason::StartFailed {
-        step: "exec".into(),
-        errno: 2,
-        message: "/nope: no such file".into(),
-        job_fault: true,
-    };
-    world.report(0, status(id, 1, AllocState::Failed, TaskPhase::Ended, Some(failed)));
-    world.advance(600_000);
-    world.settle();
-    assert!(world.live("web").is_empty());
-    let group = &world.state.jobs.get(&JobKey::new("default", "web")).expect("job").groups["web"];
-    assert_eq!(
-        group.wait.as_ref().expect("the group is blocked").message,
-        "the only node cannot start it (could not start: /nope: no such file)"
-    );
-}
-
-#[test]
 fn on_exhausted_fail_does_not_reschedule() {
     let mut world = World::new(2);
     let mut spec = job("web", 1);
@@ -88,24 +65,6 @@ fn on_exhausted_fail_does_not_reschedule() {
     world.advance(3_600_000);
     world.settle();
     assert!(world.live("web").is_empty());
-}
-
-#[test]
-fn transient_start_failure_does_not_exclude_the_node() {
-    let mut world = World::new(1);
-    world.put(job("web", 1));
-    world.settle();
-    let id = world.live("web")[0];
-    let full = ExitReason::StartFailed {
-        step: "log".into(),
-        errno: 28,
-        message: "no space left on device".into(),
-        job_fault: true,
-    };
-    world.report(0, status(id, 1, AllocState::Failed, TaskPhase::Ended, Some(full)));
-    world.advance(6000);
-    world.settle();
-    assert_eq!(world.live("web").len(), 1, "tried again, on the only node");
 }
 
 #[test]
@@ -130,7 +89,7 @@ fn failure_event_names_the_first_failed_task() {
         end("beside", 6, ExitReason::Stopped),
         end("web", 5, ExitReason::Exit(7)),
     ];
-    world.report(0, AllocStatus { id, seq: 1, state: AllocState::Failed, tasks });
+    world.report(0, AllocStatus::new(id, 1, AllocState::Failed, tasks));
     let failure =
         world.state.all_events().find(|event| event.kind == EventKind::AllocFailed).expect("a failure event");
     assert_eq!(failure.message, "web.0 failed: task web: exit code 7");

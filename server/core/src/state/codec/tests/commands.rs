@@ -113,12 +113,13 @@ fn status() -> impl Strategy<Value = AllocStatus> {
         AllocState::Failed,
         AllocState::Stopped,
     ]);
-    (1u64.., any::<u64>(), state, vec(task_status(), 0..3)).prop_map(|(id, seq, state, tasks)| AllocStatus {
-        id: AllocId(id),
-        seq,
-        state,
-        tasks,
-    })
+    let ports = btree_map("[a-z]{1,5}", any::<u16>(), 0..3);
+    (1u64.., any::<u64>(), state, vec(task_status(), 0..3), ports).prop_map(
+        |(id, seq, state, tasks, ports)| AllocStatus {
+            ports,
+            ..AllocStatus::new(AllocId(id), seq, state, tasks)
+        },
+    )
 }
 
 fn task_status() -> impl Strategy<Value = TaskStatus> {
@@ -172,6 +173,7 @@ fn plan_run() -> impl Strategy<Value = PlanRun> {
     let scores = [
         DecidingScore::Affinity,
         DecidingScore::Spread,
+        DecidingScore::StartFailure,
         DecidingScore::Domain,
         DecidingScore::AntiAffinity,
         DecidingScore::BinPack,
@@ -213,6 +215,7 @@ fn plan() -> impl Strategy<Value = Plan> {
         StopReason::ScaledDown,
         StopReason::Replaced,
         StopReason::NodeLost,
+        StopReason::OriginalReturned,
         StopReason::Restarted,
         StopReason::Drained,
         StopReason::Abandoned,
@@ -348,6 +351,8 @@ fn kind() -> impl Strategy<Value = Kind> {
         ids().prop_map(|allocs| Kind::Gc(Gc { allocs })),
         vec((1u64..).prop_map(NodeId), 0..4).prop_map(Kind::PauseRescheduling),
         Just(Kind::ResumeRescheduling),
+        Just(Kind::Tick),
+        any::<u64>().prop_map(|ms| Kind::StepClock { to: Timestamp(ms) }),
         (0..=MAX_CLUSTER_VERSION).prop_map(Kind::RaiseClusterVersion),
         (vec(any::<u8>(), 0..5), "\\PC{0,9}")
             .prop_map(|(sealed, trust)| Kind::PutAuthority(Authority { sealed, trust })),
@@ -371,6 +376,8 @@ fn kind() -> impl Strategy<Value = Kind> {
         (0u64..3, 0u64..9, any::<u64>(), any::<bool>()).prop_map(|(upload, bytes, cluster_epoch, force)| {
             Kind::Restore { upload, bytes, cluster_epoch: ClusterEpoch(cluster_epoch), force }
         }),
+        (1u64..9)
+            .prop_map(|epoch| Kind::Recover { cluster_epoch: ClusterEpoch(epoch), survivor: "s1".into() }),
     ]
 }
 
@@ -406,6 +413,8 @@ fn operator_command() -> impl Strategy<Value = Kind> {
             .prop_map(|(key, group, index, to)| Kind::RebindVolume { key, group, index, to: to.map(NodeId) }),
         (1u64.., drain_step()).prop_map(|(node, step)| Kind::DrainNode { node: NodeId(node), step }),
         (1u64..).prop_map(|node| Kind::PurgeNode { node: NodeId(node) }),
+        (1u64..).prop_map(|node| Kind::StopUnknown { node: NodeId(node) }),
+        any::<Option<String>>().prop_map(|message| Kind::ReportDuplicate { node: NodeId(1), message }),
     ]
 }
 

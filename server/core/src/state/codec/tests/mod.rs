@@ -216,7 +216,8 @@ fn end(world: &mut World, at: usize, code: i32, permanent: bool) {
         health: None,
         templates_changed: false,
     };
-    let status = AllocStatus { id: alloc.id, seq: alloc.reported.1 + 1, state, tasks: vec![task] };
+    let ports = [("d".to_owned(), 20_000 + (alloc.reported.1 % 2) as u16)].into();
+    let status = AllocStatus { ports, ..AllocStatus::new(alloc.id, alloc.reported.1 + 1, state, vec![task]) };
     world.report_on(alloc.node, status);
 }
 

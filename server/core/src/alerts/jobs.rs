@@ -1,0 +1,211 @@
+//! The alert condition of a job: one cause for each distinct failure, and one for each group that is down.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use proto::model::{
+    Alert, AlertKind, DEFAULT_NAMESPACE, DeploymentStatus, Event, EventKind, Health, Liveness, Severity,
+};
+use proto::names::group_name;
+use proto::time::Timestamp;
+
+use super::conditions::{
+    Cause, Condition, MAX_CAUSES, SubjectStatus, new_alert, subject_of_job, subject_of_loss, truncate_tail,
+};
+use crate::format::{node_name, one_line};
+use crate::health::{self, GroupCounts, group_counts, is_past_loss, job_causes, job_health, live};
+use crate::state::{Alloc, JobRecord, State};
+
+/// How long a group may be without a healthy allocation while it is restarted or moved, before that is reported
+/// as `job_down`. The failure or the lost node that began the outage is reported at once.
+const DOWN_GRACE: Duration = Duration::from_secs(30);
+
+/// Returns the alert status of a job.
+#[must_use]
+pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> SubjectStatus {
+    let counts = group_counts(state, record);
+    let health = job_health(state, record, &counts, now);
+    match health.health {
+        Health::Failing | Health::Waiting | Health::Pending => {}
+        Health::Healthy => return SubjectStatus::Resolved(""),
+        Health::Complete => return SubjectStatus::Resolved("complete"),
+        Health::Stopped => return SubjectStatus::Resolved("stopped"),
+    }
+    let job = Evaluation { state, record, now };
+    let found = job_causes(state, record, &counts, now);
+    let of_groups = counts.iter().flat_map(|(name, counts)| {
+        let of_group: Vec<&health::Cause> = found.iter().filter(|cause| cause.group == *name).collect();
+        job.group_causes(name, counts, &of_group)
+    });
+    let mut causes: Vec<Cause> = of_groups.collect();
+    let rank = |alert: &Alert| (alert.kind == AlertKind::JobDown, alert.kind, alert.since);
+    causes.sort_by_key(|cause| Reverse(rank(&cause.alert)));
+    causes.truncate(MAX_CAUSES);
+    let failures = causes.iter().filter(|cause| cause.alert.kind != AlertKind::JobDown);
+    let Some(worst) = failures.chain(&causes).next() else { return SubjectStatus::Unknown };
+    let alert = Alert { since: health.down_since.unwrap_or(now).min(now), ..worst.alert.clone() };
+    let spec = &record.current().job;
+    let is_final = alert.kind == AlertKind::RetriesExhausted && spec.is_batch();
+    let job_alerts = spec.alerts.clone();
+    SubjectStatus::Firing(Box::new(Condition { alert, causes, job_alerts, is_final, not_before: None }))
+}
+
+struct Evaluation<'s> {
+    state: &'s State,
+    record: &'s JobRecord,
+    now: Timestamp,
+}
+
+impl Evaluation<'_> {
+    /// Returns the distinct causes of one group. `found` has the most important problem first.
+    fn group_causes(&self, name: &str, counts: &GroupCounts, found: &[&health::Cause]) -> Vec<Cause> {
+        let current = self.record.current();
+        let Some(first) = found.first() else { return Vec::new() };
+        let spec = current.job.groups.get(name);
+        let deadline = spec.map_or(Duration::ZERO, |spec| spec.update.healthy_deadline);
+        let is_down = spec.is_some_and(|spec| !spec.kind.is_batch())
+            && counts.desired > counts.complete
+            && !live(self.state, self.record).any(|it| *it.group == *name && it.is_active() && it.healthy);
+        // A deployment has a deadline and an alert of its own.
+        let is_deploying =
+            current.deployment.is_gated() && current.deployment.status == DeploymentStatus::Running;
+        let is_overdue = first.health == Health::Pending
+            && !is_deploying
+            && !is_down
+            && counts.healthy + counts.complete < counts.desired;
+        let mut seen = BTreeSet::new();
+        let distinct = found.iter().filter(|it| seen.insert((it.kind, &it.id)));
+        let cause_of = |found: &&health::Cause| {
+            let cause = || Cause::new(self.describe(found), &found.id);
+            match found.health {
+                Health::Failing => Some(Cause { is_outage: is_down, ..cause() }),
+                Health::Waiting => Some(Cause {
+                    grace: Some(Duration::ZERO),
+                    caused_by: self.loss_behind_wait(name),
+                    ..cause()
+                }),
+                _ => is_overdue.then(|| Cause { grace: Some(deadline), ..cause() }),
+            }
+        };
+        let mut causes: Vec<Cause> = distinct.filter_map(cause_of).collect();
+        if is_down {
+            causes.extend(self.outage(name, counts, found, deadline));
+        }
+        causes
+    }
+
+    /// Returns the cause for a group without a healthy allocation. `deadline` is the time that a requested start
+    /// or restart may take.
+    fn outage(
+        &self,
+        name: &str,
+        counts: &GroupCounts,
+        found: &[&health::Cause],
+        deadline: Duration,
+    ) -> Option<Cause> {
+        let first = found.first()?;
+        let event = self.last_disruption(name);
+        let is_recent = event.is_some_and(|event| self.now.since(event.time) < DOWN_GRACE);
+        let lost_node = event.filter(|event| is_recent && event.kind == EventKind::AllocLost);
+        let lost_node = lost_node.and_then(|event| self.state.nodes.get(&event.subject.node?));
+        let lost_node =
+            lost_node.filter(|node| node.liveness == Liveness::Down && first.health != Health::Failing);
+        let is_critical = |cause: &&health::Cause| {
+            cause.health == Health::Failing && cause.kind.severity() == Severity::Critical
+        };
+        let grace = match (first.health, event.map(|event| (event.kind, &*event.reason))) {
+            (Health::Failing, _) if counts.desired > 1 || found.iter().any(is_critical) => Duration::ZERO,
+            (Health::Failing, _) => DOWN_GRACE,
+            // The job has not run since it was started, and `unplaceable` says why.
+            (Health::Waiting, Some((EventKind::JobSubmitted, _))) if counts.current == 0 => return None,
+            _ if lost_node.is_some() => Duration::ZERO,
+            (_, Some((_, "preempted" | "missing"))) if is_recent => Duration::ZERO,
+            (_, Some((EventKind::JobSubmitted | EventKind::AllocRestarted, _)))
+            | (_, Some((_, "replaced" | "restarted" | "refreshed" | "scaled_down"))) => deadline,
+            // A new group, or one that was scaled up from zero.
+            (_, None) => deadline,
+            _ => DOWN_GRACE,
+        };
+        let cause = self.describe(first);
+        let key = &self.record.key;
+        let summary = format!(
+            "{}{} is down, 0 of {} healthy: {}{}",
+            self.namespace_prefix(),
+            group_name(&key.name, name),
+            counts.desired,
+            one_line(&first.text),
+            first.next_summary
+        );
+        let alert = Alert { kind: AlertKind::JobDown, since: self.now, summary, ..cause };
+        let caused_by = lost_node.map(|node| subject_of_loss(self.state, node));
+        Some(Cause { grace: Some(grace), is_outage: true, caused_by, ..Cause::new(alert, name) })
+    }
+
+    /// Returns the latest event that took an allocation of a group out of service, or that started the job.
+    fn last_disruption(&self, group: &str) -> Option<&Event> {
+        let is_disruption = |event: &&Event| {
+            let of_group = event.subject.group.as_deref() == Some(group);
+            match event.kind {
+                EventKind::JobSubmitted => true,
+                EventKind::AllocLost | EventKind::AllocFound | EventKind::AllocRestarted => of_group,
+                EventKind::AllocFailed | EventKind::TaskUnhealthy => of_group,
+                EventKind::AllocStopRequested => {
+                    of_group && !["abandoned", "job_stopped"].contains(&&*event.reason)
+                }
+                _ => false,
+            }
+        };
+        self.record.events.iter().rev().map(|event| &**event).find(is_disruption)
+    }
+
+    /// Returns the subject of a node loss if the allocations that a group cannot place are all lost ones.
+    fn loss_behind_wait(&self, group: &str) -> Option<String> {
+        let (state, record) = (self.state, self.record);
+        let wait = record.group(group)?.wait.as_ref()?;
+        let empty = record
+            .lost
+            .iter()
+            .filter(|(name, index, _)| **name == *group && record.occupant_of(name, *index).is_none());
+        let lost = empty.filter_map(|(_, _, id)| state.allocs.get(*id));
+        let lost: Vec<&Alloc> = lost.filter(|alloc| !is_past_loss(state, record, alloc)).collect();
+        let node = state.nodes.get(&lost.iter().max_by_key(|alloc| alloc.lost_at)?.node)?;
+        (node.liveness == Liveness::Down && wait.count as usize <= lost.len())
+            .then(|| subject_of_loss(state, node))
+    }
+
+    fn namespace_prefix(&self) -> String {
+        let namespace = &self.record.key.namespace;
+        if namespace == DEFAULT_NAMESPACE { String::new() } else { format!("{namespace}/") }
+    }
+
+    /// Describes one problem, with the output of the exit that it is about.
+    fn describe(&self, cause: &health::Cause) -> Alert {
+        let (key, text) = (&self.record.key, one_line(&cause.text));
+        // The text of a failure starts with the name of an allocation, which includes the job's name.
+        let (summary, since) = match cause.health {
+            Health::Failing => {
+                (format!("{}{text}{}", self.namespace_prefix(), cause.next_summary), cause.since)
+            }
+            Health::Waiting => (format!("{key}: {text}"), cause.since),
+            _ => (format!("{key} has not become healthy: {text}"), None),
+        };
+        let mut alert =
+            new_alert(cause.kind, subject_of_job(key), since.unwrap_or(self.now).min(self.now), summary);
+        (alert.namespace, alert.job) = (Some(key.namespace.clone()), Some(key.name.clone()));
+        alert.next = format!("minijob why {key}");
+        alert.task.clone_from(&cause.task);
+        if let Some(alloc) = cause.alloc.and_then(|id| self.state.allocs.get(id)) {
+            alert.alloc = Some(alloc.name());
+            alert.node = Some(node_name(self.state, alloc.node).into_owned());
+        }
+        let mut tasks =
+            cause.exited.and_then(|id| self.state.allocs.get(id)).into_iter().flat_map(|it| it.tasks.iter());
+        let task = tasks.find(|task| Some(&task.name) == cause.task.as_ref());
+        if let Some(exit) = task.and_then(|task| task.last_exit.as_ref()) {
+            exit.reason.as_str().clone_into(&mut alert.reason);
+            truncate_tail(&exit.tail).clone_into(&mut alert.tail);
+        }
+        alert
+    }
+}

@@ -1,0 +1,60 @@
+//! Ranks the nodes on which a group has recently failed to start below all others.
+//!
+//! They are never excluded, because the cause, such as a package upgrade or a registry outage, usually passes.
+//! The failures are read from the terminal allocations, so garbage collection can only shorten the penalty.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::ids::{AllocId, NodeId};
+
+use crate::scheduler::filter::Request;
+use crate::state::{Alloc, State};
+
+/// How long a failure counts. Afterward the node is used again, so that the group does not stay unbalanced.
+const MEMORY: Duration = Duration::from_secs(3600);
+
+/// The penalty of each node with a start failure. The node that was tried longest ago has the lowest one, so
+/// that retries go through all nodes in turn.
+#[derive(Default)]
+pub(super) struct StartFailures(BTreeMap<NodeId, u32>);
+
+impl StartFailures {
+    /// Finds the nodes on which the requested specification failed to start and has not been healthy since.
+    pub(super) fn of(state: &State, request: &Request) -> Self {
+        let Some(record) = state.jobs.get(&request.job) else { return Self::default() };
+        let alloc = |id: &AllocId| {
+            state.allocs.get(*id).filter(|it| *it.group == request.group && request.version.is_run_by(it))
+        };
+        let is_recent =
+            |alloc: &&Alloc| alloc.ended_at.is_some_and(|at| state.age_of(at, state.now) < MEMORY);
+        let failed = record.terminal.iter().filter_map(alloc).filter(|it| it.failed_to_start());
+        let mut failed: BTreeMap<NodeId, AllocId> =
+            failed.filter(is_recent).map(|it| (it.node, it.id)).collect();
+        if failed.is_empty() {
+            return Self::default();
+        }
+        let mut latest = failed.clone();
+        for alloc in record.terminal.iter().chain(&record.live).filter_map(alloc) {
+            latest.entry(alloc.node).and_modify(|id| *id = alloc.id.max(*id));
+            if alloc.healthy && failed.get(&alloc.node).is_some_and(|id| *id < alloc.id) {
+                failed.remove(&alloc.node);
+            }
+        }
+        let mut nodes: Vec<NodeId> = failed.into_keys().collect();
+        nodes.sort_by_key(|node| latest.get(node));
+        Self(nodes.into_iter().zip(1..).collect())
+    }
+
+    /// Returns a node's penalty, which is 0 if the group has not failed to start there.
+    pub(super) fn penalty(&self, node: NodeId) -> u32 {
+        self.0.get(&node).copied().unwrap_or(0)
+    }
+
+    /// Records a placement on `node`, and returns its new penalty.
+    pub(super) fn record_attempt(&mut self, node: NodeId) -> u32 {
+        let highest = self.0.values().max().copied().unwrap_or(0);
+        self.0.entry(node).and_modify(|penalty| *penalty = highest + 1);
+        self.penalty(node)
+    }
+}

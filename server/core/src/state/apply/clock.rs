@@ -1,0 +1,315 @@
+//! Moves the state time to the leader's wall clock. `docs/design/time.md` explains the rules.
+//!
+//! The functions here destructure the stored structs without `..`, so a new field does not compile until it
+//! is listed. If the field holds a time, pass it to the visitor as a timer or as a record.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::model::{Alert, EventKind, Message, Severity, Subject, TaskPhase, TaskStatus};
+use proto::time::Timestamp;
+
+use crate::duration::approx_duration;
+use crate::state::dedup::CachedResult;
+use crate::state::events::EventDraft;
+use crate::state::{
+    Alerts, Alloc, Changes, DedupCache, Deployment, Drain, GroupState, JobRecord, MovedRecords, NodeRecord,
+    Outbox, Outcome, State, VersionRecord,
+};
+
+/// A shorter forward step is usually a restart of the servers, and gets no event.
+const LONG_STEP_MS: i64 = 10 * 60 * 1000;
+/// A shorter backward step is usually the skew between two leaders, and gets no event.
+const BACKWARD_STEP_MS: i64 = 5000;
+
+/// How a clock step treats a stored time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Use {
+    /// A deadline, or the time from which one counts. It moves with every step.
+    Timer,
+    /// When something happened. It moves only so that no record is in the future, or to undo that.
+    Record,
+}
+use Use::{Record, Timer};
+
+type Visitor<'v> = &'v mut dyn FnMut(Use, &mut Timestamp);
+
+impl State {
+    /// Returns the state time without the clock steps. Commands carry this time, and it never decreases.
+    #[must_use]
+    pub const fn steady_time(&self) -> Timestamp {
+        self.now.shifted(self.clock_offset_ms.saturating_neg())
+    }
+
+    /// Returns the age of a recorded time, for retention. The age restarts after a long forward step, because
+    /// that time may not have passed.
+    #[must_use]
+    pub fn age_of(&self, recorded: Timestamp, now: Timestamp) -> Duration {
+        now.since(recorded.max(self.clock_jumped_at))
+    }
+
+    pub(super) fn step_clock(&mut self, to: Timestamp, changes: &mut Changes) -> Outcome {
+        let by_ms = to.offset_from(self.now);
+        self.move_time_to(to);
+        changes.jobs.extend(self.jobs.iter().map(|(key, _)| key.clone()));
+        let (direction, cause) = match by_ms {
+            LONG_STEP_MS.. => ("forward", "a clock was changed or is wrong, or no server was running"),
+            _ if by_ms <= -BACKWARD_STEP_MS => ("back", "a clock was changed or is wrong"),
+            _ => return Outcome::Done,
+        };
+        let amount = approx_duration(Duration::from_millis(by_ms.unsigned_abs()));
+        let message = format!(
+            "the cluster's time moved {direction} by {amount} to follow the leader's clock: {cause}; deadlines \
+             keep their remaining time"
+        );
+        let draft = EventDraft::info(EventKind::ClockStepped, Subject::default(), message);
+        self.record(changes, draft.severity(Severity::Warning));
+        Outcome::Done
+    }
+
+    /// Sets the state time. Timers keep their remaining time. Records keep their order, and none stays in the
+    /// future.
+    pub(super) fn move_time_to(&mut self, to: Timestamp) {
+        let by_ms = to.offset_from(self.now);
+        let moved = self.records_to_move(to, by_ms);
+        let mut shift = |kind, time: &mut Timestamp| match (kind, moved) {
+            (Timer, _) => *time = time.shifted(by_ms),
+            (Record, Some(MovedRecords { after, by_ms })) if *time > after => {
+                *time = time.shifted(by_ms).clamp(after, to);
+            }
+            (Record, _) => {}
+        };
+        self.visit_times(&mut shift);
+        if moved.is_some() {
+            self.visit_event_times(&mut shift);
+        }
+        if by_ms.abs() >= LONG_STEP_MS {
+            self.moved_back = moved.filter(|_| by_ms < 0).unwrap_or_default();
+        }
+        (self.now, self.clock_offset_ms) = (to, self.clock_offset_ms.saturating_add(by_ms));
+        if by_ms >= LONG_STEP_MS {
+            self.clock_jumped_at = to;
+        }
+    }
+
+    /// Decides which records a step to `to` moves. It is unknown whether the clock was wrong before a backward
+    /// step or is wrong after it, so a long one loses no information and is undone by the opposite step.
+    fn records_to_move(&mut self, to: Timestamp, by_ms: i64) -> Option<MovedRecords> {
+        if by_ms >= 0 {
+            let MovedRecords { after, by_ms: back_ms } = self.moved_back;
+            let is_opposite = back_ms < 0 && by_ms.abs_diff(-back_ms) <= back_ms.unsigned_abs() / 10;
+            return is_opposite.then_some(MovedRecords { after: after.min(to), by_ms: by_ms.min(-back_ms) });
+        }
+        let (mut last_past, mut first_future) = (Timestamp(0), self.now);
+        let mut note = |kind, time: &mut Timestamp| match kind {
+            Record if *time <= to => last_past = last_past.max(*time),
+            Record => first_future = first_future.min(*time),
+            Timer => {}
+        };
+        self.visit_times(&mut note);
+        self.visit_event_times(&mut note);
+        let would_overlap =
+            by_ms <= -LONG_STEP_MS && first_future.shifted(by_ms + BACKWARD_STEP_MS) < last_past;
+        Some(MovedRecords { after: if would_overlap { Timestamp(0) } else { last_past }, by_ms })
+    }
+
+    /// Visits the times of the events. A visit copies them, so it is skipped if no record moves.
+    fn visit_event_times(&mut self, visit: Visitor<'_>) {
+        self.events.for_each_time(&mut |time| visit(Record, time));
+        for key in self.jobs.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            if let Some(job) = self.jobs.get_mut(&key) {
+                job.events.for_each_time(&mut |time| visit(Record, time));
+            }
+        }
+    }
+
+    /// Visits all other stored times, except `now`. Revocations are skipped, because they refer to the dates
+    /// in certificates.
+    #[rustfmt::skip]
+    fn visit_times(&mut self, visit: Visitor<'_>) {
+        let Self {
+            restored, clock_jumped_at, reschedule_pause, jobs, nodes, allocs, stabilizing, alerts, dedup, staging,
+            cluster_epoch: _, previous_cluster_epoch: _, ancestor_epochs: _, stable_id: _, revision: _,
+            moved_back: _, next_id: _, now: _, clock_offset_ms: _, cluster_version: _, leader_epoch: _, last_plan_seq: _,
+            settings: _, authority: _, revoked: _, operator_token: _, system_jobs: _, dependents: _, events: _,
+        } = self;
+        visit(Record, clock_jumped_at);
+        restored.iter_mut().for_each(|restored| visit(Timer, &mut restored.at));
+        reschedule_pause.iter_mut().for_each(|pause| visit(Timer, &mut Arc::make_mut(pause).since));
+        staging.iter_mut().for_each(|staging| visit(Timer, &mut staging.updated_at));
+        for key in jobs.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            jobs.get_mut(&key).into_iter().for_each(|job| visit_job(job, visit));
+        }
+        for id in nodes.iter().map(|(id, _)| *id).collect::<Vec<_>>() {
+            nodes.get_mut(&id).into_iter().for_each(|mut node| visit_node(&mut node, visit));
+        }
+        for id in allocs.iter().map(|(id, _)| id).collect::<Vec<_>>() {
+            allocs.get_mut(id).into_iter().for_each(|alloc| visit_alloc(alloc, visit));
+        }
+        for (mut since, id) in std::mem::take(stabilizing) {
+            visit(Timer, &mut since);
+            stabilizing.insert((since, id));
+        }
+        visit_alerts(alerts, visit);
+        visit_dedup(dedup, visit);
+    }
+}
+
+#[rustfmt::skip]
+fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
+    let JobRecord {
+        created_at, versions, groups, health,
+        key: _, stopped: _, purge: _, created: _, modified: _, live: _, terminal: _, filled: _, replacements: _,
+        lost: _, volume_bindings: _, events: _, completion_recorded: _, setback: _, failed_version: _,
+    } = job;
+    visit(Record, created_at);
+    versions.iter_mut().for_each(|version| visit_version(Arc::make_mut(version), visit));
+    groups.values_mut().for_each(|group| visit_group(group, visit));
+    Arc::make_mut(health).iter_mut().for_each(|interval| visit(Record, &mut interval.since));
+}
+
+#[rustfmt::skip]
+fn visit_version(record: &mut VersionRecord, visit: Visitor<'_>) {
+    let VersionRecord {
+        at, deployment, version: _, job: _, actor: _, message: _, revision: _, spec_version: _, at_once: _,
+    } = record;
+    let Deployment {
+        groups, resumed_at, progress_at, ended_at,
+        status: _, fallback: _, rollback_of: _, skips_steps: _, has_written_data: _, failure: _,
+    } = deployment;
+    visit(Record, at);
+    ended_at.iter_mut().for_each(|time| visit(Record, time));
+    visit(Timer, resumed_at);
+    visit(Timer, progress_at);
+    groups.values_mut().filter_map(|group| group.down_since.as_mut()).for_each(|time| visit(Timer, time));
+}
+
+fn visit_group(group: &mut GroupState, visit: Visitor<'_>) {
+    let GroupState { failed, wait, halts, done: _, restarts: _, node_slots: _ } = group;
+    for (index, mut slot) in std::mem::take(failed) {
+        visit(Record, &mut slot.failed_at);
+        slot.due.iter_mut().for_each(|time| visit(Timer, time));
+        failed.insert(index, slot);
+    }
+    wait.iter_mut().for_each(|wait| visit(Record, &mut wait.since));
+    for halt in halts {
+        visit(Record, &mut halt.since);
+        halt.retry_at.iter_mut().for_each(|time| visit(Timer, time));
+    }
+}
+
+#[rustfmt::skip]
+fn visit_node(node: &mut NodeRecord, visit: Visitor<'_>) {
+    let NodeRecord {
+        since, registered_at, drain, monitored,
+        identity: _, generation: _, liveness: _, eligibility: _, alloc_count: _, used: _, ports: _, allocs: _,
+        orphans: _, orphans_to_stop: _, inherited: _, usage_at_register: _, registered: _,
+    } = node;
+    visit(Record, since);
+    visit(Record, registered_at);
+    Arc::make_mut(monitored).iter_mut().for_each(|resource| visit(Record, &mut resource.since));
+    if let Some(Drain {
+        started_at, deadline, completed_at, actor: _, message: _, was_cordoned: _, until_return: _, overdue: _,
+    }) = drain
+    {
+        visit(Record, started_at);
+        completed_at.iter_mut().for_each(|time| visit(Record, time));
+        deadline.iter_mut().for_each(|time| visit(Timer, time));
+    }
+}
+
+#[rustfmt::skip]
+fn visit_alloc(alloc: &mut Alloc, visit: Visitor<'_>) {
+    let Alloc {
+        tasks, lost_at, running_since, passing_since, awaited_since, created_at, ended_at,
+        id: _, job: _, version: _, spec_version: _, group: _, index: _, node: _, role: _, desired: _, state: _,
+        reported: _, lost: _, healthy: _, holds_resources: _, resources: _, ports: _, created: _, modified: _,
+        reason: _, previous: _, replacements: _, fence: _,
+    } = alloc;
+    lost_at.iter_mut().chain(passing_since).chain([awaited_since]).for_each(|time| visit(Timer, time));
+    running_since.iter_mut().chain(ended_at).chain([created_at]).for_each(|time| visit(Record, time));
+    for task in Arc::make_mut(tasks) {
+        if let TaskPhase::Backoff(until) = &mut task.phase {
+            visit(Timer, until);
+        }
+        task.started_at.iter_mut().for_each(|time| visit(Record, time));
+        task.last_exit.iter_mut().for_each(|exit| visit(Record, &mut exit.at));
+        task.health.iter_mut().for_each(|health| visit(Record, &mut health.since));
+    }
+}
+
+#[rustfmt::skip]
+fn visit_alerts(alerts: &mut Alerts, visit: Visitor<'_>) {
+    let Alerts {
+        open, resolved, mutes, channels, text: _, config_revision: _, secrets: _, last_alert_id: _, last_message: _,
+    } = alerts;
+    for (id, mut alert) in std::mem::take(open) {
+        visit_alert(Arc::make_mut(&mut alert), visit);
+        open.insert(id, alert);
+    }
+    resolved.iter_mut().for_each(|alert| visit_alert(Arc::make_mut(alert), visit));
+    Arc::make_mut(mutes).iter_mut().for_each(|mute| visit(Timer, &mut mute.until));
+    for (name, mut outbox) in std::mem::take(channels) {
+        let Outbox { queue, recent_times, delivered_at, failing, dropped: _ } = &mut outbox;
+        for message in queue {
+            let Message { at, alerts, .. } = Arc::make_mut(message);
+            visit(Record, at);
+            alerts.iter_mut().for_each(|alert| visit_alert(alert, visit));
+        }
+        recent_times.iter_mut().for_each(|time| visit(Timer, time));
+        delivered_at.iter_mut().for_each(|time| visit(Record, time));
+        failing.iter_mut().for_each(|(since, _)| visit(Record, since));
+        channels.insert(name, outbox);
+    }
+}
+
+#[rustfmt::skip]
+fn visit_alert(alert: &mut Alert, visit: Visitor<'_>) {
+    let Alert {
+        since, first_notified_at, last_notified_at, acknowledged, ended, causes,
+        id: _, subject: _, kind: _, severity: _, namespace: _, job: _, alloc: _, task: _, node: _, summary: _,
+        details: _, reason: _, tail: _, next: _, notification_count: _, channels: _, escalated: _,
+        updates: _, notified_severity: _,
+    } = alert;
+    // Reminders and escalation count from the notifications while the alert is open.
+    let notified = if ended.is_some() { Record } else { Timer };
+    first_notified_at.iter_mut().chain(last_notified_at).for_each(|time| visit(notified, time));
+    ended.iter_mut().chain([since]).for_each(|time| visit(Record, time));
+    for cause in causes.values_mut() {
+        cause.ended.iter_mut().chain([&mut cause.since]).for_each(|time| visit(Record, time));
+    }
+    acknowledged.iter_mut().for_each(|acknowledgment| visit(Record, &mut acknowledgment.at));
+}
+
+fn visit_dedup(dedup: &mut DedupCache, visit: Visitor<'_>) {
+    for (id, cached) in std::mem::take(dedup).iter() {
+        let mut at = cached.at;
+        visit(Timer, &mut at);
+        dedup.insert(*id, CachedResult { at, ..cached.clone() });
+    }
+}
+
+/// Keeps the times that earlier reports gave for a task's start, exit and check result. The leader converts
+/// them from the node's clock, so a repeated report can have other values.
+pub(super) fn keep_known_times(before: &Alloc, task: &mut TaskStatus) {
+    let Some(known) = before.tasks.iter().find(|known| known.name == task.name) else { return };
+    let exits = |task: &TaskStatus| {
+        let is_active = matches!(task.phase, TaskPhase::Starting | TaskPhase::Running | TaskPhase::Stopping);
+        task.attempt.saturating_sub(u32::from(is_active))
+    };
+    if exits(known) == exits(task)
+        && let (Some(known), Some(exit)) = (&known.last_exit, &mut task.last_exit)
+        && (&known.reason, known.ran) == (&exit.reason, exit.ran)
+    {
+        exit.at = known.at;
+    }
+    if known.attempt != task.attempt || known.phase != TaskPhase::Running {
+        return;
+    }
+    task.started_at = known.started_at.or(task.started_at);
+    if let (Some(known), Some(health)) = (&known.health, &mut task.health)
+        && known.status == health.status
+    {
+        health.since = known.since;
+    }
+}

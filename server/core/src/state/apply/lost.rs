@@ -1,0 +1,206 @@
+//! Applies a group's `disconnect` policy: decides which copy survives when a lost node returns, and keeps an
+//! interrupted batch allocation from running again.
+
+use proto::ids::AllocId;
+use proto::model::{
+    AllocState, AllocStatus, CheckStatus, Desired, EventKind, OnLoss, Severity, StopReason, TaskPhase,
+    TaskStatus,
+};
+
+use super::plans::subject_of;
+use super::slots::is_fenced_off;
+use crate::state::events::EventDraft;
+use crate::state::{Alloc, Changes, FailedSlot, JobRecord, PlanStop, Role, State};
+
+impl JobRecord {
+    /// Returns whether `alloc` is lost and its slot stays empty until its node returns.
+    #[must_use]
+    pub fn awaits_return(&self, alloc: &Alloc) -> bool {
+        alloc.lost && !alloc.is_terminal() && self.is_irreplaceable(alloc)
+    }
+
+    /// Returns whether `disconnect.replace: false` applies to `alloc`. It does not once a user has asked for
+    /// the allocation to end.
+    fn is_irreplaceable(&self, alloc: &Alloc) -> bool {
+        let current = self.current();
+        let Some(group) = current.job.groups.get(&*alloc.group) else { return false };
+        group.on_loss == OnLoss::Wait
+            && !self.stopped
+            && alloc.is_occupant()
+            && matches!(
+                alloc.desired,
+                Desired::Run
+                    | Desired::Stop(StopReason::Drained | StopReason::Preempted | StopReason::NodeUnsuitable)
+            )
+            && group.has_slot(alloc.index)
+            && self.occupant_of(&alloc.group, alloc.index).is_none_or(|id| id == alloc.id)
+            && self.group(&alloc.group).is_none_or(|state| !state.done.contains(&alloc.index))
+    }
+}
+
+impl State {
+    /// Handles an allocation that a registering agent still has. It holds resources again, and a lost allocation
+    /// is reinstated unless its replacement is to be kept.
+    pub(super) fn reconcile_reported(&mut self, status: &AllocStatus, changes: &mut Changes) {
+        let Some(alloc) = self.allocs.get(status.id).filter(|it| !it.is_terminal()).cloned() else { return };
+        self.acquire_resources(alloc.id);
+        if !alloc.lost {
+            return;
+        }
+        if let Some(replacement) = self.displaced_by(&alloc, status).map(|it| it.id) {
+            self.record_duplicate(&alloc, "is kept", changes);
+            self.set_role(replacement, Role::Leaving);
+            self.mark_stopping(
+                &PlanStop { alloc: replacement, reason: StopReason::OriginalReturned },
+                changes,
+            );
+        }
+        let is_replaced = !alloc.is_occupant() || self.is_replaced(&alloc);
+        let at = self.current_revision();
+        let Some(found) = self.allocs.get_mut(alloc.id) else { return };
+        found.modified = at;
+        changes.jobs.insert(alloc.job.as_ref().clone());
+        if !is_replaced {
+            (found.lost, found.lost_at) = (false, None);
+            self.record_setback(&alloc.job);
+            self.sync_slot(alloc.id);
+            let text = format!("{} was found when its node came back", alloc.name());
+            self.record(changes, EventDraft::info(EventKind::AllocFound, subject_of(&alloc), text));
+        } else if found.desired == Desired::Run {
+            found.desired = Desired::Stop(StopReason::NodeLost);
+            match status.state {
+                AllocState::Complete => self.record_duplicate(&alloc, "has completed", changes),
+                AllocState::Running if alloc.fence.is_none() => {
+                    self.record_duplicate(&alloc, "is being stopped", changes);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn record_duplicate(&mut self, original: &Alloc, outcome: &str, changes: &mut Changes) {
+        let text = format!(
+            "{} may have run twice: it was replaced while {} was lost, and the original {outcome}",
+            original.name(),
+            self.node_display_name(original.node)
+        );
+        let draft = EventDraft::info(EventKind::AllocDuplicate, subject_of(original), text);
+        self.record(changes, draft.severity(Severity::Warning));
+    }
+
+    /// Returns the replacement that has to give the slot back under `on_return: keep_original`. A replacement
+    /// is never stopped for an original that is failing, outdated or about to be moved.
+    fn displaced_by(&self, original: &Alloc, status: &AllocStatus) -> Option<&Alloc> {
+        let record = self.jobs.get(&original.job)?;
+        let (current, group, index) = (record.current(), &*original.group, original.index);
+        let replacement = self.allocs.get(record.occupant_of(group, index)?)?;
+        let is_unfenced_and_current = |alloc: &Alloc| {
+            alloc.is_occupant()
+                && alloc.desired == Desired::Run
+                && alloc.fence.is_none()
+                && current.is_run_by(alloc)
+        };
+        let is_kept = current.job.groups.get(group)?.on_loss == OnLoss::KeepOriginal
+            && !current.deployment.keeps_fallback()
+            && [original, replacement].into_iter().all(is_unfenced_and_current)
+            && record.replacement_of(group, index).is_none()
+            && record.bound_node(group, index).is_none_or(|node| node == original.node)
+            && !self.nodes.is_draining(original.node)
+            && status.state == AllocState::Running
+            && status.tasks.iter().all(|task| is_working(original, task));
+        is_kept.then_some(replacement)
+    }
+
+    fn is_replaced(&self, lost: &Alloc) -> bool {
+        let Some(record) = self.jobs.get(lost.job.as_ref()) else { return true };
+        let done = record.group(&lost.group).is_some_and(|group| group.done.contains(&lost.index));
+        // A newer lost allocation may still be running under its fence.
+        let newer = record.lost_of(&lost.group, lost.index).filter(|other| *other > lost.id);
+        let is_fenced = |id| self.allocs.get(id).is_some_and(|other| other.fence.is_some());
+        // The slot's volumes have since been bound to another node.
+        let has_moved =
+            record.bound_node(&lost.group, lost.index).is_some_and(|bound_node| bound_node != lost.node);
+        done || has_moved
+            || newer.is_some_and(is_fenced)
+            || self.has_fenced_successor(record, lost)
+            || record.filled.get(&lost.group).is_some_and(|slots| slots.contains_key(&lost.index))
+    }
+
+    /// Returns whether a newer fenced allocation has occupied the slot and terminated. That allocation had
+    /// the higher fencing token.
+    fn has_fenced_successor(&self, record: &JobRecord, lost: &Alloc) -> bool {
+        let is_successor = |id: &AllocId| {
+            let successor = self.allocs.get(*id).filter(|it| it.fence.is_some() && it.is_occupant());
+            successor
+                .is_some_and(|successor| (&successor.group, successor.index) == (&lost.group, lost.index))
+        };
+        lost.fence.is_some()
+            && record.terminal.range(lost.id..).skip_while(|id| **id == lost.id).any(is_successor)
+    }
+
+    /// Gives up a lost allocation whose slot waits for its return, so that the slot is refilled. Returns whether
+    /// the slot was waiting.
+    pub(super) fn stop_awaiting(&mut self, alloc: &Alloc, changes: &mut Changes) -> bool {
+        if !self.jobs.get(&alloc.job).is_some_and(|record| record.awaits_return(alloc)) {
+            return false;
+        }
+        // `mark_stopping` keeps an earlier reason, such as a drain, and the slot would then go on waiting.
+        if let Some(stored) = self.allocs.get_mut(alloc.id) {
+            stored.desired = Desired::Run;
+        }
+        self.mark_stopping(&PlanStop { alloc: alloc.id, reason: StopReason::Restarted }, changes);
+        true
+    }
+
+    /// Fails the slot of a batch allocation that may run at most once, if the allocation may have begun its work
+    /// and will have no result. `alloc` is terminal or is about to be removed with its node, and `before`
+    /// is its previous record.
+    pub(super) fn fail_if_interrupted(&mut self, before: &Alloc, alloc: &Alloc, changes: &mut Changes) {
+        let is_interrupted = match alloc.state {
+            AllocState::Complete => false,
+            AllocState::Failed => is_fenced_off(alloc) && alloc.has_started(),
+            // An agent that has lost its record reports no tasks, so the earlier state decides.
+            AllocState::Stopped => {
+                let is_unknown = alloc.lost || alloc.tasks.is_empty();
+                alloc.has_started() || (is_unknown && before.state > AllocState::Prepared)
+            }
+            _ => true,
+        };
+        let is_once = |record: &&std::sync::Arc<JobRecord>| {
+            // A new version is different work, which may start once the old allocation is gone.
+            record.is_irreplaceable(alloc)
+                && record.current().is_run_by(alloc)
+                && record.current().job.groups[&*alloc.group].runs_at_most_once()
+        };
+        if !is_interrupted || self.jobs.get(&alloc.job).filter(is_once).is_none() {
+            return;
+        }
+        let (last, node, replacements) = (alloc.id, alloc.node, alloc.replacements);
+        let slot = FailedSlot { last, node, replacements, failed_at: self.now, due: None };
+        if let Some(record) = self.jobs.get_mut(&alloc.job) {
+            record.groups.entry(alloc.group.to_string()).or_default().failed.insert(alloc.index, slot);
+        }
+        let text = format!(
+            "{} was interrupted, and is not run again because `disconnect.replace` is false",
+            alloc.name()
+        );
+        let draft = EventDraft::info(EventKind::AllocFailed, subject_of(alloc), text);
+        self.record(changes, draft.severity(Severity::Critical).reason("interrupted"));
+    }
+}
+
+/// Returns whether a reported task runs and passes its checks, or has no reason to run. A restarted agent has
+/// no check result yet, so the last known one counts.
+fn is_working(before: &Alloc, task: &TaskStatus) -> bool {
+    let is_passing =
+        |task: &TaskStatus| task.health.as_ref().is_none_or(|it| it.status == CheckStatus::Passing);
+    let is_unknown = task.health.as_ref().is_some_and(|it| it.status == CheckStatus::Unknown);
+    let is_same = |other: &&TaskStatus| (&other.name, other.attempt) == (&task.name, task.attempt);
+    match task.phase {
+        TaskPhase::Running if is_unknown => before.tasks.iter().find(is_same).is_some_and(is_passing),
+        TaskPhase::Running => is_passing(task),
+        TaskPhase::Waiting => true,
+        TaskPhase::Ended => task.last_exit.as_ref().is_some_and(|exit| exit.reason.is_success()),
+        TaskPhase::Starting | TaskPhase::Backoff(_) | TaskPhase::Stopping => false,
+    }
+}

@@ -1,0 +1,165 @@
+//! Handles duplicate agents, reinstalled machines and allocations that the servers do not know.
+
+use std::sync::Arc;
+
+use proto::error::Kind as ErrorKind;
+use proto::ids::{AllocId, NodeId};
+use proto::model::{
+    Eligibility, EventKind, Liveness, MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, OnLoss,
+    Severity, Subject,
+};
+use proto::time::Timestamp;
+
+use super::node_admin::node_not_found;
+use crate::state::admission::{DUPLICATE_AGENT, REPLACED_BY, UNKNOWN_ALLOCS};
+use crate::state::events::EventDraft;
+use crate::state::{Alloc, Changes, NodeRecord, Outcome, Rejection, State};
+
+/// Maximum number of allocation IDs in the message of a condition.
+const ALLOCS_NAMED: usize = 5;
+
+impl State {
+    /// Raises or clears the condition that reports a duplicate agent.
+    pub(super) fn report_duplicate(
+        &mut self,
+        node: NodeId,
+        message: Option<String>,
+        changes: &mut Changes,
+    ) -> Outcome {
+        self.set_condition(node, DUPLICATE_AGENT, message.map(|message| (message, Vec::new())), changes);
+        Outcome::Done
+    }
+
+    /// Raises, updates or clears the condition that lists the node's unknown allocations. IDs that are no
+    /// longer orphans are dropped.
+    pub(super) fn report_unknown(&mut self, node: NodeId, mut ids: Vec<AllocId>, changes: &mut Changes) {
+        let Some(record) = self.nodes.get(&node) else { return };
+        ids.retain(|id| record.orphans.contains_key(id));
+        let named: Vec<String> = ids.iter().take(ALLOCS_NAMED).map(AllocId::to_string).collect();
+        let message = format!(
+            "{} running, but unknown to the servers: {}{}; list the tasks with `minijob events --kind \
+             alloc_unknown`, and stop them with `minijob node stop-unknown {}`",
+            ids.len(),
+            named.join(", "),
+            if ids.len() > ALLOCS_NAMED { " and more" } else { "" },
+            record.identity.name
+        );
+        self.set_condition(node, UNKNOWN_ALLOCS, (!ids.is_empty()).then_some((message, ids)), changes);
+    }
+
+    fn set_condition(
+        &mut self,
+        node: NodeId,
+        name: &str,
+        problem: Option<(String, Vec<AllocId>)>,
+        changes: &mut Changes,
+    ) {
+        let Some(record) = self.nodes.get(&node).cloned() else { return };
+        let before = record.condition(name);
+        let after = problem.map(|(message, allocs)| {
+            let (since, state) = (before.map_or(self.now, |before| before.since), MonitoredState::Down);
+            MonitoredResource {
+                allocs,
+                ..MonitoredResource::new(MonitoredKind::Agent, name.to_owned(), state, message, since)
+            }
+        });
+        if before != after.as_ref() {
+            let others = record.monitored.iter().filter(|resource| Some(*resource) != before).cloned();
+            self.replace_monitored(node, others.chain(after).collect(), changes);
+        }
+    }
+
+    /// Asks the node's agent to stop the allocations that the servers do not know.
+    pub(super) fn stop_unknown(&mut self, id: NodeId, actor: &str, changes: &mut Changes) -> Outcome {
+        let Some(record) = self.nodes.get(&id).cloned() else { return Outcome::Rejected(node_not_found(id)) };
+        let name = &record.identity.name;
+        if record.liveness == Liveness::Down {
+            let message = format!("node {name} is down, so its allocations cannot be stopped");
+            return Outcome::Rejected(
+                Rejection::new(ErrorKind::Refused, message).hint("start its agent first"),
+            );
+        }
+        let is_new = |alloc: &AllocId| !record.orphans_to_stop.contains(alloc);
+        let allocs: Vec<AllocId> = record.orphans.keys().copied().filter(is_new).collect();
+        for alloc in &allocs {
+            changes.nodes.alloc(id, *alloc);
+            let text = format!("{actor} stopped the unknown allocation {alloc} on {name}");
+            let subject = Subject { alloc: Some(*alloc), ..Subject::node(id) };
+            self.record(changes, EventDraft::info(EventKind::AllocUnknown, subject, text).reason("stopped"));
+        }
+        if let Some(mut record) = self.nodes.get_mut(&id) {
+            record.orphans_to_stop.extend(&allocs);
+        }
+        self.node_written(!allocs.is_empty())
+    }
+
+    /// Updates and returns [`NodeRecord::inherited`] before a registration is applied. A reboot looks the same
+    /// as a clone whose original still runs, so the new agent's reports prove nothing about fenced tasks.
+    pub(super) fn inherit_fenced(&mut self, identity: &NodeIdentity, changes: &mut Changes) -> Vec<AllocId> {
+        let Some(record) = self.nodes.get(&identity.id).cloned() else { return Vec::new() };
+        let mut inherited = record.inherited.clone();
+        if !record.identity.has_executor_of(identity) {
+            let is_fenced = |id: &AllocId| self.allocs.get(*id).is_some_and(|alloc| alloc.fence.is_some());
+            inherited = record.allocs.iter().copied().filter(is_fenced).collect();
+            inherited.iter().for_each(|id| self.lose_alloc(*id, &identity.name, changes));
+        }
+        inherited.retain(|id| self.fenced_until(*id, self.now).is_some());
+        if let Some(mut record) = self.nodes.get_mut(&identity.id) {
+            record.inherited.clone_from(&inherited);
+        }
+        inherited
+    }
+
+    /// Gives a newly registered node the name of any other node, which is down. The old node is removed if
+    /// nothing depends on it, and renamed otherwise.
+    pub(super) fn take_over_name(&mut self, id: NodeId, name: &str, changes: &mut Changes) {
+        let others: Vec<Arc<NodeRecord>> =
+            self.nodes.named(name).filter(|other| other.identity.id != id).cloned().collect();
+        for old in others {
+            let old_id = old.identity.id;
+            let mut text = format!("node {name} ({id}) replaces the earlier node of that name ({old_id})");
+            // The cordon of an agent that drained at shutdown would have ended with its restart.
+            if old.eligibility == Eligibility::Cordoned && old.identity.leaving.is_none() {
+                if let Some(mut record) = self.nodes.get_mut(&id) {
+                    record.eligibility = Eligibility::Cordoned;
+                }
+                text.push_str(&format!("; it stays cordoned until `minijob node uncordon {name}`"));
+            }
+            if self.is_node_disposable(&old, self.now) {
+                self.remove_node(old_id, changes);
+            } else {
+                let short: String = old_id.to_string().chars().take(4).collect();
+                let mut identity =
+                    NodeIdentity { name: format!("{name}-old-{short}"), ..(*old.identity).clone() };
+                identity.attributes.insert(REPLACED_BY.to_owned(), id.to_string());
+                text.push_str(&format!(
+                    "; the earlier node is listed as {} while jobs depend on it",
+                    identity.name
+                ));
+                if self.reject_if_volumes_bound(old_id, name).is_some() {
+                    text.push_str(&format!(
+                        "; jobs with volumes on it wait: run `minijob volume move JOB {name}` if the data is still \
+                         there, or `minijob volume release JOB` to start without it"
+                    ));
+                }
+                let identity = Arc::new(identity);
+                self.nodes
+                    .insert(old_id, NodeRecord { identity, monitored: Arc::default(), ..(*old).clone() });
+            }
+            let draft = EventDraft::info(EventKind::NodeRegistered, Subject::node(id), text);
+            self.record(changes, draft.severity(Severity::Warning).reason("replaced"));
+        }
+    }
+
+    /// Returns whether a node can be purged without an operator's decision: no fence is pending, no volume is
+    /// bound to it, and no slot waits for it to return.
+    #[must_use]
+    pub fn is_node_disposable(&self, node: &NodeRecord, now: Timestamp) -> bool {
+        let is_awaited = |alloc: &Alloc| {
+            let group = self.jobs.get(alloc.job.as_ref()).and_then(|record| record.spec_of(alloc));
+            !alloc.is_terminal() && group.is_some_and(|group| group.on_loss == OnLoss::Wait)
+        };
+        self.reject_purge(node, now).is_none()
+            && !node.allocs.iter().filter_map(|id| self.allocs.get(*id)).any(is_awaited)
+    }
+}

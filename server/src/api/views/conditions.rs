@@ -1,0 +1,72 @@
+//! The node conditions that affect a job.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::ids::NodeId;
+use proto::model::{BlockedStarts, Group, Liveness, MonitoredResource, NodeIdentity};
+use proto::view::ExplanationLine;
+use server_core::state::{Alloc, JobRecord, NodeRecord, State};
+
+/// Maximum number of conditions listed for a job.
+const MAX_LISTED: usize = 10;
+
+/// Describes the problems that nodes report for the allocations of a job, and those that would keep its tasks
+/// from restarting.
+pub(super) fn of_job(state: &State, record: &JobRecord) -> Vec<ExplanationLine> {
+    let all = record.live.iter().chain(&record.terminal).filter_map(|id| state.allocs.get(*id));
+    of_allocs(state, record, all)
+}
+
+/// Like [`of_job`], for some allocations of the job.
+pub(super) fn of_allocs<'s>(
+    state: &State,
+    record: &JobRecord,
+    allocs: impl Iterator<Item = &'s Alloc>,
+) -> Vec<ExplanationLine> {
+    let mut found: BTreeMap<(NodeId, usize), (&MonitoredResource, &str)> = BTreeMap::new();
+    let mut unregistered = BTreeSet::new();
+    for alloc in allocs {
+        let Some(node) = state.nodes.get(&alloc.node).filter(|node| node.liveness == Liveness::Up) else {
+            continue;
+        };
+        let group = record.version(alloc.version).and_then(|version| version.job.groups.get(&*alloc.group));
+        let group = group.filter(|_| alloc.is_active());
+        for (index, condition) in node.monitored.iter().enumerate() {
+            let is_blocked = group
+                .zip(condition.blocks)
+                .is_some_and(|(group, blocks)| blocks == BlockedStarts::All || group.has_containers());
+            if is_blocked || condition.allocs.contains(&alloc.id) {
+                found.insert((alloc.node, index), (condition, &node.identity.name));
+            }
+        }
+        if group.is_some_and(|group| !group.services.is_empty()) && !has_registry(node) {
+            unregistered.insert((node.identity.name.as_str(), group.is_some_and(|group| has_tags(group))));
+        }
+    }
+    // A job may declare services only for their checks. Tags, or a registry on another node, suggest otherwise.
+    if !unregistered.is_empty() && !state.nodes.iter().any(|(_, node)| has_registry(node)) {
+        unregistered.retain(|(_, has_tags)| *has_tags);
+    }
+    let nodes: BTreeSet<&str> = unregistered.into_iter().map(|(node, _)| node).collect();
+    let unregistered = nodes.first().map(|node| {
+        let more = if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
+        let text = format!("services are not registered on {node}{more}: agent.yml has no `registries`");
+        ExplanationLine::new(None, text)
+    });
+    let describe = |(condition, node): (&MonitoredResource, &str)| {
+        ExplanationLine::new(Some(condition.since), condition.down_message(node))
+    };
+    let omitted = found.len().saturating_sub(MAX_LISTED);
+    let more = (omitted > 0).then(|| {
+        ExplanationLine::new(None, format!("and {omitted} more node conditions; `minijob status` lists them"))
+    });
+    found.into_values().take(MAX_LISTED).map(describe).chain(more).chain(unregistered).collect()
+}
+
+fn has_registry(node: &NodeRecord) -> bool {
+    node.identity.attributes.contains_key(NodeIdentity::REGISTRIES)
+}
+
+fn has_tags(group: &Group) -> bool {
+    group.services.iter().any(|service| !service.tags.is_empty())
+}

@@ -1,0 +1,45 @@
+//! The leader's measurements of other members' clocks. They are not replicated.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use proto::ids::NodeId;
+use proto::model::Liveness;
+use server_core::state::State;
+
+/// The latest clock offsets of the nodes, and the resulting warnings for `minijob status`.
+#[derive(Debug, Default)]
+pub struct ClockSkew {
+    nodes: Mutex<BTreeMap<NodeId, i64>>,
+    warnings: Mutex<Vec<String>>,
+}
+
+impl ClockSkew {
+    /// Records by how many milliseconds a node's clock is ahead of the state time.
+    pub(crate) fn record_node(&self, node: NodeId, offset_ms: i64) {
+        lock(&self.nodes).insert(node, offset_ms);
+    }
+
+    /// Returns the latest offset of each node that is up, and discards those of the other nodes.
+    pub(crate) fn nodes(&self, state: &State) -> BTreeMap<NodeId, i64> {
+        let mut nodes = lock(&self.nodes);
+        nodes.retain(|id, _| state.nodes.get(id).is_some_and(|node| node.liveness == Liveness::Up));
+        nodes.clone()
+    }
+
+    pub(crate) fn clear_nodes(&self) {
+        lock(&self.nodes).clear();
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        lock(&self.warnings).clone()
+    }
+
+    pub(crate) fn set_warnings(&self, warnings: Vec<String>) {
+        *lock(&self.warnings) = warnings;
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
