@@ -14,6 +14,7 @@ use crate::drivers::docker;
 use crate::node::disk_usage::DiskUsage;
 use crate::runner::tasks::user::DefaultUser;
 use crate::runner::tasks::volumes::VolumePolicy;
+use crate::session::address::AddressSource;
 
 /// Default interval for reconciling running tasks with their records.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
@@ -35,6 +36,8 @@ pub struct Config {
     pub key: Option<ClusterKey>,
     /// Address at which clients reach this node's tasks.
     pub address: String,
+    /// Decides whether the agent replaces `address` when the network changes.
+    pub address_source: AddressSource,
     /// The user for tasks that do not set `user`.
     pub default_user: DefaultUser,
     /// Whether tasks may run as root.
@@ -60,9 +63,6 @@ pub struct Config {
     pub registrator_config: Option<registrator::Config>,
     /// The systemd units to monitor and report to the servers.
     pub watch: Vec<String>,
-    /// Status of the registries. The error of the first failing registry is exposed as the attribute
-    /// `<registry>.error`, such as `consul.error`.
-    pub registry_status: discovery::Status,
     /// Reads the free disk space.
     pub disk_usage: DiskUsage,
     /// How often running tasks are reconciled with their records. Defaults to 30 s.
@@ -82,6 +82,7 @@ impl Config {
             token: None,
             key: None,
             address: "127.0.0.1".into(),
+            address_source: AddressSource::Configured,
             default_user: DefaultUser::for_this_process(),
             allow_root: false,
             meta: BTreeMap::new(),
@@ -94,7 +95,6 @@ impl Config {
             registries: Vec::new(),
             registrator_config: None,
             watch: Vec::new(),
-            registry_status: discovery::Status::Up,
             disk_usage: DiskUsage::Host,
             sweep_interval: SWEEP_INTERVAL,
             clock: Clock::System,

@@ -50,6 +50,14 @@ pub enum EnrollmentError {
     /// The server did not issue a certificate.
     #[error(transparent)]
     Request(enroll_client::Error),
+    /// The certificate has expired, and the server did not replace it without the cluster key.
+    #[error(
+        "the agent's certificate expired on {at}, and the local time is {now}: check the clocks of this node and the servers; if they are right, start the agent once with --key-file"
+    )]
+    Expired { at: Timestamp, now: Timestamp, source: Box<enroll_client::Error> },
+    /// A renewal would have shortened the validity.
+    #[error("the server issued a certificate that expires on {0}, before the current one: check its clock")]
+    Shorter(Timestamp),
     /// A new certificate is needed, but the cluster key is not available.
     #[error(
         "the agent's certificate {problem}, and enrolling again requires the cluster key: start the agent once with --key-file"
@@ -105,6 +113,7 @@ impl Membership {
         let _guard = shared.enroll_lock.lock().await;
         let problem = match self.renewal(now()) {
             Some(Renewal::Fresh(_) | Renewal::Due(_)) => return Ok(()),
+            Some(Renewal::Expired(_)) if !self.has_key() => return self.renew_expired(addr).await,
             Some(Renewal::Expired(_)) => "has expired",
             None => "is missing or belongs to another node",
         };
@@ -112,6 +121,32 @@ impl Membership {
             return Err(EnrollmentError::NoKey { problem });
         }
         self.enroll(addr).await
+    }
+
+    async fn renew_expired(&self, addr: &str) -> Result<(), EnrollmentError> {
+        let dir = &self.shared.dir;
+        let stored = dir.member().map_err(EnrollmentError::Files)?;
+        let Some((expired, trust)) = stored.zip(dir.trust().map_err(EnrollmentError::Files)?) else {
+            return Err(EnrollmentError::NoKey { problem: "is missing" });
+        };
+        let at = expired.info().expires_at;
+        let (identity, trust) = enroll_client::renew_expired(addr, &expired, trust)
+            .await
+            .map_err(|source| EnrollmentError::Expired { at, now: now(), source: Box::new(source) })?;
+        tracing::warn!(
+            server = addr,
+            "replaced an expired certificate; the clock of a member is or was wrong"
+        );
+        self.install_renewed(&identity, trust)
+    }
+
+    /// Installs a renewed certificate, unless a server whose clock is behind has dated it too early.
+    fn install_renewed(&self, identity: &Identity, trust: Trust) -> Result<(), EnrollmentError> {
+        let expires_at = identity.info().expires_at;
+        if self.shared.credentials.identity().is_some_and(|current| expires_at < current.expires_at) {
+            return Err(EnrollmentError::Shorter(expires_at));
+        }
+        self.install(identity, trust)
     }
 
     /// Enrolls again even though the certificate is valid. This is needed when the server has a different CA,
@@ -141,11 +176,11 @@ impl Membership {
 
     /// Renews the certificate before it expires, until the future is dropped. An expired certificate is
     /// replaced on the next connection attempt.
-    pub async fn run(self, servers: Vec<String>) {
+    pub async fn run(self, servers: impl Fn() -> Vec<String>) {
         loop {
             let wait = match self.renewal(now()) {
                 Some(Renewal::Due(retry_delay)) => {
-                    self.renew(&servers).await;
+                    self.renew(&servers()).await;
                     retry_delay
                 }
                 Some(Renewal::Fresh(wait) | Renewal::Expired(wait)) => wait,
@@ -161,7 +196,7 @@ impl Membership {
             let renewed = enroll_client::renew(server, &self.shared.credentials)
                 .await
                 .map_err(EnrollmentError::Request);
-            match renewed.and_then(|(identity, trust)| self.install(&identity, trust)) {
+            match renewed.and_then(|(identity, trust)| self.install_renewed(&identity, trust)) {
                 Ok(()) => {
                     tracing::info!(server, "agent certificate renewed");
                     return;

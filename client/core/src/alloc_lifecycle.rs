@@ -29,6 +29,9 @@ pub struct AllocLifecycle {
     /// The node is shutting down. Running tasks stop in their usual order and no task starts, including
     /// poststop tasks. This flag is not persisted, so the allocation resumes after the reboot.
     pub node_shutdown: bool,
+    /// The node has rebooted, and the tasks have not all returned to the start order yet. No task starts until
+    /// they have.
+    pub rebooted: bool,
     /// The allocation exceeded `max_run`, so its main tasks are stopped and count as failed.
     pub timed_out: bool,
     /// When the first main task started. Set only if the group has a `max_run`.
@@ -64,11 +67,12 @@ impl AllocLifecycle {
         Self { hold: if self.hold == Hold::None { Hold::None } else { Hold::Preparing }, ..self }
     }
 
-    /// Restarts the `max_run` and poststop timers after a reboot, because times from the previous boot cannot
-    /// be compared with the current boot clock.
+    /// Records a reboot. It restarts the `max_run` and poststop timers, because times from the previous boot
+    /// cannot be compared with the current boot clock.
     #[must_use]
     pub fn after_reboot(self, now: BootTime) -> Self {
         let reset = |since: Option<BootTime>| since.map(|_| now);
-        Self { main_started: reset(self.main_started), poststop_since: reset(self.poststop_since), ..self }
+        let (main_started, poststop_since) = (reset(self.main_started), reset(self.poststop_since));
+        Self { rebooted: true, main_started, poststop_since, ..self }
     }
 }

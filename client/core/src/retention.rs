@@ -1,10 +1,11 @@
 //! Retention policy for the logs and directories of terminal allocations.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::ids::AllocId;
 use proto::model::Group;
-use proto::time::Timestamp;
+use proto::time::{BootTime, Timestamp};
 
 /// Free space, in percent, below which the oldest terminal allocations lose their logs. Matches the usual
 /// reserve of a file system.
@@ -27,6 +28,24 @@ pub struct TerminalAlloc {
     pub released_at: Option<Timestamp>,
     /// How long to keep the logs after `released_at`.
     pub retain: Duration,
+}
+
+/// Measures on the monotonic clock how long ago each allocation was released, so that a step of the wall clock
+/// neither deletes logs early nor keeps them.
+#[derive(Debug, Default)]
+pub struct ReleaseAges(BTreeMap<AllocId, (Duration, BootTime)>);
+
+impl ReleaseAges {
+    /// Moves each `released_at` by the steps of the wall clock since the first call that included it.
+    pub fn correct(&mut self, allocs: &mut [TerminalAlloc], wall: Timestamp, boot: BootTime) {
+        let known = std::mem::take(&mut self.0);
+        for alloc in allocs {
+            let Some(released_at) = &mut alloc.released_at else { continue };
+            let (age, at) = known.get(&alloc.id).copied().unwrap_or((wall.since(*released_at), boot));
+            self.0.insert(alloc.id, (age, at));
+            *released_at = Timestamp(wall.0.saturating_sub(proto::time::millis(age + boot.since(at))));
+        }
+    }
 }
 
 /// Usage of the disk that holds the logs, in bytes.
@@ -117,5 +136,20 @@ mod tests {
         assert!(low((1 << 30) - 1, 1 << 40) && !low(1 << 30, 1 << 40));
         assert!(low(49_000_000, 1_000_000_000) && !low(50_000_000, 1_000_000_000));
         assert!(!low(0, 0), "a disk of unknown size is not low");
+    }
+
+    #[test]
+    fn retention_ignores_steps_of_the_wall_clock() {
+        let (start, retain) = (Timestamp(1_800_000_000_000), Duration::from_secs(60));
+        let mut ages = ReleaseAges::default();
+        let mut is_expired = |step_ms, elapsed_ms| {
+            let mut all =
+                [TerminalAlloc { id: AllocId(1), ended_at: start, released_at: Some(start), retain }];
+            ages.correct(&mut all, start.shifted(step_ms), BootTime(elapsed_ms));
+            !expired(&all, start.shifted(step_ms)).is_empty()
+        };
+        assert!(!is_expired(0, 0));
+        assert!(!is_expired(86_400_000, 59_000));
+        assert!(is_expired(-86_400_000, 60_000));
     }
 }

@@ -23,7 +23,7 @@ pub struct Spec {
     pub meta: BTreeMap<String, String>,
     /// The group to run. Its `count` is ignored here.
     pub group: Group,
-    /// Host ports by name.
+    /// Host ports by name. The agent chooses them (see [`crate::ports`]), so they are not part of an assignment.
     pub ports: BTreeMap<String, u16>,
     /// Limits how long the allocation may run without contact with the servers. `None` means no limit.
     pub fence: Option<Fence>,
@@ -51,13 +51,13 @@ impl Spec {
     /// Applies the settings that can change while tasks run: restart, reschedule and logs. Ignores a spec
     /// with any other change, because the servers replace the allocation in that case.
     ///
-    /// A spec on hold also takes the ports, the fence and the release from `newer`. A release is final.
+    /// A spec on hold also takes the fence and the release from `newer`. A release is final.
     pub fn update_in_place(&mut self, newer: &Self) {
         if !self.same_slot(newer) {
             return;
         }
         if self.hold {
-            (self.hold, self.fence, self.ports) = (newer.hold, newer.fence, newer.ports.clone());
+            (self.hold, self.fence) = (newer.hold, newer.fence);
         }
         if self.group.can_update_in_place(&newer.group) {
             self.version = newer.version;
@@ -77,7 +77,6 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
         index: spec.index,
         meta: spec.meta.clone(),
         spec: Some(job::group_to_wire(&spec.group)),
-        ports: spec.ports.iter().map(|(name, port)| (name.clone(), u32::from(*port))).collect(),
         fence_ms: spec.fence.map_or(0, |fence| millis(fence.after)),
         fence_token: spec.fence.map_or(0, |fence| fence.token),
         hold: spec.hold,
@@ -92,9 +91,6 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
 pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
     let group = job::group_from_wire(spec.spec.ok_or(BadMessage { field: "spec" })?)?;
     let kind = group.kind;
-    let ports = spec.ports.into_iter().map(|(name, port)| {
-        u16::try_from(port).map(|port| (name, port)).map_err(|_| BadMessage { field: "ports" })
-    });
     let after = Duration::from_millis(spec.fence_ms);
     let spec = Spec {
         fence: (!after.is_zero()).then_some(Fence { after, token: spec.fence_token }),
@@ -107,7 +103,7 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
         index: spec.index,
         meta: spec.meta,
         group,
-        ports: ports.collect::<Result<_, _>>()?,
+        ports: BTreeMap::new(),
     };
     if spec.group.tasks.is_empty() || !spec.group.tasks.keys().all(|name| is_path_component(name)) {
         return Err(BadMessage { field: "tasks" });
@@ -131,7 +127,12 @@ mod tests {
     #[test]
     fn spec_round_trips() {
         let fence = Some(Fence { after: Duration::from_secs(10), token: 7 });
-        let spec = Spec { fence, hold: true, ..spec(JobType::Batch, &["web", "log-shipper"]) };
+        let spec = Spec {
+            fence,
+            hold: true,
+            ports: BTreeMap::new(),
+            ..spec(JobType::Batch, &["web", "log-shipper"])
+        };
         assert_eq!(from_wire(to_wire(&spec)), Ok(spec));
     }
 

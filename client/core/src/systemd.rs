@@ -45,7 +45,7 @@ fn parse_unit(block: &str, awake: Duration, now: Timestamp) -> Option<Unit> {
     let since = Timestamp(now.0.saturating_sub(proto::time::millis(ago)));
     let main_pid = get("MainPID").parse().ok().filter(|pid| *pid > 0);
     Some(Unit {
-        resource: MonitoredResource { kind: MonitoredKind::Unit, name, state, message, since },
+        resource: MonitoredResource::new(MonitoredKind::Unit, name, state, message, since),
         main_pid,
     })
 }

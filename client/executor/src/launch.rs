@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -17,8 +17,8 @@ use crate::cgroup::{CgroupMode, Cgroups};
 use crate::protocol::{
     Hello, Request, RequestBody, Response, ResponseBody, Shutdown, VERSION, Welcome, frame,
 };
-use crate::service::{Removal, Shared};
-use crate::{process, reaper};
+use crate::service::{Removal, Shared, bind, file_id, with_short_path};
+use crate::{leftovers, process, reaper};
 
 /// How long the agent waits for the executor that holds the lock to answer.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,6 +55,8 @@ pub struct Connector {
     pub socket: PathBuf,
     pub executor_pid: u32,
     pub reaper_pid: u32,
+    /// The name that appears in the cgroups and marks of this executor's tasks.
+    pub name: String,
     /// Whether the executor was already running.
     pub reused: bool,
 }
@@ -115,7 +117,7 @@ pub fn ensure(config: &Config) -> Result<Connector, EnsureError> {
     let data_dir = fs::canonicalize(&config.data_dir)
         .map_err(|source| directory_error("resolve", &config.data_dir, source))?;
     let (socket, dir) = (data_dir.join("executor.sock"), data_dir.join("executor"));
-    let lock_path = data_dir.join("executor.lock");
+    let lock_path = data_dir.join(leftovers::LOCK_FILE);
     let image = process::binary_id();
     let until = Instant::now() + READY_TIMEOUT;
     loop {
@@ -148,7 +150,8 @@ fn directory_error(action: &'static str, path: &Path, source: io::Error) -> Ensu
 }
 
 fn connector(socket: PathBuf, welcome: &Welcome, reused: bool) -> Connector {
-    Connector { socket, executor_pid: welcome.executor_pid, reaper_pid: welcome.reaper_pid, reused }
+    let Welcome { executor_pid, reaper_pid, name, .. } = welcome.clone();
+    Connector { socket, executor_pid, reaper_pid, name, reused }
 }
 
 /// Asks an idle executor to exit now instead of after its idle timeout. Returns whether the executor agreed.
@@ -188,18 +191,6 @@ fn call(stream: &mut UnixStream, buffer: &mut BytesMut, body: RequestBody) -> Op
             Ok(count) => buffer.extend_from_slice(&bytes[..count]),
         }
     }
-}
-
-/// Calls `f` with a path to `socket` that fits into a socket address (107 bytes). A longer path is shortened
-/// by going through `/proc/self/fd`.
-pub fn with_short_path<T>(socket: &Path, f: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-    if socket.as_os_str().len() <= 107 {
-        return f(socket);
-    }
-    let (parent, name) = (socket.parent().unwrap_or(Path::new("/")), socket.file_name().unwrap_or_default());
-    let open = File::open(parent)?;
-    use std::os::fd::AsRawFd;
-    f(&Path::new("/proc/self/fd").join(open.as_raw_fd().to_string()).join(name))
 }
 
 fn try_lock(path: &Path) -> Result<Option<OwnedFd>, EnsureError> {
@@ -245,7 +236,8 @@ fn launch(
             let ready = File::from(OwnedFd::from(ready));
             let shared = Shared {
                 listener,
-                _lock: lock,
+                lock,
+                socket_id: file_id(&socket),
                 socket,
                 dir,
                 name,
@@ -278,7 +270,7 @@ fn launch(
 
 fn become_reaper(mut shared: Shared, cgroups: CgroupMode) -> ! {
     let keep_fds: Vec<_> =
-        shared.ready.iter().map(AsFd::as_fd).chain([shared._lock.as_fd(), shared.listener.as_fd()]).collect();
+        shared.ready.iter().map(AsFd::as_fd).chain([shared.lock.as_fd(), shared.listener.as_fd()]).collect();
     let setup = process::detach(&shared.dir.join("log")).and_then(|()| process::close_all_but(&keep_fds));
     if let Err(error) = setup {
         shared.report_ready(&Err(error.to_string()));
@@ -298,33 +290,33 @@ fn become_reaper(mut shared: Shared, cgroups: CgroupMode) -> ! {
     reaper::run(shared, Vec::new())
 }
 
-/// Binds the socket with owner-only permissions. The caller holds the lock, so an existing socket file is
-/// stale.
-fn bind(socket: &Path) -> io::Result<UnixListener> {
-    match fs::remove_file(socket) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let before = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o177));
-    let bound = with_short_path(socket, |path| UnixListener::bind(path));
-    nix::sys::stat::umask(before);
-    bound
-}
-
-/// Returns the random name of this directory's executors, creating it on first use.
+/// Returns the name of this directory's executors, creating it on first use.
 ///
 /// The name keeps process marks and cgroups of different data directories apart. It is stored on disk so that
-/// they can be found again after both reaper and executor have died.
+/// they can be found again after both reaper and executor have died. A copy of the directory gets a new name
+/// and an empty journal, because its executor would otherwise kill the tasks of the original.
 fn load_or_create_name(dir: &Path) -> Result<String, EnsureError> {
-    let path = dir.join("name");
-    let valid = |name: &str| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    match fs::read_to_string(&path) {
-        Ok(name) if valid(&name) => return Ok(name),
-        Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(source) => return Err(directory_error("read", &path, source)),
+    let data_dir = dir.parent().unwrap_or(dir);
+    let lock_path = data_dir.join(leftovers::LOCK_FILE);
+    let lock = fs::metadata(&lock_path).map_err(|source| directory_error("read", &lock_path, source))?;
+    // Device numbers are left out, because they can change at boot.
+    let created = lock.created().ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
+    let origin = format!("{} {} {}", data_dir.display(), lock.ino(), created.unwrap_or_default().as_nanos());
+    let read = |file: &str| match fs::read(dir.join(file)) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(source) => Err(directory_error("read", &dir.join(file), source)),
+    };
+    let name = read("name")?;
+    if name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit()) && read("origin")? == origin {
+        return Ok(name);
     }
-    let name = format!("{:016x}", proto::ids::random_u64());
-    write_atomic(&path, name.as_bytes(), 0o600).map_err(|source| directory_error("write", &path, source))?;
+    let name = format!("{}{:08x}", leftovers::owner_prefix(data_dir), proto::ids::random_u64() as u32);
+    // `origin` comes last, so that a crash in between repeats all three steps.
+    for (file, text) in [("journal", ""), ("name", &name), ("origin", &origin)] {
+        let path = dir.join(file);
+        write_atomic(&path, text.as_bytes(), 0o600)
+            .map_err(|source| directory_error("write", &path, source))?;
+    }
     Ok(name)
 }

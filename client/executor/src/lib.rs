@@ -29,6 +29,8 @@
 //!   tasks come from their pidfds on Linux 6.15 and later, and are otherwise reported as lost.
 //! - Both die: the journal preserves the recorded exits. The next executor kills the remaining tasks and
 //!   reports them as lost, because their output and exit statuses are no longer available.
+//! - The data directory is deleted or replaced: the next agent starts a new executor, and stops the tasks of the
+//!   old one (see [`leftovers`]). The old executor exits after its last task.
 //! - The node loses power: exits from the last few seconds may be lost with the page cache.
 //!
 //! The executor has one thread. A slow disk or an `exec` from an unresponsive network file system can block
@@ -41,6 +43,8 @@ mod cgroup;
 pub mod clock;
 mod isolation;
 mod launch;
+#[forbid(unsafe_code)]
+pub mod leftovers;
 mod link;
 #[forbid(unsafe_code)]
 pub mod logs;
@@ -53,6 +57,8 @@ mod service;
 mod spawn;
 
 pub use cgroup::CgroupMode;
-pub use launch::{Config, Connector, EnsureError, ensure, shut_down, with_short_path};
+pub use launch::{Config, Connector, EnsureError, ensure, shut_down};
+pub use process::reset_signals;
+pub use process::stdio_pipe;
 pub use process::tree::{all as processes, start_ticks};
-pub use service::Removal;
+pub use service::{Removal, with_short_path};

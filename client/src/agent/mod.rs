@@ -1,12 +1,14 @@
 //! Starts the agent's components and connects them to each other.
 
+mod registries;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use pki::{Member, Role};
 use proto::ids::{AllocId, NodeId};
-use proto::model::{NodeIdentity, Resources};
+use proto::model::{BlockedStarts, NodeIdentity, Resources};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -15,12 +17,12 @@ use crate::config::Config;
 use crate::discovery;
 use crate::discovery::desired::DesiredServices;
 use crate::discovery::lookup::Resolver;
-use crate::discovery::registrator;
 use crate::drivers::{Driver, docker};
 use crate::enrollment::{EnrollmentError, Membership};
 use crate::node::{Observations, conditions, external_services, fingerprint};
 use crate::runner::allocs::alloc::Shared;
 use crate::runner::allocs::manager::{self, AgentStopping, ManagerConfig};
+use crate::runner::allocs::orphans::Orphans;
 use crate::runner::allocs::outbox::Outbox;
 use crate::runner::allocs::reattach;
 use crate::runner::allocs::shutdown::ShutdownReason;
@@ -30,21 +32,21 @@ use crate::runner::tasks::node_settings::NodeSettings;
 use crate::runner::tasks::perform::{Context, MAX_DISK_OPS};
 use crate::runner::tasks::user::UserPolicy;
 use crate::runner::tasks::variables::{NodeVariables, inherited};
+use crate::session::address::{AddressSource, NodeAddress};
 use crate::session::connection::{self, LinkStatus, SessionContext};
 use crate::session::dial::Dialer;
+use crate::session::known_servers::KnownServers;
 use crate::session::task_ops::TaskOps;
 use crate::store::allocs::{AllocStore, LoadError};
 use crate::store::data_dir::{DataDir, DataDirError};
 use crate::store::position::{self, PositionError};
+use crate::store::standing::Standing;
 
 /// How long a leaving agent waits for tasks to stop after the drain deadline.
 pub const LEAVE_GRACE: Duration = Duration::from_secs(60);
 
 /// How often a leaving agent checks for remaining allocations.
 const LEAVE_POLL: Duration = Duration::from_millis(100);
-
-/// Docker's default directory for images and volumes, which is often on a separate disk.
-const DOCKER_ROOT: &str = "/var/lib/docker";
 
 /// An error that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]
@@ -71,7 +73,7 @@ pub struct Status {
     /// State of the connection to the servers.
     pub link: LinkStatus,
     pub allocs: BTreeMap<AllocId, View>,
-    /// Allocations that have running tasks but no record. The agent leaves them running.
+    /// Allocations whose tasks the agent is stopping because no record describes them.
     pub orphans: BTreeSet<AllocId>,
     /// Number of allocations with status changes that the servers have not acknowledged.
     pub unreported: usize,
@@ -104,75 +106,104 @@ impl Agent {
     /// If the data directory is in use or its contents cannot be read.
     pub async fn start(config: Config, driver: Arc<dyn Driver>) -> Result<Handle, StartError> {
         let dir = Arc::new(DataDir::open(&config.data_dir)?);
-        let identity = node_identity(&config, dir.node_id()?);
-        let member = Member { role: Role::Agent, name: identity.name.clone(), id: identity.id.0 };
-        let membership = Membership::open(&config.data_dir, member, config.key.as_ref())?;
-        let newest = position::load(&dir)?;
-        let store = AllocStore::new(dir.clone());
+        let (standing, identity, discarded) = load_identity(&config, &dir, driver.as_ref())?;
+        let membership = open_membership(&config, &identity)?;
+        let (newest, store) = (position::load(&dir)?, AllocStore::new(dir.clone()));
         let found = reattach::restore(&store, driver.as_ref(), config.clock, &identity.boot_id).await?;
         tracing::info!(node = %identity.id, allocations = found.allocs.len(), "starting agent");
 
-        let cancel = CancellationToken::new();
-        let tracker = TaskTracker::new();
-        let outbox = Arc::new(Outbox::default());
-        let (gate, may_start) = watch::channel(!found.has_rebooted);
-        let exits = driver.exits();
-        let check_runner = CheckRunner::new(driver.clone(), config.clock);
+        let (cancel, tracker) = (CancellationToken::new(), TaskTracker::new());
+        let (gate, may_start) = watch::channel(false);
+        let (outbox, exits) = (Arc::new(Outbox::default()), driver.exits());
         let (settings_sender, settings) = watch::channel(Arc::new(node_settings(&config, &identity)));
         let lookup = Resolver::new(consul_config(&config), tracker.clone(), cancel.clone());
-        let disk = Semaphore::new(MAX_DISK_OPS);
-        let tasks = Arc::new(Context { driver, store, settings, tracker: tracker.clone(), lookup, disk });
-        let services = (!config.registries.is_empty()).then(|| Arc::new(DesiredServices::default()));
+        let (disk, conditions) = (Semaphore::new(MAX_DISK_OPS), driver.conditions());
+        let tasks =
+            Arc::new(Context { driver, store, settings, tracker: tracker.clone(), lookup, disk, conditions });
+        let services = desired_services(&config, &tasks);
         let shared = Shared {
             tasks: tasks.clone(),
-            check_runner,
+            check_runner: CheckRunner::new(tasks.driver.clone(), config.clock),
             outbox: outbox.clone(),
+            ports: Default::default(),
             registry: services.clone().map(|services| (identity.id, services)),
             clock: config.clock,
             may_start,
             token: cancel.clone(),
             tracker: tracker.clone(),
         };
-        let allocs = dir.allocs();
         let parts = ManagerConfig {
             shared: Arc::new(shared),
             gate,
-            dir,
+            standing: standing.clone(),
+            has_rebooted: found.has_rebooted,
+            dir: dir.clone(),
             newest,
             boot_id: identity.boot_id.clone(),
             disk_usage: config.disk_usage.clone(),
             sweep_interval: config.sweep_interval,
             restored: found.allocs,
-            orphans: found.orphans,
+            orphans: Orphans { discarded, ..found.orphans },
         };
-        let (node, stop) = (identity.id, cancel.clone());
         let manager = manager::spawn(parts, exits);
-        let monitored = spawn_monitors(&config, membership.as_ref(), &tracker, &stop);
+        let monitored = spawn_monitors(&config, membership.as_ref(), &tasks, &cancel);
         // The services of all restored allocations are published by now, so the first sync does not
         // deregister them.
-        if let Some(services) = &services {
-            spawn_discovery(&config, node, (services, &monitored), &tracker, &stop);
-        }
+        let replaced =
+            registries::spawn(&config, &standing, services.as_ref(), &monitored, &tracker, &cancel);
         let (link_sender, link) = watch::channel(LinkStatus::default());
         let (identity_sender, identity) = watch::channel(identity);
         let needs = SessionContext {
+            address: Arc::new(NodeAddress::new(config.address_source, &identity_sender, &settings_sender)),
             identity,
+            standing,
+            replaced,
+            servers: KnownServers::open(&config.data_dir, config.servers.clone()),
             dialer: Dialer::new(config.token.as_deref(), membership.clone()),
             manager: manager.clone(),
             outbox: outbox.clone(),
             monitored,
             clock: config.clock,
             ops: Arc::new(TaskOps::new(tasks, manager.clone())),
-            allocs,
+            allocs: dir.allocs(),
             cancel: cancel.clone(),
         };
         if let Some(membership) = membership {
-            tracker.spawn(cancel.clone().run_until_cancelled_owned(membership.run(config.servers.clone())));
+            let servers = needs.servers.clone();
+            tracker.spawn(cancel.clone().run_until_cancelled_owned(membership.run(move || servers.all())));
         }
-        tracker.spawn(connection::run(needs, config.servers, link_sender));
+        tracker.spawn(connection::run(needs, link_sender));
         let (identity, settings) = (identity_sender, settings_sender);
         Ok(Handle { identity, settings, manager, outbox, services, link, cancel, tracker })
     }
+}
+
+/// Returns the table of desired services, or `None` if no registry is configured.
+fn desired_services(config: &Config, tasks: &Context) -> Option<Arc<DesiredServices>> {
+    let names = config.registries.iter().map(discovery::Config::name);
+    (!config.registries.is_empty()).then(|| Arc::new(DesiredServices::new(names, tasks.conditions.clone())))
+}
+
+fn load_identity(
+    config: &Config,
+    dir: &Arc<DataDir>,
+    driver: &dyn Driver,
+) -> Result<(Arc<Standing>, NodeIdentity, Vec<AllocId>), DataDirError> {
+    // Without servers, the name is only a default that nothing could confirm.
+    Standing::load(dir, !config.servers.is_empty(), |id| {
+        let mut identity = node_identity(config, id);
+        if let Some((dir, name)) = driver.executor() {
+            identity
+                .attributes
+                .insert(NodeIdentity::EXECUTOR.to_owned(), format!("{name} {}", dir.display()));
+        }
+        identity
+    })
+}
+
+fn open_membership(config: &Config, identity: &NodeIdentity) -> Result<Option<Membership>, EnrollmentError> {
+    let member = Member { role: Role::Agent, name: identity.name.clone(), id: identity.id.0 };
+    Membership::open(&config.data_dir, member, config.key.as_ref())
 }
 
 /// Returns the Consul registry, which templates also use for lookups.
@@ -187,40 +218,37 @@ fn consul_config(config: &Config) -> Option<discovery::consul::Config> {
 fn spawn_monitors(
     config: &Config,
     membership: Option<&Membership>,
-    tracker: &TaskTracker,
+    tasks: &Context,
     stop: &CancellationToken,
 ) -> Observations {
-    let monitored = Observations::default();
+    let (monitored, tracker) = (Observations::default(), &tasks.tracker);
+    tracker
+        .spawn(stop.clone().run_until_cancelled_owned(tasks.conditions.clone().publish(monitored.clone())));
     let named = config.volumes.named.values().chain(&config.volumes.allowed).cloned();
-    let paths = named.chain([config.data_dir.clone(), "/".into(), DOCKER_ROOT.into()]).collect();
+    let needed = [config.data_dir.clone(), tasks.store.root()].map(|path| (path, Some(BlockedStarts::All)));
+    let fixed: conditions::Paths = named.chain(["/".into()]).map(|path| (path, None)).collect();
+    let driver = tasks.driver.clone();
+    let paths = move || {
+        let docker = driver.container_root().map(|path| (path, Some(BlockedStarts::Containers)));
+        fixed.clone().into_iter().chain(docker).chain(needed.clone()).collect()
+    };
+    let driver = tasks.driver.clone();
+    tracker.spawn(stop.clone().run_until_cancelled_owned(async move { driver.monitor().await }));
     let credentials = membership.map(|membership| membership.credentials().clone());
-    let monitor = conditions::monitor(paths, config.disk_usage.clone(), credentials, monitored.clone());
+    let monitor = conditions::monitor(
+        paths,
+        config.disk_usage.clone(),
+        credentials,
+        tasks.conditions.clone(),
+        monitored.clone(),
+    );
     tracker.spawn(stop.clone().run_until_cancelled_owned(monitor));
     if !config.watch.is_empty() {
-        let monitor = external_services::monitor(config.watch.clone(), monitored.clone());
+        let monitor =
+            external_services::monitor(config.watch.clone(), tasks.conditions.clone(), monitored.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(monitor));
     }
     monitored
-}
-
-/// Starts a syncer for each registry, and the registrator if it is enabled.
-fn spawn_discovery(
-    config: &Config,
-    node: NodeId,
-    (services, monitored): (&Arc<DesiredServices>, &Observations),
-    tracker: &TaskTracker,
-    stop: &CancellationToken,
-) {
-    if let Some(registrator_config) = config.registrator_config.clone() {
-        tracker.spawn(stop.clone().run_until_cancelled_owned(registrator::run(
-            registrator_config,
-            services.clone(),
-            monitored.clone(),
-        )));
-    }
-    for registry in config.registries.clone() {
-        tracker.spawn(discovery::sync(registry, node, services.clone(), config.clock, stop.clone()));
-    }
 }
 
 /// A read-only handle to the agent's status. It is cheap to clone and does not keep the agent running.
@@ -252,22 +280,26 @@ impl Observer {
 }
 
 impl Handle {
-    /// Applies the reloadable settings: metadata, failure domain, capacity, reserve, volumes, users, and the
-    /// Docker and registry status. Other fields of `config` are ignored.
+    /// Applies the reloadable settings: configured addresses, metadata, failure domain, capacity, reserve, volumes, users, and the
+    /// Docker status. Other fields of `config` are ignored.
     ///
     /// If the node identity changes, the agent opens a new session to report it. Running tasks are not
     /// affected; the new settings apply from their next start. Reloading the same configuration has no
     /// effect.
     pub fn reload(&self, config: &Config) {
-        let before = self.identity.borrow().clone();
-        let detected = node_identity(config, before.id);
-        let NodeIdentity { capacity, attributes, failure_domain, .. } = detected;
-        let identity = NodeIdentity { capacity, attributes, failure_domain, ..before.clone() };
-        let settings = Arc::new(node_settings(config, &identity));
-        self.settings.send_replace(settings);
-        if identity != before {
-            self.identity.send_replace(identity);
-        }
+        // Change both values under one lock, because the session may replace the address at the same time.
+        self.identity.send_if_modified(|identity| {
+            let before = identity.clone();
+            let NodeIdentity { capacity, mut attributes, failure_domain, .. } =
+                node_identity(config, before.id);
+            attributes.extend(identity.attributes.remove_entry(NodeIdentity::EXECUTOR));
+            *identity = NodeIdentity { capacity, attributes, failure_domain, ..before.clone() };
+            if config.address_source == AddressSource::Configured {
+                identity.address.clone_from(&config.address);
+            }
+            self.settings.send_replace(Arc::new(node_settings(config, identity)));
+            *identity != before
+        });
     }
 
     /// Stops the agent and waits until the data directory is unlocked. Tasks keep running, and the next agent
@@ -338,12 +370,6 @@ impl Handle {
         }
     }
 
-    /// Subscribes to the status of the registries. Returns `None` if no registry is configured.
-    #[must_use]
-    pub fn registry_status(&self) -> Option<watch::Receiver<discovery::Status>> {
-        self.services.as_ref().map(|services| services.status())
-    }
-
     /// Returns the allocation manager, so that standalone mode can assign allocations without servers.
     #[must_use]
     pub(crate) const fn manager(&self) -> &manager::Handle {
@@ -369,13 +395,8 @@ fn node_identity(config: &Config, id: NodeId) -> NodeIdentity {
         docker::Status::Up { version } => ("driver.docker".to_owned(), version),
         docker::Status::Unavailable { message } => ("docker.error".to_owned(), message),
     });
-    let registry = match &config.registry_status {
-        discovery::Status::Up => None,
-        discovery::Status::Rejected { registry, message }
-        | discovery::Status::Unavailable { registry, message } => {
-            Some((format!("{registry}.error"), message.clone()))
-        }
-    };
+    let names: Vec<&str> = config.registries.iter().map(discovery::Config::name).collect();
+    let registry = (!names.is_empty()).then(|| (NodeIdentity::REGISTRIES.to_owned(), names.join(",")));
     NodeIdentity {
         id,
         name: config.name.clone().unwrap_or(host.host_name),

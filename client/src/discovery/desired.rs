@@ -4,13 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use client_core::registry::outcome::Registration;
 use client_core::registry::{Entry, TASK};
 use proto::ids::AllocId;
 use proto::model::ServiceOverlays;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::Status;
+use super::outcomes::Outcomes;
+use crate::node::problems::{Conditions, Problem};
 
 /// How long a stop signal waits for deregistration. A stale entry is better than a task that cannot be
 /// stopped.
@@ -26,6 +29,7 @@ pub struct DesiredServices {
     registries: watch::Sender<BTreeMap<&'static str, SyncProgress>>,
     /// Status of the first failing registry, or `Up`.
     status: watch::Sender<Status>,
+    pub(super) conditions: Conditions,
 }
 
 /// Sync progress of one registry.
@@ -46,6 +50,7 @@ struct Entries {
     /// Host name of the unmanaged containers. `None` before they are first listed, or if registrator mode is
     /// off.
     host: Option<Arc<str>>,
+    outcomes: Outcomes,
 }
 
 impl Default for DesiredServices {
@@ -55,16 +60,74 @@ impl Default for DesiredServices {
             version: watch::Sender::new(0),
             registries: watch::Sender::default(),
             status: watch::Sender::new(Status::Up),
+            conditions: Conditions::default(),
         }
     }
 }
 
 impl DesiredServices {
+    /// Creates an empty table for the named registries, whose problems are reported to `conditions`.
+    #[must_use]
+    pub fn new(registries: impl IntoIterator<Item = &'static str>, conditions: Conditions) -> Self {
+        let services = Self { conditions, ..Self::default() };
+        registries.into_iter().for_each(|name| services.add_registry(name));
+        services
+    }
+
+    /// Returns whether the node registers services in the named registry.
+    #[must_use]
+    pub fn has_registry(&self, name: &str) -> bool {
+        self.registries.borrow().contains_key(name)
+    }
+
+    /// Notifies `subscriber` whenever [`Self::registration`] may have changed for the allocation.
+    pub fn subscribe(&self, alloc: AllocId, subscriber: &Arc<Notify>) {
+        self.lock().outcomes.subscribe(alloc, subscriber);
+    }
+
+    /// Returns the worst registration among the services of a task, in all of their registries.
+    #[must_use]
+    pub fn registration(&self, alloc: AllocId, task: &str) -> Registration {
+        let names: Vec<&str> = self.registries.borrow().keys().copied().collect();
+        let all = self.lock();
+        let is_of_task = |entry: &&Arc<Entry>| entry.service.meta.get(TASK).is_some_and(|name| name == task);
+        let entries = all.allocs.get(&alloc).into_iter().flatten().filter(is_of_task);
+        let pairs = entries.flat_map(|entry| names.iter().map(move |name| (*name, entry)));
+        let found = pairs.filter(|(name, entry)| entry.is_for(name));
+        found.map(|(name, entry)| all.outcomes.get(name, entry)).min().unwrap_or(Registration::Done)
+    }
+
+    /// Records the state of the allocations' services in a registry. `find` returns `None` if it is unknown.
+    pub(super) fn set_outcomes(&self, registry: &'static str, find: impl Fn(&str) -> Option<Registration>) {
+        let Entries { allocs, outcomes, .. } = &mut *self.lock();
+        for (alloc, entries) in &*allocs {
+            for entry in entries {
+                find(&entry.id)
+                    .into_iter()
+                    .for_each(|found| outcomes.set(registry, *alloc, &entry.id, found));
+            }
+        }
+    }
+
+    /// Reports an unavailable registry with the allocations that have services in it, or ends that report.
+    fn report_outage(&self, registry: &'static str, error: Option<&str>) {
+        let mut all = self.lock();
+        all.outcomes.set_error(registry, error);
+        let affected =
+            all.allocs.iter().filter(|(_, entries)| entries.iter().any(|entry| entry.is_for(registry)));
+        let problem = error.map(|error| {
+            Problem::new(format!("cannot register services: {error}")).affecting(affected.map(|(id, _)| *id))
+        });
+        self.conditions.set(registry, problem);
+    }
+
     /// Replaces the services of an allocation. Returns the version that includes the change.
     pub fn put(&self, alloc: AllocId, entries: Vec<Entry>) -> u64 {
-        let all = &mut self.lock().allocs;
+        let Entries { allocs: all, outcomes, .. } = &mut *self.lock();
         let before = all.get(&alloc).map_or(&[][..], Vec::as_slice);
         if !before.iter().map(|entry| &**entry).eq(&entries) {
+            let removed = before.iter().filter(|old| entries.iter().all(|new| new.id != old.id));
+            removed.for_each(|old| outcomes.remove(&old.id));
             match entries.is_empty() {
                 true => all.remove(&alloc),
                 false => all.insert(alloc, entries.into_iter().map(Arc::new).collect()),
@@ -182,6 +245,9 @@ impl DesiredServices {
 
     /// Records the status of a registry. Returns whether the status changed.
     pub(super) fn set_status(&self, registry: &'static str, status: Status) -> bool {
+        let error =
+            if let Status::Unavailable { message, .. } = &status { Some(message.as_str()) } else { None };
+        self.report_outage(registry, error);
         let changed = self.registries.send_if_modified(|all| {
             let progress = all.get_mut(registry);
             progress.is_some_and(|progress| {

@@ -196,9 +196,10 @@ fn parse_key(body: &[u8]) -> serde_json::Result<LookupResult> {
     let keys: Vec<Key> = serde_json::from_slice(body)?;
     let text = |key: Key| {
         let bytes = BASE64.decode(key.value.unwrap_or_default()).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        // Replacing the invalid bytes would give the task a corrupt file.
+        String::from_utf8(bytes).map_err(|_| serde::de::Error::custom("the value is not UTF-8 text"))
     };
-    Ok(LookupResult::Key(keys.into_iter().next().map(text)))
+    keys.into_iter().next().map(text).transpose().map(LookupResult::Key)
 }
 
 #[derive(Deserialize)]
@@ -259,6 +260,7 @@ mod tests {
         assert_eq!(addresses, [("10.0.0.2", 80, "vm2"), ("10.1.0.1", 81, "vm1")]);
         let red = parse_key(br#"[{"Key":"color","Value":"cmVk","Flags":0}]"#).expect("key parses");
         assert_eq!(red, LookupResult::Key(Some("red".into())));
+        parse_key(br#"[{"Key":"color","Value":"/w=="}]"#).expect_err("the value is not UTF-8");
         let empty = parse_key(br#"[{"Key":"color","Value":null}]"#).expect("key parses");
         assert_eq!(empty, LookupResult::Key(Some(String::new())));
     }

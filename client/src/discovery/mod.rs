@@ -10,6 +10,7 @@ pub mod desired;
 pub mod http;
 pub mod kv;
 pub mod lookup;
+mod outcomes;
 pub mod registrator;
 mod syncer;
 

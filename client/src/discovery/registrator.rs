@@ -18,6 +18,7 @@ use crate::discovery::desired::DesiredServices;
 use crate::discovery::{self, consul};
 use crate::drivers::docker::unmanaged::{ContainerMap, UnmanagedContainers};
 use crate::node::Observations;
+use crate::node::problems::Problem;
 use crate::store::data_dir::{DataDir, DataDirError};
 
 /// Settings of registrator mode.
@@ -36,21 +37,19 @@ pub struct Config {
 
 /// Keeps the desired services and the monitored resources in sync with the unmanaged containers.
 pub async fn run(config: Config, services: Arc<DesiredServices>, monitored: Observations) -> Infallible {
-    let (host, mut logged) = (config.policy.hostname.clone(), Vec::new());
+    let host = config.policy.hostname.clone();
     let on_change = |containers: &ContainerMap| {
         let is_registered = |container: &&Container| {
             container.exit_code.is_none_or(|code| stays_registered(config.on_success, code))
         };
         let ContainerServices { entries, duplicates } =
             container_services(containers.values().filter(is_registered), &config.policy);
-        for (id, container) in duplicates.iter().filter(|duplicate| !logged.contains(*duplicate)) {
-            tracing::error!(
-                id,
-                container,
-                "service not registered: another container has the same SERVICE_ID"
-            );
-        }
-        logged = duplicates;
+        let duplicate = duplicates.first().map(|(id, container)| {
+            Problem::new(format!(
+                "{container} is not registered: another container has the same SERVICE_ID {id}"
+            ))
+        });
+        services.conditions.set("registrator", duplicate);
         services.set_unmanaged(&host, entries);
         let mut all: Vec<MonitoredResource> = containers.values().map(Container::to_monitored).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));

@@ -18,7 +18,6 @@ pub(super) fn to_start_request(spec: StartSpec) -> Result<protocol::Start, Start
             step: step.into(),
             errno: None,
             message: format!("{step}: {} is not UTF-8", path.display()),
-            permanent: true,
             job_fault: false,
         })
     };
@@ -38,7 +37,6 @@ pub(super) fn to_start_request(spec: StartSpec) -> Result<protocol::Start, Start
             step: "container".into(),
             errno: None,
             message: "container: this agent does not support containers".into(),
-            permanent: true,
             job_fault: false,
         });
     };

@@ -9,11 +9,13 @@ mod convert;
 pub mod docker;
 pub mod exits;
 pub mod isolation;
+mod monitor;
 pub mod process;
 pub mod router;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
+use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::net::IpAddr;
@@ -22,6 +24,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 pub use container::Container;
+use executor::leftovers::TaskFacts;
 pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
 pub use exits::ExitStream;
 pub use isolation::{Bind, Isolation};
@@ -29,6 +32,8 @@ use proto::ids::AllocId;
 pub use proto::model::Limits;
 use proto::model::{Auth, ExitReason};
 use proto::view::ImagePull;
+
+use crate::node::problems::Conditions;
 
 /// Initial backoff before retrying a driver that did not answer.
 pub(crate) const DRIVER_RETRY_FIRST: Duration = Duration::from_millis(100);
@@ -172,15 +177,13 @@ pub struct StartFailure {
     pub errno: Option<i32>,
     /// A one-line message with the step, the affected object and the cause.
     pub message: String,
-    /// Whether a retry would fail the same way.
-    pub permanent: bool,
     /// Whether the job is at fault, and not the node, Docker or a registry. This fails a deployment at once.
     pub job_fault: bool,
 }
 
 impl From<StartFailure> for ExitReason {
     fn from(failure: StartFailure) -> Self {
-        let StartFailure { step, errno, message, job_fault, .. } = failure;
+        let StartFailure { step, errno, message, job_fault } = failure;
         Self::StartFailed { step, errno: errno.unwrap_or(0), message, job_fault }
     }
 }
@@ -302,6 +305,13 @@ pub trait Driver: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
+    /// Returns whether a container of this agent may be the holder of `ports`: it has not exited, and it belongs
+    /// to `alloc` or publishes one of them. Such a container can outlast its task for a moment.
+    fn may_hold_ports(&self, alloc: AllocId, ports: Vec<u16>) -> BoxFuture<'_, Result<bool, Unavailable>> {
+        let _ = (alloc, ports);
+        Box::pin(async { Ok(false) })
+    }
+
     /// Cancels a start in progress. A start that is waiting for something slow, such as an image pull, fails
     /// soon. A start that completes anyway returns its normal result.
     fn cancel_start(&self, id: &AttemptId) {
@@ -331,6 +341,21 @@ pub trait Driver: Send + Sync {
     /// attempt are killed at the deadline.
     fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> BoxFuture<'_, Reply<()>>;
 
+    /// Returns the handle through which the driver reports problems. The agent publishes them with its own.
+    fn conditions(&self) -> Conditions {
+        Conditions::default()
+    }
+
+    /// Watches for the driver's own problems until the future is dropped.
+    fn monitor(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Returns the directory in which containers and images are stored, once it is known.
+    fn container_root(&self) -> Option<PathBuf> {
+        None
+    }
+
     /// Returns the last known image pull progress for the tasks of an allocation. Makes no request.
     fn pulls(&self, alloc: AllocId) -> Vec<(String, ImagePull)> {
         let _ = alloc;
@@ -356,6 +381,31 @@ pub trait Driver: Send + Sync {
 
     /// Returns the IP address of a running attempt, or `None` if it is only reachable at the node's address.
     fn address(&self, id: &AttemptId) -> Option<IpAddr> {
+        let _ = id;
+        None
+    }
+
+    /// Returns the canonical path of the data directory and the name of its executor, if the driver has one.
+    fn executor(&self) -> Option<(PathBuf, String)> {
+        None
+    }
+
+    /// Returns the facts and the name of each running container of another executor. The list is empty if
+    /// Docker is unavailable.
+    fn containers_of(&self, executor: String) -> BoxFuture<'_, Vec<(TaskFacts, String)>> {
+        let _ = executor;
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Stops the containers of another executor with their stop signals and timeouts, and removes them. Errors
+    /// are ignored; [`Self::containers_of`] shows what remains.
+    fn remove_containers_of(&self, executor: String) -> BoxFuture<'_, ()> {
+        let _ = executor;
+        Box::pin(async {})
+    }
+
+    /// Returns the name of the attempt's container, if it has one.
+    fn container_name(&self, id: &AttemptId) -> Option<String> {
         let _ = id;
         None
     }

@@ -5,6 +5,7 @@
 //! [`Unavailable`].
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,6 +26,7 @@ use super::{
     AttemptId, AttemptInfo, AttemptState, BoxFuture, Driver, Reply, StartFailure, StartSpec, Started,
     Unavailable, Usage,
 };
+use crate::node::problems::Conditions;
 
 /// How long a request waits for a connection to the executor before it fails.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,6 +63,9 @@ pub struct ProcessDriver {
     status: watch::Receiver<Status>,
     /// Whether this handle covers externally started processes instead of the executor's own.
     externals: bool,
+    /// The executor's data directory and name, if they are known.
+    pub(super) owner: Option<(PathBuf, String)>,
+    conditions: Conditions,
 }
 
 /// Separate exit queues for processes that the executor started and for external processes that it
@@ -88,7 +93,8 @@ struct Call {
 impl ProcessDriver {
     /// Creates a driver for the executor of `connector`. Must be called within a tokio runtime.
     pub fn new(connector: &Connector) -> ProcessDriver {
-        ProcessDriver::at(connector.socket.clone())
+        let owner = connector.socket.parent().map(|dir| (dir.to_owned(), connector.name.clone()));
+        ProcessDriver { owner, ..ProcessDriver::at(connector.socket.clone()) }
     }
 
     /// Creates a driver for the executor at `socket`, which does not have to be running yet.
@@ -99,7 +105,14 @@ impl ProcessDriver {
         let worker =
             Worker { socket, queue, exits: exits.clone(), status, pending: HashMap::new(), next_seq: 1 };
         tokio::spawn(worker.run());
-        ProcessDriver { requests, exits, status: status_rx, externals: false }
+        ProcessDriver {
+            requests,
+            exits,
+            status: status_rx,
+            externals: false,
+            owner: None,
+            conditions: Conditions::default(),
+        }
     }
 
     /// Returns a handle on the same connection for main processes that were started externally. Add processes
@@ -109,7 +122,8 @@ impl ProcessDriver {
     /// none.
     pub fn externals(&self) -> ProcessDriver {
         let (requests, exits, status) = (self.requests.clone(), self.exits.clone(), self.status.clone());
-        ProcessDriver { requests, exits, status, externals: true }
+        let (owner, conditions) = (self.owner.clone(), self.conditions.clone());
+        ProcessDriver { requests, exits, status, externals: true, owner, conditions }
     }
 
     /// Asks the executor to supervise a running process: to signal, stop and fence it, and to detect its
@@ -127,16 +141,14 @@ impl ProcessDriver {
                 Ok(Ok(Started { pid: started.pid, started_at_ms: started.at_wall_ms }))
             }
             ResponseBody::StartFailed(failed) => Ok(Err(StartFailure {
-                job_fault: is_job_fault(&failed),
+                job_fault: failed.job_fault,
                 step: failed.step,
                 errno: (failed.errno != 0).then_some(failed.errno),
                 message: failed.message,
-                permanent: failed.permanent,
             })),
             ResponseBody::Refused(refused) => Ok(Err(StartFailure {
                 step: "executor".into(),
                 errno: None,
-                permanent: refused.kind == "invalid",
                 job_fault: refused.kind == "invalid",
                 message: format!("executor: {}", refused.message),
             })),
@@ -170,12 +182,6 @@ impl ProcessDriver {
     }
 }
 
-/// A permanent failure is the job's fault, unless this node lacks a cgroup controller, a kernel feature or a
-/// privilege.
-fn is_job_fault(failed: &protocol::StartFailed) -> bool {
-    failed.permanent && failed.step != "cgroup" && ![libc::EPERM, libc::ENOSYS].contains(&failed.errno)
-}
-
 impl Driver for ProcessDriver {
     fn start(&self, spec: StartSpec) -> BoxFuture<'_, Reply<Started, StartFailure>> {
         Box::pin(async move {
@@ -188,7 +194,6 @@ impl Driver for ProcessDriver {
                     step: "args".into(),
                     errno: Some(libc::E2BIG),
                     message: "args: arguments and environment exceed the kernel's size limit".into(),
-                    permanent: true,
                     job_fault: true,
                 }));
             }
@@ -210,7 +215,10 @@ impl Driver for ProcessDriver {
             let mut attempts = Vec::new();
             let mut after = 0;
             loop {
-                match self.call(RequestBody::List(protocol::List { after }), true).await? {
+                match self
+                    .call(RequestBody::List(protocol::List { after, only_dropping: false }), true)
+                    .await?
+                {
                     ResponseBody::Listing(page) => {
                         let matching = page.items.into_iter().filter(|item| item.external == self.externals);
                         attempts.extend(matching.map(|item| self.attempt_info(item)));
@@ -223,6 +231,18 @@ impl Driver for ProcessDriver {
                 }
             }
         })
+    }
+
+    fn conditions(&self) -> Conditions {
+        self.conditions.clone()
+    }
+
+    fn monitor(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(super::monitor::run(self))
+    }
+
+    fn executor(&self) -> Option<(PathBuf, String)> {
+        self.owner.clone()
     }
 
     fn exits(&self) -> ExitStream {
@@ -257,6 +277,16 @@ impl Driver for ProcessDriver {
 }
 
 impl ProcessDriver {
+    /// Returns the number of dropped output bytes of the attempts that have any, up to one page.
+    pub(super) async fn dropped_output(&self) -> Result<HashMap<AttemptId, u64>, Unavailable> {
+        match self.call(RequestBody::List(protocol::List { after: 0, only_dropping: true }), true).await? {
+            ResponseBody::Listing(page) => {
+                Ok(page.items.into_iter().map(|item| (item.id.into(), item.dropped_bytes)).collect())
+            }
+            other => Err(unexpected(&other)),
+        }
+    }
+
     fn attempt_info(&self, item: protocol::Item) -> AttemptInfo {
         let id = AttemptId::from(item.id);
         let state = match item.exit {
@@ -455,7 +485,7 @@ mod tests {
         let failure =
             driver.start(spec).await.expect("the driver responds by itself").expect_err("too large");
         assert_eq!(
-            (failure.step.as_str(), failure.errno, failure.permanent),
+            (failure.step.as_str(), failure.errno, failure.job_fault),
             ("args", Some(libc::E2BIG), true)
         );
     }

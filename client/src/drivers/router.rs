@@ -1,9 +1,12 @@
 //! Routes each attempt to the process driver or the Docker driver.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use executor::leftovers::TaskFacts;
 use proto::ids::AllocId;
 use proto::model::Auth;
 use proto::view::ImagePull;
@@ -15,6 +18,7 @@ use super::{
     AttemptId, AttemptInfo, BoxFuture, Container, Driver, Health, Program, Reply, StartFailure, StartSpec,
     Started, Unavailable, Usage,
 };
+use crate::node::problems::Conditions;
 
 /// A driver that dispatches to the process driver or the Docker driver.
 #[derive(Debug)]
@@ -44,6 +48,10 @@ impl Driver for DriverRouter {
 
     fn pull(&self, id: AttemptId, container: Container) -> BoxFuture<'_, Result<(), StartFailure>> {
         self.containers.pull(id, container)
+    }
+
+    fn may_hold_ports(&self, alloc: AllocId, ports: Vec<u16>) -> BoxFuture<'_, Result<bool, Unavailable>> {
+        self.containers.may_hold_ports(alloc, ports)
     }
 
     fn cancel_start(&self, id: &AttemptId) {
@@ -78,6 +86,23 @@ impl Driver for DriverRouter {
         self.driver_for(&id).set_deadline(id, boot_ms)
     }
 
+    fn conditions(&self) -> Conditions {
+        self.processes.conditions()
+    }
+
+    fn monitor(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(async {
+            futures::future::select(self.processes.monitor(), self.containers.monitor())
+                .await
+                .factor_first()
+                .0
+        })
+    }
+
+    fn container_root(&self) -> Option<PathBuf> {
+        self.containers.container_root()
+    }
+
     fn pulls(&self, alloc: AllocId) -> Vec<(String, ImagePull)> {
         self.containers.pulls(alloc)
     }
@@ -96,6 +121,22 @@ impl Driver for DriverRouter {
 
     fn address(&self, id: &AttemptId) -> Option<IpAddr> {
         self.containers.address(id)
+    }
+
+    fn executor(&self) -> Option<(PathBuf, String)> {
+        self.processes.executor()
+    }
+
+    fn containers_of(&self, executor: String) -> BoxFuture<'_, Vec<(TaskFacts, String)>> {
+        self.containers.containers_of(executor)
+    }
+
+    fn remove_containers_of(&self, executor: String) -> BoxFuture<'_, ()> {
+        self.containers.remove_containers_of(executor)
+    }
+
+    fn container_name(&self, id: &AttemptId) -> Option<String> {
+        self.driver_for(id).container_name(id)
     }
 
     fn shell_hint(&self, id: &AttemptId) -> Option<String> {

@@ -166,10 +166,11 @@ impl StreamBuffer {
 
     /// Splits a chunk that ends at `end` into timestamped lines.
     fn split(&mut self, end: Cursor, mut bytes: Bytes) {
-        if self.index.as_ref().is_none_or(|(number, _)| *number != end.file) {
+        let mut at = end.at - bytes.len() as u64;
+        // A file that was deleted or truncated begins again under the same number, with a new index.
+        if at == 0 || self.index.as_ref().is_none_or(|(number, _)| *number != end.file) {
             self.index = Some((end.file, IndexReader::forwards(&self.source.path(end.file))));
         }
-        let mut at = end.at - bytes.len() as u64;
         while !bytes.is_empty() {
             let (time, until) = self.time(at);
             let before = usize::try_from(until - at).map_or(bytes.len(), |count| count.min(bytes.len()));

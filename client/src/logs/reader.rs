@@ -203,6 +203,42 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn follower_continues_whatever_happens_to_the_files() {
+        let accidents: [fn(&Path, &Path); 5] = [
+            |_, file| std::fs::remove_file(file).unwrap(),
+            |dir, _| std::fs::remove_dir_all(dir).unwrap(),
+            |_, file| std::fs::write(file, "").unwrap(),
+            |dir, file| std::fs::rename(file, dir.join("old")).unwrap(),
+            |dir, file| {
+                std::fs::rename(file, dir.join("old")).unwrap();
+                std::fs::write(file, "").unwrap();
+            },
+        ];
+        for (number, accident) in accidents.into_iter().enumerate() {
+            for is_next_attempt in [false, true] {
+                let root = tempfile::tempdir().unwrap();
+                let dir = root.path().join("logs");
+                let (mut sink, mut reader) = (Sink::default(), open(&dir, ReadFrom::Start).await);
+                write(&dir, &mut sink, 0..10);
+                assert_eq!(read_remaining(&mut reader).await.len(), 10);
+                accident(&dir, &files::path(&dir, "web", Stream::Stdout, 0));
+                if is_next_attempt {
+                    sink = Sink::default();
+                }
+                write(&dir, &mut sink, 10..11);
+                for reader in [&mut reader, &mut open(&dir, ReadFrom::Start).await] {
+                    let lines = read_remaining(reader).await;
+                    assert_eq!(
+                        lines,
+                        ["this is line 10"],
+                        "accident {number}, next attempt: {is_next_attempt}"
+                    );
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn tail_spans_files() {
         let dir = tempfile::tempdir().unwrap();
         write(dir.path(), &mut Sink::default(), 0..1000);

@@ -46,8 +46,15 @@ impl Source {
             {
                 return Ok((Some(chunk), Some((cursor.file, Arc::clone(file)))));
             }
-            let Some(newer) = self.numbers()?.into_iter().find(|&number| number > cursor.file) else {
-                return Ok((None, file.map(|file| (cursor.file, file))));
+            let numbers = self.numbers()?;
+            let Some(&newer) = numbers.iter().find(|&&number| number > cursor.file) else {
+                match numbers.last() {
+                    Some(&newest) if self.has_begun_again(cursor, file.as_deref(), newest)? => {
+                        cursor = Cursor { file: newest, at: 0 };
+                        continue;
+                    }
+                    _ => return Ok((None, file.map(|file| (cursor.file, file)))),
+                }
             };
             // The writer may have appended to this file after the first read and before it rotated, so read
             // once more.
@@ -58,6 +65,17 @@ impl Source {
             }
             cursor = Cursor { file: newer, at: 0 };
         }
+    }
+
+    /// Returns whether the stream continues at the start of file `newest`, because the file at `cursor` was
+    /// deleted or truncated. A writer that did not have that file open cannot know its number or length.
+    fn has_begun_again(&self, cursor: Cursor, file: Option<&File>, newest: u64) -> io::Result<bool> {
+        let (Some(file), Ok(found)) = (file, std::fs::metadata(self.path(newest))) else { return Ok(false) };
+        let read = file.metadata()?;
+        if newest < cursor.file {
+            return Ok(found.modified()? > read.modified()?);
+        }
+        Ok(!files::is_same_file(&read, &found) || found.len() < cursor.at)
     }
 
     fn chunk(&self, file: &File, cursor: Cursor) -> io::Result<Option<Chunk>> {

@@ -1,44 +1,55 @@
 //! Monitors the node's disks and the agent's certificate.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client_core::node_conditions::{Disk, DiskProbe, certificate_expiring, disk_conditions};
+use futures::future::join_all;
 use pki::ca::EXPIRY_WARNING_THRESHOLD;
 use pki::tls::Credentials;
-use proto::model::MonitoredKind;
+use proto::model::{BlockedStarts, MonitoredKind};
+use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags};
+use rustix::io::Errno;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::Observations;
+use super::problems::Conditions;
 use crate::node::disk_usage::DiskUsage;
 
-/// How often disks are checked. Each check starts a short-lived thread per disk.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum time between two checks, however many starts fail.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Timeout for reading the free space of a file system. A local one answers immediately.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Periodically checks the file systems of `paths` and the agent's certificate. Never returns.
+/// The paths to monitor, each with the tasks that cannot start without it.
+pub type Paths = BTreeMap<PathBuf, Option<BlockedStarts>>;
+
+/// Checks the file systems of `paths` and the agent's certificate, periodically and after a failed start. Never
+/// returns.
 pub async fn monitor(
-    paths: BTreeSet<PathBuf>,
+    paths: impl Fn() -> Paths,
     disk_usage: DiskUsage,
     credentials: Option<Credentials>,
+    conditions: Conditions,
     observations: Observations,
 ) -> Infallible {
-    let mut probers: Vec<DiskProber> =
-        paths.into_iter().map(|path| DiskProber { path, pending: None }).collect();
+    let mut probers: BTreeMap<PathBuf, DiskProber> = BTreeMap::new();
+    let mut is_suspect = true;
     loop {
-        let mut disks = Vec::new();
-        for prober in &mut probers {
-            disks.push(Disk {
-                path: prober.path.display().to_string(),
-                probe: prober.probe(&disk_usage).await,
-            });
+        let paths = paths();
+        probers.retain(|path, _| paths.contains_key(path));
+        for (path, needed_by) in paths {
+            let prober = probers.entry(path).or_default();
+            prober.needed_by = needed_by;
+            prober.must_write |= is_suspect;
         }
+        let disks = join_all(probers.iter_mut().map(|(path, prober)| prober.probe(path, &disk_usage))).await;
         let before = observations.watch().borrow().get(&MonitoredKind::Disk).cloned().unwrap_or_default();
         let now = proto::time::now();
         observations.put(MonitoredKind::Disk, disk_conditions(&disks, &before, now));
@@ -46,43 +57,76 @@ pub async fn monitor(
         let expiring = identity
             .and_then(|identity| certificate_expiring(identity.expires_at, EXPIRY_WARNING_THRESHOLD, now));
         observations.put(MonitoredKind::Certificate, expiring.into_iter().collect());
-        sleep(POLL_INTERVAL).await;
+        sleep(MIN_POLL_INTERVAL).await;
+        is_suspect = timeout(disk_usage.poll_interval(), conditions.disk_check_requested()).await.is_ok();
     }
 }
 
 /// Probes one file system, with at most one probe in flight.
+#[derive(Default)]
 struct DiskProber {
-    path: PathBuf,
+    needed_by: Option<BlockedStarts>,
+    /// Whether to try a real write. Only that reveals a quota or an I/O error, but it keeps the disk busy.
+    must_write: bool,
     pending: Option<oneshot::Receiver<DiskProbe>>,
 }
 
 impl DiskProber {
     /// Probes the file system in a separate thread. A probe that hangs blocks nothing, and no new one starts
     /// until it returns.
-    async fn probe(&mut self, disk_usage: &DiskUsage) -> DiskProbe {
+    async fn probe(&mut self, path: &Path, disk_usage: &DiskUsage) -> Disk {
+        // Docker writes to its own directory, which the agent may not be able to access.
+        let write = (self.needed_by == Some(BlockedStarts::All)).then_some(self.must_write);
         let result = self.pending.get_or_insert_with(|| {
             let (sender, receiver) = oneshot::channel();
-            let (path, disk_usage) = (self.path.clone(), disk_usage.clone());
+            let (path, disk_usage) = (path.to_owned(), disk_usage.clone());
             let builder = std::thread::Builder::new().name("disk".into());
-            if let Err(error) = builder.spawn(move || sender.send(probe_path(&path, &disk_usage))) {
+            if let Err(error) = builder.spawn(move || sender.send(probe_path(&path, &disk_usage, write))) {
                 tracing::debug!(%error, "cannot start a thread to check a disk; retrying at the next poll");
             }
             receiver
         });
-        match timeout(DISK_TIMEOUT, result).await {
+        let probe = match timeout(DISK_TIMEOUT, result).await {
             Ok(found) => {
                 self.pending = None;
                 found.unwrap_or(DiskProbe::Unavailable)
             }
             Err(_) => DiskProbe::Unresponsive,
-        }
+        };
+        self.must_write = !matches!(probe, DiskProbe::Usage { .. });
+        Disk { path: path.display().to_string(), needed_by: self.needed_by, probe }
     }
 }
 
-fn probe_path(path: &Path, disk_usage: &DiskUsage) -> DiskProbe {
-    let device = path.metadata().map(|found| found.dev());
-    match (device, disk_usage.read(path)) {
-        (Ok(device), Some(space)) => DiskProbe::Usage(device, space),
-        _ => DiskProbe::Unavailable,
+/// Reads the usage of a file system. If `write` is set, also checks that the directory is writable, and its value
+/// says whether to write to it.
+fn probe_path(path: &Path, disk_usage: &DiskUsage, write: Option<bool>) -> DiskProbe {
+    let device = path.metadata().map(|found| found.dev()).ok();
+    let usage = device.zip(disk_usage.read(path)).map(|(device, space)| {
+        let found = rustix::fs::statvfs(path).ok();
+        // File systems that allocate inodes on demand, such as Btrfs, report a total of zero.
+        let free_inodes = found.filter(|found| found.f_files > 0).map(|found| found.f_favail);
+        DiskProbe::Usage { device, space, free_inodes }
+    });
+    match (write.map(|really| try_write(path, really)), usage) {
+        (Some(Err(Errno::NOSPC)), Some(usage)) if usage.is_full(false) => usage,
+        // The next start creates a missing directory.
+        (Some(Err(Errno::NOENT)), _) => DiskProbe::Unavailable,
+        (Some(Err(errno)), _) => DiskProbe::Unwritable { device, error: io::Error::from(errno).to_string() },
+        (_, usage) => usage.unwrap_or(DiskProbe::Unavailable),
+    }
+}
+
+fn try_write(dir: &Path, really: bool) -> Result<(), Errno> {
+    rustix::fs::accessat(CWD, dir, Access::WRITE_OK | Access::EXEC_OK, AtFlags::empty())?;
+    if !really {
+        return Ok(());
+    }
+    // The file has no name, so a crash leaves nothing behind.
+    match rustix::fs::open(dir, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR) {
+        Ok(file) => rustix::io::write(file, &[1; 4096]).map(drop),
+        // The file system does not support unnamed files.
+        Err(Errno::OPNOTSUPP | Errno::ISDIR) => Ok(()),
+        Err(errno) => Err(errno),
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 #[cfg(any(test, feature = "testing"))]
 use std::sync::{Arc, atomic::AtomicU64, atomic::Ordering};
+use std::time::Duration;
 
 use client_core::retention::DiskSpace;
 
@@ -17,6 +18,17 @@ pub enum DiskUsage {
 }
 
 impl DiskUsage {
+    /// Returns how often disks are checked. Each check starts a short-lived thread per disk.
+    #[must_use]
+    pub const fn poll_interval(&self) -> Duration {
+        match self {
+            Self::Host => Duration::from_secs(3),
+            // Tests simulate days, and the threads would take minutes.
+            #[cfg(any(test, feature = "testing"))]
+            Self::Fake(_) => Duration::from_secs(3600),
+        }
+    }
+
     /// Returns the usage of the file system that contains `path`, or `None` if it is unavailable. Blocks on
     /// disk I/O.
     #[must_use]

@@ -12,6 +12,7 @@ use tokio::io::Interest;
 use tokio::time::{sleep, timeout};
 
 use super::Observations;
+use super::problems::{Conditions, Problem};
 use crate::async_fd::register;
 
 /// How often units are polled while no main process exits. Each poll runs `systemctl`.
@@ -24,18 +25,20 @@ const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_DELAY: Duration = Duration::from_millis(50);
 
 /// Polls the units and publishes their states. Never returns.
-pub async fn monitor(units: Vec<String>, observations: Observations) -> Infallible {
+pub async fn monitor(units: Vec<String>, conditions: Conditions, observations: Observations) -> Infallible {
     loop {
         let found = match query_units(&units).await {
             Ok(found) => found,
             Err(message) => {
-                tracing::warn!(error = message, "cannot get unit states from systemd");
+                conditions.raise("systemd", Problem::new(format!("cannot get unit states: {message}")));
                 let unknown = |name: &String| MonitoredResource {
                     kind: MonitoredKind::Unit,
                     name: name.clone(),
                     state: MonitoredState::Down,
                     message: format!("cannot get its state from systemd: {message}"),
                     since: proto::time::now(),
+                    blocks: None,
+                    allocs: Vec::new(),
                 };
                 // Report the failure only if no state is known yet, to avoid repeated notifications.
                 if observations.watch().borrow().get(&MonitoredKind::Unit).is_none() {
@@ -45,6 +48,7 @@ pub async fn monitor(units: Vec<String>, observations: Observations) -> Infallib
             }
         };
         if !found.is_empty() {
+            conditions.clear("systemd");
             observations.put(MonitoredKind::Unit, found.iter().map(|unit| unit.resource.clone()).collect());
         }
         tokio::select! {

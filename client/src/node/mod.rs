@@ -6,6 +6,8 @@ pub mod conditions;
 pub mod disk_usage;
 pub mod external_services;
 pub mod fingerprint;
+pub mod problems;
+pub mod sockets;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ impl Observations {
     /// Replaces all resources of one kind. Subscribers are notified only if something changed.
     pub fn put(&self, kind: MonitoredKind, all: Vec<MonitoredResource>) {
         self.0.send_if_modified(|by_kind| {
-            let differs = by_kind.get(&kind).map(Vec::as_slice).unwrap_or_default() != all;
+            let differs = by_kind.get(&kind) != Some(&all);
             by_kind.insert(kind, all);
             differs
         });

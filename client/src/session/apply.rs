@@ -20,8 +20,9 @@ pub(super) enum Update {
     /// A complete or incremental set of assignments.
     Assignments(AssignmentUpdate),
     /// The servers confirmed the heartbeat that was sent at this time. All earlier assignments precede this
-    /// message, so the confirmation cannot start an allocation that was already replaced.
-    Confirmed(BootTime),
+    /// message, so the confirmation cannot start an allocation that was already replaced. The listed
+    /// allocations are excepted.
+    Confirmed(BootTime, Vec<u64>),
 }
 
 /// Applies updates until the session ends.
@@ -33,8 +34,10 @@ pub(super) async fn run(manager: Handle, uplink: Uplink, mut messages: mpsc::Rec
         let outcome = tokio::select! {
             message = messages.recv() => match message {
                 // Fences are only renewed while the server's assignments are being applied.
-                Some(Update::Confirmed(_)) if base.is_none() => Ok(()),
-                Some(Update::Confirmed(sent)) => manager.confirm_heartbeat(sent).await.map_err(|_| Closed),
+                Some(Update::Confirmed(..)) if base.is_none() => Ok(()),
+                Some(Update::Confirmed(sent, withheld)) => {
+                    manager.confirm_heartbeat(sent, withheld).await.map_err(|_| Closed)
+                }
                 Some(Update::Assignments(assignments)) => apply_set(&manager, &uplink, assignments, &mut base, &mut request_at).await,
                 None => return,
             },
@@ -60,15 +63,11 @@ async fn apply_set(
     let had_base = base.is_some();
     match manager.apply(assignments, *base).await.map_err(|_| Closed)? {
         ApplyOutcome::Applied(revision) => *base = Some(revision),
-        ApplyOutcome::Duplicate => {}
-        ApplyOutcome::Ignored => tracing::warn!("ignoring assignments from another cluster"),
+        ApplyOutcome::Duplicate | ApplyOutcome::Ignored => {}
         ApplyOutcome::NeedFullSync => {
             *base = None;
             if is_complete {
                 // Requesting it again immediately would return the same outdated set.
-                tracing::warn!(
-                    "the servers' state is older than what this agent has seen; ignoring assignments until they catch up"
-                );
                 *request_at = Instant::now() + COMPLETE_RETRY;
             } else if had_base {
                 *request_at = Instant::now() + COMPLETE_RETRY;

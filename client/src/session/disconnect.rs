@@ -15,6 +15,8 @@ pub(super) enum Disconnect {
     Dial(#[from] DialError),
     #[error("the server refused: {}", with_hint(.0))]
     Refused(Error),
+    #[error("{0}")]
+    Duplicate(String),
     #[error("connection lost: {}", with_hint(.0))]
     Broken(Error),
     #[error("redirected to the leader: {0}")]
@@ -23,6 +25,8 @@ pub(super) enum Disconnect {
     Handshake(#[from] HandshakeError),
     #[error("the server did not respond within {0:?}")]
     Timeout(Duration),
+    #[error("the server stopped responding, and another server is now the leader")]
+    LeaderReplaced,
     #[error("the server closed the session")]
     Closed,
     #[error("protocol error: {0}")]

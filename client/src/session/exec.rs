@@ -28,6 +28,7 @@ use crate::runner::exec::EXEC_IDLE_TIMEOUT;
 use crate::runner::exec::context::{ExecContext, ExecContextError, open_pidfd};
 use crate::runner::exec::pipe::Pipe;
 use crate::runner::exec::spawn::{CommandExit, CommandSpec, Running, SpawnError, Streams, spawn};
+use crate::runner::tasks::environment::TaskEnvironment;
 use crate::runner::tasks::user;
 
 /// Capacity of one command's outgoing queue. The command blocks when it is full.
@@ -195,6 +196,10 @@ async fn task_context(
         return Err(not_running(task, id));
     }
     let mut context = ExecContext::capture(pid, pidfd).map_err(context_error)?;
+    if context.has_lost_environment() {
+        context.env =
+            TaskEnvironment::new(&ops.tasks, &view.spec).rebuild(&attempt).await.unwrap_or(context.env);
+    }
     if let Some(terminal) = &command.terminal {
         context.set_env("TERM", if terminal.term.is_empty() { "xterm" } else { &terminal.term });
     }
@@ -212,7 +217,7 @@ async fn change_user(ops: &TaskOps, context: &mut ExecContext, name: String) -> 
         Error::new(Kind::Refused, error.to_string())
             .hint("specify a user that exists on the node, or omit --user")
     })?;
-    context.switch_user(identity.user, &identity.home.display().to_string());
+    context.switch_user(identity.user, identity.login.variables());
     Ok(())
 }
 

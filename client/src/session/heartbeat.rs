@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client_core::fence;
+use proto::wire::v1::server_message;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -22,6 +23,16 @@ impl Schedule {
         Self {
             interval: fence::heartbeat_interval(interval, shortest_fence),
             fenced: shortest_fence.is_some(),
+        }
+    }
+
+    /// If `message` acknowledges a heartbeat, returns the time until the next acknowledgment is expected. With
+    /// fences, only their renewal counts, because a leader without a quorum still answers heartbeats.
+    pub(super) fn next_ack_after(self, message: &server_message::Kind) -> Option<Duration> {
+        match message {
+            server_message::Kind::FenceAck(_) => Some(self.interval),
+            server_message::Kind::HeartbeatAck(_) if !self.fenced => Some(self.interval),
+            _ => None,
         }
     }
 }

@@ -4,12 +4,14 @@
 //! status reports on that stream, and receives assignments and requests. Log and exec streams use separate
 //! connections, so that they never delay a heartbeat.
 
+pub mod address;
 mod apply;
 pub mod connection;
 pub mod dial;
 mod disconnect;
 mod exec;
 mod heartbeat;
+pub mod known_servers;
 mod leader_search;
 mod logs;
 mod monitored;

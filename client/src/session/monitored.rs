@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use proto::model::MonitoredKind;
 use proto::wire::monitored::to_wire;
 use proto::wire::v1::MonitoredResources;
 use proto::wire::v1::agent_message::Kind;
@@ -20,8 +21,14 @@ const MIN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends reports until the session ends.
 pub(super) async fn run(mut monitored: watch::Receiver<ByKind>, uplink: Uplink) {
+    // An earlier report would make the servers think that a full disk has recovered.
+    if monitored.wait_for(|all| all.contains_key(&MonitoredKind::Disk)).await.is_err() {
+        return;
+    }
     loop {
-        let all = monitored.borrow_and_update().values().flatten().map(to_wire).take(REPORTED_MAX).collect();
+        // Node conditions are the last kinds, and must not be cut off by many external services.
+        let all =
+            monitored.borrow_and_update().values().rev().flatten().map(to_wire).take(REPORTED_MAX).collect();
         if uplink.send(Kind::Monitored(MonitoredResources { all })).await.is_err()
             || monitored.changed().await.is_err()
         {

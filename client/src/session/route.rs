@@ -8,6 +8,9 @@ const DIAL_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// Maximum backoff between connection attempts.
 const DIAL_RETRY_MAX: Duration = Duration::from_secs(5);
 
+/// Maximum backoff while looking for the successor of an unresponsive leader.
+const FAILOVER_RETRY_MAX: Duration = Duration::from_millis(400);
+
 /// Delay before the next server is dialed in parallel (the connection attempt delay of RFC 8305).
 pub(crate) const DIAL_HEAD_START: Duration = Duration::from_millis(250);
 
@@ -35,6 +38,17 @@ impl ServerSelector {
     #[must_use]
     pub const fn new(servers: Vec<String>) -> Self {
         Self { servers, next: 0, leader: None, failures: 0, target: Vec::new(), limit: DIAL_RETRY_MAX }
+    }
+
+    /// Creates a selector that looks for the successor of an unresponsive leader. Its backoff stays short,
+    /// because fences and the node's lease are expiring.
+    pub(super) fn for_failover(servers: Vec<String>) -> Self {
+        Self { limit: FAILOVER_RETRY_MAX, ..Self::new(servers) }
+    }
+
+    /// Replaces the list of servers.
+    pub(super) fn set_servers(&mut self, servers: Vec<String>) {
+        self.servers = servers;
     }
 
     /// Returns the delay before the next dial. The limit doubles with every failure, and `random` selects a

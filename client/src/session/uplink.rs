@@ -37,10 +37,15 @@ pub(super) fn uplink() -> (Uplink, impl Stream<Item = AgentMessage> + Send + 'st
     (Uplink { queue, heartbeats }, both)
 }
 
+/// Adds the wall-clock time, with which the leader detects clock skew and converts the times in reports.
+fn stamped(kind: Kind) -> AgentMessage {
+    AgentMessage { kind: Some(kind), wall_ms: proto::time::now().0 }
+}
+
 impl Uplink {
     /// Queues a message, waiting while the queue is full.
     pub(super) async fn send(&self, kind: Kind) -> Result<(), Closed> {
-        self.queue.send(AgentMessage { kind: Some(kind) }).await.map_err(|_| Closed)
+        self.queue.send(stamped(kind)).await.map_err(|_| Closed)
     }
 
     /// Requests a complete set of assignments.
@@ -51,7 +56,7 @@ impl Uplink {
     /// Queues a heartbeat with timestamp `now`, ahead of all other messages.
     pub(super) fn heartbeat(&self, now: BootTime, fenced: bool) -> Result<(), Closed> {
         let kind = Kind::Heartbeat(Heartbeat { boottime_ms: now.0, fenced });
-        match self.heartbeats.try_send(AgentMessage { kind: Some(kind) }) {
+        match self.heartbeats.try_send(stamped(kind)) {
             Err(mpsc::error::TrySendError::Closed(_)) => Err(Closed),
             Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
         }

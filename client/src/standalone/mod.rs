@@ -4,7 +4,6 @@
 //! exactly as on a cluster node. [`client_core::standalone`] decides what to assign.
 
 pub mod init;
-mod ports;
 mod relay;
 mod state;
 mod supervisor;

@@ -11,10 +11,14 @@ use tokio::sync::{mpsc, watch};
 
 use super::supervisor::Line;
 use crate::logs::reader::{Cursor, LOG_FOLLOW_POLL, Merged, ReadFrom};
+use crate::node::problems::Conditions;
 use crate::runner::allocs::view::View;
 
 /// Output is batched for this long, because forwarding single lines is expensive.
 const OUTPUT_BATCH_DELAY: Duration = Duration::from_millis(10);
+
+/// The longest wait for a notification. There is none if the log directory was deleted or renamed.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A chunk of output from one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,7 +130,31 @@ impl Relay {
 /// Waits until more output may be available.
 async fn wait_for_output(changes: &mut Option<watch::Receiver<()>>) {
     match changes {
-        Some(changes) if changes.has_changed().is_ok() => drop(changes.changed().await),
+        Some(changes) if changes.has_changed().is_ok() => {
+            let _ = tokio::time::timeout(WATCH_TIMEOUT, changes.changed()).await;
+        }
         _ => tokio::time::sleep(LOG_FOLLOW_POLL).await,
+    }
+}
+
+/// Sends a status line whenever a condition of the agent begins or ends.
+pub(super) async fn forward_conditions(conditions: Conditions, lines: mpsc::Sender<Line>) {
+    let (mut reported, mut before) = (conditions.reported(), Vec::new());
+    loop {
+        let current = reported.borrow_and_update().clone();
+        let names: Vec<String> = current.iter().map(|condition| condition.name.clone()).collect();
+        let begun = current.iter().filter(|condition| !before.contains(&condition.name));
+        let begun = begun.map(|condition| format!("{}: {}", condition.name, condition.message));
+        let ended = before.iter().filter(|name| !names.contains(name));
+        let texts: Vec<String> =
+            begun.chain(ended.map(|name| format!("{name}: the problem has ended"))).collect();
+        for text in texts {
+            // The receiver is gone only when the supervisor exits.
+            lines.send(Line::note("", text)).await.ok();
+        }
+        before = names;
+        if reported.changed().await.is_err() {
+            return;
+        }
     }
 }

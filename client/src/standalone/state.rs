@@ -119,12 +119,6 @@ impl State {
         self.entries.values().any(|entry| !entry.view.status.state.is_terminal())
     }
 
-    /// Returns the ports of all non-terminal allocations.
-    pub(super) fn ports(&self) -> BTreeSet<u16> {
-        let active = self.entries.values().filter(|entry| !entry.view.status.state.is_terminal());
-        active.flat_map(|entry| entry.view.spec.ports.values().copied()).collect()
-    }
-
     /// Returns each allocation's ID, spec and running attempt numbers by task name.
     pub(super) fn running(&self) -> impl Iterator<Item = (AllocId, Arc<Spec>, &BTreeMap<String, u32>)> {
         self.entries.iter().map(|(id, entry)| (*id, entry.view.spec.clone(), &entry.view.running))

@@ -12,11 +12,10 @@ use client_core::standalone::events::{StatusEventKind, status_events};
 use client_core::standalone::reconcile::{Step, steps};
 use client_core::standalone::slots::{Slot, label, slots};
 use proto::ids::{AllocId, JobVersion};
-use proto::model::{Job, TaskStatus};
+use proto::model::{Job, JobType, Lifecycle, TaskStatus};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::ports;
 use super::relay::{Output, Relay};
 use super::state::State;
 use super::watcher::Watcher;
@@ -192,6 +191,8 @@ impl Supervisor {
             exit_code: None,
             is_killing: false,
         };
+        let (conditions, lines) = (supervisor.driver.conditions(), supervisor.sinks.lines.clone());
+        supervisor.watchers.spawn(super::relay::forward_conditions(conditions, lines));
         for id in supervisor.recovered.clone() {
             supervisor.track(id).await?;
         }
@@ -263,6 +264,10 @@ impl Supervisor {
                 task.logs.max_file_bytes = task.logs.max_file_bytes.min(SPOOL_FILE_BYTES);
             }
             for (name, value) in &self.config.environment {
+                if task.user.is_some() && crate::runner::tasks::user::LOGIN_VARIABLES.contains(&name.as_str())
+                {
+                    continue;
+                }
                 // Escape `${`, so that inherited values are not interpolated.
                 task.env.entry(name.clone()).or_insert_with(|| value.replace("${", "$${"));
             }
@@ -275,7 +280,6 @@ impl Supervisor {
         let mut desired_statuses = BTreeMap::new();
         let mut released = BTreeSet::new();
         let mut started = Vec::new();
-        let mut reserved = self.state.ports();
         for step in steps {
             match step {
                 Step::Stop(id) => {
@@ -286,28 +290,14 @@ impl Supervisor {
                     released.insert(id);
                 }
                 Step::Update(id, slot) => {
-                    let ports = self.state.local_allocs().get(&id).map(|local| local.spec.ports.clone());
                     let Some(spec) = self.desired.get(&slot) else { continue };
-                    let spec = Spec { ports: ports.unwrap_or_default(), ..spec.clone() };
-                    desired_statuses.insert(id, assignments::DesiredStatus::Run(Box::new(spec)));
+                    desired_statuses.insert(id, assignments::DesiredStatus::Run(Box::new(spec.clone())));
                 }
                 Step::Start(slot) => {
                     let Some(spec) = self.desired.get(&slot) else { continue };
-                    let seed = proto::ids::random_u64();
-                    match ports::choose(&spec.group.ports, &reserved, seed, ports::is_free) {
-                        Ok(ports) => {
-                            reserved.extend(ports.values());
-                            let id = self.state.next_id();
-                            let spec = Spec { ports, ..spec.clone() };
-                            desired_statuses.insert(id, assignments::DesiredStatus::Run(Box::new(spec)));
-                            started.push(id);
-                        }
-                        Err(error) => {
-                            self.notify(&slot.to_string(), &error.to_string());
-                            self.desired.remove(&slot);
-                            self.begin_shutdown(1);
-                        }
-                    }
+                    let id = self.state.next_id();
+                    desired_statuses.insert(id, assignments::DesiredStatus::Run(Box::new(spec.clone())));
+                    started.push(id);
                 }
             }
         }
@@ -359,7 +349,10 @@ impl Supervisor {
     fn report_changes(&mut self, before: &[TaskStatus], spec: &Spec, after: &[TaskStatus]) {
         for status in after {
             let previous = before.iter().find(|previous| previous.name == status.name);
-            for event in status_events(previous, status, spec.kind) {
+            // A hook that exits with code 0 is done, even in a service.
+            let lifecycle = spec.group.tasks.get(&status.name).map(|task| task.lifecycle);
+            let is_hook = lifecycle.is_some_and(|it| it != Lifecycle::Main && !it.is_sidecar());
+            for event in status_events(previous, status, if is_hook { JobType::Batch } else { spec.kind }) {
                 let label = label(spec, &status.name);
                 self.send_line(Line { label, kind: event.kind, text: event.text });
             }

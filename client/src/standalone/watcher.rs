@@ -1,4 +1,4 @@
-//! Watches log directories with inotify, so idle tasks need no polling.
+//! Watches log directories with inotify, so idle tasks need no frequent polling.
 
 use std::collections::BTreeMap;
 use std::mem::MaybeUninit;

@@ -27,6 +27,9 @@ pub enum DataDirError {
     /// The node ID file cannot be read or written.
     #[error("cannot read or write the node ID")]
     NodeId { source: FileError },
+    /// The files that record the node's last confirmed identity cannot be used.
+    #[error("cannot check whether the node's identity has changed")]
+    Identity { source: FileError },
     /// The node ID file has invalid contents.
     #[error("{} does not contain a valid node ID; restore the file, or delete it to register as a new node", path.display())]
     BadNodeId { path: PathBuf, source: ParseIdError },

@@ -1,8 +1,9 @@
-//! The agent's persistent state: one file per allocation, one for the assignment position, and one for the
-//! node ID.
+//! The agent's persistent state: one file per allocation, one for the assignment position, and the node's
+//! identity.
 
 pub mod allocs;
 pub mod data_dir;
 pub mod file;
 pub mod position;
 pub mod record;
+pub mod standing;

@@ -142,7 +142,7 @@ struct Stored {
     spec: Option<v1::AllocSpec>,
     #[prost(string, tag = "4")]
     boot_id: String,
-    /// The allocation state and the task fields that are also reported to the servers.
+    /// The allocation state, the ports and the task fields that are also reported to the servers.
     #[prost(message, optional, tag = "5")]
     reported: Option<v1::AllocStatus>,
     #[prost(bool, tag = "6")]
@@ -161,6 +161,8 @@ struct Stored {
     images_pulled: bool,
     #[prost(uint64, tag = "13")]
     default_shutdown_delay_ms: u64,
+    #[prost(bool, tag = "20")]
+    rebooted: bool,
 }
 
 /// The task fields that are not reported to the servers.
@@ -210,11 +212,10 @@ const fn phase_of(number: u32, until: BootTime) -> Option<Phase> {
 }
 
 fn to_stored(record: &Record) -> Stored {
+    let tasks = record.tasks.iter().map(|(name, task)| reported_status(name, task)).collect();
     let reported = AllocStatus {
-        id: record.id,
-        seq: 0,
-        state: record.state,
-        tasks: record.tasks.iter().map(|(name, task)| reported_status(name, task)).collect(),
+        ports: record.spec.ports.clone(),
+        ..AllocStatus::new(record.id, 0, record.state, tasks)
     };
     let task = |task: &TaskState| StoredTask {
         phase: phase_number(task.phase),
@@ -234,6 +235,7 @@ fn to_stored(record: &Record) -> Stored {
         boot_id: record.boot_id.clone(),
         reported: Some(status::to_wire(&reported)),
         stop_requested: record.flags.stop_requested,
+        rebooted: record.flags.rebooted,
         timed_out: record.flags.timed_out,
         images_pulled: record.flags.images_pulled,
         default_shutdown_delay_ms: millis(record.flags.default_shutdown_delay),
@@ -263,8 +265,9 @@ fn reported_status(name: &str, task: &TaskState) -> proto::model::TaskStatus {
 
 fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
     let invalid = |field| BadMessage { field };
-    let spec = spec::from_wire(stored.spec.ok_or(invalid("spec"))?)?;
+    let mut spec = spec::from_wire(stored.spec.ok_or(invalid("spec"))?)?;
     let reported = status::from_wire(stored.reported.ok_or(invalid("reported"))?)?;
+    spec.ports = reported.ports;
     let mut tasks = BTreeMap::new();
     for task in reported.tasks {
         let local = stored.tasks.get(&task.name).ok_or(invalid("tasks"))?;
@@ -303,6 +306,7 @@ fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
             stop_requested: stored.stop_requested,
             default_shutdown_delay: Duration::from_millis(stored.default_shutdown_delay_ms),
             node_shutdown: false,
+            rebooted: stored.rebooted,
             timed_out: stored.timed_out,
             main_started: stored.main_started_boot_ms.map(BootTime),
             poststop_since: stored.poststop_since_boot_ms.map(BootTime),
@@ -342,6 +346,7 @@ pub(crate) mod tests {
         record.tasks.get_mut("shipper").expect("the task exists").phase = Phase::Ended(Outcome::Complete);
         record.tasks.get_mut("web").expect("the task exists").templates_changed = true;
         record.flags.images_pulled = true;
+        record.flags.rebooted = true;
         record.flags.request_stop(Duration::from_secs(20));
         record.state = AllocState::Running;
         record.released_at = Some(Timestamp(3));

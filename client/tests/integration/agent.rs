@@ -57,7 +57,7 @@ async fn tasks_run_and_survive_an_agent_restart() {
     let pid = first.status.tasks[0].pid;
     assert_eq!(first.status.tasks[0].attempt, 1);
     let log = host.data().join("allocs").join(AllocId(1).to_string()).join("logs");
-    wait_for_stdout(&log, "up 3 20001\n").await;
+    wait_for_stdout(&log, &format!("up 3 {}\n", first.status.ports["http"])).await;
     let environment = std::fs::read(format!("/proc/{pid}/environ")).expect("the task is running");
     let foreign = environment.split(|byte| *byte == 0).filter(|one| one.starts_with(b"CARGO"));
     assert_eq!(foreign.count(), 0, "the agent's own environment reached a task");
@@ -142,7 +142,8 @@ fn shell(script: &str) -> Task {
 
 fn assignment(id: u64, kind: JobType, task: Task) -> v1::Assignment {
     let restart = Restart { attempts: Some(0), jitter_percent: 0, ..Restart::SERVICE };
-    let group = Group { restart, ..Group::new(kind, [("main".to_owned(), task)]) };
+    let ports = [("http".to_owned(), proto::model::Port::DYNAMIC)].into();
+    let group = Group { restart, ports, ..Group::new(kind, [("main".to_owned(), task)]) };
     let spec = v1::AllocSpec {
         namespace: "default".into(),
         job: format!("job-{id}"),
@@ -150,7 +151,6 @@ fn assignment(id: u64, kind: JobType, task: Task) -> v1::Assignment {
         group: "main".into(),
         index: 3,
         spec: Some(proto::wire::job::group_to_wire(&group)),
-        ports: [("http".to_owned(), 20_001)].into(),
         ..Default::default()
     };
     v1::Assignment {
@@ -188,12 +188,14 @@ impl Service for ScriptedServer {
         let position = Some(v1::Position { cluster_epoch: 7, leader_epoch: 1, revision: 1 });
         let set = v1::CompleteSet { position, assignments: self.0.clone(), released: vec![], more: false };
         tokio::spawn(async move {
-            let hello = Kind::Hello(v1::Hello { revision: 1 });
+            let hello = Kind::Hello(v1::Hello { revision: 1, leader_epoch: 1 });
             let _ = down.send(Ok(ServerMessage { kind: Some(hello) })).await;
             while let Ok(Some(message)) = up.message().await {
                 let answers = match message.kind {
                     Some(Up::Register(_)) => {
                         let registered = v1::Registered {
+                            replaced_nodes: Vec::new(),
+                            earlier_executors: Vec::new(),
                             position,
                             previous_cluster_epoch: 0,
                             heartbeat_ms: 100,
@@ -203,6 +205,7 @@ impl Service for ScriptedServer {
                     }
                     Some(Up::Heartbeat(beat)) => {
                         vec![Kind::HeartbeatAck(v1::HeartbeatAck {
+                            servers: Vec::new(),
                             boottime_ms: beat.boottime_ms,
                             heartbeat_ms: 100,
                             node_timeout_ms: 4000,

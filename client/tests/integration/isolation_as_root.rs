@@ -390,7 +390,7 @@ async fn volumes_are_mounted_at_their_targets_with_correct_access() {
             StartSpec { binds: vec![bind(source.as_ref(), target.as_ref(), false)], ..host.script("exit 0") };
         let failure = start_failure(&driver, &spec).await;
         assert_eq!(
-            (failure.step.as_str(), failure.errno, failure.permanent),
+            (failure.step.as_str(), failure.errno, failure.job_fault),
             ("mount", Some(libc::ENOENT), true)
         );
         assert!(failure.message.contains(named), "{failure}");

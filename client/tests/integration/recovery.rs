@@ -136,6 +136,30 @@ async fn exits_survive_death_of_reaper_and_executor(cgroups: &'static str) {
     }
 }
 
+test_cgroup_modes!(tasks_of_a_deleted_data_directory_are_found: auto, v1, off);
+async fn tasks_of_a_deleted_data_directory_are_found(cgroups: &'static str) {
+    let mut old = Host::new(cgroups);
+    let driver = old.connect();
+    let pid = start(&driver, &old.script("exec env -i /bin/sleep 1000")).await.pid;
+    let has_no_mark = || fs::read(format!("/proc/{pid}/environ")).is_ok_and(|bytes| bytes.is_empty());
+    wait_for("the task to erase its environment", || has_no_mark().then_some(())).await;
+    let find = |host: &Host| {
+        let name = fs::read_to_string(host.data().join("executor/name")).unwrap();
+        executor::leftovers::find(&host.data(), &name)
+    };
+    assert!(find(&old).is_empty());
+    drop(driver);
+    old.kill_agent();
+    fs::remove_dir_all(old.data()).unwrap();
+
+    let new = Host::at(Arc::clone(&old.dir), cgroups).expect("a new executor");
+    let found = find(&new);
+    assert_eq!(found.iter().map(|leftover| leftover.pid).collect::<Vec<_>>(), [pid]);
+    found[0].request_stop(libc::SIGTERM);
+    wait_for("the old reaper to exit", || (!alive(pid) && !alive(old.reaper)).then_some(())).await;
+    assert!(new.data().join("executor.sock").exists(), "the old executor leaves the new socket alone");
+}
+
 #[tokio::test]
 async fn dev_mode_leaves_nothing_behind() {
     let mut host = Host::new("auto");
@@ -238,7 +262,7 @@ async fn start_during_kills(host: &Host, rounds: u64, victim: impl Fn(u32) -> u3
         for spec in &specs {
             // A start may fail cleanly when the reaper dies. Retry it, as the agent does.
             while let Err(failure) = driver.start(spec.clone()).await.expect("the executor is reachable") {
-                assert!(!failure.permanent, "{failure:?}");
+                assert!(!failure.job_fault, "{failure:?}");
             }
         }
     };
@@ -327,7 +351,7 @@ async fn protocol_mismatch_allows_only_executor_shutdown() {
     };
     let welcome = call(RequestBody::Hello(Hello { version: VERSION + 1, watch: false }));
     assert!(matches!(welcome, ResponseBody::Welcome(Welcome { version: VERSION, .. })), "{welcome:?}");
-    assert!(matches!(call(RequestBody::List(List { after: 0 })), ResponseBody::Refused(_)));
+    assert!(matches!(call(RequestBody::List(List::default())), ResponseBody::Refused(_)));
     assert!(matches!(call(RequestBody::Shutdown(Shutdown {})), ResponseBody::Done(_)));
     wait_for("the executor to exit", || (!alive(host.executor)).then_some(())).await;
 }

@@ -34,7 +34,9 @@ async fn children_are_killed_when_main_process_exits(cgroups: &'static str) {
     start(&driver, &spec).await;
     let end = await_exit(&driver, &spec).await;
     assert_eq!((end.cause, end.stop_requested), (ExitCause::Exit(0), false));
-    let left: u32 = end.tail.trim().parse().unwrap();
+    let (left, note) = end.tail.split_once('\n').unwrap();
+    assert!(note.contains("background processes were stopped"), "{note}");
+    let left: u32 = left.parse().unwrap();
     assert!(!alive(left), "{cgroups}");
 }
 
@@ -146,16 +148,16 @@ async fn failed_start_reports_step_and_cause() {
         driver.start(spec).await.unwrap().expect_err("must fail")
     };
     let failure = fail(&|spec| spec.workdir = Some("/no/such/dir".into())).await;
-    assert_eq!((failure.step.as_str(), failure.permanent), ("workdir", true));
+    assert_eq!((failure.step.as_str(), failure.job_fault), ("workdir", true));
     assert_eq!(failure.message, "workdir /no/such/dir: No such file or directory");
     let failure = fail(&|spec| spec.program = Program::Command("nothing-of-that-name".into())).await;
     assert_eq!(failure.message, "exec nothing-of-that-name (searched in PATH): No such file or directory");
     let failure = fail(&|spec| spec.program = Program::Command("/etc/passwd".into())).await;
     assert_eq!((failure.step.as_str(), failure.errno), ("exec", Some(libc::EACCES)));
     let failure = fail(&|spec| spec.args.push("a\0b".into())).await;
-    assert_eq!((failure.step.as_str(), failure.permanent), ("args", true));
+    assert_eq!((failure.step.as_str(), failure.job_fault), ("args", true));
     let failure = fail(&|spec| spec.deadline_boot_ms = Some(1)).await;
-    assert_eq!((failure.step.as_str(), failure.permanent), ("lease", false));
+    assert_eq!((failure.step.as_str(), failure.job_fault), ("lease", false));
     assert!(driver.list().await.unwrap().is_empty());
     let none = wait_for("no zombie", || (children(host.reaper).len() == 1).then_some(())).await;
     assert_eq!(none, ());
@@ -236,7 +238,7 @@ async fn unenforceable_limit_fails_the_start() {
     ] {
         let spec = StartSpec { limits, ..host.script("exit 0") };
         let failure = driver.start(spec).await.unwrap().expect_err("it must not start");
-        assert_eq!((failure.step.as_str(), failure.permanent), ("cgroup", true));
+        assert_eq!((failure.step.as_str(), failure.job_fault), ("cgroup", false));
         assert!(failure.message.contains(&format!("cannot limit {name}")), "{failure}");
     }
     assert!(driver.list().await.unwrap().is_empty());

@@ -25,11 +25,13 @@ pub struct Position {
 }
 
 impl Position {
-    /// Returns whether this position is in the same cluster epoch as `other` and at least as new.
+    /// Returns whether this position is in the same cluster epoch as `other` and at least as new. A later leader
+    /// epoch with an earlier revision comes from a server that was started from an old copy of its data.
     #[must_use]
     pub fn is_not_older_than(self, other: Self) -> bool {
         self.cluster_epoch == other.cluster_epoch
-            && (self.leader_epoch, self.revision) >= (other.leader_epoch, other.revision)
+            && self.leader_epoch >= other.leader_epoch
+            && self.revision >= other.revision
     }
 }
 
@@ -189,7 +191,9 @@ fn action_for(
         (DesiredStatus::Run(spec), Some(local)) if !local.spec.same_slot(&spec) => {
             Some(Action::KeepConflicting(id))
         }
-        (DesiredStatus::Run(spec), Some(local)) => {
+        (DesiredStatus::Run(mut spec), Some(local)) => {
+            // An assignment has no ports, and that is not a change.
+            spec.ports.clone_from(&local.spec.ports);
             (!local.has_ended && *local.spec != *spec).then_some(Action::Update(id, spec))
         }
         (DesiredStatus::Stop(_), None) => Some(Action::ReportAbsent(id)),

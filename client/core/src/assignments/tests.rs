@@ -46,7 +46,7 @@ fn allocation_missing_from_complete_set_keeps_running() {
 
 #[test]
 fn stop_from_older_position_is_ignored() {
-    for old in [position(1, 4), position(0, 900)] {
+    for old in [position(1, 4), position(0, 900), position(2, 4)] {
         let set = complete(old, vec![(1, DesiredStatus::Stop(DELAY))]);
         assert_eq!(decide(position(1, 5), None, &local_allocs(&[(1, false)]), set), Decision::Resync);
     }
@@ -54,7 +54,7 @@ fn stop_from_older_position_is_ignored() {
 
 #[test]
 fn stop_from_current_or_newer_position_is_applied() {
-    for at in [position(1, 5), position(1, 6), position(2, 0)] {
+    for at in [position(1, 5), position(1, 6), position(6, 6)] {
         let set = complete(at, vec![(1, DesiredStatus::Stop(DELAY))]);
         let decision = decide(position(1, 5), None, &local_allocs(&[(1, false)]), set);
         assert_eq!(decision, Decision::Apply(vec![Action::Stop(AllocId(1), DELAY)]));
@@ -86,6 +86,13 @@ fn duplicates_are_harmless() {
     let set = complete(position(1, 8), vec![(1, run()), (2, DesiredStatus::Stop(DELAY))]);
     let existing = local_allocs(&[(1, false), (2, true)]);
     assert_eq!(decide(position(1, 8), Some(Revision(8)), &existing, set), Decision::Apply(vec![]));
+}
+
+#[test]
+fn ports_that_the_agent_chose_do_not_cause_an_update() {
+    let assigned = Spec { ports: BTreeMap::new(), ..spec(JobType::Service, &["web"]) };
+    let set = complete(position(1, 8), vec![(1, DesiredStatus::Run(Box::new(assigned)))]);
+    assert_eq!(decide(position(1, 8), None, &local_allocs(&[(1, false)]), set), Decision::Apply(vec![]));
 }
 
 #[test]

@@ -18,6 +18,9 @@
 //! alone affects no other task. An allocation also stops when the node shuts down, but poststop tasks do not
 //! run in that case.
 //!
+//! After a reboot, the order begins again, because a reboot may undo the work of a hook. Completed prestart and
+//! poststart tasks run again if a main task does. A completed main task never runs again.
+//!
 //! No task starts while the allocation is on hold; see [`crate::hold`].
 
 use std::collections::BTreeMap;
@@ -42,8 +45,8 @@ pub(crate) const HEALTHY_AFTER: Duration = Duration::from_secs(1);
 pub struct Decision {
     /// The updated flags. Persist them together with the commands, or alone if only the flags changed.
     pub flags: AllocLifecycle,
-    /// [`TaskEvent::Start`] and [`TaskEvent::Stop`] events, sorted by task name. A task never receives the
-    /// same command twice.
+    /// [`TaskEvent::Start`], [`TaskEvent::Stop`] and [`TaskEvent::Requeue`] events, sorted by task name. A
+    /// task never receives the same command twice in one boot.
     pub commands: Vec<(String, TaskEvent)>,
     /// When to decide again if no event arrives first.
     pub wake_at: Option<BootTime>,
@@ -61,6 +64,13 @@ pub fn decide(
     let tasks = Tasks { group, states };
     let mut flags = flags;
     let must_end = tasks.must_end(flags);
+    if flags.rebooted && !must_end {
+        let commands = tasks.requeue_after_reboot();
+        if !commands.is_empty() {
+            return Decision { flags, commands, wake_at: None };
+        }
+    }
+    flags.rebooted &= !must_end && tasks.awaits_exit_from_earlier_boot();
     let mut wake_at = None;
     if let Some(until) = run_deadline(&tasks, &mut flags, now)
         && !must_end
@@ -143,7 +153,7 @@ impl Stage {
         let is_poststop = |task: &Task| task.lifecycle == Lifecycle::Poststop;
         Self {
             must_end: tasks.must_end(flags),
-            on_hold: flags.hold != Hold::None,
+            on_hold: flags.hold != Hold::None || flags.rebooted,
             node_shutdown: flags.node_shutdown,
             prestart_done,
             main_have_started: tasks.main_have_started(),
@@ -162,7 +172,7 @@ impl Stage {
             }
             _ if self.must_end => return Some(TaskEvent::Stop),
             _ if self.on_hold => false,
-            Lifecycle::Poststart { sidecar: true } if self.work_has_ended => return Some(TaskEvent::Stop),
+            _ if lifecycle.is_sidecar() && self.work_has_ended => return Some(TaskEvent::Stop),
             Lifecycle::Prestart { .. } => true,
             Lifecycle::Main => self.prestart_done,
             Lifecycle::Poststart { .. } => self.main_have_started,
@@ -234,6 +244,13 @@ impl<'a> Tasks<'a> {
                 Condition::Healthy if state.phase == Phase::Running && state.health.is_some() => {
                     state.health.as_ref().is_some_and(CheckResult::is_passing)
                 }
+                // The wall clock was set back, so the start time does not say how long the task has run.
+                Condition::Healthy
+                    if state.phase == Phase::Running
+                        && state.started_at.is_some_and(|at| at.since(now.wall) > HEALTHY_AFTER) =>
+                {
+                    true
+                }
                 // A task without health checks is healthy once it has run for `HEALTHY_AFTER`.
                 Condition::Healthy => {
                     let healthy_at = state.started_at.filter(|_| state.phase == Phase::Running);
@@ -251,6 +268,28 @@ impl<'a> Tasks<'a> {
             if is_met { Wait::No } else { Wait::Indefinite }
         };
         task.after.iter().map(wait_for).max().unwrap_or(Wait::No)
+    }
+
+    /// Returns whether the exit of an attempt that the reboot ended is still to be applied. Such an attempt has
+    /// no PID. A batch container may turn out to have completed before the reboot.
+    fn awaits_exit_from_earlier_boot(self) -> bool {
+        let is_live = |state: &TaskState| matches!(state.phase, Phase::Running | Phase::Stopping);
+        self.iter()
+            .any(|(_, task, state)| task.lifecycle != Lifecycle::Poststop && is_live(state) && state.pid == 0)
+    }
+
+    /// Returns the commands that put tasks back into the start order: the tasks in backoff at once, and the
+    /// completed hooks when a main task is known to run again.
+    fn requeue_after_reboot(self) -> Vec<(String, TaskEvent)> {
+        let main_runs_again = self.main().any(|state| state.phase == Phase::Waiting);
+        let is_due = |task: &Task, state: &TaskState| match (task.lifecycle, state.phase) {
+            (Lifecycle::Poststop, _) => false,
+            (_, Phase::Backoff(_)) => true,
+            (Lifecycle::Main, _) => false,
+            (_, phase) => main_runs_again && phase == Phase::Ended(Outcome::Complete),
+        };
+        let due = self.iter().filter(|(_, task, state)| is_due(task, state));
+        due.map(|(name, _, _)| (name.clone(), TaskEvent::Requeue)).collect()
     }
 
     /// Returns whether a task failed to start without an attempt, which only happens on hold.

@@ -5,6 +5,7 @@
 
 pub mod diff;
 pub mod key;
+pub mod outcome;
 pub mod registrator;
 
 use std::collections::BTreeMap;
@@ -39,6 +40,13 @@ impl Entry {
     #[must_use]
     pub fn is_for(&self, registry: &str) -> bool {
         self.only_in.is_empty() || self.only_in.iter().any(|name| name == registry)
+    }
+
+    /// Returns why the service has no usable address, if that is the case.
+    #[must_use]
+    pub fn address_error(&self) -> Option<&str> {
+        let Some(CheckHealth::Critical(message)) = self.health.first() else { return None };
+        [NO_PUBLIC_ADDRESS, NO_CONTAINER_ADDRESS].contains(&message.as_str()).then_some(message)
     }
 }
 
@@ -183,7 +191,10 @@ fn entry(
     let port = service.port.as_ref();
     let bound_address = || port.and_then(|port| spec.group.ports.get(port)?.address);
     let address = match service.address {
-        Address::Private => bound_address().map(|address| address.to_string()),
+        // A port that is published on all addresses is reached at the node's address.
+        Address::Private => {
+            bound_address().filter(|address| !address.is_unspecified()).map(|address| address.to_string())
+        }
         Address::Public => local_node.public.map(str::to_owned),
         Address::At(address) => Some(address.to_string()),
         Address::Node => None,

@@ -105,7 +105,7 @@ mod tests {
     }
 
     fn status(state: AllocState, tasks: Vec<TaskStatus>) -> AllocStatus {
-        AllocStatus { id: AllocId(1), seq: 1, state, tasks }
+        AllocStatus::new(AllocId(1), 1, state, tasks)
     }
 
     fn evaluate_all(spec: &Spec, statuses: &[AllocStatus]) -> Completion {

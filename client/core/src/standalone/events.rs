@@ -54,7 +54,7 @@ pub enum AfterExit {
     Done,
     /// The task was stopped on request.
     Stopped,
-    /// The restart attempts are exhausted, or the error is permanent.
+    /// The restart attempts are exhausted, or the task timed out.
     GaveUp,
 }
 
@@ -249,13 +249,13 @@ mod tests {
         );
         assert_eq!(ended(ExitReason::Exit(0), JobType::Batch), "exited with code 0 after 3.2s; done");
         assert_eq!(ended(ExitReason::Stopped, SERVICE), "stopped after running for 3.2s");
-        let permanent = ExitReason::StartFailed {
+        let missing = ExitReason::StartFailed {
             step: "exec".into(),
             errno: 2,
             message: "no such program".into(),
             job_fault: true,
         };
-        assert_eq!(ended(permanent, SERVICE), "could not start: no such program; gave up after 4 attempts");
+        assert_eq!(ended(missing, SERVICE), "could not start: no such program; gave up after 4 attempts");
     }
 
     #[test]

@@ -33,7 +33,7 @@ impl Slot {
     }
 }
 
-/// Returns the desired spec for each slot of the jobs. Ports are not assigned yet.
+/// Returns the desired spec for each slot of the jobs. The allocations choose their ports.
 #[must_use]
 pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
     let mut slots = BTreeMap::new();

@@ -25,7 +25,7 @@ pub enum Phase {
     Backoff(BootTime),
     /// A stop was requested. The next exit counts as a stop, unless a failed health check caused the request.
     Stopping,
-    /// The task has ended permanently.
+    /// The task has ended. Only a completed hook runs again, after a reboot.
     Ended(Outcome),
 }
 
@@ -34,7 +34,7 @@ pub enum Phase {
 pub enum Outcome {
     /// The task exited successfully and is not restarted.
     Complete,
-    /// The restart attempts are exhausted, or the error is permanent.
+    /// The restart attempts are exhausted, or the task was fenced or timed out.
     Failed,
     /// The task was stopped on request.
     Stopped,
@@ -149,13 +149,10 @@ pub enum TaskEvent {
     Start,
     /// The attempt is running. Also sent when a restarted agent finds it running.
     Started { attempt: u32, pid: u32, at: Timestamp },
-    /// The attempt could not be started.
-    StartFailed {
-        attempt: u32,
-        reason: ExitReason,
-        /// Whether a retry would fail in the same way.
-        permanent: bool,
-    },
+    /// The node has rebooted, so a task in backoff or a completed hook waits for its turn again.
+    Requeue,
+    /// The attempt could not be started. The restart policy applies as it does after an exit.
+    StartFailed { attempt: u32, reason: ExitReason },
     /// The preparation of a held allocation found that the task cannot start. It is not retried.
     PrepareFailed { reason: ExitReason },
     /// The templates were rendered again. `changed` is the new value of [`TaskState::templates_changed`].
@@ -223,12 +220,13 @@ pub fn step(state: TaskState, event: TaskEvent, rules: TaskPolicy<'_>, now: Now)
             _ => unchanged(state),
         },
         TaskEvent::Started { attempt, pid, at } => started(state, attempt, pid, at),
-        TaskEvent::StartFailed { attempt, reason, permanent } => {
+        TaskEvent::Requeue => requeue(state),
+        TaskEvent::StartFailed { attempt, reason } => {
             if attempt != state.attempt || !matches!(state.phase, Phase::Starting | Phase::Stopping) {
                 return unchanged(state);
             }
             let end = AttemptExit { attempt, reason, at: now.wall, ran: Duration::ZERO, tail: String::new() };
-            handle_exit(state, end, permanent, rules, now)
+            handle_exit(state, end, rules, now)
         }
         TaskEvent::PrepareFailed { reason } => match state.phase {
             Phase::Waiting => end_without_attempt(state, Phase::Ended(Outcome::Failed), reason, now),
@@ -252,6 +250,16 @@ pub fn step(state: TaskState, event: TaskEvent, rules: TaskPolicy<'_>, now: Now)
 
 fn unchanged(state: TaskState) -> (TaskState, Vec<Effect>) {
     (state, Vec::new())
+}
+
+/// Returns a task to the start order. Without a start time, it does not count as started for other tasks.
+fn requeue(state: TaskState) -> (TaskState, Vec<Effect>) {
+    let next = match state.phase {
+        Phase::Backoff(_) => TaskState { phase: Phase::Waiting, started_at: None, ..state },
+        Phase::Ended(Outcome::Complete) => TaskState { attempt: state.attempt, ..TaskState::default() },
+        _ => return unchanged(state),
+    };
+    (next, vec![Effect::Save, Effect::Report])
 }
 
 fn next_attempt(state: TaskState) -> (TaskState, Vec<Effect>) {
@@ -292,7 +300,7 @@ fn step_exited(
     let is_current =
         attempt == state.attempt && matches!(state.phase, Phase::Starting | Phase::Running | Phase::Stopping);
     if is_current {
-        return handle_exit(state, end, false, rules, now);
+        return handle_exit(state, end, rules, now);
     }
     // The exit is already recorded. The agent crashed after saving it but before the driver discarded the
     // attempt.
@@ -313,7 +321,6 @@ fn check_failed(state: TaskState, attempt: u32, message: String) -> (TaskState, 
 fn handle_exit(
     mut state: TaskState,
     mut end: AttemptExit,
-    permanent: bool,
     rules: TaskPolicy<'_>,
     now: Now,
 ) -> (TaskState, Vec<Effect>) {
@@ -329,7 +336,7 @@ fn handle_exit(
         (stopped_phase(rules), state.restarts)
     } else if end.reason.is_success() && !rules.restart_on_success {
         (Phase::Ended(Outcome::Complete), state.restarts)
-    } else if permanent || is_final(&end.reason) || rules.restart.on == RestartOn::Never {
+    } else if is_final(&end.reason) || rules.restart.on == RestartOn::Never {
         (Phase::Ended(Outcome::Failed), state.restarts)
     } else {
         let seed = restart::seed(rules.alloc, rules.task, attempt);
@@ -342,7 +349,9 @@ fn handle_exit(
     // Keep the output tail whenever the task fails permanently, even after exit code 0, because it may
     // explain the failure.
     let gave_up = phase == Phase::Ended(Outcome::Failed);
-    let failed = reason != ExitReason::Stopped && (gave_up || !reason.is_success());
+    // The executor adds a last line if it had to stop background processes after exit code 0.
+    let has_note = end.tail.lines().next_back().is_some_and(|line| line.starts_with("minijob: "));
+    let failed = reason != ExitReason::Stopped && (gave_up || has_note || !reason.is_success());
     let last_exit =
         TaskExit { reason, at: end.at, ran: end.ran, tail: if failed { end.tail } else { String::new() } };
     // If the exit arrived before the start notification, derive the start time from the run time.
@@ -404,7 +413,7 @@ fn handle_unknown(state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskSta
                 ran: Duration::ZERO,
                 tail: String::new(),
             };
-            handle_exit(state, end, false, rules, now)
+            handle_exit(state, end, rules, now)
         }
         Phase::Backoff(until) => (state, vec![Effect::Timer(until)]),
         Phase::Waiting | Phase::Ended(_) => unchanged(state),

@@ -86,20 +86,19 @@ fn failed_service_keeps_output_tail_after_exit_0() {
 }
 
 #[test]
-fn permanent_start_error_fails_and_transient_one_retries() {
-    let failed = |permanent| {
-        let reason = ExitReason::StartFailed {
-            step: "exec".into(),
-            errno: 2,
-            message: "no /bin/x".into(),
-            job_fault: permanent,
-        };
-        let event = TaskEvent::StartFailed { attempt: 1, reason, permanent };
-        run(JobType::Service, &POLICY, vec![TaskEvent::Start, event]).0
+fn failed_start_follows_the_restart_policy() {
+    let failed = |job_fault, policy: &Restart| {
+        let reason =
+            ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "no /bin/x".into(), job_fault };
+        let event = TaskEvent::StartFailed { attempt: 1, reason };
+        run(JobType::Service, policy, vec![TaskEvent::Start, event]).0
     };
-    assert_eq!(failed(true).phase, Phase::Ended(Outcome::Failed));
-    assert!(matches!(failed(false).phase, Phase::Backoff(_)));
-    assert_eq!(failed(true).started_at, None);
+    for job_fault in [true, false] {
+        let state = failed(job_fault, &POLICY);
+        assert_eq!((state.phase, state.started_at), (Phase::Backoff(BootTime(1001)), None));
+        let once = Restart { attempts: Some(0), ..POLICY };
+        assert_eq!(failed(job_fault, &once).phase, Phase::Ended(Outcome::Failed));
+    }
 }
 
 #[test]
@@ -214,7 +213,7 @@ enum Step {
     Timer(u64),
     Unknown,
     Started { back: u32 },
-    StartFailed { permanent: bool },
+    StartFailed { job_fault: bool },
     CheckFailed { back: u32 },
     Ended { back: u32, code: i32, ran: u64 },
 }
@@ -227,7 +226,7 @@ fn steps(with_stop: bool) -> impl Strategy<Value = Vec<Step>> {
         4 => prop_oneof![0u64..200, 0u64..70_000].prop_map(Step::Timer),
         1 => Just(Step::Unknown),
         4 => (0u32..2).prop_map(|back| Step::Started { back }),
-        1 => any::<bool>().prop_map(|permanent| Step::StartFailed { permanent }),
+        1 => any::<bool>().prop_map(|job_fault| Step::StartFailed { job_fault }),
         2 => (0u32..2).prop_map(|back| Step::CheckFailed { back }),
         4 => (0u32..2, 0i32..3, 0u64..200).prop_map(|(back, code, ran)| Step::Ended { back, code, ran }),
     ];
@@ -243,15 +242,14 @@ fn event_of(step: &Step, state: &TaskState, now: Now) -> TaskEvent {
         Step::Started { back } => {
             TaskEvent::Started { attempt: state.attempt.saturating_sub(*back), pid: 9, at: now.wall }
         }
-        Step::StartFailed { permanent } => TaskEvent::StartFailed {
+        Step::StartFailed { job_fault } => TaskEvent::StartFailed {
             attempt: state.attempt,
             reason: ExitReason::StartFailed {
                 step: "fork".into(),
                 errno: 11,
                 message: "again".into(),
-                job_fault: false,
+                job_fault: *job_fault,
             },
-            permanent: *permanent,
         },
         Step::CheckFailed { back } => {
             TaskEvent::CheckFailed { attempt: state.attempt.saturating_sub(*back), message: "tcp".into() }
@@ -331,7 +329,7 @@ proptest! {
         let policy = Restart { attempts: None, ..Restart::SERVICE };
         let mut state = TaskState::default();
         let mut now = 0;
-        for op in script.iter().filter(|op| !matches!(op, Step::StartFailed { permanent: true })) {
+        for op in &script {
             if let Step::Timer(wait) = op {
                 now += wait;
             }

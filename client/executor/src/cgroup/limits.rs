@@ -29,15 +29,12 @@ pub(crate) enum LimitError {
 }
 
 impl LimitError {
-    /// Returns the errno (0 if there is none) and whether the error is permanent.
-    pub(crate) fn classify(&self) -> (i32, bool) {
-        let transient = [libc::EAGAIN, libc::ENOMEM, libc::ENOSPC, libc::EINTR, libc::EMFILE, libc::ENFILE];
+    /// Returns the OS error number, or 0 if there is none.
+    pub(crate) fn errno(&self) -> i32 {
         match self {
-            LimitError::Missing { .. } => (0, true),
-            LimitError::Group(error) => (error.raw_os_error().unwrap_or(0), false),
-            LimitError::Write { source, .. } => {
-                let errno = source.raw_os_error().unwrap_or(0);
-                (errno, !transient.contains(&errno))
+            LimitError::Missing { .. } => 0,
+            LimitError::Group(source) | LimitError::Write { source, .. } => {
+                source.raw_os_error().unwrap_or(0)
             }
         }
     }
@@ -214,7 +211,6 @@ mod tests {
             error.to_string().starts_with("this node cannot limit memory: cgroups are disabled or"),
             "{error}"
         );
-        assert!(error.classify().1, "the error is permanent");
     }
 
     /// Fakes a v2 hierarchy with plain files, so that the tests also run on hosts whose controllers are all

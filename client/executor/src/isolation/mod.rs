@@ -310,7 +310,7 @@ mod tests {
     fn soft_limit_above_hard_limit_is_rejected() {
         let rlimits = vec![Rlimit { resource: 7, soft: Some(10), hard: Some(5) }];
         let error = PreparedIsolation::new(&Isolation { rlimits, ..<_>::default() }).unwrap_err();
-        assert!(error.permanent && error.message.contains("nofile"), "{error:?}");
+        assert!(error.job_fault && error.message.contains("nofile"), "{error:?}");
     }
 
     #[test]

@@ -332,7 +332,7 @@ mod tests {
         for path in ["srv", "/srv/../etc"] {
             let binds = vec![Bind { source: path.into(), target: "/x".into(), read_only: false }];
             let error = Mounts::new(&Isolation { binds, ..<_>::default() }).unwrap_err();
-            assert!(error.permanent && error.message.contains(path), "{error:?}");
+            assert!(error.job_fault && error.message.contains(path), "{error:?}");
         }
     }
 

@@ -1,21 +1,17 @@
 //! Copies task output to additional destinations: a file on the node or journald.
 //!
 //! The file is opened with the permissions of the task's user; otherwise a job could write to any path. It is
-//! not rotated here. If another program moves it, it is recreated within a second.
+//! not rotated here. If another program moves or deletes it, the next write creates it again.
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
 
-use super::files::Stream;
+use super::files::{self, Stream};
 use super::journald::Journal;
-
-/// How often to check whether an extra output file was rotated away.
-const EXTRA_FILE_POLL: Duration = Duration::from_secs(1);
 
 /// The destinations for task output in addition to the log files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,13 +42,8 @@ impl ExtraWriter {
     /// Creates the writer. Destinations are opened on first use.
     #[must_use]
     pub fn new(destinations: Destinations, owner: Option<Owner>) -> Self {
-        let file = destinations.file.map(|path| AppendFile {
-            path,
-            owner,
-            file: None,
-            checked_at: None,
-            dropped: 0,
-        });
+        let file =
+            destinations.file.map(|path| AppendFile { path, owner, file: None, unreported: 0, dropped: 0 });
         Self { file, journal: destinations.journal.map(Journal::new) }
     }
 
@@ -62,17 +53,19 @@ impl ExtraWriter {
     /// Returns the path and the error if the file cannot be opened.
     pub fn try_open(&mut self) -> Result<(), (PathBuf, io::Error)> {
         let Some(file) = &mut self.file else { return Ok(()) };
-        file.open().map(|_| ()).map_err(|error| (file.path.clone(), error))
+        file.open().map_err(|error| (file.path.clone(), error))
     }
 
-    /// Writes output from one stream to all destinations.
-    pub fn write(&mut self, stream: Stream, bytes: &[u8]) {
-        if let Some(file) = &mut self.file {
-            file.append(bytes);
-        }
+    /// Writes output from one stream to all destinations. When the file stops accepting output, returns a line
+    /// for the task's own log that gives the cause.
+    pub fn write(&mut self, stream: Stream, bytes: &[u8]) -> Option<String> {
         if let Some(journal) = &mut self.journal {
             journal.write(stream, bytes);
         }
+        let file = self.file.as_mut()?;
+        let was_failing = file.unreported > 0;
+        let error = file.append(bytes).err().filter(|_| !was_failing)?;
+        Some(format!("[minijob: cannot append to {}: {error}]\n", file.path.display()))
     }
 
     /// Flushes incomplete last lines to journald.
@@ -95,55 +88,72 @@ struct AppendFile {
     path: PathBuf,
     owner: Option<Owner>,
     file: Option<File>,
-    /// When the path was last checked for rotation.
-    checked_at: Option<Instant>,
     dropped: u64,
+    /// Dropped bytes that are not yet noted in the file.
+    unreported: u64,
 }
 
 impl AppendFile {
-    fn append(&mut self, bytes: &[u8]) {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut rest = bytes;
+        let written = self.write_all(&mut rest);
+        self.dropped += rest.len() as u64;
+        self.unreported += rest.len() as u64;
+        written
+    }
+
+    /// Notes an earlier gap, and writes `rest`. After an error, `rest` holds the unwritten bytes.
+    fn write_all(&mut self, rest: &mut &[u8]) -> io::Result<()> {
+        self.open()?;
+        let Some(file) = &mut self.file else { return Ok(()) };
+        if self.unreported > 0 {
+            file.write_all(files::dropped_note(self.unreported).as_bytes())?;
+            self.unreported = 0;
+        }
         while !rest.is_empty() {
-            match self.open().and_then(|file| file.write(rest)) {
-                Ok(written) if written > 0 => rest = &rest[written..],
+            match file.write(rest) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(written) => *rest = &rest[written..],
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                _ => {
-                    self.dropped += rest.len() as u64;
-                    return;
-                }
+                Err(error) => return Err(error),
             }
         }
+        Ok(())
     }
 
-    /// Returns the open file, reopening it if it was rotated. After a failure, the open is retried at the
-    /// next poll.
-    fn open(&mut self) -> io::Result<&mut File> {
-        let due = self.checked_at.is_none_or(|checked_at| checked_at.elapsed() >= EXTRA_FILE_POLL);
-        if due {
-            self.checked_at = Some(Instant::now());
-            let is_same = |file: &File| is_same_file(&file.metadata(), &std::fs::metadata(&self.path));
-            if !self.file.as_ref().is_some_and(is_same) {
-                self.file = None;
-                self.file = Some(self.open_as_owner()?);
-            }
+    /// Opens the file at the path, unless it is open already. While that fails, a renamed file stays in use.
+    fn open(&mut self) -> io::Result<()> {
+        let current = self.file.as_ref().and_then(|file| file.metadata().ok());
+        let found = std::fs::metadata(&self.path).ok();
+        if current.as_ref().zip(found).is_some_and(|(current, found)| files::is_same_file(current, &found)) {
+            return Ok(());
         }
-        self.file.as_mut().ok_or_else(|| io::ErrorKind::NotConnected.into())
+        match self.as_owner(|| self.create()) {
+            Ok(file) => self.file = Some(file),
+            Err(_) if current.is_some_and(|current| current.nlink() > 0) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
-    /// Opens the file with the owner's file system UID and GID. These IDs affect only this thread and only
-    /// file access.
-    fn open_as_owner(&self) -> io::Result<File> {
+    fn create(&self) -> io::Result<File> {
+        // A directory that is missing at the first open is probably a mistake in the job, so it is not created.
+        if let Some(dir) = self.path.parent().filter(|_| self.file.is_some()) {
+            std::fs::create_dir_all(dir)?;
+        }
         // Use `O_NONBLOCK`, so that a FIFO without a reader cannot block the logs of all tasks.
-        let mut options = File::options();
-        options.append(true).create(true).mode(0o640).custom_flags(libc::O_NONBLOCK);
-        let Some(owner) = self.owner.as_ref().filter(|_| Uid::effective().is_root()) else {
-            return options.open(&self.path);
-        };
+        File::options().append(true).create(true).mode(0o640).custom_flags(libc::O_NONBLOCK).open(&self.path)
+    }
+
+    /// Runs `open` with the owner's file system UID and GID. These IDs affect only this thread and only file
+    /// access.
+    fn as_owner(&self, open: impl FnOnce() -> io::Result<File>) -> io::Result<File> {
+        let Some(owner) = self.owner.as_ref().filter(|_| Uid::effective().is_root()) else { return open() };
         let ours = nix::unistd::getgroups()?;
         set_groups(owner.groups.iter().copied())?;
         setfsgid(Gid::from_raw(owner.gid));
         setfsuid(Uid::from_raw(owner.uid));
-        let opened = options.open(&self.path);
+        let opened = open();
         setfsuid(Uid::effective());
         setfsgid(Gid::effective());
         set_groups(ours.into_iter().map(Gid::as_raw))?;
@@ -154,10 +164,6 @@ impl AppendFile {
 fn set_groups(groups: impl Iterator<Item = u32>) -> io::Result<()> {
     let groups: Vec<_> = groups.map(rustix::fs::Gid::from_raw).collect();
     Ok(rustix::thread::set_thread_groups(&groups)?)
-}
-
-fn is_same_file(open: &io::Result<Metadata>, at_path: &io::Result<Metadata>) -> bool {
-    matches!((open, at_path), (Ok(open), Ok(there)) if (open.dev(), open.ino()) == (there.dev(), there.ino()))
 }
 
 #[cfg(test)]
@@ -177,11 +183,33 @@ mod tests {
         extra.write(Stream::Stdout, b"out\n");
         extra.write(Stream::Stderr, b"err\n");
         std::fs::rename(&path, dir.path().join("x.log.1")).expect("rename file");
-        std::thread::sleep(EXTRA_FILE_POLL);
         extra.write(Stream::Stdout, b"after\n");
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("read file");
         assert_eq!((read("x.log.1"), read("x.log")), ("before\nout\nerr\n".into(), "after\n".into()));
         assert_eq!(extra.dropped(), 0);
+    }
+
+    #[test]
+    fn survives_deletion_and_truncation_and_notes_a_gap() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let (logs, path) = (dir.path().join("logs"), dir.path().join("logs/x.log"));
+        std::fs::create_dir(&logs).expect("create directory");
+        let mut extra = extra(&path, None);
+        let mut write = |text: &str| {
+            extra.write(Stream::Stdout, text.as_bytes());
+            std::fs::read_to_string(&path).unwrap_or_default()
+        };
+        write("one\n");
+        std::fs::write(&path, "").expect("truncate file");
+        assert_eq!(write("two\n"), "two\n");
+        std::fs::remove_dir_all(&logs).expect("remove directory");
+        assert_eq!(write("three\n"), "three\n");
+        std::fs::remove_file(&path).expect("remove file");
+        std::os::unix::fs::symlink("/dev/full", &path).expect("create link");
+        extra.write(Stream::Stdout, b"lost\n");
+        std::fs::remove_file(&path).expect("remove link");
+        extra.write(Stream::Stdout, b"four\n");
+        assert_eq!(std::fs::read_to_string(&path).expect("read file"), files::dropped_note(5) + "four\n");
     }
 
     #[test]
@@ -191,8 +219,8 @@ mod tests {
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).expect("create FIFO");
         for path in [pipe.as_path(), "/dev/full".as_ref(), "/no/such/x.log".as_ref()] {
             let mut extra = extra(path, None);
-            extra.write(Stream::Stdout, b"12345");
-            extra.write(Stream::Stderr, b"678");
+            assert!(extra.write(Stream::Stdout, b"12345").is_some_and(|note| note.contains("cannot append")));
+            assert_eq!(extra.write(Stream::Stderr, b"678"), None, "the cause is reported once");
             assert_eq!(extra.dropped(), 8, "{path:?}");
         }
         let (path, _) =

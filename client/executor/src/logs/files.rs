@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -56,6 +57,17 @@ impl Policy {
 /// Returns the path of file `number` of a stream.
 pub fn path(dir: &Path, task: &str, stream: Stream, number: u64) -> PathBuf {
     dir.join(format!("{task}.{}.{number}", stream.name()))
+}
+
+/// Returns whether two results of `stat` describe the same file.
+#[must_use]
+pub fn is_same_file(one: &fs::Metadata, other: &fs::Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+/// Returns the line that marks a gap of `bytes` bytes in a log file.
+pub(super) fn dropped_note(bytes: u64) -> String {
+    format!("\n[minijob: {bytes} bytes of output were dropped here because they could not be written]\n")
 }
 
 /// Returns the numbers of a stream's existing log files in ascending order.

@@ -2,10 +2,13 @@
 //!
 //! Writes never fail for the caller. Output that does not fit on the disk is dropped and counted, and a note
 //! is added once the file is writable again. Files are rotated at a line boundary where possible.
+//!
+//! If another program deletes, renames, replaces or truncates the current file, output continues in the next
+//! file. The offsets that readers hold therefore stay valid.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Metadata};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use proto::time::now;
 
@@ -27,6 +30,8 @@ pub struct LogTarget<'a> {
 #[derive(Debug, Default)]
 pub struct Sink {
     file: Option<File>,
+    /// The path of `file`, and its metadata when it was opened.
+    opened: Option<(PathBuf, Metadata)>,
     index: IndexWriter,
     number: u64,
     size: u64,
@@ -59,7 +64,16 @@ impl Sink {
     fn write_some(&mut self, target: LogTarget<'_>, bytes: &[u8]) -> io::Result<usize> {
         let policy = target.policy.clamped();
         if self.file.is_none() {
-            self.open(target, policy)?;
+            self.open(target, policy, 0)?;
+        } else if !self.is_in_place() {
+            // The index describes bytes that are gone.
+            let _ = fs::remove_file(times::path(&files::path(
+                target.dir,
+                target.task,
+                target.stream,
+                self.number,
+            )));
+            self.open(target, policy, self.number + 1)?;
         }
         if self.unreported > 0 {
             self.report_dropped()?;
@@ -96,12 +110,17 @@ impl Sink {
         Ok(written)
     }
 
-    /// Opens the newest file, or creates the first one.
-    fn open(&mut self, target: LogTarget<'_>, policy: Policy) -> io::Result<()> {
+    /// Returns whether the open file is still at its path, with all that was written to it.
+    fn is_in_place(&self) -> bool {
+        let Some((path, opened)) = &self.opened else { return false };
+        fs::metadata(path).is_ok_and(|found| files::is_same_file(opened, &found) && found.len() >= self.size)
+    }
+
+    /// Opens the newest file, or creates file `least` if there is none with that number or a higher one.
+    fn open(&mut self, target: LogTarget<'_>, policy: Policy, least: u64) -> io::Result<()> {
         fs::create_dir_all(target.dir)?;
         let numbers = files::numbers(target.dir, target.task, target.stream)?;
-        self.number = numbers.last().copied().unwrap_or(0);
-        self.switch_to(target, self.number)?;
+        self.switch_to(target, numbers.last().copied().unwrap_or(0).max(least))?;
         remove_old(target, policy, &numbers, self.number);
         Ok(())
     }
@@ -120,17 +139,19 @@ impl Sink {
         let path = files::path(target.dir, target.task, target.stream, number);
         let file = File::options().append(true).create(true).mode(0o640).open(&path)?;
         let meta = file.metadata()?;
+        if meta.len() == 0 {
+            // A file that was deleted or truncated may have left its index behind.
+            let _ = fs::remove_file(times::path(&path));
+        }
         self.index = IndexWriter::open(&path, times::modified_at(&meta)?);
         (self.file, self.number, self.size) = (Some(file), number, meta.len());
+        self.opened = Some((path, meta));
         Ok(())
     }
 
     fn report_dropped(&mut self) -> io::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
-        let line = format!(
-            "\n[minijob: {} bytes of output were dropped here because they could not be written]\n",
-            self.unreported
-        );
+        let line = files::dropped_note(self.unreported);
         let written = file.write(line.as_bytes())?;
         self.size += written as u64;
         if written == line.len() {
@@ -248,10 +269,9 @@ mod tests {
         sink.write(log_target(dir.path(), 3), b"lost bytes\n");
         assert_eq!(sink.dropped(), 11);
         fs::remove_file(&path).unwrap();
-        sink.file = None;
         sink.write(log_target(dir.path(), 3), b"kept\n");
         assert_eq!(
-            read(dir.path(), 0),
+            read(dir.path(), 1),
             "\n[minijob: 11 bytes of output were dropped here because they could not be written]\nkept\n"
         );
         assert_eq!(sink.dropped(), 11);

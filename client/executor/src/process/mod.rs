@@ -35,6 +35,14 @@ pub(crate) fn block_all_signals<const N: usize>(read: [Signal; N]) -> SigSet {
     read.into_iter().collect()
 }
 
+/// Unblocks all signals and stops ignoring SIGCHLD. Both settings survive `exec`, and while SIGCHLD is ignored the
+/// kernel discards exit statuses. Call this before creating threads or children.
+pub fn reset_signals() {
+    // SAFETY: The default disposition runs no code in this process.
+    unsafe { libc::signal(libc::SIGCHLD, libc::SIG_DFL) };
+    let _ = sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None);
+}
+
 /// Exits without running the destructors or exit handlers inherited from the agent.
 pub(crate) fn exit(code: i32) -> ! {
     // SAFETY: `_exit` has no preconditions. It skips the exit handlers that this process inherited from the
@@ -149,4 +157,18 @@ fn argument_area() -> Option<(usize, usize)> {
     let stat = Stat::from_file("/proc/self/stat").ok()?;
     let (start, end) = (stat.arg_start? as usize, stat.arg_end? as usize);
     (start != 0 && end > start).then(|| (start, end - start))
+}
+
+/// Creates a pipe for a standard stream of a task or command, and returns its read and write ends.
+///
+/// Opening `/dev/stdout` checks the pipe's mode, so every user gets access, including one that the program
+/// switches to later. The only path to the pipe is `/proc/PID/fd`, which the kernel protects.
+///
+/// # Errors
+/// Fails if the process or the system is out of file descriptors.
+pub fn stdio_pipe() -> std::io::Result<(std::os::fd::OwnedFd, std::os::fd::OwnedFd)> {
+    let (read, write) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC)?;
+    // A sandboxed kernel may refuse. The inherited descriptors work regardless.
+    let _ = rustix::fs::fchmod(&write, rustix::fs::Mode::from_raw_mode(0o666));
+    Ok((read, write))
 }

@@ -10,7 +10,8 @@ use std::fs;
 use procfs::FromRead as _;
 use procfs::process::Stat;
 
-/// The environment variable that marks every process of an attempt. Its value is `EXECUTOR.SLOT`.
+/// The environment variable that marks every process of an attempt. Its value is `EXECUTOR.SLOT`, followed by
+/// the stop signal and the stop timeout in milliseconds.
 pub(crate) const MARK: &str = "MINIJOB_MARK";
 
 /// Identifies the process tree of an attempt.
@@ -92,7 +93,7 @@ fn has_mark(pid: u32, mark: &str) -> bool {
         entry
             .strip_prefix(name)
             .and_then(|rest| rest.strip_prefix(b"="))
-            .is_some_and(|value| value == mark.as_bytes())
+            .is_some_and(|value| value.split(|&byte| byte == b' ').next() == Some(mark.as_bytes()))
     })
 }
 

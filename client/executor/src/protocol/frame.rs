@@ -60,8 +60,14 @@ mod tests {
     fn frames_decode_when_split_at_any_byte() {
         let mut wire = Vec::new();
         for seq in 1..4 {
-            encode(&Request { seq, body: Some(RequestBody::List(List { after: seq * 1000 })) }, &mut wire)
-                .unwrap();
+            encode(
+                &Request {
+                    seq,
+                    body: Some(RequestBody::List(List { after: seq * 1000, ..List::default() })),
+                },
+                &mut wire,
+            )
+            .unwrap();
         }
         for cut in 0..wire.len() {
             let mut buffer = bytes::BytesMut::from(&wire[..cut]);

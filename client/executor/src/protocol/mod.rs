@@ -213,6 +213,9 @@ pub struct List {
     /// Only slots greater than this one are returned.
     #[prost(uint64, tag = "1")]
     pub after: u64,
+    /// Returns only the attempts that have dropped output.
+    #[prost(bool, tag = "2")]
+    pub only_dropping: bool,
 }
 
 /// Discards an attempt that has exited.
@@ -301,6 +304,9 @@ pub struct Welcome {
     /// Identifies the binary from which the executor was forked. See `process::binary_id`.
     #[prost(string, tag = "7")]
     pub binary_id: String,
+    /// The name that appears in the cgroups and marks of this executor's tasks.
+    #[prost(string, tag = "8")]
+    pub name: String,
 }
 
 /// The result of a successful start.
@@ -326,9 +332,9 @@ pub struct StartFailed {
     /// A human-readable one-line message.
     #[prost(string, tag = "3")]
     pub message: String,
-    /// Whether a retry would fail in the same way.
+    /// Whether the job is at fault, and not the node.
     #[prost(bool, tag = "4")]
-    pub permanent: bool,
+    pub job_fault: bool,
 }
 
 /// An empty success response.
@@ -365,6 +371,9 @@ pub struct Item {
     /// Whether another program started the process.
     #[prost(bool, tag = "6")]
     pub external: bool,
+    /// The number of output bytes that could not be written so far.
+    #[prost(uint64, tag = "7")]
+    pub dropped_bytes: u64,
 }
 
 /// Why the main process exited.
@@ -451,11 +460,13 @@ pub struct Usage {
     pub processes: u32,
 }
 
-/// Builds a start failure. The step and `errno` determine whether it is permanent.
+/// Builds a start failure. The step and `errno` determine whether the job is at fault.
 pub(crate) fn failed(step: &str, errno: i32, message: &str) -> StartFailed {
-    // Resource exhaustion, busy files and disk errors are transient. Other errors point to the job or its
-    // program.
-    let transient = [
+    // Resource exhaustion, busy files, disk errors and missing privileges or kernel features point to the
+    // node. Other errors point to the job or its program.
+    let of_node = [
+        libc::EPERM,
+        libc::ENOSYS,
         libc::EAGAIN,
         libc::ENOMEM,
         libc::EMFILE,
@@ -468,6 +479,7 @@ pub(crate) fn failed(step: &str, errno: i32, message: &str) -> StartFailed {
         libc::EBUSY,
         libc::EINTR,
     ];
-    let permanent = !transient.contains(&errno) && !matches!(step, "reaper" | "stdio" | "cgroup" | "fork");
-    StartFailed { step: step.into(), errno, message: message.into(), permanent }
+    let job_fault = !of_node.contains(&errno)
+        && !matches!(step, "reaper" | "stdio" | "cgroup" | "fork" | "lease" | "attach");
+    StartFailed { step: step.into(), errno, message: message.into(), job_fault }
 }

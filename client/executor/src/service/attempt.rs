@@ -15,6 +15,10 @@ const LEFTOVER_POLL: Duration = Duration::from_millis(100);
 /// How often SIGKILL is repeated until a process tree is empty. A fork can escape a single pass.
 const KILL_REPEAT: Duration = Duration::from_millis(20);
 
+/// The agent recognizes the prefix, and keeps the output of the successful exit because of it.
+const LEFTOVERS_NOTE: &str = "minijob: the main process exited and its background processes were stopped; run the \
+                              program in the foreground\n";
+
 /// A running or uncollected attempt.
 #[derive(Debug)]
 pub(super) struct Attempt {
@@ -32,6 +36,8 @@ pub(super) struct Attempt {
     pub(super) restored: bool,
     /// Whether the processes that outlived the main process have received the stop signal.
     pub(super) leftovers_signaled: bool,
+    /// Whether a process other than the init of a PID namespace outlived the main process.
+    pub(super) had_leftovers: bool,
     /// How many times SIGKILL was sent to the process tree.
     kills: u32,
     /// The boot time of the pending timer.
@@ -66,6 +72,7 @@ impl Attempt {
             main_alive,
             restored: false,
             leftovers_signaled: false,
+            had_leftovers: false,
             kills: 0,
             wake: None,
             exit_seq: 0,
@@ -138,6 +145,18 @@ impl Attempt {
         self.tail.extend_from_slice(bytes);
     }
 
+    /// Explains a successful exit that left processes behind, as a program that daemonizes does. The note goes
+    /// into the exit report, not into the task's logs.
+    pub(super) fn note_leftovers(&mut self) {
+        let record = &self.record;
+        if self.had_leftovers && record.wait_status == Some(0) && !record.stopping && !record.fenced {
+            if !self.tail.is_empty() && !self.tail.ends_with(b"\n") {
+                self.append_tail(b"\n");
+            }
+            self.append_tail(LEFTOVERS_NOTE.as_bytes());
+        }
+    }
+
     /// Returns whether this executor has seen any output from the attempt.
     pub(super) fn has_tail(&self) -> bool {
         !self.tail.is_empty()
@@ -165,7 +184,7 @@ impl Attempt {
             at_boot_ms: boot_ms,
             ran_ms: boot_ms.saturating_sub(record.started_boot_ms),
             tail: tail_text(&std::mem::take(&mut self.tail)),
-            dropped_bytes: self.sinks.iter().map(Sink::dropped).sum::<u64>() + self.extra.dropped(),
+            dropped_bytes: self.dropped_bytes(),
             pid: record.pid,
             external: record.external,
         };

@@ -31,8 +31,7 @@ impl Executor {
         let handle = pidfd::open(external.pid)
             .filter(|_| tree::start_ticks(external.pid) == Some(external.start_ticks));
         let Some(handle) = handle else {
-            let gone = failed("attach", libc::ESRCH, "attach: the process has already exited");
-            return Err(StartFailed { permanent: false, ..gone });
+            return Err(failed("attach", libc::ESRCH, "attach: the process has already exited"));
         };
         let slot = self.next_slot;
         self.next_slot += 1;

@@ -22,8 +22,8 @@ use crate::spawn::{ChildFds, Prepared};
 /// Maximum length of a log or working directory path (`PATH_MAX` on Linux).
 const PATH_BYTES_MAX: usize = 4096;
 
-/// How often an executor without an agent or running tasks checks that its data directory still exists.
-const DATA_DIR_POLL: Duration = Duration::from_secs(10);
+/// How often an executor without an agent checks that its socket still exists. A starting agent waits longer.
+const SOCKET_POLL: Duration = Duration::from_secs(1);
 
 /// The read budget for draining a pipe at exit. It exceeds the largest pipe buffer that an unprivileged task
 /// can set.
@@ -35,17 +35,16 @@ impl Executor {
         validate(start)?;
         let now = clock::boot_ms();
         if start.deadline_boot_ms != 0 && start.deadline_boot_ms <= now {
-            let mut late = failed("lease", 0, "lease: the fence deadline has passed");
-            late.permanent = false;
-            return Err(late);
+            return Err(failed("lease", 0, "lease: the fence deadline has passed"));
         }
         if let Some(external) = &start.external {
             return self.attach_external(start, external);
         }
         let slot = self.next_slot;
         self.next_slot += 1;
-        let mut prepared = Prepared::new(start, &self.mark(slot))?;
         let mut record = new_record(start, slot, now);
+        let mark = format!("{} {} {}", self.mark(slot), record.stop_signal, record.stop_timeout_ms);
+        let mut prepared = Prepared::new(start, &mark)?;
         let outcome = self.spawn(start, &mut prepared, &mut record);
         if outcome.is_err() {
             if let Some(init) = record.init() {
@@ -81,10 +80,11 @@ impl Executor {
         };
         let (stdout, stdout_write) = pipe().map_err(io("stdio"))?;
         let (stderr, stderr_write) = pipe().map_err(io("stdio"))?;
-        let groups = self.shared.cgroups.create(record.slot, &start.isolation).map_err(|error| {
-            let (errno, permanent) = error.classify();
-            StartFailed { permanent, ..failed("cgroup", errno, &format!("cgroup: {error}")) }
-        })?;
+        let groups = self
+            .shared
+            .cgroups
+            .create(record.slot, &start.isolation)
+            .map_err(|error| failed("cgroup", error.errno(), &format!("cgroup: {error}")))?;
         let mut pid_ns = None;
         if prepared.needs_init() {
             let guard = PidNsGuard::new(groups.procs.iter().chain(&groups.others)).map_err(|error| {
@@ -124,9 +124,16 @@ impl Executor {
         let record = attempt.record.clone();
         self.update_reaper(&record);
         if timeout_ms > 0 {
-            self.signal_main(slot, if signal == 0 { record.stop_signal } else { signal });
+            self.send_stop_signal(slot, if signal == 0 { record.stop_signal } else { signal });
         }
         self.drive(slot, now);
+    }
+
+    /// Sends a stop signal and then SIGCONT, because a suspended process cannot handle the signal and would be
+    /// killed after the timeout.
+    fn send_stop_signal(&mut self, slot: u64, signal: i32) {
+        self.signal_main(slot, signal);
+        self.signal_main(slot, libc::SIGCONT);
     }
 
     /// Signals the process group of the main process, or the remaining processes if the main process has
@@ -175,20 +182,19 @@ impl Executor {
             init.kill();
         }
         let Some(attempt) = self.attempts.get_mut(&slot) else { return };
+        attempt.had_leftovers |= members.iter().any(|pid| *pid != attempt.record.init_pid);
         match attempt.decide(now, || members.is_empty()) {
             NextAction::Finish => self.finish(slot),
             NextAction::Wait(at) => self.schedule(slot, at),
             NextAction::SignalLeftovers(at) => {
                 let signal = attempt.record.stop_signal;
-                for pid in members {
-                    tree::signal(pid, signal);
-                }
+                self.send_stop_signal(slot, signal);
                 self.schedule(slot, Some(at));
             }
             NextAction::SignalFenced(at) => {
                 let (signal, record) = (attempt.record.stop_signal, attempt.record.clone());
                 self.update_reaper(&record);
-                self.signal_main(slot, signal);
+                self.send_stop_signal(slot, signal);
                 self.schedule(slot, Some(at));
             }
             NextAction::Kill(cause, at) => {
@@ -265,6 +271,7 @@ impl Executor {
             // now has not completed.
             attempt.record.wait_status = None;
         }
+        attempt.note_leftovers();
         attempt.record_exit(clock::wall_ms(), clock::boot_ms(), oom);
         // Close the log files. Only the exit report is needed from here on.
         attempt.sinks = Default::default();
@@ -307,11 +314,12 @@ impl Executor {
         }
         let uncollected = self.exits.len();
         let running = self.attempts.len() - uncollected;
-        let is_idle = running == 0 && self.idle.is_alone();
-        let is_reachable = !is_idle || self.shared.socket.exists();
+        let is_reachable = !self.idle.is_alone() || self.ensure_socket();
         match self.idle.decide(running, uncollected, is_reachable, now) {
             IdleAction::Exit => {
-                let _ = std::fs::remove_file(&self.shared.socket);
+                if self.shared.owns_directory() {
+                    let _ = std::fs::remove_file(&self.shared.socket);
+                }
                 Some(0)
             }
             IdleAction::StopAll => {
@@ -321,7 +329,7 @@ impl Executor {
             }
             IdleAction::Stay(at) => {
                 let retry = (!self.busy_cgroups.is_empty()).then_some(now + 100);
-                let poll_at = is_idle.then(|| now + DATA_DIR_POLL.as_millis() as u64);
+                let poll_at = self.idle.is_alone().then(|| now + SOCKET_POLL.as_millis() as u64);
                 self.schedule_housekeeping([at, retry, poll_at].into_iter().flatten().min());
                 None
             }
@@ -410,7 +418,7 @@ fn validate(start: &Start) -> Result<(), StartFailed> {
 
 /// Creates a pipe with a nonblocking read end. The write end stays blocking, as programs expect.
 fn pipe() -> std::io::Result<(OwnedFd, OwnedFd)> {
-    let (read, write) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
+    let (read, write) = process::stdio_pipe()?;
     fcntl(&read, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     Ok((read, write))
 }

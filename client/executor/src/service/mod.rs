@@ -13,6 +13,7 @@ mod output;
 mod record;
 mod requests;
 mod restore;
+mod socket;
 mod stats;
 mod token;
 
@@ -34,6 +35,8 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
 use token::Token;
 
+pub use self::socket::with_short_path;
+pub(crate) use self::socket::{FileId, bind, file_id};
 use crate::cgroup::Cgroups;
 use crate::clock;
 use crate::link::{Link, Message, ReaperEntry};
@@ -78,11 +81,13 @@ impl Removal {
 pub(crate) struct Shared {
     pub(crate) listener: UnixListener,
     /// The lock file, held until both the reaper and the executor have exited.
-    pub(crate) _lock: OwnedFd,
+    pub(crate) lock: OwnedFd,
     pub(crate) socket: PathBuf,
+    /// Identifies the file to which `listener` is bound.
+    pub(crate) socket_id: Option<FileId>,
     /// The directory of the journal and name files.
     pub(crate) dir: PathBuf,
-    /// The random name of this data directory's executors, used in process marks and cgroup paths.
+    /// The name of this data directory's executors, used in process marks and cgroup paths.
     pub(crate) name: String,
     pub(crate) exit_with_agent: Option<Duration>,
     pub(crate) remove_on_exit: Vec<Removal>,
@@ -97,6 +102,14 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Returns whether the data directory is still the one that this executor locked. Otherwise its files
+    /// belong to another executor.
+    pub(crate) fn owns_directory(&self) -> bool {
+        let at_path = rustix::fs::stat(self.socket.with_file_name(crate::leftovers::LOCK_FILE));
+        let both = at_path.ok().zip(rustix::fs::fstat(&self.lock).ok());
+        both.is_some_and(|(found, held)| (found.st_dev, found.st_ino) == (held.st_dev, held.st_ino))
+    }
+
     /// Reports the startup result to the waiting agent. Only the first call has an effect.
     pub(crate) fn report_ready(&mut self, outcome: &Result<(), String>) {
         if let Some(mut ready) = self.ready.take() {
@@ -258,7 +271,7 @@ impl Executor {
                 }
             }
             self.service_connections(&touched);
-            if self.journal.needs_rewrite() {
+            if self.journal.needs_rewrite() && self.shared.owns_directory() {
                 let Executor { journal, attempts, .. } = self;
                 journal.rewrite(attempts.values().map(|attempt| &attempt.record));
             }

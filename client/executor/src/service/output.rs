@@ -23,8 +23,15 @@ impl Attempt {
             policy: Policy { files: record.log_files, file_bytes: record.log_file_bytes },
         };
         self.sinks[stream_index].write(target, bytes);
-        self.extra.write(Stream::ALL[stream_index], bytes);
+        if let Some(note) = self.extra.write(Stream::ALL[stream_index], bytes) {
+            self.sinks[1].write(LogTarget { stream: Stream::Stderr, ..target }, note.as_bytes());
+        }
         self.append_tail(bytes);
+    }
+
+    /// Returns the number of output bytes that a destination did not accept.
+    pub(super) fn dropped_bytes(&self) -> u64 {
+        self.sinks.iter().map(|sink| sink.dropped()).sum::<u64>() + self.extra.dropped()
     }
 
     /// Rebuilds the tail from the log files, after the executor that saw the output has died.

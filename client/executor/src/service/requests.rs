@@ -61,6 +61,7 @@ impl Executor {
             attempts: self.attempts.len() as u32,
             crashes: self.shared.crashes,
             binary_id: self.shared.binary_id.clone(),
+            name: self.shared.name.clone(),
         })
     }
 
@@ -84,7 +85,7 @@ impl Executor {
                     ResponseBody::Done(Done {})
                 }
             },
-            RequestBody::List(list) => self.list(list.after),
+            RequestBody::List(list) => self.list(list.after, list.only_dropping),
             RequestBody::Collect(collect) => match self.by_id.get(&collect.id) {
                 None => ResponseBody::Done(Done {}),
                 Some(slot) if self.lingering.contains(slot) || !self.has_exited(*slot) => {
@@ -142,13 +143,16 @@ impl Executor {
         }
     }
 
-    fn list(&self, after: u64) -> ResponseBody {
+    fn list(&self, after: u64, only_dropping: bool) -> ResponseBody {
         let mut items = Vec::new();
         for (&slot, attempt) in self.attempts.range(after + 1..) {
             if items.len() == LIST_PAGE {
                 break;
             }
-            let record = &attempt.record;
+            let (record, dropped_bytes) = (&attempt.record, attempt.dropped_bytes());
+            if only_dropping && dropped_bytes == 0 {
+                continue;
+            }
             // Omit the tail to keep pages small. Exit notifications include it.
             let exit =
                 record.exit.clone().map(|ended| crate::protocol::Exited { tail: String::new(), ..ended });
@@ -161,6 +165,7 @@ impl Executor {
                     exit,
                     stopping: record.stopping,
                     external: record.external,
+                    dropped_bytes,
                 },
             ));
         }

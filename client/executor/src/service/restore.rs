@@ -12,7 +12,9 @@ use crate::process::log_line;
 impl Executor {
     /// Restores the attempts that the reaper holds, and any others that the journal records.
     pub(super) fn restore(&mut self, entries: Vec<ReaperEntry>) {
-        let mut journaled = journal::load(&self.shared.dir.join("journal"));
+        let has_journal = self.shared.owns_directory();
+        let mut journaled =
+            if has_journal { journal::load(&self.shared.dir.join("journal")) } else { Vec::new() };
         let mut records = 0;
         for entry in entries {
             journaled.retain(|record| record.slot != entry.slot);
@@ -46,8 +48,10 @@ impl Executor {
         if records > 0 {
             log_line(&format!("restored {records} attempts"));
         }
-        let Executor { journal, attempts, .. } = self;
-        journal.rewrite(attempts.values().map(|attempt| &attempt.record));
+        if has_journal {
+            let Executor { journal, attempts, .. } = self;
+            journal.rewrite(attempts.values().map(|attempt| &attempt.record));
+        }
     }
 
     fn restore_entry(&mut self, entry: ReaperEntry) -> bool {

@@ -18,7 +18,7 @@ fn fenced(scripts: &[(&str, &str)]) -> Spec {
 
 impl Fixture {
     async fn confirm(&self, sent: BootTime) {
-        self.manager().confirm_heartbeat(sent).await.expect("agent is running");
+        self.manager().confirm_heartbeat(sent, Vec::new()).await.expect("agent is running");
     }
 }
 

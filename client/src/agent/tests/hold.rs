@@ -132,7 +132,11 @@ async fn fenced_allocation_starts_after_a_hold_longer_than_its_fence() {
     fixture.prepare(1, spec.clone()).await;
     for _ in 0..2 {
         tokio::time::sleep(Duration::from_secs(600)).await;
-        fixture.manager().confirm_heartbeat(fixture.clock.boot()).await.expect("agent is running");
+        fixture
+            .manager()
+            .confirm_heartbeat(fixture.clock.boot(), Vec::new())
+            .await
+            .expect("agent is running");
     }
     fixture.run(1, Spec { hold: false, ..spec }).await;
     fixture.until(1, "started", |status| task(status, "web").started_at.is_some()).await;

@@ -275,18 +275,18 @@ async fn batch_completes_on_exit_0_and_fails_on_exit_7() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_program_fails_immediately_and_is_named() {
+async fn missing_program_is_retried_and_named() {
     let mut fixture = Fixture::new().await;
     fixture.run(1, scripted(JobType::Service, &[("web", "fail-start ENOENT")])).await;
     let status = fixture.until_ended(1).await;
     assert_eq!(status.state, AllocState::Failed);
     let Some(ExitReason::StartFailed { message, .. }) = reason(&status, "web") else { panic!("{status:?}") };
     assert!(message.contains("/bin/true"), "{message}");
-    assert_eq!(fixture.attempts(), [1], "a permanent error is not retried");
+    assert_eq!(fixture.attempts(), [1, 2, 3, 4], "the restart policy applies");
 }
 
 #[tokio::test(start_paused = true)]
-async fn unknown_user_fails_immediately_and_is_named() {
+async fn unknown_user_fails_and_is_named() {
     let mut fixture = Fixture::new().await;
     let mut spec = scripted(JobType::Service, &[("web", "run forever")]);
     spec.group.tasks.get_mut("web").expect("task exists").user = Some("no-such-user-here".into());
@@ -300,7 +300,7 @@ async fn unknown_user_fails_immediately_and_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_host_volume_fails_immediately_with_hint() {
+async fn missing_host_volume_fails_with_hint() {
     let mut fixture = Fixture::new().await;
     let mut spec = scripted(JobType::Service, &[("web", "run forever")]);
     let volume = Volume::new(VolumeSource::Host("pg".into()));
@@ -508,18 +508,20 @@ async fn dev_stops_all_tasks() {
 #[tokio::test(start_paused = true)]
 async fn logs_are_deleted_after_retention_period() {
     let mut fixture = Fixture::new().await;
-    fixture.run(1, scripted(JobType::Batch, &[("work", "exit 0")])).await;
+    let (mut spec, retain) = (scripted(JobType::Batch, &[("work", "exit 0")]), Duration::from_secs(1800));
+    spec.group.tasks.values_mut().for_each(|task| task.logs.retain = retain);
+    fixture.run(1, spec).await;
     fixture.until_ended(1).await;
     let dir = fixture.dir.path().join("allocs").join(AllocId(1).to_string());
     fixture.until_collected(1).await;
-    tokio::time::sleep(proto::model::LogPolicy::DEFAULT_RETAIN * 2).await;
+    tokio::time::sleep(retain * 2).await;
     assert!(dir.is_dir(), "the allocation is not released yet");
 
     fixture.assign(vec![], vec![1]).await;
     let registration = fixture.manager().registration().await.expect("agent is running");
-    tokio::time::sleep(proto::model::LogPolicy::DEFAULT_RETAIN / 2).await;
+    tokio::time::sleep(retain / 2).await;
     assert!(dir.is_dir(), "the retention period has not expired");
-    tokio::time::sleep(proto::model::LogPolicy::DEFAULT_RETAIN).await;
+    tokio::time::sleep(retain).await;
     assert!(!dir.exists(), "the retention period has expired");
     drop(registration);
     assert!(fixture.manager().registration().await.expect("agent is running").allocs.is_empty());

@@ -1,36 +1,26 @@
-//! Tests of orphans: tasks that run without a record. They are reported and left running until the servers
-//! stop them.
+//! Tests of orphans: tasks that run without a record. They are reported and stopped.
 
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn orphan_is_detected_reported_and_left_running() {
+async fn orphan_counts_as_running_until_it_is_stopped() {
     let mut fixture = Fixture::new().await;
-    fixture.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
-    fixture.run(2, scripted(JobType::Service, &[("web", "run forever")])).await;
     for id in [1, 2] {
+        fixture.run(id, scripted(JobType::Service, &[("web", "run forever")])).await;
         fixture.until(id, "running", |status| status.state == AllocState::Running).await;
     }
     fixture.stop().await;
     let dir = fixture.dir.path().join("allocs").join(AllocId(1).to_string());
     std::fs::remove_file(dir.join("record")).expect("entry exists");
     fixture.start().await;
-    let leftovers = || async {
-        fixture.agent.as_ref().expect("agent is running").status().await.expect("agent is running").orphans
+    let reported = || async {
+        let held = fixture.manager().registration().await.expect("agent is running").allocs;
+        held.iter().flat_map(|held| Some((held.status.as_ref()?.id, held.cluster_epoch))).collect::<Vec<_>>()
     };
-    assert_eq!(leftovers().await, [AllocId(1)].into(), "detected at startup");
-    let held = fixture.manager().registration().await.expect("agent is running").allocs;
-    let reported = held.iter().map(|held| (held.status.as_ref().map(|status| status.id), held.cluster_epoch));
-    assert_eq!(reported.collect::<Vec<_>>(), [(Some(2), CLUSTER.0), (Some(1), 0)]);
-
-    tokio::time::sleep(Duration::from_secs(600)).await;
-    assert_eq!(leftovers().await, [AllocId(1)].into(), "no stop was requested");
-    fixture.assign(vec![(1, STOP)], vec![]).await;
+    assert_eq!(reported().await, [(2, CLUSTER.0), (1, CLUSTER.0)]);
     fixture.until_collected(1).await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    let remaining =
-        fixture.agent.as_ref().expect("agent is running").status().await.expect("agent is running").orphans;
-    assert_eq!(remaining, [].into());
+    assert_eq!(reported().await, [(2, CLUSTER.0)]);
     fixture.until(2, "running", |status| status.state == AllocState::Running).await;
 }
 

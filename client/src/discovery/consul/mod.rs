@@ -157,12 +157,8 @@ impl Registry for Consul {
     async fn apply(&mut self, step: &Step) -> Result<(), RegistryError> {
         match step {
             Step::Remove(id) => match self.put(&format!("{}{id}", wire::DEREGISTER), String::new()).await {
-                // The service may already be deregistered. If the cause is a missing permission, the next
-                // full sync finds the service again.
-                Err(RegistryError::Rejected(message)) => {
-                    tracing::warn!(service = id, error = message, "cannot deregister service from Consul");
-                    Ok(())
-                }
+                // The service is already deregistered.
+                Err(RegistryError::Rejected(message)) if message.contains("Unknown service") => Ok(()),
                 done => done,
             },
             Step::Put(entry, passes) => {
@@ -188,6 +184,22 @@ impl Registry for Consul {
             false => self.renew().await,
         }
     }
+}
+
+/// Deregisters the services of a node that no longer exists from the local Consul agent.
+///
+/// # Errors
+/// If Consul cannot be queried.
+pub(crate) async fn deregister_node(config: Config, node: NodeId) -> Result<(), String> {
+    let (mut consul, prefix) = (Consul::new(config, node), client_core::registry::prefix(node));
+    let listed = consul.services(None).await.map_err(|error| error.to_string())?;
+    // The liveness service goes last, because an alias of a missing service counts as passing.
+    let mut ids: Vec<String> = listed.into_keys().filter(|id| id.starts_with(&prefix)).collect();
+    ids.sort_by_key(|id| *id == wire::liveness_id(node));
+    for id in ids {
+        consul.apply(&Step::Remove(id)).await.map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }
 
 /// Returns the services registered on `host` by ID, and the steps that would make them match `entries`.

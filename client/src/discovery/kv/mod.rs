@@ -141,7 +141,13 @@ impl KvRegistry {
         let Some(service) = self.services.get_mut(id) else { return Ok(()) };
         let is_passing = service.passes.iter().all(|passes| *passes);
         if is_passing && !service.exists {
-            self.store.put(&service.key, &service.value).await?;
+            let written = self.store.put(&service.key, &service.value).await;
+            if matches!(written, Err(RegistryError::Rejected(_))) {
+                // The syncer then registers the service again, and records the rejection.
+                self.services.remove(id);
+                return written;
+            }
+            written?;
         } else if !is_passing && service.exists {
             self.store.delete(&service.key).await?;
         }
@@ -188,7 +194,10 @@ impl KvRegistry {
         }
         let ids: Vec<String> = self.services.keys().cloned().collect();
         for id in ids {
-            self.sync_key(&id).await?;
+            // One rejected key must not hold up the others.
+            if let Err(error @ RegistryError::Unavailable(_)) = self.sync_key(&id).await {
+                return Err(error);
+            }
         }
         let registered = self.services.iter().map(|(id, service)| {
             let passes = service.passes.iter().map(|passes| Some(*passes)).collect();

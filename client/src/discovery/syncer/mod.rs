@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client_core::registry::diff::{Plan, Registered, Step, difference};
-use client_core::registry::{Checker, Entry};
+use client_core::registry::outcome::Registration;
+use client_core::registry::{Checker, Entry, ServiceInfo};
 use client_core::restart;
 use proto::ids::{AllocId, NodeId};
 use proto::time::BootTime;
@@ -17,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::desired::{DEREGISTER_TIMEOUT, DesiredServices};
 use super::{REGISTRY_RETRY_FIRST, REGISTRY_RETRY_MAX, Registry, RegistryError, Status};
 use crate::clock::Clock;
+use crate::node::problems::Problem;
 
 /// Changes are batched for this long, so a task that exits immediately is never registered.
 const SYNC_DEBOUNCE: Duration = Duration::from_millis(10);
@@ -44,11 +46,8 @@ pub(super) async fn run(
             let Err(error) = sync_until_error(&mut registry, name, services, clock, &mut state).await;
             state.failures += 1;
             // Retry once before reporting a failure, because the registry may just have restarted.
-            if state.failures > 1
-                && services
-                    .set_status(name, Status::Unavailable { registry: name, message: error.to_string() })
-            {
-                tracing::warn!(registry = name, error = %error, "cannot sync registry; tasks keep running");
+            if state.failures > 1 {
+                services.set_status(name, Status::Unavailable { registry: name, message: error.to_string() });
             }
             sleep(backoff(node, state.failures)).await;
         }
@@ -82,10 +81,29 @@ struct RegistryCache {
     /// The value of [`DesiredServices::host`] at the last full sync.
     host: Option<Arc<str>>,
     registered: BTreeMap<String, Registered>,
-    /// Error messages of rejected services, by ID. They are not retried before the next full sync.
-    rejected: BTreeMap<String, String>,
+    /// The rejected writes, by service ID. The same write is not retried before the next full sync.
+    rejected: BTreeMap<String, Rejection>,
     full_sync_at: Instant,
     renew_at: Instant,
+}
+
+/// A write that the registry rejected.
+struct Rejection {
+    /// The service that could not be registered, or `None` if it could not be deregistered.
+    service: Option<ServiceInfo>,
+    message: String,
+}
+
+impl RegistryCache {
+    /// Returns the state of a desired service, or `None` if it has not been sent yet.
+    fn outcome(&self, entry: &Entry) -> Option<Registration> {
+        if let Some(rejection) = self.rejected.get(&entry.id) {
+            return Some(Registration::Refused(rejection.message.clone()));
+        }
+        let found = self.registered.get(&entry.id).filter(|found| found.service == entry.service)?;
+        let passes = found.passes.iter().all(|passes| *passes == Some(true));
+        Some(if passes { Registration::Done } else { Registration::Pending })
+    }
 }
 
 /// Syncs changes until a request fails. Resets the failure count whenever the registry is in sync.
@@ -105,6 +123,7 @@ async fn sync_until_error(
         version.mark_unchanged();
         let (synced_version, desired) = services.snapshot(name);
         claim(&desired, &mut cache.registered, &mut state.claimed);
+        cache.rejected.retain(|id, old| old.service.as_ref() == desired.get(id).map(|entry| &entry.service));
         let Plan { steps, wake_at } = difference(&desired, &cache.registered, clock.boot());
         let steps: Vec<Step> =
             steps.into_iter().filter(|step| !cache.rejected.contains_key(step.id())).collect();
@@ -120,13 +139,14 @@ async fn sync_until_error(
                 break;
             }
         }
+        services.set_outcomes(name, |id| cache.outcome(desired.get(id)?));
         if version.has_changed().unwrap_or(false) {
             continue;
         }
         services.set_deregistered(name, synced_version);
         if !was_busy {
             state.failures = 0;
-            publish_status(name, services, &cache.rejected);
+            publish_status(name, services, &desired, &cache.rejected);
             wait_for_change(&mut version, cache.renew_at.min(cache.full_sync_at), wake_at, clock).await;
             renew_if_due(registry, &mut cache).await?;
         }
@@ -134,9 +154,22 @@ async fn sync_until_error(
 }
 
 /// Publishes the registry's status once no steps are pending.
-fn publish_status(name: &'static str, services: &DesiredServices, rejected: &BTreeMap<String, String>) {
+fn publish_status(
+    name: &'static str,
+    services: &DesiredServices,
+    desired: &BTreeMap<String, Arc<Entry>>,
+    rejected: &BTreeMap<String, Rejection>,
+) {
+    // A task reports its own rejected service through its health.
+    let has_task = |id: &str| desired.get(id).is_some_and(|entry| entry.checker == Checker::Agent);
+    let problem =
+        rejected.iter().find(|(id, _)| !has_task(id)).map(|(id, Rejection { service, message })| {
+            let action = if service.is_some() { "register" } else { "deregister" };
+            Problem::new(format!("cannot {action} service {id}: {message}")).after(Duration::ZERO)
+        });
+    services.conditions.set(&format!("services in {name}"), problem);
     let status = match rejected.first_key_value() {
-        Some((id, message)) => {
+        Some((id, Rejection { message, .. })) => {
             Status::Rejected { registry: name, message: format!("rejected service {id}: {message}") }
         }
         None => Status::Up,
@@ -191,9 +224,10 @@ async fn apply(
     match registry.apply(&step).await {
         Ok(()) => step.apply(&mut cache.registered),
         // One rejected service must not block the others.
-        Err(RegistryError::Rejected(message)) if matches!(step, Step::Put(..)) => {
+        Err(RegistryError::Rejected(message)) if !matches!(step, Step::UpdateCheck { .. }) => {
             tracing::warn!(service = step.id(), error = message, "registry rejected a service");
-            cache.rejected.insert(step.id().to_owned(), message);
+            let service = if let Step::Put(entry, _) = &step { Some(entry.service.clone()) } else { None };
+            cache.rejected.insert(step.id().to_owned(), Rejection { service, message });
         }
         // The cached contents are out of date, so start over with a full sync.
         Err(error) => return Err(error),

@@ -1,7 +1,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client_core::registry::{CheckHealth, Checker, Entry, ServiceInfo};
+use client_core::registry::{CheckHealth, Checker, Entry, ServiceInfo, TASK};
 
 use super::*;
 
@@ -188,4 +188,40 @@ async fn services_stay_registered_when_agent_stops() {
     fixture.running.await.unwrap();
     assert_eq!(fixture.fake.names(), ["a"]);
     assert_eq!(fixture.fake.0.lock().unwrap().closed_empty, Some(false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn registration_of_a_task_follows_the_registry() {
+    let fixture = Fixture::new(FakeRegistry::default());
+    let put = |alloc, id: &str, address: &str| {
+        let mut entry = entry(id);
+        entry.service.meta.insert(TASK.into(), "web".into());
+        entry.service.address = address.into();
+        fixture.services.put(AllocId(alloc), vec![entry]);
+    };
+    let registration = |alloc| fixture.services.registration(AllocId(alloc), "web");
+    fixture.fake.0.lock().unwrap().rejected_id = Some("a".into());
+    put(1, "a", "0.0.0.0");
+    fixture.advance(1).await;
+    assert_eq!(
+        registration(1),
+        Registration::Refused("fake refuses to register service web: permission denied".into())
+    );
+    fixture.fake.0.lock().unwrap().rejected_id = None;
+    put(1, "a", "10.0.0.1");
+    fixture.advance(1).await;
+    assert_eq!(
+        registration(1),
+        Registration::Done,
+        "a corrected service does not wait for the next full sync"
+    );
+
+    fixture.fake.set_unavailable(true);
+    put(2, "b", "10.0.0.1");
+    fixture.advance(60).await;
+    assert_eq!(registration(1), Registration::Done);
+    assert_eq!(
+        registration(2),
+        Registration::Delayed("cannot register service web in fake: connection refused".into())
+    );
 }

@@ -165,8 +165,10 @@ fn log_config(settings: &model::Container) -> HostConfigLogConfig {
             config: Some(logging.options.clone().into_iter().collect()),
         },
         None => HostConfigLogConfig {
-            typ: Some("json-file".to_owned()),
+            // Unlike `json-file`, this driver keeps bytes that are not UTF-8.
+            typ: Some("local".to_owned()),
             config: Some(HashMap::from([
+                ("compress".to_owned(), "false".to_owned()),
                 ("max-size".to_owned(), LOG_BYTES.to_owned()),
                 ("max-file".to_owned(), LOG_FILES.to_owned()),
             ])),

@@ -1,5 +1,6 @@
 //! Connection to the Docker daemon and tracking of its availability.
 
+use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -7,10 +8,12 @@ use std::time::Duration;
 use bollard::errors::Error;
 use bollard::{API_DEFAULT_VERSION, Docker};
 use executor::clock;
+use proto::model::BlockedStarts;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::lock;
+use crate::node::problems::{Conditions, Problem};
 
 /// How often the Docker daemon is pinged. A node without it should stop receiving containers quickly.
 pub const DOCKER_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -21,6 +24,9 @@ pub const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a start waits for an unavailable Docker daemon, so that a Docker upgrade does not exhaust restart
 /// attempts.
 pub const DOCKER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long Docker may be unavailable before the node gets no new containers.
+const OUTAGE_DELAY: Duration = Duration::from_secs(5);
 
 /// Availability of the Docker daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,6 +56,8 @@ pub struct Daemon {
     client: Mutex<Option<Docker>>,
     status: watch::Sender<Status>,
     outage: Mutex<Outage>,
+    /// The daemon's data directory. `None` until it has responded once.
+    root: Mutex<Option<PathBuf>>,
 }
 
 /// The daemon's most recent outage. Times are in Unix milliseconds.
@@ -71,12 +79,34 @@ impl Daemon {
             client: Mutex::new(None),
             status: watch::Sender::new(initial),
             outage: Mutex::default(),
+            root: Mutex::default(),
         }
     }
 
     /// Subscribes to the daemon's availability.
     pub(super) fn status(&self) -> watch::Receiver<Status> {
         self.status.subscribe()
+    }
+
+    pub(super) fn root(&self) -> Option<PathBuf> {
+        lock(&self.root).clone()
+    }
+
+    /// Reports the outages of a daemon that has responded before. A node may not have Docker at all.
+    pub(super) async fn report_outages(&self, conditions: Conditions) -> Infallible {
+        let mut status = self.status();
+        loop {
+            let problem = match &*status.borrow_and_update() {
+                Status::Unavailable { message } if self.root().is_some() => {
+                    let problem = Problem::new(format!("not responding: {message}")).after(OUTAGE_DELAY);
+                    Some(problem.blocking(BlockedStarts::Containers))
+                }
+                _ => None,
+            };
+            conditions.set("docker", problem);
+            // `self` owns the sender, so the channel stays open.
+            status.changed().await.ok();
+        }
     }
 
     /// Returns a client, reconnecting if the daemon was unavailable.
@@ -137,6 +167,7 @@ impl Daemon {
                     ..*outage
                 };
                 drop(outage);
+                *lock(&self.root) = info.docker_root_dir.map(PathBuf::from);
                 *lock(&self.client) = Some(client.clone());
                 self.set_status(Status::Up { version: info.server_version.unwrap_or_default() });
                 Ok(client)
@@ -193,9 +224,6 @@ impl Daemon {
             let changed = std::mem::discriminant(current) != std::mem::discriminant(&status);
             match &status {
                 Status::Up { version } if changed => tracing::info!(version, "Docker is available"),
-                Status::Unavailable { message } if changed => {
-                    tracing::warn!(error = message, "Docker is unavailable")
-                }
                 _ => {}
             }
             let differs = *current != status;

@@ -11,7 +11,7 @@ use bollard::query_parameters::{ListContainersOptions, ListNetworksOptions, Remo
 use tokio::time::timeout;
 
 use super::daemon::Status;
-use super::{Shared, label, leaked};
+use super::{Shared, label};
 
 /// How often to scan for containers that were created but never started. A scan also runs whenever Docker
 /// comes back.
@@ -70,7 +70,7 @@ impl Shared {
             match client.remove_container(id, Some(options)).await {
                 Ok(()) => {
                     tracing::info!(container = id, "removed container of an interrupted start");
-                    leaked::kill_all(id).await;
+                    self.kill_leaked(alloc, id).await;
                 }
                 Err(error) => tracing::debug!(container = id, %error, "cannot remove container"),
             }
@@ -84,7 +84,10 @@ impl Shared {
 }
 
 /// Lists containers, including exited ones. Returns `None` if the request fails.
-async fn list(client: &Docker, filters: HashMap<String, Vec<String>>) -> Option<Vec<ContainerSummary>> {
+pub(super) async fn list(
+    client: &Docker,
+    filters: HashMap<String, Vec<String>>,
+) -> Option<Vec<ContainerSummary>> {
     let options =
         ListContainersOptions { all: true, filters: Some(filters), ..ListContainersOptions::default() };
     client.list_containers(Some(options)).await.ok()

@@ -1,4 +1,4 @@
-//! Classifies Docker errors as transient or permanent, and by whether the job is at fault.
+//! Classifies Docker errors by whether the job is at fault.
 
 use super::daemon::{ApiError, Unavailable};
 use super::images::ImageError;
@@ -46,19 +46,15 @@ const JOB_PATTERNS: [&str; 3] = ["unable to find user", "unable to find group", 
 impl DockerError {
     /// Converts the error to a start failure. `program` is the program that was requested.
     pub(super) fn into_start_failure(self, program: &str) -> StartFailure {
-        let failure = |step: &str, errno, message: String, permanent| StartFailure {
+        let failure = |step: &str, errno, message: String, job_fault| StartFailure {
             step: step.to_owned(),
             errno,
             message: format!("{step}: {message}"),
-            permanent,
-            job_fault: permanent,
+            job_fault,
         };
         match self {
             Self::Unavailable(error) => failure("docker", None, error.to_string(), false),
-            Self::Image(error) => StartFailure {
-                job_fault: error.is_job_fault(),
-                ..failure("image", None, error.to_string(), matches!(error, ImageError::Permanent(_)))
-            },
+            Self::Image(error) => failure("image", None, error.to_string(), error.is_job_fault()),
             Self::Exec { program: named, errno } => {
                 let program = named.as_deref().unwrap_or(program);
                 let reason = match errno {
@@ -68,7 +64,6 @@ impl DockerError {
                 failure("exec", (errno != 0).then_some(errno), format!("{program}: {reason}"), true)
             }
             Self::Canceled => failure("docker", None, self.to_string(), false),
-            // Transient: a retry succeeds once the other container has stopped.
             Self::VolumeInUse { .. } => failure("volume", None, self.to_string(), false),
             Self::Api(rejection) => {
                 let text = &rejection.message;
@@ -81,7 +76,7 @@ impl DockerError {
                     return Self::Exec { program: quoted_program(text), errno: libc::ENOENT }
                         .into_start_failure(program);
                 }
-                // A port or address range may become free, but an invalid request always fails.
+                // A port or address range that is in use is a problem of the node.
                 let is_busy = [
                     "already allocated",
                     "address already in use",
@@ -91,12 +86,11 @@ impl DockerError {
                 .iter()
                 .any(|pattern| text.contains(pattern));
                 let is_misconfigured = JOB_PATTERNS.iter().any(|pattern| text.contains(pattern));
-                let permanent = is_misconfigured || (matches!(rejection.status, 400 | 404) && !is_busy);
                 // A missing object, such as a network, is missing on this node. Docker also responds with 400
                 // to many errors of the container runtime.
                 let job_fault = is_misconfigured
-                    || (permanent && rejection.status == 400 && !text.contains("OCI runtime"));
-                StartFailure { job_fault, ..failure("docker", None, rejection.message, permanent) }
+                    || (!is_busy && rejection.status == 400 && !text.contains("OCI runtime"));
+                failure("docker", None, rejection.message, job_fault)
             }
         }
     }
@@ -124,7 +118,7 @@ mod tests {
         ] {
             let failure = start_failure(400, text);
             assert_eq!(
-                (failure.step.as_str(), failure.errno, failure.permanent),
+                (failure.step.as_str(), failure.errno, failure.job_fault),
                 ("exec", Some(libc::ENOENT), true)
             );
             assert!(failure.message.contains("web: No such file"), "{failure}");
@@ -142,17 +136,12 @@ mod tests {
                 "OCI runtime create failed: starting container process caused: open /sys/fs/cgroup/x: no such file or directory",
                 false,
             ),
+            (500, "anything", false),
+            (400, "Bind for 0.0.0.0:80 failed: address already in use", false),
             (404, "network minijob-1 not found", false),
             (500, "Bind for 0.0.0.0:80 failed: port is already allocated", false),
         ] {
             assert_eq!(start_failure(status, text).job_fault, expected, "{text}");
         }
-    }
-
-    #[test]
-    fn busy_resources_are_transient_errors() {
-        assert!(!start_failure(500, "driver failed programming external connectivity: Bind for 0.0.0.0:80 failed: port is already allocated").permanent);
-        assert!(!start_failure(500, "anything").permanent);
-        assert!(start_failure(400, "invalid reference format").permanent);
     }
 }

@@ -1,7 +1,7 @@
 //! Names and labels that identify the agent's containers.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use proto::ids::AllocId;
 
@@ -10,13 +10,17 @@ use crate::drivers::{AttemptId, Container, StartSpec};
 
 /// The data directory of the agent that owns the container.
 pub(super) const OWNER: &str = "minijob.owner";
+/// The name of the executor that first supervised the container.
+pub(super) const EXECUTOR: &str = "minijob.executor";
 const ALLOC: &str = "minijob.alloc";
 const TASK: &str = "minijob.task";
 const ATTEMPT: &str = "minijob.attempt";
 /// The log destination, so that a restarted agent can continue copying output.
 pub(super) const LOGS: &str = "minijob.logs";
 /// Display name, such as `shop.api.0/web`.
-const NAME: &str = "minijob.name";
+pub(super) const NAME: &str = "minijob.name";
+/// The task's stop timeout in seconds, for an agent that has no record of the task.
+pub(super) const STOP_TIMEOUT: &str = "minijob.stop_timeout";
 
 /// The agent that owns a set of containers. Names include the owner, because agents that share a Docker
 /// daemon may use the same allocation IDs.
@@ -26,12 +30,25 @@ pub(super) struct Owner {
     pub(super) dir: String,
     /// Hash of the data directory, used as a name prefix.
     prefix: String,
+    /// The data directory and the name of the agent's executor.
+    executor: Option<(PathBuf, String)>,
 }
 
 impl Owner {
     pub(super) fn new(dir: &Path) -> Owner {
         let dir = dir.display().to_string();
-        Owner { prefix: format!("{:08x}", crc32fast::hash(dir.as_bytes())), dir }
+        Owner { prefix: format!("{:08x}", crc32fast::hash(dir.as_bytes())), dir, executor: None }
+    }
+
+    pub(super) fn with_executor(self, executor: Option<(PathBuf, String)>) -> Owner {
+        Owner { executor, ..self }
+    }
+
+    /// Returns whether a container with this agent's owner label belongs to an agent that uses the same path
+    /// in another mount namespace.
+    pub(super) fn is_foreign(&self, labels: &HashMap<String, String>) -> bool {
+        let both = self.executor.as_ref().zip(labels.get(EXECUTOR));
+        both.is_some_and(|((dir, own), other)| own != other && executor::leftovers::is_in_use(dir, other))
     }
 
     /// Returns the name of an attempt's container. The name is deterministic, so retries create at most one
@@ -74,10 +91,12 @@ pub(super) fn for_attempt(spec: &StartSpec, container: &Container, owner: &Owner
     let AttemptId { alloc, task, attempt } = &spec.id;
     let ours = [
         (OWNER, owner.dir.clone()),
+        (EXECUTOR, owner.executor.as_ref().map(|(_, name)| name.clone()).unwrap_or_default()),
         (ALLOC, AllocId(*alloc).to_string()),
         (TASK, task.clone()),
         (ATTEMPT, attempt.to_string()),
         (NAME, container.label.clone()),
+        (STOP_TIMEOUT, spec.stop_timeout.as_millis().div_ceil(1000).to_string()),
         (LOGS, OutputTarget::from_spec(spec).to_label()),
     ];
     let job_labels = container.settings.labels.clone().into_iter();

@@ -17,13 +17,13 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(5);
 /// cgroup.
 const MIN_ID_LEN: usize = 12;
 
-/// Kills all processes of a removed container, given its Docker ID, and waits until they are gone. Logs an
-/// error if any survive for a second.
-pub(super) async fn kill_all(container: &str) {
+/// Kills all processes of a removed container, given its Docker ID, and waits until they are gone. Returns
+/// `false` if any survive for a second.
+pub(super) async fn kill_all(container: &str) -> bool {
     for scan in 0..MAX_SCANS {
         let remaining = members(container);
         if remaining.is_empty() {
-            return;
+            return true;
         }
         if scan == 0 {
             tracing::warn!(container, "killing processes of a removed container that Docker lost track of");
@@ -31,7 +31,7 @@ pub(super) async fn kill_all(container: &str) {
         remaining.into_iter().for_each(|pid| kill(pid, container));
         tokio::time::sleep(SCAN_INTERVAL).await;
     }
-    tracing::error!(container, "cannot kill the processes of a removed container");
+    false
 }
 
 fn members(container: &str) -> Vec<Pid> {

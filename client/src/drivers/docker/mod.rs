@@ -6,6 +6,7 @@
 
 mod body;
 mod config;
+mod cursor;
 pub mod daemon;
 mod dangling;
 mod error;
@@ -15,8 +16,10 @@ mod init;
 mod label;
 mod leaked;
 mod networks;
+mod orphans;
 mod output;
 mod pause;
+mod ports;
 mod pull;
 mod sandbox;
 mod start;
@@ -28,6 +31,7 @@ mod volume_conflicts;
 mod watch;
 
 use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -37,6 +41,7 @@ use bollard::query_parameters::{KillContainerOptions, RemoveContainerOptions};
 pub use config::{Config, DEFAULT_SOCKET};
 use daemon::Daemon;
 pub use daemon::Status;
+use executor::leftovers::TaskFacts;
 use images::Images;
 use networks::Networks;
 use proto::ids::AllocId;
@@ -50,6 +55,10 @@ use super::{
     AttemptId, AttemptInfo, BoxFuture, Container, Driver, Health, Program, Refused, Reply, StartFailure,
     StartSpec, Started, Unavailable, Usage,
 };
+use crate::node::problems::{Conditions, Problem};
+
+/// How long an exited container is kept while its output is being copied.
+const COLLECT_OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The Docker driver. Dropping it does not affect any container.
 #[derive(Debug)]
@@ -127,7 +136,7 @@ impl DockerDriver {
             daemon: Arc::new(Daemon::new(&config.socket)),
             executor: processes.externals(),
             exits: ExitQueue::default(),
-            owner: label::Owner::new(owner),
+            owner: label::Owner::new(owner).with_executor(processes.owner.clone()),
             tracked: Mutex::default(),
             supervised: Mutex::default(),
             reattach_lock: tokio::sync::Mutex::default(),
@@ -176,7 +185,6 @@ impl Driver for DockerDriver {
                     step: "container".into(),
                     errno: None,
                     message: "container: the Docker driver cannot run a host program".into(),
-                    permanent: true,
                     job_fault: false,
                 }));
             };
@@ -189,6 +197,10 @@ impl Driver for DockerDriver {
             let pulled = self.shared.ensure_image(&id, &container).await;
             pulled.map_err(|error| error.into_start_failure(&container.settings.image))
         })
+    }
+
+    fn may_hold_ports(&self, alloc: AllocId, ports: Vec<u16>) -> BoxFuture<'_, Result<bool, Unavailable>> {
+        Box::pin(self.shared.may_hold_ports(alloc.0, ports))
     }
 
     fn cancel_start(&self, id: &AttemptId) {
@@ -240,6 +252,18 @@ impl Driver for DockerDriver {
         })
     }
 
+    fn conditions(&self) -> Conditions {
+        self.shared.executor.conditions()
+    }
+
+    fn monitor(&self) -> BoxFuture<'_, Infallible> {
+        Box::pin(self.shared.daemon.report_outages(self.conditions()))
+    }
+
+    fn container_root(&self) -> Option<PathBuf> {
+        self.shared.daemon.root()
+    }
+
     fn pulls(&self, alloc: AllocId) -> Vec<(String, images::Progress)> {
         let pulling = lock(&self.shared.pulling);
         let of_alloc = pulling.iter().filter(|(id, _)| id.alloc == alloc.0);
@@ -267,6 +291,18 @@ impl Driver for DockerDriver {
         self.shared.tracked().get(id)?.address
     }
 
+    fn container_name(&self, id: &AttemptId) -> Option<String> {
+        Some(self.shared.owner.container(id))
+    }
+
+    fn containers_of(&self, executor: String) -> BoxFuture<'_, Vec<(TaskFacts, String)>> {
+        Box::pin(self.shared.containers_of(executor))
+    }
+
+    fn remove_containers_of(&self, executor: String) -> BoxFuture<'_, ()> {
+        Box::pin(self.shared.remove_containers_of(executor))
+    }
+
     fn shell_hint(&self, id: &AttemptId) -> Option<String> {
         Some(format!("docker exec -it {} sh", self.shared.owner.container(id)))
     }
@@ -279,6 +315,18 @@ impl Driver for DockerDriver {
 impl Shared {
     fn tracked(&self) -> MutexGuard<'_, HashMap<AttemptId, TrackedContainer>> {
         lock(&self.tracked)
+    }
+
+    /// Reports a failed operation on a container of the allocation.
+    fn report(&self, alloc: u64, message: &str) {
+        self.executor.conditions().of(AllocId(alloc)).raise("containers", Problem::one_time(message));
+    }
+
+    /// Kills the processes that Docker lost track of when it removed a container.
+    async fn kill_leaked(&self, alloc: u64, container: &str) {
+        if !leaked::kill_all(container).await {
+            self.report(alloc, &format!("cannot kill the processes of the removed container {container}"));
+        }
     }
 
     /// Ignores an `unknown` error for a container that exited before the executor began to supervise it.
@@ -319,12 +367,18 @@ impl Shared {
     /// agent crashes in between.
     async fn collect(self: Arc<Self>, id: AttemptId) -> Reply<()> {
         let client = self.daemon.client().await.map_err(unavailable)?;
+        if self.exits.get(&id).is_some() {
+            self.wait_for_output(&id, COLLECT_OUTPUT_TIMEOUT).await;
+        }
         let options = RemoveContainerOptions { v: true, force: false, link: false };
         if let Err(error) = client.remove_container(&self.owner.container(&id), Some(options)).await {
             let rejection = self.daemon.classify(error).map_err(unavailable)?;
             // A removal that is already in progress counts as success.
             if rejection.is_conflict() && !rejection.message.contains("in progress") {
                 return Ok(Err(Refused { kind: "running".into(), message: rejection.message }));
+            }
+            if !rejection.is_conflict() && !rejection.is_not_found() {
+                self.report(id.alloc, &format!("cannot remove an exited container: {rejection}"));
             }
         }
         let result = self.executor.collect(id.clone()).await?;
@@ -342,7 +396,7 @@ impl Shared {
             let _ = client.remove_network(&self.owner.network(id.alloc)).await;
         }
         if let Some(tracked) = tracked {
-            output::remove_cursor(&tracked.logs, &id);
+            cursor::remove(&tracked.logs, &id);
         }
         Ok(result)
     }

@@ -1,36 +1,35 @@
 //! Copies container output from Docker to the task's log files. Docker buffers it while the agent is down.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bollard::container::LogOutput;
 use bollard::query_parameters::LogsOptions;
-use bytes::Bytes;
 use executor::logs::extra::ExtraWriter;
 use executor::logs::writer::{LogTarget, Sink};
 use executor::logs::{Destinations, Policy, Stream, files};
 use executor::protocol::TAIL_BYTES_MAX;
 use futures::StreamExt;
-use rustix::fs::FlockOperation;
+use proto::ids::AllocId;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use super::cursor::Cursor;
 use super::daemon::Daemon;
 use super::label;
+use crate::drivers::monitor::output_dropped;
 use crate::drivers::{AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, StartSpec};
+use crate::node::problems::{Conditions, Problem};
 
 /// Maximum number of log entries per write.
 const BATCH_SIZE: usize = 256;
+/// How long a batch waits for more entries. Docker sends each line separately.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// Number of attempts to read the output of an exited container.
 const MAX_READ_ATTEMPTS: u32 = 3;
-/// Length of Docker's timestamps, such as `2026-01-01T00:00:00.123456789Z`. They sort chronologically as
-/// strings.
-const TIMESTAMP_LEN: usize = 30;
 
 /// The destinations of a container's output.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,20 +65,27 @@ impl OutputTarget {
 /// `done`. If another reader is already active, sets `done` immediately.
 pub(super) async fn follow(
     daemon: Arc<Daemon>,
+    conditions: Conditions,
     name: String,
     id: AttemptId,
     target: OutputTarget,
     done: watch::Sender<bool>,
 ) {
-    let copied = copy(&daemon, &name, &id, target).await;
-    if let Err(error) = copied {
-        tracing::warn!(attempt = %id, %error, "cannot write container output");
+    if let Err(error) = copy(&daemon, &conditions, &name, &id, target).await {
+        let problem = Problem::one_time(format!("cannot write the output of a container: {error}"));
+        conditions.of(AllocId(id.alloc)).raise("task output", problem);
     }
     done.send_replace(true);
 }
 
-async fn copy(daemon: &Daemon, name: &str, id: &AttemptId, target: OutputTarget) -> io::Result<()> {
-    let Some(cursor) = Cursor::acquire(&target.dir, id)? else { return Ok(()) };
+async fn copy(
+    daemon: &Daemon,
+    conditions: &Conditions,
+    name: &str,
+    id: &AttemptId,
+    target: OutputTarget,
+) -> io::Result<()> {
+    let Some(cursor) = acquire_cursor(daemon, name, id, &target.dir).await? else { return Ok(()) };
     let mut writer = Writer {
         cursor,
         sinks: Default::default(),
@@ -88,37 +94,81 @@ async fn copy(daemon: &Daemon, name: &str, id: &AttemptId, target: OutputTarget)
         id: id.clone(),
     };
     let mut backoff = DRIVER_RETRY_FIRST;
-    let mut failures = 0;
+    let (mut failures, mut has_exited) = (0, false);
     loop {
         if let Ok(client) = daemon.client().await {
             let options = LogsOptions {
-                follow: true,
+                follow: !has_exited,
                 stdout: true,
                 stderr: true,
                 timestamps: true,
-                since: writer.cursor.seconds(),
+                since: writer.cursor.resume(),
                 ..LogsOptions::default()
             };
-            let mut entries = std::pin::pin!(client.logs(name, Some(options)).ready_chunks(BATCH_SIZE));
+            let mut entries = std::pin::pin!(client.logs(name, Some(options)).fuse());
             let mut reached_eof = true;
-            while let Some(chunk) = entries.next().await {
+            while let Some(chunk) = next_batch(&mut entries).await {
                 let (entries, failed) = split_errors(chunk);
                 reached_eof = !failed;
                 backoff = DRIVER_RETRY_FIRST;
+                let dropped = writer.dropped();
                 writer = tokio::task::spawn_blocking(move || writer.write(entries))
                     .await
                     .map_err(io::Error::other)?;
+                if writer.dropped() > dropped {
+                    output_dropped(conditions, id);
+                }
             }
             failures = if reached_eof { 0 } else { failures + 1 };
             // An exited container produces no new output, so give up after a few failed reads.
-            if !is_running(&client, name).await && (reached_eof || failures >= MAX_READ_ATTEMPTS) {
+            if has_exited && (reached_eof || failures >= MAX_READ_ATTEMPTS) {
                 writer.extra.finish();
                 return Ok(());
+            }
+            // Docker may end a followed stream at the exit, before it has sent everything. Read once more.
+            if !has_exited && !is_running(&client, name).await {
+                has_exited = true;
+                continue;
             }
         }
         // Docker is unavailable, but its containers may still be running.
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(DRIVER_RETRY_MAX);
+    }
+}
+
+/// Waits for an entry, and returns it with those that follow within [`BATCH_DELAY`].
+async fn next_batch<S: futures::stream::FusedStream + Unpin>(entries: &mut S) -> Option<Vec<S::Item>> {
+    let mut batch = vec![entries.next().await?];
+    let fill = async {
+        while batch.len() < BATCH_SIZE
+            && let Some(entry) = entries.next().await
+        {
+            batch.push(entry);
+        }
+    };
+    let _ = tokio::time::timeout(BATCH_DELAY, fill).await;
+    Some(batch)
+}
+
+/// Opens the cursor, retrying while the container runs. Docker keeps the output until a full disk has space.
+async fn acquire_cursor(
+    daemon: &Daemon,
+    name: &str,
+    id: &AttemptId,
+    dir: &Path,
+) -> io::Result<Option<Cursor>> {
+    loop {
+        let acquired = Cursor::acquire(dir, id);
+        if acquired.is_ok() {
+            return acquired;
+        }
+        if let Ok(client) = daemon.client().await
+            && !is_running(&client, name).await
+        {
+            return acquired;
+        }
+        tokio::time::sleep(DRIVER_RETRY_MAX).await;
     }
 }
 
@@ -148,7 +198,13 @@ struct Writer {
 }
 
 impl Writer {
+    fn dropped(&self) -> u64 {
+        self.sinks.iter().map(Sink::dropped).sum::<u64>() + self.extra.dropped()
+    }
+
     fn write(mut self, entries: Vec<LogOutput>) -> Writer {
+        // Consecutive entries of a stream are joined, because each write costs several system calls.
+        let mut runs: Vec<(usize, Stream, Vec<u8>)> = Vec::new();
         for entry in entries {
             let (index, stream, message) = match entry {
                 LogOutput::StdErr { message } => (1, Stream::Stderr, message),
@@ -158,74 +214,23 @@ impl Writer {
                 }
                 LogOutput::StdIn { .. } => continue,
             };
-            let Some(text) = self.cursor.advance(&message) else { continue };
+            let Some(text) = self.cursor.advance(index, &message) else { continue };
+            match runs.last_mut() {
+                Some((last, _, run)) if *last == index => run.extend_from_slice(&text),
+                _ => runs.push((index, stream, text.to_vec())),
+            }
+        }
+        for (index, stream, text) in runs {
             let log_target =
                 LogTarget { dir: &self.target.dir, task: &self.id.task, stream, policy: self.target.policy };
             self.sinks[index].write(log_target, &text);
-            self.extra.write(stream, &text);
+            if let Some(note) = self.extra.write(stream, &text) {
+                self.sinks[1].write(LogTarget { stream: Stream::Stderr, ..log_target }, note.as_bytes());
+            }
         }
         self.cursor.save();
         self
     }
-}
-
-/// The persisted read position, from which a restarted agent continues.
-struct Cursor {
-    file: File,
-    /// Timestamp of the last written entry. Empty if there is none.
-    last: String,
-}
-
-impl Cursor {
-    /// Opens and locks the cursor file. Returns `None` if another reader holds the lock.
-    fn acquire(dir: &Path, id: &AttemptId) -> io::Result<Option<Cursor>> {
-        std::fs::create_dir_all(dir)?;
-        let mut options = File::options();
-        options.read(true).write(true).create(true).truncate(false).mode(0o640);
-        let file = options.open(cursor_path(dir, id))?;
-        if rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            return Ok(None);
-        }
-        let mut bytes = [0; TIMESTAMP_LEN];
-        let read = file.read_at(&mut bytes, 0)?;
-        let last = std::str::from_utf8(&bytes[..read]).ok().filter(|text| text.len() == TIMESTAMP_LEN);
-        Ok(Some(Cursor { file, last: last.unwrap_or_default().to_owned() }))
-    }
-
-    /// Advances past an entry and returns its text without the timestamp. Returns `None` if it was already
-    /// written.
-    fn advance(&mut self, message: &Bytes) -> Option<Bytes> {
-        let stamp = message.get(..TIMESTAMP_LEN).and_then(|bytes| std::str::from_utf8(bytes).ok());
-        let Some(stamp) = stamp.filter(|_| message.get(TIMESTAMP_LEN) == Some(&b' ')) else {
-            return Some(message.clone());
-        };
-        if stamp <= self.last.as_str() {
-            return None;
-        }
-        stamp.clone_into(&mut self.last);
-        Some(message.slice(TIMESTAMP_LEN + 1..))
-    }
-
-    fn save(&self) {
-        // If this fails, some output may be written twice.
-        let _ = self.file.write_at(self.last.as_bytes(), 0);
-    }
-
-    /// Returns the Unix time in seconds of the last entry, for Docker's `since` parameter.
-    fn seconds(&self) -> i32 {
-        let at = self.last.parse().map_or(0, |at: proto::time::Timestamp| at.0 / 1000);
-        i32::try_from(at).unwrap_or(0)
-    }
-}
-
-/// Removes the cursor file of a collected attempt.
-pub(super) fn remove_cursor(dir: &Path, id: &AttemptId) {
-    // If this fails, the file is removed later with the directory.
-    let _ = std::fs::remove_file(cursor_path(dir, id));
-}
-
-fn cursor_path(dir: &Path, id: &AttemptId) -> PathBuf {
-    dir.join(format!("{}.read.{}", id.task, id.attempt))
 }
 
 /// Returns the end of the stdout and stderr that were written since the attempt started.
@@ -248,10 +253,6 @@ mod tests {
         AttemptId { alloc: 1, task: "web".into(), attempt: 1 }
     }
 
-    fn entry(nanos: u32, text: &str) -> Bytes {
-        format!("2026-01-01T00:00:05.{nanos:09}Z {text}").into()
-    }
-
     #[test]
     fn output_target_round_trips_through_label() {
         let mut spec = StartSpec::new(id(), "", "/data/logs");
@@ -260,25 +261,5 @@ mod tests {
         let labels = HashMap::from([(label::LOGS.to_owned(), target.to_label())]);
         assert_eq!(OutputTarget::from_labels(&labels), Some(target));
         assert_eq!(OutputTarget::from_labels(&HashMap::new()), None);
-    }
-
-    #[test]
-    fn entries_are_written_once_across_agent_restart() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut cursor = Cursor::acquire(dir.path(), &id()).unwrap().expect("no other reader");
-        assert_eq!((cursor.seconds(), cursor.advance(&entry(1, "a\n"))), (0, Some("a\n".into())));
-        assert_eq!(cursor.advance(&entry(9, "b\n")), Some("b\n".into()));
-        cursor.save();
-        assert!(Cursor::acquire(dir.path(), &id()).unwrap().is_none(), "only one reader at a time");
-        drop(cursor);
-        let mut cursor = Cursor::acquire(dir.path(), &id()).unwrap().expect("the lock is released");
-        assert_eq!(cursor.seconds(), 1_767_225_605);
-        assert_eq!(cursor.advance(&entry(9, "b\n")), None);
-        assert_eq!(cursor.advance(&entry(10, "c")), Some("c".into()));
-        assert_eq!(
-            cursor.advance(&"no time".into()),
-            Some("no time".into()),
-            "entries without a timestamp are kept"
-        );
     }
 }

@@ -57,7 +57,7 @@ impl Shared {
         token: &CancellationToken,
     ) -> Result<(), DockerError> {
         let settings = &container.settings;
-        let rejected = |message| DockerError::Image(ImageError::Permanent(message));
+        let rejected = |message| DockerError::Image(ImageError::Rejected(message));
         if settings.pull == Pull::Never {
             return Err(rejected(format!("{} is not on this node, and `pull` is `never`", settings.image)));
         }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bollard::Docker;
 use bollard::models::ContainerInspectResponse;
@@ -16,13 +17,16 @@ use super::body::{create_body, has_own_network};
 use super::daemon::ApiError;
 use super::error::DockerError;
 use super::output::OutputTarget;
-use super::{Shared, SharedResources, TrackedContainer, health, leaked, lock, output, state};
+use super::{Shared, SharedResources, TrackedContainer, health, lock, output, state};
 use crate::drivers::{
-    AttemptId, Container, Health, Reply, StartFailure, StartSpec, Started, Unavailable, Usage,
+    AttemptId, Container, Driver as _, Health, Reply, StartFailure, StartSpec, Started, Unavailable, Usage,
 };
 
 /// Maximum number of attempts to create a container. Each retry follows a fix, such as pulling the image.
 const MAX_CREATE_ATTEMPTS: u32 = 4;
+
+/// How long a restart waits for the output of the previous attempt to be copied.
+const RESTART_OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Shared {
     /// Starts an attempt. If it was already started, returns the original result.
@@ -37,13 +41,7 @@ impl Shared {
         if spec.deadline_boot_ms.is_some() && !self.is_root {
             let message = "lease: fencing a container requires an agent that runs as root: run the agent as root, or remove `singleton` and `stop_after` from the job"
                 .to_owned();
-            return Ok(Err(StartFailure {
-                step: "lease".into(),
-                errno: None,
-                message,
-                permanent: true,
-                job_fault: false,
-            }));
+            return Ok(Err(StartFailure { step: "lease".into(), errno: None, message, job_fault: false }));
         }
         let token = CancellationToken::new();
         lock(&self.starting).insert(spec.id.clone(), token.clone());
@@ -72,9 +70,10 @@ impl Shared {
             // Docker may have started the previous attempt without the agent learning of it. Two attempts
             // must never run at once.
             let previous = AttemptId { attempt: spec.id.attempt - 1, ..spec.id.clone() };
+            self.wait_for_output(&previous, RESTART_OUTPUT_TIMEOUT).await;
             self.remove(&client, &previous).await?;
         }
-        if container.settings.pull == Pull::Always && spec.id.attempt == 1 {
+        if container.settings.pull == Pull::Always {
             self.pull(&client, &spec.id, container, token).await?;
         }
         self.check_volumes_unused(&client, container).await?;
@@ -190,7 +189,7 @@ impl Shared {
             self.daemon.classify(error)?;
         }
         if let Some(container) = inspected {
-            leaked::kill_all(&container).await;
+            self.kill_leaked(id.alloc, &container).await;
         }
         Ok(())
     }
@@ -251,7 +250,14 @@ impl Shared {
             address: ip_address(inspected),
         };
         self.tracked().insert(id.clone(), tracked);
-        tokio::spawn(output::follow(self.daemon.clone(), name, id.clone(), target, done));
+        tokio::spawn(output::follow(
+            self.daemon.clone(),
+            self.executor.conditions(),
+            name,
+            id.clone(),
+            target,
+            done,
+        ));
         if !is_supervised && spec.is_some() {
             tokio::spawn(self.clone().publish_exit(id, None));
         }

@@ -52,17 +52,25 @@ impl Shared {
             FinalState::Unavailable => state::exit_result(&id, None, observed.as_ref()),
         };
         let tracked = self.tracked().get(&id).cloned();
-        if let Some(mut tracked) = tracked {
+        if let Some(tracked) = tracked {
             if !matches!(final_state, FinalState::Unavailable) {
-                let flushed = async { tracked.flushed.wait_for(|done| *done).await.is_ok() };
                 // Output that arrives later still reaches the log file, but not the tail.
-                let _ = timeout(OUTPUT_FLUSH_TIMEOUT, flushed).await;
+                self.wait_for_output(&id, OUTPUT_FLUSH_TIMEOUT).await;
             }
             let (dir, task, since) = (tracked.logs, id.task.clone(), tracked.started.started_at_ms);
             let tail = tokio::task::spawn_blocking(move || output::tail(&dir, &task, since)).await;
             exit.tail = tail.unwrap_or_default();
         }
         self.exits.put(exit);
+    }
+
+    /// Waits at most `limit` until all output of an exited container is copied. Removing the container deletes
+    /// the rest.
+    pub(super) async fn wait_for_output(&self, id: &AttemptId, limit: Duration) {
+        let flushed = self.tracked().get(id).map(|tracked| tracked.flushed.clone());
+        if let Some(mut flushed) = flushed {
+            let _ = timeout(limit, async { flushed.wait_for(|done| *done).await.is_ok() }).await;
+        }
     }
 
     /// Waits until Docker has noticed a container's exit, and returns its final state.
@@ -162,7 +170,10 @@ impl Shared {
             return Ok(());
         };
         if let Err(failure) = self.track(id.clone(), target, None, &found).await? {
-            tracing::warn!(attempt = %id, error = %failure, "cannot supervise container");
+            self.report(
+                id.alloc,
+                &format!("cannot supervise a container, so it cannot be stopped: {failure}"),
+            );
         }
         Ok(())
     }
@@ -181,7 +192,10 @@ impl Shared {
                 return Vec::new();
             }
         };
-        let with_id = |item: ContainerSummary| Some((label::attempt(item.labels.as_ref()?)?, item));
+        let with_id = |item: ContainerSummary| {
+            let labels = item.labels.as_ref().filter(|labels| !self.owner.is_foreign(labels))?;
+            Some((label::attempt(labels)?, item))
+        };
         listed.into_iter().filter_map(with_id).collect()
     }
 }

@@ -99,7 +99,7 @@ pub async fn exit_is_delivered_until_collected(subject: &dyn Subject) {
     assert!(listed.iter().all(|info| info.id != spec.id), "a collected attempt is not listed");
 }
 
-/// A missing program fails the start permanently, and the error names it.
+/// A missing program fails the start, and the error names it.
 pub async fn start_failure_names_step_and_reason(subject: &dyn Subject) {
     let driver = subject.driver();
     let spec = spec(subject, Behavior::Missing);
@@ -110,7 +110,7 @@ pub async fn start_failure_names_step_and_reason(subject: &dyn Subject) {
             failure.message.contains(spec.program.name()) && failure.message.contains("No such file"),
             "{failure:?}"
         );
-        assert!(failure.permanent && failure.job_fault);
+        assert!(failure.job_fault);
     }
     let listed = driver.list().await.expect("reached");
     assert!(listed.iter().all(|info| info.id != spec.id), "a failed start is not listed");

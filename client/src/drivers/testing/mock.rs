@@ -380,8 +380,7 @@ fn to_instant(boot_ms: u64) -> Instant {
 }
 
 fn failure(step: &str, errno: Option<i32>, message: String) -> StartFailure {
-    let permanent = errno != Some(libc::EAGAIN);
-    StartFailure { step: step.into(), errno, message, permanent, job_fault: permanent }
+    StartFailure { step: step.into(), errno, message, job_fault: errno != Some(libc::EAGAIN) }
 }
 
 fn refused(kind: &str, message: String) -> Refused {

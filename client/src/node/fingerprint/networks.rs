@@ -26,6 +26,12 @@ pub fn address(text: &str) -> Result<IpAddr, String> {
     })
 }
 
+/// Returns whether an interface of this host has `address`.
+#[must_use]
+pub fn is_local(address: IpAddr) -> bool {
+    local_addresses().iter().any(|(_, local)| *local == address)
+}
+
 /// Returns the addresses of all interfaces except IPv6 link-local ones. IPv4 comes first, because every
 /// registry client supports it.
 fn local_addresses() -> Vec<(String, IpAddr)> {

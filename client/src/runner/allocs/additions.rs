@@ -8,16 +8,25 @@ use proto::ids::AllocId;
 use tokio::time::sleep;
 
 use super::alloc::Shared;
+use crate::node::problems::Problem;
 use crate::runner::tasks::additions::{Stamp, read, stamp};
 use crate::runner::tasks::dirs::TaskDirs;
 
 /// How often `service.json` is polled, so that changes reach the registry within a second.
 const ADDITIONS_POLL: Duration = Duration::from_millis(500);
 
+/// An invalid file is reported after this time, because the task may still be writing it.
+const INVALID_DELAY: Duration = Duration::from_secs(3);
+
 /// Polls the files of all tasks that have services. A single poll is cheaper than one file watch per task.
 pub(super) async fn poll(shared: Arc<Shared>) {
     let Some((_, services)) = &shared.registry else { return };
     let mut version = services.version();
+    let report = |(alloc, task): &(AllocId, String), error: Option<String>| {
+        let problem =
+            error.map(|error| Problem::new(format!("invalid service.json: {error}")).after(INVALID_DELAY));
+        shared.tasks.conditions.of_task(*alloc, task).set(&format!("service.json of task {task}"), problem);
+    };
     let mut seen: BTreeMap<(AllocId, String), Stamp> = BTreeMap::new();
     loop {
         version.mark_unchanged();
@@ -40,13 +49,11 @@ pub(super) async fn poll(shared: Arc<Shared>) {
             if let Ok((found, read)) = shared.tasks.run_blocking(scan).await {
                 for key in seen.keys().filter(|key| !found.contains_key(*key)) {
                     services.set_additions(key, Default::default());
+                    report(key, None);
                 }
-                for ((alloc, task), additions) in read {
-                    match additions {
-                        Ok(additions) => services.set_additions(&(alloc, task), additions),
-                        // The previous contents stay in effect.
-                        Err(message) => tracing::warn!(%alloc, task, error = message, "invalid service.json"),
-                    }
+                for (key, additions) in read {
+                    // After an error, the previous contents stay in effect.
+                    report(&key, additions.map(|additions| services.set_additions(&key, additions)).err());
                 }
                 seen = found;
             }

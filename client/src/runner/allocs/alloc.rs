@@ -15,13 +15,14 @@ use futures::stream::FuturesUnordered;
 use proto::ids::NodeId;
 use proto::model::{AllocStatus, Lifecycle, TaskPhase, TaskStatus};
 use proto::time::BootTime;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::health::{self, AllocChecks};
 use super::log;
 use super::outbox::Outbox;
+use super::ports::ReservedPorts;
 use super::templates::WatcherGuard;
 use super::view::View;
 use crate::clock::Clock;
@@ -60,6 +61,7 @@ pub struct Shared {
     pub check_runner: CheckRunner,
     /// Statuses waiting to be sent to the servers.
     pub outbox: Arc<Outbox>,
+    pub ports: ReservedPorts,
     /// The node ID and desired services for registration. `None` if no registry is configured.
     pub registry: Option<(NodeId, Arc<DesiredServices>)>,
     pub clock: Clock,
@@ -174,6 +176,8 @@ pub(super) struct Alloc {
     pub(super) may_be_replaced: bool,
     /// Starts that are waiting for a confirmed heartbeat.
     pub(super) awaiting_lease: BTreeMap<String, u32>,
+    /// Starts that are waiting for the check of the ports.
+    pub(super) awaiting_ports: BTreeMap<String, u32>,
     /// Effects that are waiting for the record to be saved, with the time that each was queued.
     pub(super) unsaved: Vec<(String, Effect, BootTime)>,
     /// For each task, the last attempt that timed out waiting for a save.
@@ -193,13 +197,15 @@ pub(super) struct Alloc {
     pub(super) preparation: Option<DropGuard>,
     /// Whether clients may have used the allocation. An earlier agent process may have seen its checks pass.
     pub(super) may_have_served: bool,
+    /// Signals that a registry has accepted or refused a service.
+    pub(super) registered: Arc<Notify>,
 }
 
 /// Spawns the actor of an allocation. It applies `events` first.
 pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent)>) -> Handle {
     let (sender, inbox) = mpsc::channel(ALLOC_INBOX);
     let spec = Arc::new(record.spec.clone());
-    let initial_status = AllocStatus { id: record.id, seq: 0, state: record.state, tasks: Vec::new() };
+    let initial_status = AllocStatus::new(record.id, 0, record.state, Vec::new());
     let (view, view_rx) = watch::channel(View {
         cluster_epoch: record.cluster_epoch,
         spec: spec.clone(),
@@ -224,6 +230,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         confirmed: None,
         may_be_replaced: false,
         awaiting_lease: BTreeMap::new(),
+        awaiting_ports: BTreeMap::new(),
         unsaved: Vec::new(),
         save_timeouts: BTreeMap::new(),
         retry_save_at: None,
@@ -233,10 +240,13 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         guard: BTreeMap::new(),
         is_reattaching: true,
         preparation: None,
+        registered: Arc::default(),
     };
+    alloc.reserve_ports();
     // Publish the first status before returning, and include the checks so that running tasks do not appear
     // unchecked.
     alloc.update_checks();
+    alloc.watch_registries();
     alloc.report();
     let tracker = alloc.shared.tracker.clone();
     tracker.spawn(alloc.run(events));
@@ -246,10 +256,11 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
 impl Alloc {
     async fn run(mut self, events: Vec<(String, TaskEvent)>) {
         let shared = self.shared.clone();
-        let mut may_start = shared.may_start.clone();
+        let (mut may_start, mut settings) = (shared.may_start.clone(), shared.tasks.settings.clone());
         self.apply_events(events).await;
         self.is_reattaching = false;
         loop {
+            self.start_after_port_check().await;
             let check_at = self.health.as_ref().and_then(|health| health.next_at());
             let deadlines = [self.retry_save_at, self.reevaluate_at, check_at].into_iter().flatten();
             let wake_at = self.timers.values().copied().chain(deadlines).min();
@@ -264,6 +275,9 @@ impl Alloc {
                 },
                 Some(outcome) = self.operations.next() => self.handle_outcome(outcome).await,
                 finished = health::next(&mut self.health) => self.handle_check_result(finished).await,
+                () = self.registered.notified() => self.report(),
+                // The node's address may have changed.
+                Ok(()) = settings.changed() => { self.publish_services(); }
                 () = sleep_until(shared.clock, wake_at) => self.handle_timers().await,
                 () = wait_until_may_start(&mut may_start), if !self.gated_starts.is_empty() => {
                     for (task, attempt) in std::mem::take(&mut self.gated_starts) {
@@ -403,16 +417,14 @@ impl Alloc {
         record.state = alloc_state(record.state, &self.spec.group, &record.tasks, record.flags);
         let now = self.shared.now();
         let group = &self.spec.group;
-        let status = AllocStatus {
-            id: record.id,
-            seq: 0,
-            state: record.state,
-            tasks: record
-                .tasks
-                .iter()
-                .map(|(name, task)| task_machine::status(name, task, group.restart_of(name), now))
-                .collect(),
-        };
+        let tasks = record
+            .tasks
+            .iter()
+            .map(|(name, task)| task_machine::status(name, task, group.restart_of(name), now));
+        let ports = record.spec.ports.clone();
+        let status = AllocStatus { ports, ..AllocStatus::new(record.id, 0, record.state, tasks.collect()) };
+        let status = self.with_registrations(status);
+        self.watch_stops();
         if self.reported.as_ref().is_none_or(|before| differs(before, &status)) {
             self.seq += 1;
             self.reported = Some(AllocStatus { seq: self.seq, ..status.clone() });
@@ -422,13 +434,13 @@ impl Alloc {
         }
         self.publish();
         if has_ended(&self.record.tasks) {
+            self.shared.ports.release(self.record.id);
             self.timers.clear();
             self.reevaluate_at = None;
         }
     }
 
     fn publish(&self) {
-        self.publish_services();
         let Some(status) = self.reported.clone() else { return };
         let running = |phase: Phase| matches!(phase, Phase::Running | Phase::Stopping);
         let tasks = self.record.tasks.iter().filter(|(name, task)| {
@@ -454,6 +466,7 @@ fn differs(before: &AllocStatus, after: &AllocStatus) -> bool {
         _ => a == b,
     };
     before.state != after.state
+        || before.ports != after.ports
         || before.tasks.len() != after.tasks.len()
         || !before.tasks.iter().zip(&after.tasks).all(same)
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use client_core::task_machine::{Effect, Phase, TaskEvent};
-use proto::model::ExitReason;
+use proto::model::{AllocState, ExitReason};
 use proto::time::BootTime;
 use tokio_util::sync::CancellationToken;
 
@@ -57,6 +57,7 @@ impl Alloc {
         let now = self.shared.clock.boot();
         match saved {
             Ok(Ok(())) => {
+                self.note_save(None);
                 self.retry_save_at = None;
                 self.lifecycle_dirty = false;
                 for (task, effect, _) in std::mem::take(&mut self.unsaved) {
@@ -68,13 +69,12 @@ impl Alloc {
                 }
             }
             Ok(Err(error)) => {
-                let cause = std::error::Error::source(&error).map(ToString::to_string);
-                tracing::error!(alloc = %self.record.id, %error, cause, "cannot save allocation record; task starts are delayed");
+                self.note_save(Some(error.with_cause()));
                 self.retry_save_at = Some(now.plus(SAVE_RETRY));
                 self.fail_unsaved_starts(&error, now);
             }
             Err(error) => {
-                tracing::error!(alloc = %self.record.id, %error, "internal error while saving allocation record");
+                self.note_save(Some(format!("internal error: {error}")));
                 self.retry_save_at = Some(now.plus(SAVE_RETRY));
             }
         }
@@ -99,13 +99,18 @@ impl Alloc {
                 message: message.clone(),
                 job_fault: false,
             };
-            let failed = TaskEvent::StartFailed { attempt, reason, permanent: false };
+            let failed = TaskEvent::StartFailed { attempt, reason };
             self.operations.push(Box::pin(async move { Some((task, failed)) }));
         }
     }
 
     /// Asks the driver to start an attempt, unless the task was stopped while the start was waiting.
     pub(super) fn begin_start(&mut self, task: String, attempt: u32) {
+        self.try_start(task, attempt, self.spec.group.ports.is_empty());
+    }
+
+    /// The ports are checked last, because the other conditions can delay a start for a long time.
+    pub(super) fn try_start(&mut self, task: String, attempt: u32, are_ports_checked: bool) {
         let is_current = self
             .record
             .tasks
@@ -122,17 +127,32 @@ impl Alloc {
             StartPermit::Now(deadline) => deadline,
             StartPermit::Later => return,
             StartPermit::Never => {
-                let failed = TaskEvent::StartFailed { attempt, reason: ExitReason::Lease, permanent: true };
+                let failed = TaskEvent::StartFailed { attempt, reason: ExitReason::Lease };
                 self.operations.push(Box::pin(async move { Some((task, failed)) }));
                 return;
             }
         };
+        if !are_ports_checked {
+            self.awaiting_ports.insert(task, attempt);
+            return;
+        }
         let token = CancellationToken::new();
         self.starting.insert(task.clone(), token.clone());
         let id = attempt_id(self.record.id, &task, attempt);
-        let (tasks, is_pulled) = (self.shared.tasks.clone(), self.record.flags.images_pulled);
+        // `pull: always` applies until the task has run, so a restart does not depend on the registry. A reboot
+        // clears the start time, but not the allocation's state.
+        let has_run = self.record.tasks[&task].has_started()
+            || (attempt > 1 && self.record.state == AllocState::Running);
+        let (tasks, is_pulled) = (self.shared.tasks.clone(), self.record.flags.images_pulled || has_run);
+        let conditions = tasks.conditions.clone();
         let start = perform::start(tasks, self.spec.clone(), id, deadline, is_pulled, token);
-        self.operations.push(Box::pin(async move { Some((task, start.await)) }));
+        self.operations.push(Box::pin(async move {
+            let event = start.await;
+            if matches!(event, TaskEvent::StartFailed { .. }) {
+                conditions.request_disk_check();
+            }
+            Some((task, event))
+        }));
     }
 
     fn begin_collect(&mut self, task: &str, attempt: u32) {
@@ -145,8 +165,9 @@ impl Alloc {
     }
 
     fn begin_stop(&mut self, task: &str, attempt: u32) {
-        let was_waiting =
-            self.gated_starts.remove(task).is_some() | self.awaiting_lease.remove(task).is_some();
+        let was_waiting = self.gated_starts.remove(task).is_some()
+            | self.awaiting_lease.remove(task).is_some()
+            | self.awaiting_ports.remove(task).is_some();
         let unsaved_before = self.unsaved.len();
         self.unsaved.retain(|(name, effect, _)| name != task || !matches!(effect, Effect::Start(_)));
         if was_waiting || self.unsaved.len() < unsaved_before {
@@ -175,6 +196,7 @@ impl Alloc {
     pub(super) async fn remove(self) {
         let store = self.shared.tasks.store.clone();
         let id = self.record.id;
+        self.shared.tasks.conditions.forget(id);
         match self.shared.tasks.run_blocking(move || store.remove(id)).await {
             Ok(Ok(())) => tracing::debug!(alloc = %id, "allocation removed"),
             Ok(Err(error)) => tracing::warn!(alloc = %id, %error, "cannot remove allocation directory"),

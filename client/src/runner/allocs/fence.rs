@@ -20,10 +20,16 @@ pub(super) enum StartPermit {
 }
 
 impl Manager {
-    /// Extends the fences of all allocations from a confirmed heartbeat that was sent at `sent`.
-    pub(super) async fn renew_fences(&mut self, sent: BootTime) {
+    /// Extends the fences of all allocations except `withheld` from a confirmed heartbeat that was sent at `sent`.
+    pub(super) async fn renew_fences(&mut self, sent: BootTime, withheld: &[u64]) {
+        if let Some(before) = self.confirmed {
+            let elapsed_ms = proto::time::millis(self.shared.clock.boot().since(before));
+            tracing::debug!(elapsed_ms, "renewing the fences");
+        }
         self.confirmed = self.confirmed.max(Some(sent));
-        for handle in self.allocs.values().filter(|handle| handle.fence().is_some()) {
+        for (_, handle) in
+            self.allocs.iter().filter(|(id, it)| it.fence().is_some() && !withheld.contains(&id.0))
+        {
             handle.send(Message::Confirmed(sent)).await;
         }
         self.publish_min_fence();

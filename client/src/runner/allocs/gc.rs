@@ -15,7 +15,9 @@ impl Manager {
     pub(super) async fn collect_garbage(&mut self) {
         let mut candidates: Vec<TerminalAlloc> =
             self.allocs.values().filter_map(|handle| handle.view().gc_candidate()).collect();
-        for id in retention::expired(&candidates, self.shared.clock.wall()) {
+        let (wall, boot) = (self.shared.clock.wall(), self.shared.clock.boot());
+        self.release_ages.correct(&mut candidates, wall, boot);
+        for id in retention::expired(&candidates, wall) {
             candidates.retain(|candidate| candidate.id != id);
             self.remove(id).await;
         }

@@ -42,12 +42,16 @@ pub enum ApplyOutcome {
 pub(super) enum Message {
     Handshake(Position, Option<ClusterEpoch>, oneshot::Sender<Result<(), HandshakeError>>),
     Apply(AssignmentUpdate, Option<Revision>, oneshot::Sender<ApplyOutcome>),
-    Confirmed(BootTime, oneshot::Sender<()>),
+    Confirmed(BootTime, Vec<u64>, oneshot::Sender<()>),
     Registration(oneshot::Sender<Registration>),
     Views(oneshot::Sender<BTreeMap<AllocId, View>>),
     Watch(AllocId, oneshot::Sender<Option<watch::Receiver<View>>>),
     StopAll(ShutdownReason, oneshot::Sender<()>),
     Swept(Sweep),
+    OrphansStopped(BTreeSet<AllocId>),
+    EarlierExecutors(Vec<String>),
+    EarlierExecutorChecked,
+    Refused(v1::Duplicate, oneshot::Sender<()>),
 }
 
 /// A comparison of the expected attempts with the driver's listing.
@@ -102,12 +106,28 @@ impl Handle {
         self.call(|reply| Message::Apply(assignments, base, reply)).await
     }
 
-    /// Extends the fences of all allocations from a confirmed heartbeat that was sent at `sent`.
+    /// Records that the servers refused this agent as a duplicate. No task starts until they accept it.
     ///
     /// # Errors
     /// If the agent is stopping.
-    pub async fn confirm_heartbeat(&self, sent: BootTime) -> Result<(), AgentStopping> {
-        self.call(|reply| Message::Confirmed(sent, reply)).await
+    pub async fn refuse(&self, duplicate: v1::Duplicate) -> Result<(), AgentStopping> {
+        self.call(|reply| Message::Refused(duplicate, reply)).await
+    }
+
+    /// Extends the fences of all allocations except `withheld` from a confirmed heartbeat that was sent at `sent`.
+    ///
+    /// # Errors
+    /// If the agent is stopping.
+    pub async fn confirm_heartbeat(&self, sent: BootTime, withheld: Vec<u64>) -> Result<(), AgentStopping> {
+        self.call(|reply| Message::Confirmed(sent, withheld, reply)).await
+    }
+
+    /// Looks for the tasks of the executors that the servers named in a registration response.
+    ///
+    /// # Errors
+    /// If the agent is stopping.
+    pub async fn check_earlier_executors(&self, executors: Vec<String>) -> Result<(), AgentStopping> {
+        self.inbox.send(Message::EarlierExecutors(executors)).await.map_err(|_| AgentStopping)
     }
 
     /// Subscribes to the shortest fence duration on this node. `None` if no allocation is fenced.
@@ -148,8 +168,7 @@ impl Handle {
         self.call(|reply| Message::StopAll(reason, reply)).await
     }
 
-    /// Subscribes to the set of orphans: allocations that have running tasks but no record. They are reported
-    /// and left running.
+    /// Subscribes to the allocations whose orphaned tasks are being stopped.
     pub fn orphans(&self) -> watch::Receiver<BTreeSet<AllocId>> {
         self.orphans.clone()
     }

@@ -17,6 +17,7 @@ use proto::time::BootTime;
 use super::alloc::Alloc;
 use crate::runner::checks::{Address, CheckOutcome, Target};
 use crate::runner::tasks::dirs::TaskDirs;
+use crate::runner::tasks::environment::TaskEnvironment;
 use crate::runner::tasks::perform::attempt_id;
 
 /// The health checks of one allocation.
@@ -114,7 +115,8 @@ impl Alloc {
             task_checks(&self.spec.group, name, has_builtin).into_iter().enumerate().map(new_entry).collect();
         task.health = aggregate(checks.iter().map(|entry| &entry.state), task.health.as_ref(), now);
         if !checks.is_empty() {
-            let target = Arc::new(Target::new(id, task.pid, dir));
+            let environment = TaskEnvironment::new(&self.shared.tasks, &self.spec);
+            let target = Arc::new(Target::new(id, task.pid, dir).with_environment(environment));
             let health = self.health.get_or_insert_default();
             health.tasks.insert(name.to_owned(), TaskChecks { target, checks });
         }

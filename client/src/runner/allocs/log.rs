@@ -7,7 +7,8 @@ use proto::ids::AllocId;
 pub(super) fn task_event(alloc: AllocId, task: &str, event: &TaskEvent) {
     match event {
         TaskEvent::Started { attempt, pid, .. } => tracing::info!(%alloc, task, attempt, pid, "task started"),
-        TaskEvent::StartFailed { attempt, reason, .. } => {
+        TaskEvent::Requeue => tracing::info!(%alloc, task, "task will start again after the reboot"),
+        TaskEvent::StartFailed { attempt, reason } => {
             tracing::warn!(%alloc, task, attempt, %reason, "task failed to start");
         }
         TaskEvent::PrepareFailed { reason } => {

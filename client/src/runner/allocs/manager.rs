@@ -16,16 +16,19 @@ use super::alloc::{self, Message as ToAlloc, Shared};
 use super::effects::SAVE_RETRY;
 pub use super::handle::{AgentStopping, ApplyOutcome, Handle, HandshakeError, Registration};
 use super::handle::{Message, Sweep};
+use super::orphans::{Orphans, UNIDENTIFIED};
 use super::shutdown::ShutdownReason;
 use super::view;
 use super::{additions, orphans, reattach};
-use crate::drivers::{ExitStream, Exited};
+use crate::drivers::{AttemptId, ExitStream, Exited};
 use crate::node::disk_usage::DiskUsage;
+use crate::node::problems::Problem;
 use crate::runner::tasks::perform::{self, to_attempt_exit};
 use crate::store::data_dir::DataDir;
 use crate::store::file::FileError;
 use crate::store::position;
 use crate::store::record::Record;
+use crate::store::standing::Standing;
 
 /// Capacity of the manager's message queue.
 const MANAGER_INBOX: usize = 64;
@@ -38,6 +41,9 @@ pub struct ManagerConfig {
     pub shared: Arc<Shared>,
     /// Sender for `shared.may_start`.
     pub gate: watch::Sender<bool>,
+    pub standing: Arc<Standing>,
+    /// Whether any record was saved during an earlier boot.
+    pub has_rebooted: bool,
     /// Data directory in which the position is stored.
     pub dir: Arc<DataDir>,
     /// The newest position seen so far.
@@ -49,13 +55,16 @@ pub struct ManagerConfig {
     pub sweep_interval: Duration,
     /// The loaded records, adjusted to the current boot, with the events that happened since each was saved.
     pub restored: Vec<(Record, Vec<(String, TaskEvent)>)>,
-    /// Allocations that have running tasks but no record.
-    pub orphans: BTreeSet<AllocId>,
+    /// The running tasks that no record describes.
+    pub orphans: Orphans,
 }
 
 pub(super) struct Manager {
     pub(super) shared: Arc<Shared>,
     gate: watch::Sender<bool>,
+    standing: Arc<Standing>,
+    /// Set until the first complete set of assignments if a record is from an earlier boot.
+    has_rebooted: bool,
     dir: Arc<DataDir>,
     newest: Option<Position>,
     /// Whether `newest` has been saved to disk.
@@ -68,9 +77,14 @@ pub(super) struct Manager {
     sweep_interval: Duration,
     /// Terminal allocations whose logs were removed to free space, but whose record is still needed.
     pub(super) logs_removed: BTreeSet<AllocId>,
+    pub(super) release_ages: client_core::retention::ReleaseAges,
     pub(super) allocs: BTreeMap<AllocId, alloc::Handle>,
-    /// The orphans found by the last sweep. Bounded by the driver's attempts.
-    orphans: watch::Sender<BTreeSet<AllocId>>,
+    /// The orphaned attempts that were already asked to stop. Bounded by the driver's attempts.
+    pub(super) seen_orphans: BTreeSet<AttemptId>,
+    /// The allocations whose orphaned tasks are being stopped.
+    pub(super) orphans: watch::Sender<BTreeSet<AllocId>>,
+    /// The number of earlier executors whose tasks are being searched for or stopped.
+    pub(super) unchecked_executors: usize,
     /// The shortest fence duration among non-terminal allocations.
     pub(super) fence: watch::Sender<Option<Duration>>,
     /// Send time of the last confirmed heartbeat.
@@ -78,7 +92,7 @@ pub(super) struct Manager {
     inbox: mpsc::Receiver<Message>,
     /// Sender for the results of background tasks. It is weak, so that dropping the last handle stops the
     /// manager.
-    self_sender: mpsc::WeakSender<Message>,
+    pub(super) self_sender: mpsc::WeakSender<Message>,
     /// Set during shutdown, when no new allocation may start.
     pub(super) shutdown: Option<ShutdownReason>,
 }
@@ -86,20 +100,33 @@ pub(super) struct Manager {
 /// Spawns the manager and the actors of all restored allocations.
 pub fn spawn(parts: ManagerConfig, exits: ExitStream) -> Handle {
     let (sender, inbox) = mpsc::channel(MANAGER_INBOX);
-    let ManagerConfig { shared, gate, dir, newest, boot_id, disk_usage, sweep_interval, restored, orphans } =
-        parts;
+    let ManagerConfig {
+        shared,
+        gate,
+        standing,
+        has_rebooted,
+        dir,
+        newest,
+        boot_id,
+        disk_usage,
+        sweep_interval,
+        restored,
+        orphans,
+    } = parts;
     let allocs = restored
         .into_iter()
         .map(|(record, events)| (record.id, alloc::spawn(shared.clone(), record, events)))
         .collect();
     let self_sender = sender.downgrade();
-    let (orphans, orphans_rx) = watch::channel(orphans);
+    let (stopping_orphans, orphans_rx) = watch::channel(BTreeSet::new());
     let (fence, shortest) = watch::channel(None);
-    let manager = Manager {
+    let mut manager = Manager {
         fence,
         confirmed: None,
         shared,
         gate,
+        standing,
+        has_rebooted,
         dir,
         newest,
         durable: watch::Sender::new(true),
@@ -108,8 +135,11 @@ pub fn spawn(parts: ManagerConfig, exits: ExitStream) -> Handle {
         disk_usage,
         sweep_interval,
         logs_removed: BTreeSet::new(),
+        release_ages: Default::default(),
         allocs,
-        orphans,
+        seen_orphans: BTreeSet::new(),
+        orphans: stopping_orphans,
+        unchecked_executors: 0,
         inbox,
         self_sender,
         shutdown: None,
@@ -117,6 +147,8 @@ pub fn spawn(parts: ManagerConfig, exits: ExitStream) -> Handle {
     let tracker = manager.shared.tracker.clone();
     let poller = additions::poll(manager.shared.clone());
     tracker.spawn(manager.shared.token.clone().run_until_cancelled_owned(poller));
+    manager.stop_orphans(orphans);
+    manager.sync_gate();
     manager.publish_min_fence();
     tracker.spawn(manager.run(exits));
     Handle { inbox: sender, orphans: orphans_rx, fence: shortest }
@@ -155,10 +187,22 @@ impl Manager {
                 let _ = reply.send(self.handshake(server_position, previous).await);
             }
             Message::Apply(assignments, base, reply) => {
-                let _ = reply.send(self.apply(assignments, base).await);
+                let is_full_set = assignments.base.is_none();
+                let outcome = self.apply(assignments, base).await;
+                let reason = match outcome {
+                    ApplyOutcome::Ignored => Some("they come from another cluster"),
+                    ApplyOutcome::NeedFullSync if is_full_set => {
+                        Some("the servers' state is older than the agent's")
+                    }
+                    _ => None,
+                };
+                let problem =
+                    reason.map(|why| Problem::new(format!("the agent ignores its assignments: {why}")));
+                self.shared.tasks.conditions.set("assignments", problem);
+                let _ = reply.send(outcome);
             }
-            Message::Confirmed(sent, reply) => {
-                self.renew_fences(sent).await;
+            Message::Confirmed(sent, withheld, reply) => {
+                self.renew_fences(sent, &withheld).await;
                 let _ = reply.send(());
             }
             // Exits during a host shutdown must not be reported, and a registration would report them, so do
@@ -168,8 +212,11 @@ impl Manager {
                 let allocs = self.allocs.values().map(alloc::Handle::view);
                 let allocs = allocs.filter(|view| view.released_at.is_none()).map(|view| view.to_wire());
                 let orphans = self.orphans.borrow().clone();
-                let unrecorded = orphans.into_iter().filter(|id| !self.allocs.contains_key(id));
-                let allocs = allocs.chain(unrecorded.map(view::orphan_to_wire));
+                let unrecorded =
+                    orphans.into_iter().filter(|id| *id != UNIDENTIFIED && !self.allocs.contains_key(id));
+                let allocs = allocs.chain(
+                    unrecorded.filter_map(|id| Some(view::orphan_to_wire(id, self.newest?.cluster_epoch))),
+                );
                 let _ = reply.send(Registration { allocs: allocs.collect(), position: self.newest });
             }
             Message::Views(reply) => {
@@ -179,6 +226,21 @@ impl Manager {
                 let _ = reply.send(self.allocs.get(&id).map(alloc::Handle::watch));
             }
             Message::Swept(sweep) => self.reconcile(sweep).await,
+            Message::OrphansStopped(ids) => {
+                self.orphans.send_modify(|stopping| stopping.retain(|id| !ids.contains(id)));
+                self.sync_gate();
+            }
+            Message::EarlierExecutors(executors) => self.check_earlier_executors(&executors),
+            Message::EarlierExecutorChecked => {
+                self.unchecked_executors -= 1;
+                self.sync_gate();
+            }
+            Message::Refused(duplicate, reply) => {
+                self.standing.refuse(duplicate);
+                self.sync_gate();
+                self.save_standing().await;
+                let _ = reply.send(());
+            }
             Message::StopAll(reason, reply) => self.stop_all(reason, reply),
         }
     }
@@ -218,10 +280,30 @@ impl Manager {
             self.act(action, position.cluster_epoch).await;
         }
         if completes {
-            self.gate.send_replace(true);
+            self.has_rebooted = false;
+            self.standing.confirm();
+            self.save_standing().await;
+            self.sync_gate();
         }
         self.publish_min_fence();
         ApplyOutcome::Applied(position.revision)
+    }
+
+    /// Lets tasks start only while the servers have confirmed this agent and no orphan is stopping.
+    pub(super) fn sync_gate(&self) {
+        let is_confirmed = !self.has_rebooted && self.standing.verdict().borrow().is_confirmed();
+        let is_open = is_confirmed && self.orphans.borrow().is_empty() && self.unchecked_executors == 0;
+        self.gate.send_if_modified(|was_open| std::mem::replace(was_open, is_open) != is_open);
+    }
+
+    /// Saves the servers' verdict if it has changed. [`Self::save`] retries a failed write.
+    async fn save_standing(&self) {
+        let standing = self.standing.clone();
+        if standing.needs_save()
+            && let Ok(Err(error)) = self.shared.tracker.spawn_blocking(move || standing.save()).await
+        {
+            tracing::debug!(error = error.with_cause(), "cannot save the node's identity; will retry");
+        }
     }
 
     /// Makes `position` the newest, and tries to save it.
@@ -239,6 +321,7 @@ impl Manager {
 
     /// Retries saving the position if the last write failed.
     async fn save(&mut self) {
+        self.save_standing().await;
         if let Some(newest) = self.newest.filter(|_| !*self.durable.borrow()) {
             self.write(newest).await;
         }
@@ -259,6 +342,7 @@ impl Manager {
                 tracing::info!("cluster position saved again");
             }
             Err(error) if was_durable => {
+                self.shared.tasks.conditions.request_disk_check();
                 let cause = std::error::Error::source(&error).map(ToString::to_string);
                 tracing::error!(%error, cause, "cannot save the cluster position; still applying assignments");
             }
@@ -271,6 +355,8 @@ impl Manager {
             Action::Start(id, _) if self.shutdown.is_some() => {
                 tracing::debug!(alloc = %id, "allocation not started: agent is shutting down");
             }
+            // The agent registers again when the orphan has stopped, and the servers then decide again.
+            Action::Start(id, _) | Action::ReportAbsent(id) if self.orphans.borrow().contains(&id) => {}
             Action::Start(id, spec) => {
                 tracing::info!(alloc = %id, job = spec.job, group = spec.group_name, "allocation assigned");
                 let record = Record::new(id, cluster_epoch, *spec, self.boot_id.clone());
@@ -291,14 +377,24 @@ impl Manager {
                 }
             }
             Action::ReportUnreadable(id, error) => {
-                tracing::error!(alloc = %id, error = %error, "cannot decode the allocation spec; the agent may need an upgrade");
-                let status = AllocStatus { id, seq: 1, state: AllocState::Failed, tasks: Vec::new() };
+                self.report(
+                    id,
+                    &format!("cannot decode an allocation, so the agent may need an upgrade: {error}"),
+                );
+                let status = AllocStatus::new(id, 1, AllocState::Failed, Vec::new());
                 self.shared.outbox.put(status);
             }
             Action::KeepConflicting(id) => {
-                tracing::error!(alloc = %id, "assigned allocation ID conflicts with a different allocation on this node; leaving that one running");
+                self.report(
+                    id,
+                    &format!("cannot start allocation {id}: a different one with this ID runs here"),
+                );
             }
         }
+    }
+
+    fn report(&self, id: AllocId, message: &str) {
+        self.shared.tasks.conditions.of(id).raise("assignments", Problem::one_time(message));
     }
 
     /// Spawns a background task that is canceled when the agent stops.
@@ -320,9 +416,6 @@ impl Manager {
 
     async fn dispatch_exit(&self, exit: Exited) {
         let id = exit.id.clone();
-        if exit.dropped_bytes > 0 {
-            tracing::warn!(attempt = %id, bytes = exit.dropped_bytes, "task output was dropped");
-        }
         match self.allocs.get(&AllocId(id.alloc)) {
             Some(handle) => {
                 handle.send(ToAlloc::Task(id.task, TaskEvent::Exited(to_attempt_exit(exit)))).await
@@ -351,14 +444,12 @@ impl Manager {
     }
 
     /// Compares the driver's attempts with the expected ones. Lost attempts are passed to their allocation.
-    /// Orphans are reported and left running.
+    /// Orphans are stopped.
     async fn reconcile(&mut self, sweep: Sweep) {
-        let found = reattach::find_orphans(&sweep.listed, |id| self.allocs.contains_key(&id));
-        self.orphans.send_if_modified(|current| {
-            let is_new = *current != found;
-            *current = found;
-            is_new
-        });
+        self.seen_orphans.retain(|id| sweep.listed.iter().any(|info| info.id == *id));
+        let attempts =
+            reattach::find_orphans(&sweep.listed, |id| self.allocs.contains_key(&AllocId(id.alloc)));
+        self.stop_orphans(Orphans { attempts, ..Orphans::default() });
         for id in sweep.expected {
             if !sweep.listed.iter().any(|info| info.id == id) {
                 let lost = TaskEvent::Unknown { attempt: id.attempt };

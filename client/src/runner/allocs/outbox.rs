@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     fn status(id: u64, seq: u64) -> AllocStatus {
-        AllocStatus { id: AllocId(id), seq, state: AllocState::Running, tasks: Vec::new() }
+        AllocStatus::new(AllocId(id), seq, AllocState::Running, Vec::new())
     }
 
     fn seqs(batch: Option<v1::StatusBatch>) -> Vec<(u64, u64)> {

@@ -1,15 +1,16 @@
 //! Reconciles a saved record with the driver after an agent restart. It starts nothing: running tasks are
 //! reattached, and the driver delivers the exits that happened in the meantime.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use client_core::lifecycle;
 use client_core::task_machine::{Phase, TaskEvent};
-use proto::ids::AllocId;
 use proto::time::Timestamp;
 
+use super::orphans::Orphans;
 use crate::clock::Clock;
 use crate::drivers::{AttemptId, AttemptInfo, AttemptState, Driver};
+use crate::node::problems::Problem;
 use crate::runner::tasks::perform::{attempt_id, retry_until_available};
 use crate::store::allocs::{AllocStore, LoadError};
 use crate::store::record::Record;
@@ -21,8 +22,8 @@ pub struct Restored {
     pub allocs: Vec<(Record, Vec<(String, TaskEvent)>)>,
     /// Whether any record was saved during an earlier boot.
     pub has_rebooted: bool,
-    /// Allocations that have running tasks but no record.
-    pub orphans: BTreeSet<AllocId>,
+    /// The running tasks that no record describes.
+    pub orphans: Orphans,
 }
 
 /// Loads all records and compares them with the driver's attempts. Waits until the driver responds. Corrupt
@@ -38,10 +39,15 @@ pub async fn restore(
 ) -> Result<Restored, LoadError> {
     let loaded = store.load(clock.wall())?;
     for corrupt in &loaded.corrupt {
-        tracing::error!(alloc = %corrupt.id, moved_to = %corrupt.moved_to.display(), error = %corrupt.error, "corrupt allocation record");
+        let message =
+            format!("a corrupt record was moved to {}: {}", corrupt.moved_to.display(), corrupt.error);
+        driver.conditions().of(corrupt.id).raise("allocation records", Problem::one_time(message));
     }
     let attempts = retry_until_available(|| driver.list()).await;
-    let orphans = find_orphans(&attempts, |id| loaded.records.iter().any(|record| record.id == id));
+    let unrecorded = find_orphans(&attempts, |id| loaded.records.iter().any(|record| describes(record, id)));
+    let leftovers = driver.executor().map(|(dir, name)| executor::leftovers::find(&dir, &name));
+    let orphans =
+        Orphans { attempts: unrecorded, leftovers: leftovers.unwrap_or_default(), discarded: Vec::new() };
     let attempts = attempts.into_iter().map(|attempts| (attempts.id.clone(), attempts)).collect();
     let mut restored = Restored { allocs: Vec::new(), has_rebooted: false, orphans };
     for mut record in loaded.records {
@@ -52,16 +58,16 @@ pub async fn restore(
     Ok(restored)
 }
 
-/// Logs and returns the allocations that have running tasks but no record. They are left running, because a
-/// lost record is not a request to stop.
-pub fn find_orphans(listed: &[AttemptInfo], has_record: impl Fn(AllocId) -> bool) -> BTreeSet<AllocId> {
+/// Returns the running attempts for which `is_recorded` is false.
+pub fn find_orphans(listed: &[AttemptInfo], is_recorded: impl Fn(&AttemptId) -> bool) -> Vec<AttemptInfo> {
     let is_running = |info: &&AttemptInfo| matches!(info.state, AttemptState::Running { .. });
-    let mut orphans = BTreeSet::new();
-    for info in listed.iter().filter(is_running).filter(|info| !has_record(AllocId(info.id.alloc))) {
-        tracing::warn!(attempt = %info.id, pid = info.pid, "task has no allocation record; leaving it running");
-        orphans.insert(AllocId(info.id.alloc));
-    }
-    orphans
+    listed.iter().filter(is_running).filter(|info| !is_recorded(&info.id)).cloned().collect()
+}
+
+/// Returns whether a record expects this attempt. A record from an older copy of the data directory may not.
+fn describes(record: &Record, id: &AttemptId) -> bool {
+    let task = record.tasks.get(&id.task).filter(|_| record.id.0 == id.alloc);
+    task.is_some_and(|task| task.attempt == id.attempt && !matches!(task.phase, Phase::Ended(_)))
 }
 
 /// Returns the events that bring a record up to date: those of running tasks first, then the rest, each

@@ -4,14 +4,49 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
+use client_core::registry::outcome::{Registration, reported_health};
 use client_core::registry::{AllocView, LocalNode, entries};
-use proto::model::Lifecycle;
 use proto::model::service::Address;
+use proto::model::{AllocStatus, Lifecycle, TaskPhase};
 
 use super::alloc::Alloc;
 use crate::runner::tasks::perform::attempt_id;
 
 impl Alloc {
+    pub(super) fn watch_registries(&self) {
+        if let Some((_, services)) = &self.shared.registry {
+            services.subscribe(self.record.id, &self.registered);
+        }
+    }
+
+    /// Publishes the allocation's services, and includes their registration in the health of their tasks.
+    pub(super) fn with_registrations(&self, mut status: AllocStatus) -> AllocStatus {
+        self.publish_services();
+        for task in status.tasks.iter_mut().filter(|task| task.phase == TaskPhase::Running) {
+            // The record of a reattached task may still say that it is starting.
+            let reported = self.reported.iter().filter(|_| !self.is_reattaching);
+            let before = reported.flat_map(|before| &before.tasks).find(|it| it.name == task.name);
+            task.health =
+                reported_health(task, self.registration(&task.name), before, self.shared.clock.wall());
+        }
+        status
+    }
+
+    fn registration(&self, task: &str) -> Registration {
+        let services = self.shared.registry.as_ref().map(|(_, services)| services);
+        let is_missing = |name: &String| services.is_none_or(|services| !services.has_registry(name));
+        let named = self.spec.group.services.iter().filter(|it| it.task == task).map(|it| &it.register_in);
+        match named.into_iter().find(|names| !names.is_empty() && names.iter().all(is_missing)) {
+            Some(names) => Registration::Refused(format!(
+                "`register_in` names {}, which is not among the `registries` in the node's agent.yml",
+                names.join(", ")
+            )),
+            None => {
+                services.map_or(Registration::Done, |services| services.registration(self.record.id, task))
+            }
+        }
+    }
+
     /// Publishes the allocation's current services. Returns their version, or `None` if no registry is
     /// configured.
     pub(super) fn publish_services(&self) -> Option<u64> {

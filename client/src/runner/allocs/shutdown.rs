@@ -22,6 +22,7 @@ impl Manager {
     pub(super) fn stop_all(&mut self, reason: ShutdownReason, reply: oneshot::Sender<()>) {
         self.shutdown = Some(reason);
         let all: Vec<_> = self.allocs.values().cloned().collect();
+        let mut orphans = self.orphans.subscribe();
         self.spawn_background(async move {
             for handle in &all {
                 let message = match reason {
@@ -36,6 +37,7 @@ impl Manager {
                     ShutdownReason::HostShutdown => handle.wait_halted().await,
                 }
             }
+            orphans.wait_for(std::collections::BTreeSet::is_empty).await.ok();
             let _ = reply.send(());
         });
     }

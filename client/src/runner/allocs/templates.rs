@@ -7,18 +7,21 @@ use std::time::Duration;
 use client_core::spec::Spec;
 use client_core::task_machine::{Phase, TaskEvent};
 use proto::ids::{AllocId, random_u64};
-use proto::model::{OnChange, TaskFile, Template};
+use proto::model::{ExitReason, OnChange, TaskFile, Template};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::alloc::{Alloc, Message, Shared, WeakHandle};
+use super::problems::name_of;
 use crate::drivers::UserIds;
+use crate::node::problems::{Problem, Scoped};
 use crate::runner::checks::Target;
 use crate::runner::tasks::dirs::TaskDirs;
+use crate::runner::tasks::environment::TaskEnvironment;
 use crate::runner::tasks::files;
 use crate::runner::tasks::perform::attempt_id;
 use crate::runner::tasks::renderings::LastRendering;
-use crate::runner::tasks::templates::render_all;
+use crate::runner::tasks::templates::{LOOKUP_FAILED, render_all};
 
 /// Timeout of the command that notifies a task of a changed file.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,8 +54,14 @@ impl Alloc {
             return;
         }
         let dir = TaskDirs::new(&self.shared.tasks.store.alloc_dir(self.record.id), name).task;
-        let target = Target::new(attempt_id(self.record.id, name, task.attempt), task.pid, dir);
+        let target = Target::new(attempt_id(self.record.id, name, task.attempt), task.pid, dir)
+            .with_environment(TaskEnvironment::new(&self.shared.tasks, &self.spec));
+        let conditions = self.shared.tasks.conditions.of_task(self.record.id, name);
         let watcher = TemplateWatcher {
+            // This is the name of the registry's own condition, so that an outage of Consul is one alert.
+            lookup_problem: conditions.scoped("consul"),
+            render_problem: conditions.scoped(name_of("template", &self.spec, name)),
+            notify_problem: conditions.scoped(name_of("on_change", &self.spec, name)),
             shared: self.shared.clone(),
             spec: self.spec.clone(),
             target,
@@ -70,6 +79,9 @@ struct TemplateWatcher {
     spec: Arc<Spec>,
     target: Target,
     alloc: WeakHandle,
+    lookup_problem: Scoped,
+    render_problem: Scoped,
+    notify_problem: Scoped,
 }
 
 impl TemplateWatcher {
@@ -82,18 +94,20 @@ impl TemplateWatcher {
             loop {
                 match render_all(&self.shared.tasks, &self.spec, &self.target.id).await {
                     Ok(mut rendered) => {
-                        match self.apply(templates, &rendered.files, rendered.user.as_ref()).await {
+                        self.lookup_problem.set(rendered.lookup_error().map(Problem::new));
+                        let applied = self.apply(templates, &rendered.files, rendered.user.as_ref()).await;
+                        self.render_problem
+                            .set(applied.as_ref().err().map(|error| stale(&error.to_string())));
+                        match applied {
                             Ok(()) if rendered.may_change() => rendered.changed().await,
-                            Ok(()) => return,
-                            Err(error) => {
-                                tracing::warn!(attempt = %self.target.id, %error, "cannot write rendered template");
-                                tokio::time::sleep(TEMPLATE_RETRY).await;
-                            }
+                            // The watcher's problems last as long as the watcher.
+                            Ok(()) => std::future::pending().await,
+                            Err(_) => tokio::time::sleep(TEMPLATE_RETRY).await,
                         }
                     }
                     // The task keeps its last rendered files.
-                    Err((reason, _)) => {
-                        tracing::warn!(attempt = %self.target.id, ?reason, "cannot render template");
+                    Err(reason) => {
+                        self.report_failure(&reason);
                         tokio::time::sleep(TEMPLATE_RETRY).await;
                     }
                 }
@@ -101,6 +115,18 @@ impl TemplateWatcher {
             }
         })
         .await;
+    }
+
+    fn report_failure(&self, reason: &ExitReason) {
+        let message = match reason {
+            ExitReason::StartFailed { message, .. } => message.clone(),
+            other => other.to_string(),
+        };
+        let is_lookup = message.starts_with(LOOKUP_FAILED);
+        self.lookup_problem.set(is_lookup.then(|| Problem::new(&message)));
+        if !is_lookup {
+            self.render_problem.set(Some(stale(&message)));
+        }
     }
 
     /// Performs the `on_change` actions of the templates whose rendering has changed.
@@ -144,10 +170,15 @@ impl TemplateWatcher {
         }
         let event = TaskEvent::Rendered { attempt: id.attempt, changed: needs_restart };
         self.alloc.send(Message::Task(id.task.clone(), event)).await;
-        for on_change in actions {
-            if let Err(message) = self.notify_task(on_change).await {
-                tracing::warn!(attempt = %id, error = message, "cannot notify task of changed template");
-            }
+        let mut failure = None;
+        for on_change in &actions {
+            failure = self.notify_task(on_change).await.err().or(failure);
+        }
+        if !actions.is_empty() {
+            self.notify_problem.set(failure.map(|error| {
+                Problem::new(format!("the task may still use its old configuration: {error}"))
+                    .after(Duration::ZERO)
+            }));
         }
         let record = move || updated.iter().try_for_each(|(last, file)| last.set(&file.content));
         self.shared.tasks.run_blocking(record).await?.and(written)
@@ -182,6 +213,11 @@ impl TemplateWatcher {
         };
         let _ = timeout(SIGNAL_HANDLER_TIMEOUT, catches).await;
     }
+}
+
+/// Describes a template that cannot be updated. The delay covers a key that is deleted and written again.
+fn stale(error: &str) -> Problem {
+    Problem::new(format!("the task keeps its last rendered files: {error}")).after(TEMPLATE_RETRY)
 }
 
 /// Returns whether a process catches or ignores a signal. Returns `true` if the process no longer exists.

@@ -56,13 +56,13 @@ impl View {
     }
 }
 
-/// Describes an orphan for a registration request. It has cluster epoch 0, so that the servers notify
-/// operators instead of stopping it.
+/// Describes an orphan for a registration request. It counts as running, so that the servers do not
+/// replace it before it has stopped.
 #[must_use]
-pub fn orphan_to_wire(id: AllocId) -> v1::ReportedAlloc {
-    let status = AllocStatus { id, seq: 0, state: AllocState::Running, tasks: Vec::new() };
+pub fn orphan_to_wire(id: AllocId, cluster_epoch: ClusterEpoch) -> v1::ReportedAlloc {
+    let status = AllocStatus::new(id, 0, AllocState::Running, Vec::new());
     v1::ReportedAlloc {
-        cluster_epoch: 0,
+        cluster_epoch: cluster_epoch.0,
         status: Some(status::to_wire(&status)),
         resources: Some(job::resources_to_wire(Resources::default())),
     }

@@ -5,14 +5,14 @@
 mod grpc;
 mod http;
 mod script;
+mod ttl;
 
 use std::future::Future;
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::model::service::TTL_FILE;
 use proto::model::{Check, Probe};
 use proto::time::BootTime;
 use proto::units::show_duration;
@@ -20,8 +20,10 @@ use tokio::net::TcpStream;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::timeout;
 
+use self::script::Background;
 use crate::clock::Clock;
 use crate::drivers::{AttemptId, Driver, Health};
+use crate::runner::tasks::environment::TaskEnvironment;
 
 /// Maximum number of concurrent network and Docker checks.
 const MAX_CONCURRENT_CHECKS: usize = 256;
@@ -64,8 +66,11 @@ pub struct Target {
     pub pid: u32,
     /// The task directory.
     pub dir: PathBuf,
+    /// Supplies the environment of scripts if the main process has overwritten its own.
+    environment: Option<TaskEnvironment>,
     /// A pidfd of the main process, opened by the first script check.
     pidfd: OnceCell<OwnedFd>,
+    heartbeat: ttl::Heartbeat,
 }
 
 /// The host and port at which a task's service is reached.
@@ -74,7 +79,12 @@ pub type Address = (String, u16);
 impl Target {
     #[must_use]
     pub fn new(id: AttemptId, pid: u32, dir: PathBuf) -> Self {
-        Self { id, pid, dir, pidfd: OnceCell::new() }
+        Self { id, pid, dir, environment: None, pidfd: OnceCell::new(), heartbeat: ttl::Heartbeat::default() }
+    }
+
+    #[must_use]
+    pub fn with_environment(self, environment: TaskEnvironment) -> Self {
+        Self { environment: Some(environment), ..self }
     }
 }
 
@@ -118,7 +128,7 @@ impl CheckRunner {
     pub async fn run(&self, target: &Target, argv: Vec<String>, limit: Duration) -> Result<(), String> {
         // The semaphore is never closed, so acquiring cannot fail.
         let permit = self.scripts.acquire().await;
-        let outcome = with_timeout(limit, script::run(&*self.driver, target, argv)).await;
+        let outcome = with_timeout(limit, script::run(&*self.driver, target, argv, Background::Keep)).await;
         drop(permit);
         match outcome {
             CheckOutcome::Failed(message) => Err(sanitize(&message)),
@@ -141,7 +151,7 @@ impl CheckRunner {
                 with_timeout(limit, connect).await
             }
             (Probe::Script(argv), _) => {
-                with_timeout(limit, script::run(&*self.driver, target, argv.clone())).await
+                with_timeout(limit, script::run(&*self.driver, target, argv.clone(), Background::Kill)).await
             }
             (Probe::Docker, _) => match self.driver.health(target.id.clone()).await {
                 Ok(Ok(Health::Healthy)) => CheckOutcome::Passed,
@@ -152,27 +162,12 @@ impl CheckRunner {
                 Ok(Ok(Health::Starting(message))) if !message.is_empty() => CheckOutcome::Starting(message),
                 Ok(Ok(Health::Starting(_)) | Err(_)) | Err(_) => CheckOutcome::Unknown,
             },
-            (Probe::Ttl(ttl), _) => check_ttl(&target.dir.join(TTL_FILE), *ttl),
+            (Probe::Ttl(ttl), _) => target.heartbeat.check(&target.dir, *ttl, self.clock),
             // Job validation ensures that a service with a network check has a port.
             (Probe::Http(_) | Probe::Tcp | Probe::Grpc(_), None) => {
                 CheckOutcome::Failed("the allocation has no such port".into())
             }
         }
-    }
-}
-
-/// Checks that a task has touched its file within `ttl`. A modification time in the future, as after a clock
-/// change, passes.
-fn check_ttl(file: &Path, ttl: Duration) -> CheckOutcome {
-    let Ok(touched) = std::fs::symlink_metadata(file).and_then(|file| file.modified()) else {
-        return CheckOutcome::Failed(format!("file `{TTL_FILE}` not found in the task directory"));
-    };
-    match touched.elapsed() {
-        Ok(age) if age > ttl => {
-            let age = show_duration(Duration::from_secs(age.as_secs()));
-            CheckOutcome::Failed(format!("not updated for {age}"))
-        }
-        _ => CheckOutcome::Passed,
     }
 }
 

@@ -14,15 +14,32 @@ use crate::runner::exec::context::{ExecContext, ExecContextError, open_pidfd};
 use crate::runner::exec::pipe::Pipe;
 use crate::runner::exec::spawn::{CommandExit, CommandSpec, Streams, spawn};
 
+/// What happens to the background processes of a command that has exited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Background {
+    /// A health check runs again and again, so its processes would accumulate.
+    Kill,
+    /// A reload command may start new workers.
+    Keep,
+}
+
 /// Runs a command in an attempt's context. Dropping the future terminates the command.
 ///
 /// # Errors
 /// If the command cannot start or exits with a failure. The message includes its last line of output.
-pub(super) async fn run(driver: &dyn Driver, target: &Target, argv: Vec<String>) -> Result<(), String> {
+pub(super) async fn run(
+    driver: &dyn Driver,
+    target: &Target,
+    argv: Vec<String>,
+    background: Background,
+) -> Result<(), String> {
     let pidfd = target.pidfd.get_or_try_init(|| open_task_pidfd(driver, target)).await?;
     let pidfd_copy =
         pidfd.try_clone().map_err(|error| format!("cannot duplicate the task's pidfd: {error}"))?;
-    let context = ExecContext::capture(target.pid, pidfd_copy).map_err(|error| error.to_string())?;
+    let mut context = ExecContext::capture(target.pid, pidfd_copy).map_err(|error| error.to_string())?;
+    if let Some(environment) = target.environment.as_ref().filter(|_| context.has_lost_environment()) {
+        context.env = environment.rebuild(&target.id).await.unwrap_or(context.env);
+    }
     let spec = CommandSpec { argv, stdin: false, terminal: None };
     let mut running = spawn(spec, context).await.map_err(|error| error.to_string())?;
     let last = Mutex::new(Vec::new());
@@ -50,6 +67,9 @@ pub(super) async fn run(driver: &dyn Driver, target: &Target, argv: Vec<String>)
         let _ = timeout(EXEC_IDLE_TIMEOUT, rest).await;
         end
     };
+    if background == Background::Kill {
+        running.kill_group();
+    }
     running.release();
     let summary = match end.unwrap_or(CommandExit::Unknown) {
         CommandExit::Code(0) => return Ok(()),

@@ -135,16 +135,26 @@ impl ExecContext {
         rustix::event::poll(&mut fds, Some(&rustix::time::Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
+    /// Returns whether the process has overwritten its environment. nginx, PostgreSQL and Redis do so to set
+    /// their process title.
+    #[must_use]
+    pub fn has_lost_environment(&self) -> bool {
+        self.env.iter().all(|(name, _)| name != "MINIJOB_ALLOC_ID")
+    }
+
     /// Sets an environment variable.
     pub fn set_env(&mut self, name: &str, value: &str) {
         self.env.retain(|(existing, _)| existing != name);
         self.env.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Runs the command as another user, without the task's ambient capabilities.
-    pub fn switch_user(&mut self, user: UserIds, home: &str) {
+    /// Runs the command as another user, without the task's ambient capabilities. `login` holds the
+    /// environment variables that describe that user.
+    pub fn switch_user(&mut self, user: UserIds, login: impl IntoIterator<Item = (String, String)>) {
         (self.user, self.ambient) = (user, 0);
-        self.set_env("HOME", home);
+        for (name, value) in login {
+            self.set_env(&name, &value);
+        }
     }
 }
 
@@ -207,7 +217,8 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         context.ambient = 1;
-        context.switch_user(UserIds { uid: 5, gid: 5, groups: vec![] }, "/home/five");
+        context
+            .switch_user(UserIds { uid: 5, gid: 5, groups: vec![] }, [("HOME".into(), "/home/five".into())]);
         assert_eq!((context.user.uid, context.ambient), (5, 0));
         assert_eq!(context.env.iter().filter(|(name, _)| name == "HOME").count(), 1);
     }

@@ -57,10 +57,9 @@ impl ReadEnvError {
         }
     }
 
-    /// Returns whether a retry would fail too. I/O errors may be transient, but the other problems require a
-    /// fix.
+    /// Returns whether the job is at fault. An I/O error is a problem of the node.
     #[must_use]
-    pub fn is_permanent(&self) -> bool {
+    pub fn is_job_fault(&self) -> bool {
         !matches!(&self.kind, EnvErrorKind::Read(error) if error.kind() != io::ErrorKind::PermissionDenied)
     }
 }
@@ -142,10 +141,10 @@ mod tests {
     }
 
     #[test]
-    fn missing_file_is_permanent_error_unless_optional() {
+    fn missing_file_is_an_error_unless_optional() {
         let path = Path::new("/no/such/file.env");
         let error = read_at(path, false).expect_err("the file is missing");
-        assert!(error.is_permanent() && error.to_string().contains("/no/such/file.env"), "{error}");
+        assert!(error.is_job_fault() && error.to_string().contains("/no/such/file.env"), "{error}");
         assert_eq!(read_at(path, true).expect("the file is optional"), []);
     }
 
@@ -184,7 +183,7 @@ mod tests {
         set(&path, 0o600);
         let error = for_nobody(&no_root).expect_err("the file belongs to another user");
         assert!(
-            matches!(error.kind, EnvErrorKind::NotReadableByUser(65534)) && error.is_permanent(),
+            matches!(error.kind, EnvErrorKind::NotReadableByUser(65534)) && error.is_job_fault(),
             "{error}"
         );
         assert_eq!(for_nobody(&ALLOW_ROOT).expect("allow_root skips the check").len(), 1);

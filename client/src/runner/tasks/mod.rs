@@ -7,6 +7,7 @@ pub mod additions;
 pub mod container;
 pub mod dirs;
 pub mod env_files;
+pub mod environment;
 pub mod files;
 pub mod node_settings;
 pub mod perform;

@@ -24,6 +24,7 @@ use crate::drivers::{
     AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, ExitCause, Exited, Program, StartSpec,
     Unavailable,
 };
+use crate::node::problems::{Conditions, Problem};
 use crate::store::allocs::AllocStore;
 
 /// Maximum number of concurrent blocking disk operations. Bounds the thread count when many allocations
@@ -44,6 +45,8 @@ pub struct Context {
     pub lookup: Resolver,
     /// Limits concurrent blocking work to `MAX_DISK_OPS`.
     pub disk: Semaphore,
+    /// Reports problems to the user.
+    pub conditions: Conditions,
 }
 
 impl Context {
@@ -64,7 +67,7 @@ impl Context {
 }
 
 /// Starts one attempt and returns the resulting event. `deadline` is its fence deadline. `is_pulled` means
-/// that a preparation has already pulled the image.
+/// that the allocation has already pulled the image.
 ///
 /// `cancel` signals a stop request. No further start request is sent after it, and the driver is queried for
 /// one that may already have arrived.
@@ -94,7 +97,7 @@ pub async fn start(
     };
     let mut start = match prepared {
         Ok(start) => Box::new(StartSpec { deadline_boot_ms: deadline.map(|at| at.0), ..*start }),
-        Err((reason, permanent)) => return TaskEvent::StartFailed { attempt, reason, permanent },
+        Err(reason) => return TaskEvent::StartFailed { attempt, reason },
     };
     if is_pulled && let Program::Container(container) = &mut start.program {
         container.mark_pulled();
@@ -121,11 +124,7 @@ pub async fn start(
                 };
             }
             Ok(Err(failure)) => {
-                return TaskEvent::StartFailed {
-                    attempt,
-                    permanent: failure.permanent,
-                    reason: failure.into(),
-                };
+                return TaskEvent::StartFailed { attempt, reason: failure.into() };
             }
             Err(error) => {
                 tracing::warn!(attempt = %id, error = %error, "driver did not respond to a start request");
@@ -136,17 +135,16 @@ pub async fn start(
     }
 }
 
-/// Runs blocking work with the node's settings and the allocation's directory. The error is an exit reason
-/// and whether the failure is permanent.
+/// Runs blocking work with the node's settings and the allocation's directory.
 pub(super) async fn with_node<T: Send + 'static>(
     context: &Context,
     alloc: AllocId,
-    work: impl FnOnce(&NodeSettings, &Path) -> Result<T, (ExitReason, bool)> + Send + 'static,
-) -> Result<T, (ExitReason, bool)> {
+    work: impl FnOnce(&NodeSettings, &Path) -> Result<T, ExitReason> + Send + 'static,
+) -> Result<T, ExitReason> {
     let (node_settings, dir) = (context.settings.borrow().clone(), context.store.alloc_dir(alloc));
     context.run_blocking(move || work(&node_settings, &dir)).await.unwrap_or_else(|error| {
         let message = format!("internal error: {error}");
-        Err((ExitReason::StartFailed { step: "prepare".into(), errno: 0, message, job_fault: false }, false))
+        Err(ExitReason::StartFailed { step: "prepare".into(), errno: 0, message, job_fault: false })
     })
 }
 
@@ -187,7 +185,8 @@ pub async fn renew(context: Arc<Context>, id: AttemptId, deadline: BootTime) {
 /// Tells the driver to discard an attempt whose exit has been saved.
 pub async fn collect(context: Arc<Context>, id: AttemptId) {
     if let Err(rejection) = retry_until_available(|| context.driver.collect(id.clone())).await {
-        tracing::warn!(attempt = %id, error = %rejection, "driver rejected a collect request");
+        let problem = Problem::one_time(format!("cannot clean up after an exited task: {rejection}"));
+        context.conditions.of(AllocId(id.alloc)).raise("cleanup", problem);
     }
 }
 

@@ -44,7 +44,7 @@ async fn prepare_task(
     is_pulled: bool,
 ) -> Result<(), ExitReason> {
     match check_start(context, spec, &id).await {
-        Err((reason, _)) if !earlier_task_may_fix(&spec.group, &id.task, &reason) => return Err(reason),
+        Err(reason) if !earlier_task_may_fix(&spec.group, &id.task, &reason) => return Err(reason),
         _ => {}
     }
     let Some(settings) = spec.group.tasks[&id.task].container() else { return Ok(()) };
@@ -56,7 +56,7 @@ async fn prepare_task(
     Ok(context.driver.pull(id, container).await?)
 }
 
-async fn check_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Result<(), (ExitReason, bool)> {
+async fn check_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Result<(), ExitReason> {
     templates::render_all(context, spec, id).await?;
     let (spec, name) = (spec.clone(), id.task.clone());
     let alloc = AllocId(id.alloc);
@@ -64,7 +64,7 @@ async fn check_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Res
         let start =
             prepare::resolve(alloc, &spec, &name, 0, node_settings, root).map_err(|error| error.reason())?;
         let paths = TaskPaths::new(&start, &spec.group.tasks[&name], &TaskDirs::new(root, &name));
-        paths.check_process().map_err(|reason| (reason, false))
+        paths.check_process()
     })
     .await
 }

@@ -19,7 +19,7 @@ use super::env_files::{self, ReadEnvError};
 use super::files::{self, WriteFileError};
 use super::node_settings::NodeSettings;
 use super::renderings::LastRendering;
-use super::user::{self, Identity, UserError, UserPolicy};
+use super::user::{self, Identity, Login, UserError, UserPolicy};
 use super::variables::TaskVariables;
 use super::volumes::{self, HostVolume, VolumeError};
 use crate::drivers::isolation::{MissingVolume, UnknownName};
@@ -78,10 +78,10 @@ pub enum PrepareError {
 }
 
 impl PrepareError {
-    /// Returns the exit reason to report, and whether the failure is permanent.
+    /// Returns the exit reason to report.
     #[must_use]
-    pub fn reason(&self) -> (ExitReason, bool) {
-        let (step, errno, permanent) = match self {
+    pub fn reason(&self) -> ExitReason {
+        let (step, errno, job_fault) = match self {
             Self::User(UserError::Lookup { errno, .. }) => ("user", *errno as i32, false),
             Self::User(_) => ("user", 0, true),
             Self::Interpolate { .. } | Self::Path { .. } => ("interpolate", 0, true),
@@ -89,21 +89,15 @@ impl PrepareError {
             Self::Isolation(_) => ("isolation", 0, true),
             Self::Mount(_) => ("volume", 0, true),
             Self::HostVolume(error) => return error.reason(),
-            // Space may be freed on a full disk.
             Self::CreateDir { source, .. } => ("directory", source.raw_os_error().unwrap_or(0), false),
-            Self::EnvFile(error) => ("env_files", error.errno(), error.is_permanent()),
-            // A missing key may be created later.
-            Self::Template { .. } => ("templates", 0, false),
+            Self::EnvFile(error) => ("env_files", error.errno(), error.is_job_fault()),
+            Self::Template { .. } => ("templates", 0, true),
             Self::File(WriteFileError::Outside { .. }) => ("files", 0, true),
             Self::File(WriteFileError::Write { source, .. }) => {
                 ("files", source.raw_os_error().unwrap_or(0), false)
             }
         };
-        let job_fault = permanent || matches!(self, Self::Template { .. });
-        (
-            ExitReason::StartFailed { step: step.into(), errno, message: self.to_string(), job_fault },
-            permanent,
-        )
+        ExitReason::StartFailed { step: step.into(), errno, message: self.to_string(), job_fault }
     }
 }
 
@@ -144,8 +138,7 @@ pub(super) fn with_task_context<T>(
         None => (dirs.task.as_path(), dirs.shared.as_path()),
     };
     let vars = TaskVariables { node, alloc, spec, task_name, task, task_dir, alloc_dir };
-    let home = identity.as_ref().map(|identity| identity.home.display().to_string());
-    let env = environment(&vars, home, identity.as_ref().map(|identity| &identity.user), users)?;
+    let env = environment(&vars, identity.as_ref(), users)?;
     f(TaskContext { vars, env, identity: identity.as_ref() })
 }
 
@@ -281,12 +274,17 @@ fn create_files(
 /// and the job's `env`.
 fn environment(
     vars: &TaskVariables<'_>,
-    home: Option<String>,
-    user: Option<&UserIds>,
+    identity: Option<&Identity>,
     users: &UserPolicy,
 ) -> Result<BTreeMap<String, String>, PrepareError> {
     let mut env = vars.environment();
-    env.extend(home.map(|home| ("HOME".to_owned(), home)));
+    let user = identity.map(|identity| &identity.user);
+    if vars.task.container().is_none() {
+        // A task that runs as the agent's user by default keeps the agent's `HOME`.
+        let inherited = env.remove_entry("HOME").filter(|_| user.is_none() && vars.task.user.is_none());
+        let login = identity.map_or_else(Login::of_agent, |identity| identity.login.clone());
+        env.extend(login.variables().chain(inherited));
+    }
     for file in &vars.task.env_files {
         let path = expand_path(vars, "env_files", &file.path, &env)?;
         env.extend(env_files::read(file, &path, user, users).map_err(PrepareError::EnvFile)?);
@@ -363,9 +361,9 @@ mod tests {
 
         let error =
             prepare(AllocId(5), &spec, "web", 1, &node_settings(VolumePolicy::default()), dir.path(), &[]);
-        let (reason, permanent) = error.expect_err("the volume is not declared").reason();
-        let ExitReason::StartFailed { step, message, .. } = reason else { panic!("{reason:?}") };
-        assert_eq!((step.as_str(), permanent, message.contains("pg")), ("volume", true, true), "{message}");
+        let reason = error.expect_err("the volume is not declared").reason();
+        let ExitReason::StartFailed { step, message, job_fault, .. } = reason else { panic!("{reason:?}") };
+        assert_eq!((step.as_str(), job_fault, message.contains("pg")), ("volume", true, true), "{message}");
     }
 
     #[test]
@@ -402,21 +400,21 @@ mod tests {
     }
 
     #[test]
-    fn missing_env_file_is_permanent_and_named() {
+    fn missing_env_file_is_job_fault_and_named() {
         let error = prepared(|task| {
             let path = "/etc/no-such-${job.name}.env".to_owned();
             task.env_files = vec![proto::model::NodeEnvFile { path, optional: false }];
         })
         .expect_err("the file is missing");
-        let (ExitReason::StartFailed { step, errno, message, .. }, permanent) = error.reason() else {
+        let ExitReason::StartFailed { step, errno, message, job_fault } = error.reason() else {
             panic!("{error}")
         };
-        assert_eq!((step.as_str(), errno, permanent), ("env_files", 2, true));
+        assert_eq!((step.as_str(), errno, job_fault), ("env_files", 2, true));
         assert!(message.contains("/etc/no-such-shop.env"), "{message}");
     }
 
     #[test]
-    fn interpolated_path_with_parent_component_is_permanent_error() {
+    fn interpolated_path_with_parent_component_is_job_fault() {
         let start = prepared(|task| task.logs.file = Some("/var/log/${alloc.index}.log".into()));
         assert_eq!(start.expect("prepare succeeds").log_sinks.file, Some("/var/log/0.log".into()));
         let error = prepared(|task| {
@@ -428,33 +426,32 @@ mod tests {
             error.to_string(),
             "logs.file: \"/var/log/../../etc/x\" is not normalized: it contains `..`"
         );
-        assert!(error.reason().1);
+        assert!(matches!(error.reason(), ExitReason::StartFailed { job_fault: true, .. }));
     }
 
     #[test]
-    fn embedded_file_outside_task_directory_is_permanent_error() {
+    fn embedded_file_outside_task_directory_is_job_fault() {
         let file = |to: &str| proto::model::TaskFile { to: to.into(), content: "x".into(), mode: 0o600 };
         prepared(|task| task.files = vec![file("local/x.conf")]).expect("prepare succeeds");
         let error = prepared(|task| task.files = vec![file("../x")])
             .expect_err("the path escapes the task directory");
-        assert!(error.reason().1, "{error}");
+        assert!(matches!(error.reason(), ExitReason::StartFailed { job_fault: true, .. }), "{error}");
     }
 
     #[test]
-    fn unknown_user_is_permanent_and_named() {
+    fn unknown_user_is_job_fault_and_named() {
         let error = prepared(|task| task.user = Some("no-such-user-here".into()))
             .expect_err("the user does not exist");
-        let (reason, permanent) = error.reason();
-        assert!(permanent);
-        let ExitReason::StartFailed { step, message, .. } = reason else { panic!("{reason:?}") };
-        assert_eq!((step.as_str(), message.contains("no-such-user-here")), ("user", true));
+        let reason = error.reason();
+        let ExitReason::StartFailed { step, message, job_fault, .. } = reason else { panic!("{reason:?}") };
+        assert_eq!((step.as_str(), job_fault, message.contains("no-such-user-here")), ("user", true, true));
     }
 
     #[test]
-    fn unknown_variable_is_permanent_and_named() {
+    fn unknown_variable_is_job_fault_and_named() {
         let error = prepared(|task| task.args = vec!["${port.nope}".into()])
             .expect_err("the variable does not exist");
         assert_eq!(error.to_string(), "args: unknown variable `${port.nope}`");
-        assert!(error.reason().1);
+        assert!(matches!(error.reason(), ExitReason::StartFailed { job_fault: true, .. }));
     }
 }

@@ -22,6 +22,9 @@ use crate::drivers::{AttemptId, UserIds};
 /// How long a task start waits for the data that its templates need.
 const TEMPLATE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The start of the message for a failed Consul lookup.
+pub const LOOKUP_FAILED: &str = "cannot look up";
+
 /// The current rendering of a task's templates.
 #[derive(Default)]
 pub struct RenderedFiles {
@@ -37,6 +40,15 @@ impl RenderedFiles {
     #[must_use]
     pub fn may_change(&self) -> bool {
         !self.watched.is_empty()
+    }
+
+    /// Describes a lookup that is failing. The files use its last result.
+    #[must_use]
+    pub fn lookup_error(&self) -> Option<String> {
+        self.watched.iter().find_map(|(need, state)| {
+            let error = state.borrow().error.clone()?;
+            Some(format!("{LOOKUP_FAILED} {need} in Consul: {error}"))
+        })
     }
 
     /// Waits until any of the watched data changes.
@@ -56,12 +68,12 @@ impl RenderedFiles {
 /// Renders a task's templates, waiting for the Consul data that they need.
 ///
 /// # Errors
-/// Returns the exit reason and whether the failure is permanent.
+/// Returns the reason for which the start fails.
 pub async fn render_all(
     context: &Context,
     spec: &Arc<Spec>,
     id: &AttemptId,
-) -> Result<RenderedFiles, (ExitReason, bool)> {
+) -> Result<RenderedFiles, ExitReason> {
     let until = Instant::now() + TEMPLATE_TIMEOUT;
     let mut result = RenderedFiles::default();
     if spec.group.tasks.get(&id.task).is_none_or(|task| task.templates.is_empty()) {
@@ -84,22 +96,22 @@ pub async fn render_all(
         for need in needs {
             let state = match result.watched.remove(&need) {
                 Some(state) => state,
-                None => context.lookup.subscribe(&need).map_err(|error| failed(error.to_string(), true))?,
+                None => context.lookup.subscribe(&need).map_err(|error| failed(error.to_string()))?,
             };
             let state = result.watched.entry(need.clone()).or_insert(state);
             let has_value =
                 matches!(timeout_at(until, state.wait_for(|state| state.value.is_some())).await, Ok(Ok(_)));
             if !has_value {
                 let message = state.borrow().error.clone().unwrap_or_else(|| "timed out".to_owned());
-                return Err(failed(format!("cannot look up {need} in Consul: {message}"), false));
+                return Err(failed(format!("{LOOKUP_FAILED} {need} in Consul: {message}")));
             }
         }
     }
 }
 
 /// Describes a failure of the node or of Consul.
-fn failed(message: String, permanent: bool) -> (ExitReason, bool) {
-    (ExitReason::StartFailed { step: "templates".into(), errno: 0, message, job_fault: false }, permanent)
+fn failed(message: String) -> ExitReason {
+    ExitReason::StartFailed { step: "templates".into(), errno: 0, message, job_fault: false }
 }
 
 /// The result of one rendering pass.

@@ -37,11 +37,43 @@ pub struct UserPolicy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub user: drivers::UserIds,
-    /// The home directory.
-    pub home: PathBuf,
+    pub login: Login,
 }
 
-/// The reason that a task cannot run as the requested user. All but `Lookup` are permanent.
+/// The name and home directory of a user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Login {
+    name: String,
+    home: PathBuf,
+}
+
+impl Login {
+    /// A user without a passwd entry is named by its ID, and has `/` as its home.
+    fn new(uid: Uid, entry: Option<User>) -> Self {
+        match entry {
+            Some(user) => Self { name: user.name, home: user.dir },
+            None => Self { name: uid.to_string(), home: "/".into() },
+        }
+    }
+
+    /// Returns the login of the agent's own user. Blocks on the user database.
+    #[must_use]
+    pub fn of_agent() -> Self {
+        let uid = Uid::effective();
+        Self::new(uid, User::from_uid(uid).ok().flatten())
+    }
+
+    /// Returns the values of [`LOGIN_VARIABLES`].
+    pub fn variables(&self) -> impl Iterator<Item = (String, String)> + use<> {
+        let values = [self.home.display().to_string(), self.name.clone(), self.name.clone()];
+        LOGIN_VARIABLES.map(str::to_owned).into_iter().zip(values)
+    }
+}
+
+/// The environment variables that describe the user of a process.
+pub const LOGIN_VARIABLES: [&str; 3] = ["HOME", "LOGNAME", "USER"];
+
+/// The reason that a task cannot run as the requested user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UserError {
     #[error("no user `{name}` on this node")]
@@ -114,7 +146,7 @@ pub fn resolve(requested: Option<&str>, policy: &UserPolicy) -> Result<Option<Id
         gid: gid.as_raw(),
         groups: std::iter::once(gid).chain(others).map(Gid::as_raw).collect(),
     };
-    Ok(Some(Identity { user: ids, home: found.map_or_else(|| "/".into(), |user| user.dir) }))
+    Ok(Some(Identity { user: ids, login: Login::new(uid, found) }))
 }
 
 /// Parses a numeric ID. `u32::MAX` is rejected, because the kernel treats it as "do not change".
@@ -157,8 +189,7 @@ pub fn resolve_for_exec(name: &str, policy: &UserPolicy) -> Result<Identity, Use
     let (uid, gid) = (Uid::effective(), Gid::effective());
     let groups = getgroups().map_err(lookup)?.into_iter().map(Gid::as_raw).collect();
     let ids = drivers::UserIds { uid: uid.as_raw(), gid: gid.as_raw(), groups };
-    let entry = User::from_uid(uid).map_err(lookup)?;
-    Ok(Identity { user: ids, home: entry.map_or_else(|| "/".into(), |user| user.dir) })
+    Ok(Identity { user: ids, login: Login::of_agent() })
 }
 
 #[cfg(test)]

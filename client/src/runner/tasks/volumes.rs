@@ -64,23 +64,15 @@ pub enum VolumeError {
 }
 
 impl VolumeError {
-    /// Returns the exit reason to report, and whether the failure is permanent. A missing directory may be
-    /// created or mounted at any time, but a policy violation is permanent.
+    /// Returns the exit reason to report. A policy violation is the job's fault, but a missing directory is
+    /// not.
     #[must_use]
-    pub fn reason(&self) -> (ExitReason, bool) {
-        let (errno, permanent) = match self {
+    pub fn reason(&self) -> ExitReason {
+        let (errno, job_fault) = match self {
             Self::Unreachable { source, .. } => (source.raw_os_error().unwrap_or(0), false),
             Self::Undeclared { .. } | Self::NotAllowed { .. } | Self::InvalidPath { .. } => (0, true),
         };
-        (
-            ExitReason::StartFailed {
-                step: "volume".into(),
-                errno,
-                message: self.to_string(),
-                job_fault: permanent,
-            },
-            permanent,
-        )
+        ExitReason::StartFailed { step: "volume".into(), errno, message: self.to_string(), job_fault }
     }
 }
 
@@ -152,11 +144,11 @@ mod tests {
         VolumeSource::Path(path.display().to_string())
     }
 
-    fn is_permanent(error: &VolumeError) -> bool {
-        let (reason, permanent) = error.reason();
-        let ExitReason::StartFailed { step, message, .. } = reason else { panic!("{reason:?}") };
+    fn is_job_fault(error: &VolumeError) -> bool {
+        let reason = error.reason();
+        let ExitReason::StartFailed { step, message, job_fault, .. } = reason else { panic!("{reason:?}") };
         assert_eq!((step.as_str(), message.contains("`data`")), ("volume", true), "{message}");
-        permanent
+        job_fault
     }
 
     #[test]
@@ -170,15 +162,15 @@ mod tests {
             error.to_string().contains("add `volumes: {disk: /a/directory}` to its agent.yml"),
             "{error}"
         );
-        assert!(is_permanent(&error));
+        assert!(is_job_fault(&error));
     }
 
     #[test]
-    fn missing_directory_is_transient_error() {
+    fn missing_directory_is_not_the_fault_of_the_job() {
         let policy =
             VolumePolicy { named: BTreeMap::from([("pg".into(), "/no/such/dir".into())]), ..<_>::default() };
         let error = resolve_source(VolumeSource::Host("pg".into()), &policy).unwrap_err();
-        assert!(!is_permanent(&error), "{error}");
+        assert!(!is_job_fault(&error), "{error}");
     }
 
     #[test]
@@ -193,9 +185,9 @@ mod tests {
         assert_eq!(resolve_source(path(&inside), &policy).unwrap(), inside);
         assert_eq!(resolve_source(path(&dir.join("srv")), &policy).unwrap(), dir.join("srv"));
         let error = resolve_source(path(&sibling), &policy).unwrap_err();
-        assert!(is_permanent(&error) && error.to_string().contains("allow_paths"), "{error}");
+        assert!(is_job_fault(&error) && error.to_string().contains("allow_paths"), "{error}");
         assert!(
-            is_permanent(&resolve_source(path(&inside), &VolumePolicy::default()).unwrap_err()),
+            is_job_fault(&resolve_source(path(&inside), &VolumePolicy::default()).unwrap_err()),
             "no path is allowed by default"
         );
     }

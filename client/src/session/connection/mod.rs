@@ -1,5 +1,7 @@
 //! A session with the leader, and the loop that reconnects whenever it ends.
 
+mod failover;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +20,13 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
+use self::failover::{RESPONSE_GRACE, find_successor};
+use super::address::NodeAddress;
 use super::apply::Update;
 use super::dial::Dialer;
 use super::disconnect::Disconnect;
 use super::heartbeat::{self, Schedule};
+use super::known_servers::KnownServers;
 use super::leader_search::find_leader;
 use super::route::ServerSelector;
 use super::task_ops::TaskOps;
@@ -31,9 +36,13 @@ use crate::clock::Clock;
 use crate::node::Observations;
 use crate::runner::allocs::manager;
 use crate::runner::allocs::outbox::Outbox;
+use crate::store::standing::Standing;
 
 /// Timeout of a registration. It goes through the Raft log and may wait for a new leader.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause after a refusal as a duplicate. The servers keep their alert open while the attempts continue.
+const DUPLICATE_RETRY: Duration = Duration::from_secs(2);
 
 /// Capacity of the queue of server messages. Applying them writes to disk; heartbeat acknowledgements are
 /// delayed only when the queue is full.
@@ -50,7 +59,12 @@ const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 pub struct SessionContext {
     /// The node's identity. A change triggers a new registration.
     pub identity: watch::Receiver<NodeIdentity>,
+    pub address: Arc<NodeAddress>,
+    pub standing: Arc<Standing>,
+    /// Receives the IDs of the nodes whose name this node has taken over.
+    pub replaced: watch::Sender<Vec<u64>>,
     pub dialer: Dialer,
+    pub servers: KnownServers,
     /// Applies assignments.
     pub manager: manager::Handle,
     /// Statuses to report.
@@ -76,26 +90,43 @@ pub struct LinkStatus {
 }
 
 /// Maintains a session with the leader until the agent stops.
-pub async fn run(context: SessionContext, servers: Vec<String>, link: watch::Sender<LinkStatus>) {
-    let mut selector = ServerSelector::new(servers);
+pub async fn run(context: SessionContext, link: watch::Sender<LinkStatus>) {
+    let mut selector = ServerSelector::new(context.servers.all());
     let dial = |server| open_stream(&context.dialer, server);
     let on_disconnect = |selector: &mut ServerSelector, server: &str, reason: Disconnect| {
         report_disconnect(&reason, server, &context.dialer, &link);
         match reason {
             Disconnect::Redirect(leader) => selector.redirected(&leader),
             Disconnect::NodeChanged => {}
+            Disconnect::Duplicate(_) => selector.succeeded(server, DUPLICATE_RETRY * 2),
             Disconnect::Timeout(_) => selector.timed_out(server),
             _ => selector.failed(),
         }
     };
     let sessions = async {
-        while let Some((server, stream)) = find_leader(&mut selector, dial, on_disconnect).await {
-            match run_session(&context, &server, stream, &mut selector, &link).await {
+        let mut next = find_leader(&mut selector, dial, on_disconnect).await;
+        while let Some((server, stream)) = next {
+            let due = watch::Sender::new(Instant::now() + RESPONSE_GRACE);
+            let successor = find_successor(&context, &server, stream.leader_epoch, due.subscribe());
+            let (reason, successor) = tokio::select! {
+                reason = run_session(&context, &server, stream, &mut selector, &link, &due) => (reason, None),
+                found = successor => (Disconnect::LeaderReplaced, Some(found)),
+            };
+            selector.set_servers(context.servers.all());
+            match reason {
                 Disconnect::Stopped => {
                     return report_disconnect(&Disconnect::Stopped, &server, &context.dialer, &link);
                 }
+                reason @ Disconnect::Duplicate(_) => {
+                    on_disconnect(&mut selector, &server, reason);
+                    tokio::time::sleep(DUPLICATE_RETRY).await;
+                }
                 reason => on_disconnect(&mut selector, &server, reason),
             }
+            next = match successor {
+                Some(found) => Some(found),
+                None => find_leader(&mut selector, dial, on_disconnect).await,
+            };
         }
     };
     context.cancel.run_until_cancelled(sessions).await;
@@ -106,6 +137,7 @@ fn report_disconnect(reason: &Disconnect, server: &str, dialer: &Dialer, link: &
     let message = reason.explain();
     match reason {
         Disconnect::NodeChanged | Disconnect::Redirect(_) => tracing::info!(server, "{message}"),
+        Disconnect::Duplicate(_) if link.borrow().last_error.as_ref() == Some(&message) => {}
         _ => tracing::warn!(server, "no session: {message}"),
     }
     link.send_replace(LinkStatus { server: None, last_error: Some(message) });
@@ -128,7 +160,9 @@ async fn run_session(
     stream: LeaderStream,
     selector: &mut ServerSelector,
     link: &watch::Sender<LinkStatus>,
+    due: &watch::Sender<Instant>,
 ) -> Disconnect {
+    context.address.refresh(server).await;
     // Mark these as seen before registering, so that a change during the registration triggers another one.
     let mut identity = context.identity.clone();
     let current_identity = identity.borrow_and_update().clone();
@@ -142,10 +176,10 @@ async fn run_session(
     tracing::info!(server, "registered");
     link.send_modify(|link| link.server = Some(server.to_owned()));
     tokio::select! {
-        served = session.serve(context, server) => served.err().unwrap_or(Disconnect::Closed),
+        served = session.serve(context, server, due) => served.err().unwrap_or(Disconnect::Closed),
         // If the sender is dropped, the value cannot change anymore.
         Ok(()) = identity.changed() => Disconnect::NodeChanged,
-        Ok(_) = orphans.wait_for(|current| !current.is_subset(&reported_orphans)) => Disconnect::NodeChanged,
+        Ok(_) = orphans.wait_for(|current| *current != reported_orphans) => Disconnect::NodeChanged,
     }
 }
 
@@ -181,6 +215,7 @@ struct LeaderStream {
     down: Streaming<ServerMessage>,
     /// The revision in the greeting.
     hello_revision: u64,
+    leader_epoch: u64,
 }
 
 async fn open_stream(dialer: &Dialer, server: String) -> Result<LeaderStream, Disconnect> {
@@ -195,7 +230,12 @@ async fn open_stream(dialer: &Dialer, server: String) -> Result<LeaderStream, Di
     let greeting = tokio::time::timeout(REGISTER_TIMEOUT, greeting).await;
     let (down, hello) = greeting.map_err(|_| Disconnect::Timeout(REGISTER_TIMEOUT))?.map_err(refused)?;
     match hello.ok_or(Disconnect::Closed)?.kind {
-        Some(Down::Hello(hello)) => Ok(LeaderStream { uplink, down, hello_revision: hello.revision }),
+        Some(Down::Hello(hello)) => Ok(LeaderStream {
+            uplink,
+            down,
+            hello_revision: hello.revision,
+            leader_epoch: hello.leader_epoch,
+        }),
         Some(Down::Redirect(redirect)) => Err(Disconnect::Redirect(redirect.leader)),
         _ => Err(Disconnect::Protocol("the first message is neither a greeting nor a redirect")),
     }
@@ -206,7 +246,7 @@ async fn register(
     stream: LeaderStream,
     identity: NodeIdentity,
 ) -> Result<Session, Disconnect> {
-    let LeaderStream { uplink, mut down, hello_revision } = stream;
+    let LeaderStream { uplink, mut down, hello_revision, .. } = stream;
     let refused = |status: tonic::Status| Disconnect::from_opening_status(&status, &context.dialer);
     // Collect this only now, so that it includes every allocation that started before the greeting (see
     // `Hello`).
@@ -217,6 +257,7 @@ async fn register(
         allocs: registration.allocs,
         position: registration.position.map(position_to_wire),
         hello_revision,
+        claim: Some(context.standing.claim()),
     };
     uplink.send(Up::Register(register)).await.map_err(|_| Disconnect::Closed)?;
     let response = tokio::time::timeout(REGISTER_TIMEOUT, down.message()).await;
@@ -229,7 +270,19 @@ async fn register(
                 Some(registered.previous_cluster_epoch).filter(|number| *number != 0).map(ClusterEpoch);
             context.manager.handshake(server_position, previous).await.map_err(|_| Disconnect::Stopped)??;
             let timing = Timing::new(registered.heartbeat_ms, registered.node_timeout_ms);
+            if !registered.replaced_nodes.is_empty() {
+                context.replaced.send_replace(registered.replaced_nodes);
+            }
+            let earlier = registered.earlier_executors;
+            context.manager.check_earlier_executors(earlier).await.map_err(|_| Disconnect::Stopped)?;
             Ok(Session { uplink, down, timing })
+        }
+        Some(Down::Refused(refused)) => {
+            context.manager.refuse(refused.duplicate()).await.map_err(|_| Disconnect::Stopped)?;
+            if let Some(Ok(stops)) = refused.stops.map(assignments::complete_from_wire) {
+                context.manager.apply(stops, None).await.map_err(|_| Disconnect::Stopped)?;
+            }
+            Err(Disconnect::Duplicate(refused.message))
         }
         Some(Down::Redirect(redirect)) => Err(Disconnect::Redirect(redirect.leader)),
         _ => Err(Disconnect::Protocol("unexpected response to a registration")),
@@ -238,8 +291,13 @@ async fn register(
 
 impl Session {
     /// Receives server messages until the stream ends. Slow work runs in background tasks, which end with the
-    /// session.
-    async fn serve(mut self, context: &SessionContext, server: &str) -> Result<(), Disconnect> {
+    /// session. Keeps `due` at the time by which the next heartbeat should be acknowledged.
+    async fn serve(
+        mut self,
+        context: &SessionContext,
+        server: &str,
+        due: &watch::Sender<Instant>,
+    ) -> Result<(), Disconnect> {
         let (updates, messages) = mpsc::channel(APPLY_QUEUE);
         let log_slots = Arc::new(Semaphore::new(LOG_STREAMS_MAX));
         let mut background = JoinSet::new();
@@ -265,6 +323,11 @@ impl Session {
                 .map_err(|status| Disconnect::from_status(&status))?;
             last_message = Instant::now();
             let Some(message) = message else { return Ok(()) };
+            if let Some(interval) =
+                message.kind.as_ref().and_then(|kind| schedule.borrow().next_ack_after(kind))
+            {
+                due.send_replace(last_message + interval + RESPONSE_GRACE);
+            }
             let invalid = |_| Disconnect::Protocol("assignment set has no position");
             match message.kind {
                 Some(Down::Complete(set)) => {
@@ -276,22 +339,13 @@ impl Session {
                     updates.send(Update::Assignments(increment)).await.map_err(|_| Disconnect::Stopped)?;
                 }
                 Some(Down::FenceAck(ack)) => {
-                    let confirmed = Update::Confirmed(BootTime(ack.boottime_ms));
+                    let confirmed = Update::Confirmed(BootTime(ack.boottime_ms), ack.withheld);
                     updates.send(confirmed).await.map_err(|_| Disconnect::Stopped)?;
                 }
                 Some(Down::StatusAck(ack)) => context.outbox.acknowledge(ack.batch),
-                Some(Down::OpenLogs(request)) => match log_slots.clone().try_acquire_owned() {
-                    Ok(slot) => {
-                        let manager = context.manager.clone();
-                        let (allocs, dialer) = (context.allocs.clone(), context.dialer.clone());
-                        let serve = logs::serve(manager, allocs, server.to_owned(), dialer, request);
-                        background.spawn(async move {
-                            serve.await;
-                            drop(slot);
-                        });
-                    }
-                    Err(_) => tracing::warn!("too many concurrent log streams; ignoring the request"),
-                },
+                Some(Down::OpenLogs(request)) => {
+                    drop(background.spawn(serve_logs(context, server, &log_slots, request)))
+                }
                 Some(Down::OpenExec(request)) => {
                     // The command is not tied to this session. It has its own connection and survives a
                     // leader change.
@@ -305,11 +359,39 @@ impl Session {
                     self.timing = Timing::new(ack.heartbeat_ms, ack.node_timeout_ms);
                     let new = Schedule::new(self.timing.heartbeat, *fence.borrow());
                     schedule.send_if_modified(|old| std::mem::replace(old, new) != new);
+                    remember_servers(context, ack.servers);
                 }
                 // `None` is a message kind that a newer server has added.
-                Some(Down::Registered(_) | Down::Hello(_)) | None => {}
+                Some(Down::Registered(_) | Down::Refused(_) | Down::Hello(_)) | None => {}
             }
         }
+    }
+}
+
+/// Returns the task that serves a log stream if one of `slots` is free.
+fn serve_logs(
+    context: &SessionContext,
+    server: &str,
+    slots: &Arc<Semaphore>,
+    request: v1::OpenLogs,
+) -> impl Future<Output = ()> + use<> {
+    let slot = slots.clone().try_acquire_owned();
+    let (allocs, dialer) = (context.allocs.clone(), context.dialer.clone());
+    let serve = logs::serve(context.manager.clone(), allocs, server.to_owned(), dialer, request);
+    async move {
+        match slot {
+            Ok(_slot) => serve.await,
+            Err(_) => tracing::warn!("too many concurrent log streams; ignoring the request"),
+        }
+    }
+}
+
+fn remember_servers(context: &SessionContext, servers: Vec<String>) {
+    // Without TLS there is only one server, and the token must not be sent to any other address.
+    if context.dialer.uses_tls()
+        && let Some(store) = context.servers.report(servers)
+    {
+        context.ops.tasks.tracker.spawn_blocking(store);
     }
 }
 

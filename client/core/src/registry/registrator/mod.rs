@@ -55,13 +55,7 @@ impl Container {
             None => self.health_failure.clone(),
         };
         let state = if message.is_empty() { MonitoredState::Running } else { MonitoredState::Down };
-        MonitoredResource {
-            kind: MonitoredKind::Container,
-            name: self.name.clone(),
-            state,
-            message,
-            since: self.since,
-        }
+        MonitoredResource::new(MonitoredKind::Container, self.name.clone(), state, message, self.since)
     }
 }
 
@@ -242,7 +236,7 @@ fn address(container: &Container, policy: &Policy, published: Option<&Published>
         return container.address.clone();
     }
     let own = container.network_address.as_ref().or(published.map(|at| &at.address));
-    let own = own.filter(|address| !address.is_empty() && *address != "0.0.0.0");
+    let own = own.filter(|address| !["", "0.0.0.0", "::"].contains(&address.as_str()));
     policy.ip.as_ref().or(own).unwrap_or(&policy.address).clone()
 }
 

@@ -25,20 +25,20 @@ impl Images {
         if let Ok(found) = client.inspect_image(&name.to_string()).await
             && registry_digest(&found, name).is_none()
         {
-            return Err(ImageError::Permanent("the image was built locally, not pulled".into()));
+            return Err(ImageError::Rejected("the image was built locally, not pulled".into()));
         }
         let (auth, auth_error) = self.credentials_for(request).await;
         let response = client.inspect_registry_image(&name.to_string(), auth).await;
         let response = response.map_err(|error| match (ImageError::from(error), auth_error) {
-            (ImageError::Permanent(text), Some(auth_error)) => {
-                ImageError::Permanent(format!("{text} ({auth_error})"))
+            (ImageError::Rejected(text), Some(auth_error)) => {
+                ImageError::Rejected(format!("{text} ({auth_error})"))
             }
             (rejection, _) => rejection,
         })?;
         response
             .descriptor
             .digest
-            .ok_or_else(|| ImageError::Permanent("the registry returned no digest".into()))
+            .ok_or_else(|| ImageError::Rejected("the registry returned no digest".into()))
     }
 
     /// Returns the credentials for an image's registry, and any error encountered while looking for them.

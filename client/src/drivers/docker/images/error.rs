@@ -1,4 +1,4 @@
-//! Classifies failed image pulls as transient or permanent.
+//! Classifies failed image pulls as rejections or outages.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use proto::model::ImageName;
 /// A failed image pull, with the message from Docker or the registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImageError {
-    /// A retry would fail the same way: the image does not exist or access is denied.
+    /// The image does not exist or access is denied.
     #[error("{0}")]
-    Permanent(String),
+    Rejected(String),
     /// A network or registry problem that may go away.
     #[error("{0}")]
     Transient(String),
@@ -39,8 +39,8 @@ const TRANSIENT_PATTERNS: [&str; 15] = [
     "failed to register layer",
 ];
 
-/// Message fragments from registries or Docker that mark an error as permanent.
-const PERMANENT_PATTERNS: [&str; 10] = [
+/// Message fragments from registries or Docker that mark an error as a rejection.
+const REJECTED_PATTERNS: [&str; 10] = [
     "not found",
     "manifest unknown",
     "name unknown",
@@ -53,21 +53,21 @@ const PERMANENT_PATTERNS: [&str; 10] = [
     "server gave HTTP response to HTTPS client",
 ];
 
-/// Message fragments of permanent errors that come from the node's configuration or disk.
+/// Message fragments of rejections that come from the node's configuration or disk.
 const NODE_PATTERNS: [&str; 5] = ["x509", "tls:", "HTTPS client", "permission denied", "in $PATH"];
 
 impl ImageError {
     /// Returns whether the job names an image that does not exist or that the registry denies.
     pub(in crate::drivers::docker) fn is_job_fault(&self) -> bool {
-        matches!(self, Self::Permanent(text) if !NODE_PATTERNS.iter().any(|pattern| text.contains(pattern)))
+        matches!(self, Self::Rejected(text) if !NODE_PATTERNS.iter().any(|pattern| text.contains(pattern)))
     }
 
     /// Classifies an error from Docker by its message and, if there is one, its HTTP status.
     pub(super) fn classify(status: Option<u16>, text: &str) -> Self {
         let has = |patterns: &[&str]| patterns.iter().any(|pattern| text.contains(pattern));
-        let is_permanent = !has(&TRANSIENT_PATTERNS)
-            && (matches!(status, Some(400..=407 | 409..=428 | 430..=499)) || has(&PERMANENT_PATTERNS));
-        if is_permanent { Self::Permanent(text.to_owned()) } else { Self::Transient(text.to_owned()) }
+        let is_rejected = !has(&TRANSIENT_PATTERNS)
+            && (matches!(status, Some(400..=407 | 409..=428 | 430..=499)) || has(&REJECTED_PATTERNS));
+        if is_rejected { Self::Rejected(text.to_owned()) } else { Self::Transient(text.to_owned()) }
     }
 
     /// Returns the error for a pull that made no progress for `after`.
@@ -84,7 +84,7 @@ impl ImageError {
             format!("cannot pull {}{tag}{digest}: {text}{auth_error}", name.familiar())
         };
         match self {
-            Self::Permanent(text) => Self::Permanent(add_context(text)),
+            Self::Rejected(text) => Self::Rejected(add_context(text)),
             Self::Transient(text) => Self::Transient(add_context(text)),
             Self::Unavailable(text) => Self::Unavailable(text),
         }
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registry_rejections_are_permanent_and_network_errors_transient() {
+    fn registry_rejections_differ_from_network_errors() {
         for (status, text) in [
             (404, "manifest for nginx:0 not found: manifest unknown: manifest unknown"),
             (
@@ -126,7 +126,7 @@ mod tests {
             (500, "no matching manifest for linux/arm64/v8 in the manifest list entries"),
             (500, "Get \"https://r.local/v2/\": x509: certificate signed by unknown authority"),
         ] {
-            assert!(matches!(ImageError::classify(Some(status), text), ImageError::Permanent(_)), "{text}");
+            assert!(matches!(ImageError::classify(Some(status), text), ImageError::Rejected(_)), "{text}");
         }
         for (status, text) in [
             (500, "Get \"http://127.0.0.1:1/v2/\": dial tcp 127.0.0.1:1: connect: connection refused"),
@@ -156,8 +156,8 @@ mod tests {
     #[test]
     fn error_includes_image_and_credentials_problem() {
         let name = ImageName::parse("nginx:1").expect("valid image name");
-        let rejection = ImageError::Permanent("denied".into())
-            .with_context(&name, Some("docker-credential-x: not there"));
+        let rejection =
+            ImageError::Rejected("denied".into()).with_context(&name, Some("docker-credential-x: not there"));
         assert_eq!(rejection.to_string(), "cannot pull nginx:1: denied (docker-credential-x: not there)");
     }
 }

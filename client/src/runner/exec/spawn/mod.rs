@@ -148,6 +148,12 @@ impl Running {
         self.pid
     }
 
+    /// Kills the processes that remain in the command's process group.
+    pub fn kill_group(&self) {
+        // The PID still identifies the group, because the command is reaped only after `release` or a drop.
+        let _ = nix::sys::signal::killpg(Pid::from_raw(self.pid as i32), nix::sys::signal::Signal::SIGKILL);
+    }
+
     /// Releases an exited command without killing its session, so its background processes keep running with
     /// the task.
     pub fn release(mut self) {
@@ -273,7 +279,7 @@ fn candidates(context: &ExecContext, program: &str) -> Vec<PathBuf> {
 }
 
 fn pipes(command: &mut Command, has_stdin: bool) -> io::Result<StdioFds> {
-    let pipe = || rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC);
+    let pipe = executor::stdio_pipe;
     let (stdout, stdout_in) = pipe()?;
     let (stderr, stderr_in) = pipe()?;
     command.stdout(stdout_in).stderr(stderr_in);

@@ -1,5 +1,6 @@
 //! Tests of sessions against a scripted in-process server.
 
+mod failover;
 mod scripted;
 mod task_ops;
 
@@ -145,6 +146,7 @@ async fn heartbeat_interval_follows_latest_ack() {
     let (mut peer, _) = fixture.server.registered(1, 10).await;
     let ack = |heartbeat_ms| {
         Down::HeartbeatAck(v1::HeartbeatAck {
+            servers: Vec::new(),
             boottime_ms: 1,
             heartbeat_ms,
             node_timeout_ms: 3 * heartbeat_ms,
@@ -161,7 +163,7 @@ async fn heartbeat_interval_follows_latest_ack() {
 }
 
 #[tokio::test]
-async fn new_orphan_is_reported_immediately() {
+async fn new_orphan_is_reported_until_it_has_stopped() {
     let mut server = Server::new().await;
     let (dir, mock) = (tempfile::tempdir().expect("create temp dir"), Mock::default());
     let fast_sweep = Config { sweep_interval: Duration::from_millis(50), ..config(&dir, &[&server]) };
@@ -172,11 +174,14 @@ async fn new_orphan_is_reported_immediately() {
     let id = AttemptId { alloc: 9, task: "web".into(), attempt: 1 };
     let orphan = StartSpec { args: vec!["run forever".into()], ..StartSpec::new(id, "web", dir.path()) };
     mock.start(orphan).await.expect("driver responds").expect("attempt starts");
+    let ids = |register: v1::Register| -> BTreeSet<u64> {
+        register.allocs.iter().flat_map(|allocs| &allocs.status).map(|status| status.id).collect()
+    };
+    let (_first, register) = server.registered(1, 11).await;
+    assert_eq!(ids(register), [1, 9].into());
     let (mut peer, register) = server.registered(1, 11).await;
-    let allocs: BTreeSet<u64> =
-        register.allocs.iter().flat_map(|allocs| &allocs.status).map(|status| status.id).collect();
-    assert_eq!(allocs, [1, 9].into());
-    // The orphan is reported only once, so this session continues.
+    assert_eq!(ids(register), [1].into());
+    // The orphan is gone, so this session continues.
     let mut beats = 0;
     while beats < 5 {
         beats += usize::from(matches!(peer.next("a heartbeat").await, Up::Heartbeat(_)));

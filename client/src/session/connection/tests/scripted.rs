@@ -65,6 +65,8 @@ impl Service for Scripted {
 
 pub(super) struct Server {
     pub(super) address: SocketAddr,
+    /// The leader epoch in the greeting.
+    pub(super) leader_epoch: u64,
     sessions: mpsc::Receiver<Peer>,
     pub(super) logs: mpsc::Receiver<Streaming<LogsUp>>,
     pub(super) execs: mpsc::Receiver<ExecPeer>,
@@ -83,12 +85,18 @@ impl Server {
                 .add_service(service)
                 .serve_with_incoming(TcpListenerStream::new(listener)),
         );
-        Self { address, sessions: accepted, logs: log_streams, execs: exec_streams }
+        Self { address, leader_epoch: 1, sessions: accepted, logs: log_streams, execs: exec_streams }
+    }
+
+    /// Accepts a stream and sends the greeting.
+    pub(super) async fn greet(&mut self) -> Peer {
+        let peer = with_timeout(self.sessions.recv(), "a session").await.expect("server is running");
+        peer.send(Down::Hello(v1::Hello { revision: 11, leader_epoch: self.leader_epoch })).await;
+        peer
     }
 
     pub(super) async fn session(&mut self) -> (Peer, v1::Register) {
-        let mut peer = with_timeout(self.sessions.recv(), "a session").await.expect("server is running");
-        peer.send(Down::Hello(v1::Hello { revision: 11 })).await;
+        let mut peer = self.greet().await;
         match peer.next("a registration").await {
             Up::Register(register) => (peer, register),
             other => panic!("the first message is {other:?}"),
@@ -127,6 +135,8 @@ impl Peer {
         revision: u64,
     ) {
         self.send(Down::Registered(v1::Registered {
+            replaced_nodes: Vec::new(),
+            earlier_executors: Vec::new(),
             position: position(cluster, leader_epoch, revision),
             previous_cluster_epoch,
             heartbeat_ms: 50,

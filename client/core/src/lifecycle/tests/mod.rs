@@ -8,6 +8,8 @@ use proto::time::Timestamp;
 use super::*;
 use crate::task_machine::{self, AttemptExit, Effect, TaskPolicy};
 
+mod reboot;
+
 const MAIN: Lifecycle = Lifecycle::Main;
 const PRESTART: Lifecycle = Lifecycle::Prestart { sidecar: false };
 const PRESTART_SIDECAR: Lifecycle = Lifecycle::Prestart { sidecar: true };
@@ -99,6 +101,21 @@ impl Simulation {
     fn kill(&mut self) {
         (self.states, self.flags) = self.saved.clone();
         self.start();
+    }
+
+    /// Simulates a reboot as the agent's record does. Only attempts that had exited are still known.
+    fn reboot(&mut self) {
+        self.now_ms += 60_000;
+        self.attempts.retain(|_, attempt| matches!(attempt, FakeAttempt::Ended(_)));
+        self.saved.1 = self.saved.1.after_reboot(self.now().boot);
+        for state in self.saved.0.values_mut() {
+            state.pid = 0;
+            if state.phase == Phase::Starting {
+                state.phase = Phase::Running;
+            }
+        }
+        self.starts.clear();
+        self.kill();
     }
 
     fn save(&mut self) {
@@ -328,6 +345,19 @@ fn a_stop_ends_main_tasks_first_then_sidecars_then_runs_poststop() {
     assert_eq!(sim.phase("clean"), Phase::Waiting);
     sim.advance(10);
     assert_eq!(sim.phase("clean"), Phase::Running);
+}
+
+#[test]
+fn poststop_is_restarted_only_under_its_own_policy() {
+    for (own, outcome) in [(None, Some(Outcome::Failed)), (Some(Restart::SERVICE), None)] {
+        let mut sim = Simulation::new(JobType::Service, &[("clean", POSTSTOP), ("web", MAIN)]);
+        sim.group.tasks.get_mut("clean").expect("the task exists").restart = own;
+        sim.start();
+        sim.stop();
+        sim.advance(10);
+        sim.exit("clean", 1);
+        assert_eq!(sim.outcome("clean"), outcome);
+    }
 }
 
 #[test]

@@ -1,0 +1,56 @@
+//! Finds and removes the containers of an executor whose data directory had another path.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bollard::Docker;
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as Phase};
+use bollard::query_parameters::{RemoveContainerOptions, StopContainerOptions};
+use executor::leftovers::TaskFacts;
+use proto::ids::AllocId;
+
+use super::daemon::DOCKER_TIMEOUT;
+use super::{Shared, dangling, label};
+
+impl Shared {
+    pub(super) async fn containers_of(&self, executor: String) -> Vec<(TaskFacts, String)> {
+        let Ok(client) = self.daemon.client().await else { return Vec::new() };
+        let describe = |container: ContainerSummary| {
+            let labels = container.labels.filter(|_| container.state == Some(Phase::RUNNING))?;
+            let id = label::attempt(&labels)?;
+            let job = labels.get(label::NAME).and_then(|name| name.split('.').next()).map(str::to_owned);
+            let facts = TaskFacts { alloc: Some(AllocId(id.alloc)), job, task: Some(id.task), stop: None };
+            Some((facts, container.names?.first()?.trim_start_matches('/').to_owned()))
+        };
+        list(&client, &executor).await.into_iter().filter_map(describe).collect()
+    }
+
+    pub(super) async fn remove_containers_of(&self, executor: String) {
+        let Ok(client) = self.daemon.client().await else { return };
+        let is_task = |it: &ContainerSummary| it.labels.as_ref().and_then(label::attempt).is_some();
+        // A sandbox holds the network of its tasks, so it is removed after them.
+        let (tasks, sandboxes): (Vec<_>, Vec<_>) =
+            list(&client, &executor).await.into_iter().partition(is_task);
+        for containers in [tasks, sandboxes] {
+            futures::future::join_all(containers.iter().map(|container| remove(&client, container))).await;
+        }
+        self.sweep(false).await;
+    }
+}
+
+async fn list(client: &Docker, executor: &str) -> Vec<ContainerSummary> {
+    let filter = HashMap::from([("label".to_owned(), vec![format!("{}={executor}", label::EXECUTOR)])]);
+    dangling::list(client, filter).await.unwrap_or_default()
+}
+
+async fn remove(client: &Docker, container: &ContainerSummary) -> Option<()> {
+    let id = container.id.as_ref()?;
+    let seconds: u16 = container.labels.as_ref()?.get(label::STOP_TIMEOUT)?.parse().unwrap_or(u16::MAX);
+    let patient = client.clone().with_timeout(Duration::from_secs(seconds.into()) + DOCKER_TIMEOUT);
+    let options = StopContainerOptions { t: Some(seconds.into()), signal: None };
+    patient.stop_container(id, Some(options)).await.ok()?;
+    client
+        .remove_container(id, Some(RemoveContainerOptions { v: true, force: false, link: false }))
+        .await
+        .ok()
+}

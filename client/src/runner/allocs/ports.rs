@@ -1,0 +1,225 @@
+//! Chooses an allocation's dynamic ports, and checks all of its ports before a task starts.
+//!
+//! Without the check, a health check could reach another program on the port and pass.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client_core::ports::{self, NoFreePortError};
+use client_core::task_machine::{Effect, Phase, TaskEvent};
+use proto::ids::{AllocId, random_u64};
+use proto::model::{ExitReason, Port};
+
+use super::alloc::Alloc;
+use crate::node::sockets::{self, Holder};
+
+/// How long to wait for Docker to list its containers. The allocation handles no messages meanwhile.
+const DOCKER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The host ports of the agent's allocations that have not ended, whether or not a task has bound them yet.
+#[derive(Debug, Default)]
+pub struct ReservedPorts(Mutex<BTreeMap<AllocId, Vec<u16>>>);
+
+impl ReservedPorts {
+    /// Chooses the ports that `kept` lacks, and replaces the allocation's reservation with the result.
+    fn assign(
+        &self,
+        id: AllocId,
+        requested: &BTreeMap<String, Port>,
+        kept: BTreeMap<String, u16>,
+    ) -> Result<BTreeMap<String, u16>, NoFreePortError> {
+        let mut reserved = self.lock();
+        let is_free =
+            |port| !reserved.values().any(|ports| ports.contains(&port)) && sockets::is_unused(port);
+        // A random start keeps two agents on one host apart, and makes the reuse of a freed port unlikely.
+        let chosen = ports::choose(requested, kept, random_u64(), is_free)?;
+        reserved.insert(id, chosen.values().copied().collect());
+        Ok(chosen)
+    }
+
+    fn is_reserved_by_other(&self, id: AllocId, port: u16) -> bool {
+        self.lock().iter().any(|(other, ports)| *other != id && ports.contains(&port))
+    }
+
+    pub(super) fn release(&self, id: AllocId) {
+        self.lock().remove(&id);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocId, Vec<u16>>> {
+        // Every update under the lock is atomic, so poisoning can be ignored.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A port of the allocation that is not free.
+struct Conflict {
+    name: String,
+    number: u16,
+    is_static: bool,
+    holder: Option<Holder>,
+}
+
+impl Conflict {
+    fn reason(&self) -> ExitReason {
+        let (name, number) = (&self.name, self.number);
+        start_failure(match &self.holder {
+            Some(Holder { pid, program }) => format!(
+                "port {number} (`{name}`) is in use by {program} (pid {pid}); stop that program, or use another port"
+            ),
+            None => format!(
+                "port {number} (`{name}`) is in use by another program; find it with `sudo ss -tulnp 'sport = :{number}'` on the node"
+            ),
+        })
+    }
+}
+
+/// A port is a property of the node, so the failure is not the job's fault.
+fn start_failure(message: String) -> ExitReason {
+    ExitReason::StartFailed { step: "port".into(), errno: libc::EADDRINUSE, message, job_fault: false }
+}
+
+impl Alloc {
+    /// Reserves the ports of a restored allocation, or chooses those of a new one. The save that precedes the
+    /// first start also saves the choice.
+    pub(super) fn reserve_ports(&mut self) {
+        if !self.spec.group.ports.is_empty() && !self.record.state.is_terminal() {
+            // The first start tries again and reports the error.
+            let _ = self.assign_ports(self.spec.ports.clone());
+        }
+    }
+
+    /// Returns whether a port has changed.
+    fn assign_ports(&mut self, kept: BTreeMap<String, u16>) -> Result<bool, NoFreePortError> {
+        let ports = self.shared.ports.assign(self.record.id, &self.spec.group.ports, kept)?;
+        let is_changed = ports != self.spec.ports;
+        if is_changed {
+            self.record.spec.ports = ports;
+            self.spec = Arc::new(self.record.spec.clone());
+        }
+        Ok(is_changed)
+    }
+
+    /// Checks the ports for each start that is waiting for that, and then continues or fails the start.
+    pub(super) async fn start_after_port_check(&mut self) {
+        while let Some((task, attempt)) = self.awaiting_ports.pop_first() {
+            match self.check_ports(&task).await {
+                // A restarted agent must find the ports that the task has received.
+                Ok(()) if self.retry_save_at.is_some() => {
+                    self.unsaved.push((task, Effect::Start(attempt), self.shared.clock.boot()));
+                }
+                Ok(()) => self.try_start(task, attempt, true),
+                Err(reason) => {
+                    let failed = TaskEvent::StartFailed { attempt, reason };
+                    self.operations.push(Box::pin(async move { Some((task, failed)) }));
+                }
+            }
+        }
+    }
+
+    /// Replaces the dynamic ports that are no longer free. Fails if a static port is not free.
+    async fn check_ports(&mut self, task: &str) -> Result<(), ExitReason> {
+        if !self.starting.is_empty() {
+            // That start has checked the ports, and its task may already be listening.
+            return Ok(());
+        }
+        let running =
+            self.record.tasks.values().filter(|it| matches!(it.phase, Phase::Running | Phase::Stopping));
+        let siblings: Vec<u32> = running.map(|task| task.pid).collect();
+        if !siblings.is_empty() {
+            return self.check_ports_beside(task, siblings).await;
+        }
+        let mut conflicts = self.find_conflicts(task).await;
+        if let Some(first) = conflicts.first()
+            && self.spec.group.tasks.values().any(|task| task.container().is_some())
+        {
+            let numbers = conflicts.iter().map(|conflict| conflict.number).collect();
+            let is_leftover = self.shared.tasks.driver.may_hold_ports(self.record.id, numbers);
+            match tokio::time::timeout(DOCKER_TIMEOUT, is_leftover).await {
+                // The start reuses or removes the container, and Docker refuses a port that is still in use.
+                Ok(Ok(true)) => return Ok(()),
+                // A container may have been removed since the first check.
+                Ok(Ok(false)) => conflicts = self.find_conflicts(task).await,
+                // A container that the start reuses would keep the old number, so no port may change.
+                Ok(Err(_)) | Err(_) => return Err(first.reason()),
+            }
+        }
+        if let Some(conflict) = conflicts.iter().find(|conflict| conflict.is_static) {
+            return Err(conflict.reason());
+        }
+        let mut kept = self.spec.ports.clone();
+        for Conflict { name, number, .. } in &conflicts {
+            tracing::info!(alloc = %self.record.id, name, number, "dynamic port is in use; choosing another one");
+            kept.remove(name);
+        }
+        if self.assign_ports(kept).map_err(|error| start_failure(error.to_string()))? {
+            self.save().await;
+            self.report();
+        }
+        Ok(())
+    }
+
+    /// Checks the ports of a task whose siblings, with these PIDs, are running. They have received the ports, so
+    /// none can be replaced. They may also be listening, so only a process outside their cgroups is a conflict.
+    async fn check_ports_beside(&mut self, task: &str, siblings: Vec<u32>) -> Result<(), ExitReason> {
+        let (spec, node, task) = (self.spec.clone(), self.node_address(), task.to_owned());
+        let find = move || {
+            let mut served =
+                spec.group.ports.iter().filter(|(name, _)| ports::is_served_by(&spec.group, &task, name));
+            served.find_map(|(name, port)| {
+                let (number, is_static) = (*spec.ports.get(name)?, port.number.is_some());
+                let holder = sockets::listener(node, number, port.protocol)?.holder()?;
+                let is_foreign = siblings.iter().all(|pid| holder.is_apart_from(*pid));
+                is_foreign.then(|| Conflict { name: name.clone(), number, is_static, holder: Some(holder) })
+            })
+        };
+        let found = self.shared.tasks.run_blocking(find).await.ok().flatten();
+        found.map_or(Ok(()), |conflict| Err(conflict.reason()))
+    }
+
+    /// Returns the address that health checks connect to, unless it is a host name.
+    fn node_address(&self) -> Option<IpAddr> {
+        self.shared.tasks.settings.borrow().node.address.trim_matches(['[', ']']).parse().ok()
+    }
+
+    async fn find_conflicts(&mut self, task: &str) -> Vec<Conflict> {
+        let (shared, spec, id, task) =
+            (self.shared.clone(), self.spec.clone(), self.record.id, task.to_owned());
+        let node = self.node_address();
+        let find = move || {
+            let conflict = |(name, port): (&String, &Port)| {
+                let (number, is_static) = (*spec.ports.get(name)?, port.number.is_some());
+                let holder = if is_static {
+                    sockets::listener(port.address.or(node), number, port.protocol)?.holder()
+                } else if shared.ports.is_reserved_by_other(id, number) || !sockets::can_rebind(number) {
+                    None
+                } else {
+                    return None;
+                };
+                Some(Conflict { name: name.clone(), number, is_static, holder })
+            };
+            let checked =
+                spec.group.ports.iter().filter(|(_, port)| ports::must_be_free(&spec.group, &task, port));
+            checked.filter_map(conflict).collect::<Vec<_>>()
+        };
+        self.shared.tasks.run_blocking(find).await.unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_that_are_reserved_but_not_bound_are_skipped() {
+        let reserved = ReservedPorts::default();
+        let requested = BTreeMap::from([("http".to_owned(), Port::DYNAMIC)]);
+        reserved.lock().insert(AllocId(1), ports::DYNAMIC.collect());
+        assert_eq!(reserved.assign(AllocId(2), &requested, BTreeMap::new()), Err(NoFreePortError));
+        reserved.release(AllocId(1));
+        let port = reserved.assign(AllocId(2), &requested, BTreeMap::new()).expect("a port is free")["http"];
+        assert!(reserved.is_reserved_by_other(AllocId(3), port));
+        assert!(!reserved.is_reserved_by_other(AllocId(2), port));
+    }
+}
