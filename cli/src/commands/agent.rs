@@ -51,7 +51,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         return Ok(Exit::SUCCESS);
     }
     let registries = config.registries.value.resolve(|name| std::env::var(name).ok())?;
-    let networks = config::networks::resolve(&config.networks.value)?;
+    // Reject a selector that matches nothing before the executor starts.
+    config::networks::resolve(&config.networks.value)?;
     if args.standalone {
         return run_standalone(&config, registries, global);
     }
@@ -84,8 +85,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             servers,
             token: token.map(|token| token.secret),
             key,
-            advertise: config.advertise.value.clone().or_else(|| networks.get("private").cloned()),
-            networks,
+            advertise: config.advertise.value.clone(),
+            networks: config.networks.value.clone(),
             docker: config.docker.value.clone(),
             registries,
             registrator: config.registrator.value.clone(),

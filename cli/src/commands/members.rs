@@ -1,6 +1,7 @@
 //! `minijob server members`: lists the servers and reports on the quorum.
 
 use proto::view::ServerView;
+use server_core::membership::recovery::RECOVERY_ADVICE;
 
 use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
@@ -73,7 +74,7 @@ pub(super) fn quorum_warning(servers: &[ServerView]) -> Option<(Tone, String)> {
     let missing = missing.join(", ");
     if reachable < majority {
         let text = format!(
-            "no quorum: {reachable} of {total} servers are reachable and {majority} are needed. Running tasks are not affected, but no changes are possible. Bring {missing} back online."
+            "no quorum: {reachable} of {total} servers are reachable and {majority} are needed. Tasks keep running unless they are fenced, but no changes are possible. Bring {missing} back online; {RECOVERY_ADVICE}."
         );
         return Some((Tone::Bad, text));
     }
@@ -105,6 +106,7 @@ mod tests {
             version: None,
             free_disk: None,
             certificate_expires_at: None,
+            clock_offset_ms: None,
         };
         reachability.iter().enumerate().map(server).collect()
     }

@@ -184,6 +184,12 @@ pub enum Command {
 pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
     // Only commands that send requests read the contexts. The others must work even if that file is invalid.
     let in_context = || contexts::apply(global);
+    if matches!(
+        command,
+        Command::Server(_) | Command::Agent(_) | Command::Dev(_) | Command::Supervise(_) | Command::Up(_)
+    ) {
+        crate::daemon::inherited::reset();
+    }
     match command {
         Command::Dev(args) => dev::main(&args, global),
         Command::Run(args) => run::main(&args, &in_context()?),

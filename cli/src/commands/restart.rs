@@ -69,6 +69,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 // Use the ID, because on a retry the slot may hold a different allocation.
                 let result = restart_alloc(&servers, alloc.view.id).await?;
                 let summary = match result.changed {
+                    true if alloc.view.lost => format!("{}: starting a new allocation", alloc.view.name),
                     true => format!("{}: restarting on {}", alloc.view.name, alloc.view.node_name),
                     false => format!("{}: nothing changed, it is already starting", alloc.view.name),
                 };

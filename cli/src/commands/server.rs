@@ -107,7 +107,6 @@ fn reload_keys(config: &Config, to: &watch::Sender<Vec<ClusterKey>>) {
 
 fn options(config: &Config, listener: TcpListener, keys: Vec<ClusterKey>) -> daemon::server::Options {
     let mut keys = keys.into_iter();
-    let expect = config.bootstrap_expect.value;
     let election = config.raft_election_timeout.value;
     daemon::server::Options {
         name: config.name.value.clone(),
@@ -125,8 +124,8 @@ fn options(config: &Config, listener: TcpListener, keys: Vec<ClusterKey>) -> dae
         },
         key: keys.next(),
         old_key: keys.next(),
-        join: config.join.value.iter().map(Address::host_and_port).collect(),
-        bootstrap_expect: if expect > 1 { expect } else { 0 },
+        join: config.peers().iter().map(Address::host_and_port).collect(),
+        bootstrap_expect: config.bootstrap_expect.value,
         snapshots: config.snapshot_schedule(),
     }
 }

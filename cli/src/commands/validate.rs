@@ -1,10 +1,12 @@
 //! `minijob validate`: validates job files without a server.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use import::{Format, Note};
 use jobspec::yaml::Diagnostic;
 use proto::model::Job;
+use proto::units::show_duration;
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
@@ -81,10 +83,25 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         }
     }
     files::print_notes(&checked, Stderr::new(global));
+    let jobs = checked.iter().filter_map(|file| file.result.as_ref().ok()).flatten();
+    jobs.flat_map(fence_warnings).for_each(|warning| Stderr::new(global).notice(&warning));
     match files::combined_error(&checked) {
         Some(error) => Err(error.into()),
         None => Ok(Exit::SUCCESS),
     }
+}
+
+/// Returns a warning for each group whose fence can expire during a leader election.
+fn fence_warnings(job: &Job) -> impl Iterator<Item = String> {
+    // `docs/design/fencing.md` derives this value.
+    const SAFE_STOP_AFTER: Duration = Duration::from_secs(8);
+    job.groups.iter().filter_map(|(name, group)| {
+        let after = show_duration(group.stop_after.filter(|after| *after < SAFE_STOP_AFTER)?);
+        Some(format!(
+            "warning: group `{name}` has `stop_after: {after}`, so the failure of one server can restart it; use at least {}",
+            show_duration(SAFE_STOP_AFTER)
+        ))
+    })
 }
 
 fn summary_line(name: &str, format: Format, jobs: &[Job]) -> String {

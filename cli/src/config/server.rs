@@ -80,8 +80,8 @@ pub struct Flags {
     /// Servers of the cluster to join, tried in order; may include this server [default: none]
     #[arg(long, env = "MINIJOB_JOIN", value_name = "ADDR,..", hide_env_values = true)]
     pub join: Option<String>,
-    /// Number of servers that form a new cluster, the same on each; with 1, join an existing cluster or run
-    /// alone [default: 1]
+    /// Number of servers that form a new cluster, the same on each [default: join an existing cluster, or run
+    /// alone without --join]
     #[arg(long, env = "MINIJOB_BOOTSTRAP_EXPECT", value_name = "N", value_parser = clap::value_parser!(u32).range(1..=9), hide_env_values = true)]
     pub bootstrap_expect: Option<u32>,
     /// Directory to which this server writes periodic snapshots while it is the leader [default: disabled]
@@ -121,7 +121,7 @@ pub struct Config {
     pub raft_election_timeout: Setting<DurationRange>,
     /// The servers to join, which may include this server.
     pub join: Setting<Vec<Address>>,
-    /// Number of servers that form a new cluster. With 1, the server joins an existing cluster or runs alone.
+    /// Number of servers that form a new cluster. With 0, the server joins an existing cluster or runs alone.
     pub bootstrap_expect: Setting<u32>,
     /// The cluster key file. Without it, the server must run alone and listen on loopback.
     pub key_file: Setting<Option<PathBuf>>,
@@ -197,7 +197,7 @@ pub fn load(flags: &Flags) -> Result<Config, Error> {
             "bootstrap_expect",
             flags.bootstrap_expect,
             file.bootstrap_expect,
-            1,
+            0,
         ),
         key_file: origins.resolve("key_file", flags.key_file.clone().map(Some), file.key_file, None),
         snapshots_to: origins.resolve(
@@ -223,6 +223,15 @@ pub fn load(flags: &Flags) -> Result<Config, Error> {
     };
     config.check()?;
     Ok(config)
+}
+
+/// Returns the data directory of a server that is started without `--data-dir`.
+///
+/// # Errors
+/// [`Kind::Invalid`] if the configuration file is invalid.
+pub fn data_dir(config: Option<&std::path::Path>) -> Result<PathBuf, Error> {
+    let file = super::file::read(config, &super::file::default_path("server.yml"), decode)?;
+    Ok(file.data_dir.map_or_else(|| host::default_data_dir("server"), |dir| dir.value))
 }
 
 /// Default snapshot interval. An hour's worth of changes can be redone by hand.
@@ -293,6 +302,15 @@ impl Config {
         Some(ScheduledBackups { to, schedule, counts: Default::default() })
     }
 
+    /// Returns the join list. It is empty for a cluster of one without a key that lists only itself.
+    #[must_use]
+    pub fn peers(&self) -> &[Address] {
+        let port = format!(":{}", self.listen.value.port());
+        let is_own = |address: &Address| address.is_loopback() && address.host_and_port().ends_with(&port);
+        let is_alone = self.key_file.value.is_none() && self.bootstrap_expect.value == 1;
+        if is_alone && self.join.value.iter().all(is_own) { &[] } else { &self.join.value }
+    }
+
     /// Validates the network settings before a start. In particular, a server that is reachable from other
     /// hosts must have a cluster key.
     ///
@@ -303,7 +321,7 @@ impl Config {
     ///   a wildcard address.
     pub fn check_network(&self) -> Result<(), Error> {
         let (listen, is_multi_server) =
-            (self.listen.value, !self.join.value.is_empty() || self.bootstrap_expect.value > 1);
+            (self.listen.value, !self.peers().is_empty() || self.bootstrap_expect.value > 1);
         if self.key_file.value.is_none() && (is_multi_server || !listen.ip().is_loopback()) {
             let message = if is_multi_server {
                 "a cluster of several servers requires a cluster key, but --key-file is not set".to_owned()
@@ -381,7 +399,9 @@ impl Config {
                 let servers: Vec<String> = join.iter().map(Address::host_and_port).collect();
                 (!servers.is_empty()).then(|| entry::list(servers.iter().map(String::as_str)))
             }),
-            Entry::new("bootstrap_expect", &self.bootstrap_expect, |expect| Some(expect.to_string())),
+            Entry::new("bootstrap_expect", &self.bootstrap_expect, |expect| {
+                (*expect > 0).then(|| expect.to_string())
+            }),
             Entry::new("key_file", &self.key_file, |path| path.as_deref().map(entry::path)),
             Entry::new("snapshots.to", &self.snapshots_to, |path| path.as_deref().map(entry::path)),
             Entry::new("snapshots.every", &self.snapshots_every, |every| Some(show_duration(*every))),

@@ -1,7 +1,7 @@
 //! Starts the agent with its drivers, applies configuration changes, and shuts it down.
 
 use std::collections::BTreeMap;
-use std::net::{TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use client::drivers::router::DriverRouter;
 use client::probes;
 use client::runner::tasks::user::DefaultUser;
 use client::runner::tasks::volumes::VolumePolicy;
+use client::session::address::{self, AddressSource};
 use executor::Connector;
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Running;
 use crate::config::agent::ReloadableSettings;
+use crate::config::networks::{self, Networks};
 use crate::config::{RegistratorConfig, ResourceAmounts};
 use crate::install;
 
@@ -32,12 +34,15 @@ use crate::install;
 /// an executor, and until then no task can be started, stopped or observed.
 const EXECUTOR_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the Docker daemon or a service registry may be down before the agent reports it to the servers.
+/// How long the Docker daemon may be down before the node loses the attribute `driver.docker`.
 /// This covers a restart during an upgrade.
 const OUTAGE_GRACE: Duration = Duration::from_secs(15);
 
 /// How long a starting agent waits for the first status of the Docker daemon.
 const DOCKER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often the `networks` selectors are resolved again.
+const NETWORK_POLL: Duration = Duration::from_secs(5);
 
 /// The parameters for starting an agent.
 pub struct Options {
@@ -53,10 +58,11 @@ pub struct Options {
     pub token: Option<String>,
     /// The cluster key, used for enrollment.
     pub key: Option<ClusterKey>,
-    /// The address of this node's tasks. `None` means the local address that connects to the servers.
+    /// The address of this node's tasks. `None` means the `private` network, or else the local address that
+    /// connects to the servers.
     pub advertise: Option<String>,
-    /// The node's addresses by network name. Each service selects one of them.
-    pub networks: BTreeMap<String, String>,
+    /// The selectors of the node's addresses. Each service selects one of them.
+    pub networks: Networks,
     /// The settings that can change at run time.
     pub settings: ReloadableSettings,
     pub docker: docker::Config,
@@ -109,7 +115,7 @@ impl Agent {
 /// [`Kind::Refused`] if the agent or its HTTP listener cannot start; [`Kind::Unavailable`] if the executor is
 /// lost during startup.
 pub async fn start(options: Options) -> Result<Agent, Error> {
-    let mut config = build_config(&options);
+    let mut config = build_config(&options)?;
     let Options { dev_mode, data_dir, executor, .. } = options;
     let Drivers { driver, containers, executor_status: status, mut docker_status } =
         drivers(&executor, &options.docker, &data_dir);
@@ -126,7 +132,6 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
     }
     let mut drain = options.settings.drain_on_shutdown;
     let (settings, mut changed) = watch::channel(options.settings);
-    let mut registry_status = agent.registry_status();
     let running = Running::spawn("agent", stop, async move {
         let apply_changes = async {
             loop {
@@ -142,8 +147,11 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
                     status = status_change(&mut docker_status, config.docker_attribute.clone(), is_docker_up) => {
                         config.docker_attribute = Some(status);
                     }
-                    status = registry_status_change(registry_status.as_mut(), config.registry_status.clone()) => {
-                        config.registry_status = status;
+                    networks = networks_change(&options.networks, config.networks.clone()) => {
+                        if let Some(address) = options.advertise.as_ref().or(networks.get("private")) {
+                            config.address.clone_from(address);
+                        }
+                        config.networks = networks;
                     }
                 }
                 agent.reload(&config);
@@ -175,14 +183,21 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
 }
 
 /// Builds the agent's configuration, except for the Docker status.
-fn build_config(options: &Options) -> Config {
+fn build_config(options: &Options) -> Result<Config, Error> {
     let mut config = Config::new(options.data_dir.clone());
     config.name = Some(options.name.clone());
-    config.address = options.advertise.clone().unwrap_or_else(|| local_address_for(&options.servers));
+    config.networks = networks::resolve(&options.networks)?;
+    (config.address, config.address_source) =
+        match options.advertise.as_ref().or(config.networks.get("private")) {
+            Some(address) => (address.clone(), AddressSource::Configured),
+            None => match address::toward(&options.servers) {
+                Some(address) => (address.to_string(), AddressSource::Route),
+                None => ("127.0.0.1".to_owned(), AddressSource::Provisional),
+            },
+        };
     config.servers = options.servers.clone();
     (config.token, config.key) = (options.token.clone(), options.key.clone());
     config.registries = options.registries.clone();
-    config.networks = options.networks.clone();
     let registrator = options
         .registrator
         .containers
@@ -194,7 +209,7 @@ fn build_config(options: &Options) -> Config {
         config.default_user = DefaultUser::SameAsAgent;
         config.allow_root = true;
     }
-    config
+    Ok(config)
 }
 
 /// Serves `/health` and `/metrics` until the agent stops.
@@ -223,6 +238,8 @@ pub struct Drivers {
 #[must_use]
 pub fn drivers(executor: &Connector, docker_config: &docker::Config, data_dir: &Path) -> Drivers {
     let processes = ProcessDriver::new(executor);
+    // Every spelling of the path must find the same containers.
+    let data_dir = &data_dir.canonicalize().unwrap_or_else(|_| data_dir.to_owned());
     let containers = Arc::new(docker::DockerDriver::new(&processes, docker_config, data_dir));
     let (executor, docker_status) = (processes.status(), containers.status());
     Drivers {
@@ -241,19 +258,6 @@ async fn initial_docker_status(status: &mut watch::Receiver<docker::Status>) -> 
 
 const fn is_docker_up(status: &docker::Status) -> bool {
     matches!(status, docker::Status::Up { .. })
-}
-
-/// Waits until the registry status differs from the reported one. Never returns if no registry is configured.
-async fn registry_status_change(
-    registry: Option<&mut watch::Receiver<discovery::Status>>,
-    reported: discovery::Status,
-) -> discovery::Status {
-    match registry {
-        Some(registry) => {
-            status_change(registry, Some(reported), |status| *status == discovery::Status::Up).await
-        }
-        None => std::future::pending().await,
-    }
 }
 
 /// Waits until the status differs from the one reported to the servers. An outage counts only after a grace
@@ -341,18 +345,22 @@ pub fn executor_lost_error(data_dir: &Path, reason: &str) -> Error {
     Error::new(Kind::Unavailable, message)
 }
 
-/// Returns the local address that is used to reach the servers, or loopback if there is no route.
-///
-/// Connecting a UDP socket sends no packets; it only makes the kernel choose a route.
-fn local_address_for(servers: &[String]) -> String {
-    let towards = |server: &String| {
-        let remote = server.to_socket_addrs().ok()?.next()?;
-        let local = if remote.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(local).ok()?;
-        socket.connect(remote).ok()?;
-        Some(socket.local_addr().ok()?.ip().to_string())
-    };
-    servers.iter().find_map(towards).unwrap_or_else(|| "127.0.0.1".to_owned())
+/// Waits until the selectors resolve to other addresses than `current`. While a selector matches no address, as
+/// during a DHCP renewal, the current addresses stay.
+async fn networks_change(
+    selectors: &Networks,
+    current: BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    if selectors.is_empty() {
+        return std::future::pending().await;
+    }
+    loop {
+        tokio::time::sleep(NETWORK_POLL).await;
+        if let Some(new) = networks::resolve(selectors).ok().filter(|new| *new != current) {
+            tracing::warn!(old = ?current, ?new, "the node's addresses have changed");
+            return new;
+        }
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,9 @@
 
 pub mod agent;
 pub mod executor_process;
+pub mod inherited;
 mod journal;
+mod log_output;
 pub mod logging;
 pub mod sd_notify;
 pub mod server;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
-use server::server::Config;
+use server::server::{Config, Handle};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -78,25 +78,55 @@ pub async fn start(options: Options) -> Result<RunningServer, Error> {
     (config.timings, config.overrides) = (timings, overrides);
     (config.key, config.old_key, config.join, config.expect) = (key, old_key, join, bootstrap_expect);
     config.snapshots = snapshots;
-    let handle = server::server::start(config).await;
-    let handle = handle.map_err(|error| Error::new(Kind::Refused, super::error_chain(&error)))?;
+    let handle = start_copy(&config).await?;
     let (token, first_start) = (handle.token().to_owned(), handle.is_first_start());
     let stop = CancellationToken::new();
-    let stop_requested = stop.clone();
-    let (keys, mut rekeyed) = watch::channel(Vec::new());
-    let running = Running::spawn("server", stop, async move {
+    let (keys, rekeyed) = watch::channel(Vec::new());
+    let running = Running::spawn("server", stop.clone(), serve(handle, config, rekeyed, stop));
+    Ok(RunningServer { token, token_file, first_start, keys, running })
+}
+
+async fn start_copy(config: &Config) -> Result<Handle, Error> {
+    let refused = |error: &dyn std::error::Error| Error::new(Kind::Refused, super::error_chain(error));
+    let copy = config.try_clone().map_err(|error| refused(&error))?;
+    server::server::start(copy).await.map_err(|error| refused(&error))
+}
+
+/// Runs the server until it is stopped or fails. It is paused while `operator raft recover` runs.
+async fn serve(
+    mut handle: Handle,
+    mut config: Config,
+    mut rekeyed: watch::Receiver<Vec<ClusterKey>>,
+    stop: CancellationToken,
+) -> Result<(), Error> {
+    loop {
         let mut fatal = handle.fatal();
-        let fatal_reason = loop {
+        let failure = loop {
             tokio::select! {
-                () = stop_requested.cancelled() => break None,
+                () = stop.cancelled() => break None,
                 Ok(reason) = fatal.wait_for(Option::is_some) => break reason.clone(),
-                Ok(()) = rekeyed.changed() => handle.rekey(&rekeyed.borrow_and_update()),
+                () = handle.recovery_requested() => {
+                    tracing::warn!("pausing this server while `minijob operator raft recover` runs");
+                    break None;
+                }
+                Ok(()) = rekeyed.changed() => {
+                    let keys = rekeyed.borrow_and_update();
+                    handle.rekey(&keys);
+                    (config.key, config.old_key) = (keys.first().cloned(), keys.get(1).cloned());
+                }
             }
         };
         handle.stop().await;
-        fatal_reason.map_or(Ok(()), |reason| {
-            Err(Error::new(Kind::Internal, format!("the server stopped after a fatal error: {reason}")))
-        })
-    });
-    Ok(RunningServer { token, token_file, first_start, keys, running })
+        if let Some(reason) = failure {
+            return Err(Error::new(
+                Kind::Internal,
+                format!("the server stopped after a fatal error: {reason}"),
+            ));
+        }
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return Ok(()),
+            () = server::recovery::pause::finished(&config.data_dir) => handle = start_copy(&config).await?,
+        }
+    }
 }

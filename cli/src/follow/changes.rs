@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::AllocId;
-use proto::model::{AllocState, CheckResult, TaskExit};
+use proto::model::{AllocState, CheckResult, ExitReason, TaskExit};
 use proto::names::group_name;
 use proto::time::Timestamp;
 use proto::view::{AllocRole, AllocView, JobStatus, TaskView, Waiting};
@@ -152,12 +152,11 @@ fn new_exits<'a>(
 }
 
 fn exit_line(subject: &str, task: &TaskView, end: &TaskExit, now: Timestamp) -> Line {
-    let text = format!(
-        "{subject}: {} after {}{}",
-        end.reason,
-        format_duration(end.ran),
-        format_next_attempt(task, now)
-    );
+    let ran = match end.reason {
+        ExitReason::StartFailed { .. } => String::new(),
+        _ => format!(" after {}", format_duration(end.ran)),
+    };
+    let text = format!("{subject}: {}{ran}{}", end.reason, format_next_attempt(task, now));
     Line::new(Tone::Bad, text).tail(&end.tail, ATTEMPT_TAIL_LINES)
 }
 

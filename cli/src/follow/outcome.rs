@@ -89,6 +89,9 @@ pub(super) fn evaluate(
     let failed = status.allocs.iter().filter(|alloc| alloc.state == AllocState::Failed);
     let newest =
         failed.clone().filter(|alloc| !preexisting.contains(&alloc.id)).max_by_key(|alloc| alloc.ended_at);
+    if let Some((alloc, task)) = find_failed_start(goal, status) {
+        return FollowState::Finished(Outcome::Failed(Box::new(crash_loop_failure(alloc, task))));
+    }
     if wait_for_completion {
         // If the submission changed nothing, an earlier failure is the result being waited for.
         let known = failed.clone().filter(|_| !goal.changed).max_by_key(|alloc| alloc.ended_at);
@@ -125,16 +128,30 @@ fn evaluate_batch(status: &JobStatus, newest: Option<&AllocView>) -> FollowState
     FollowState::Unconfirmed(Outcome::Failed(Box::new(alloc_failure(alloc))))
 }
 
+/// Returns the tasks that wait for a restart.
+fn in_backoff(status: &JobStatus) -> impl Iterator<Item = (&AllocView, &TaskView)> {
+    let live = status.allocs.iter().filter(|alloc| !alloc.state.is_terminal() && alloc.desired == "run");
+    let tasks = live.flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
+    tasks.filter(|(_, task)| task.phase == "backoff")
+}
+
+/// Finds a task of the submitted version that could not start through a fault of the job, such as a mistyped
+/// program. The agent keeps retrying, but the user should not have to wait for that.
+fn find_failed_start<'s>(goal: &Goal, status: &'s JobStatus) -> Option<(&'s AllocView, &'s TaskView)> {
+    let is_job_fault = |end: &TaskExit| matches!(end.reason, ExitReason::StartFailed { job_fault: true, .. });
+    in_backoff(status).find(|(alloc, task)| {
+        alloc.version == goal.version && task.last_exit.as_ref().is_some_and(is_job_fault)
+    })
+}
+
 /// Finds a task in backoff that has reached its attempt limit, or `CRASH_LOOP_STARTS` if attempts are
 /// unlimited.
 fn find_crash_loop(status: &JobStatus) -> Option<(&AllocView, &TaskView)> {
-    let live = status.allocs.iter().filter(|alloc| !alloc.state.is_terminal() && alloc.desired == "run");
-    let tasks = live.flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
     let exhausted = |task: &TaskView| match task.max_attempts {
         Some(all) => task.restart_attempt >= all,
         None => task.attempt >= CRASH_LOOP_STARTS,
     };
-    tasks.into_iter().find(|(_, task)| task.phase == "backoff" && exhausted(task))
+    in_backoff(status).find(|(_, task)| exhausted(task))
 }
 
 fn crash_loop_failure(alloc: &AllocView, task: &TaskView) -> AllocFailure {
@@ -162,7 +179,6 @@ fn task_failure(alloc: &AllocView, task: Option<&TaskView>) -> AllocFailure {
     let message = match (task, end) {
         (Some(task), Some(end)) => {
             let named = if alloc.tasks.len() > 1 { format!("{}: ", task.name) } else { String::new() };
-            // A permanent start failure is not retried, so an attempt count would be confusing.
             match task.attempt {
                 _ if task.phase == "backoff" => format!("{named}{}", describe_exit(end)),
                 0 | 1 => format!("{named}{}", describe_exit(end)),

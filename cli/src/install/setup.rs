@@ -72,7 +72,7 @@ impl Setup {
             Self::SingleNode => "listen: 127.0.0.1:4650\n".to_owned(),
             Self::Cluster { servers, local: settings } => {
                 let LocalServer { listen, expect } = (*settings)?;
-                let expect = if expect > 1 { format!("bootstrap_expect: {expect}\n") } else { String::new() };
+                let expect = if expect > 0 { format!("bootstrap_expect: {expect}\n") } else { String::new() };
                 let (join, key) = (servers.join(", "), Self::key_file());
                 format!("listen: {listen}\njoin: [{join}]\n{expect}key_file: {key}\n")
             }
@@ -107,7 +107,7 @@ mod tests {
         let servers: Vec<String> = (1..4).map(|number| format!("10.0.0.{number}:4650")).collect();
         let own = |expect| LocalServer { listen: "10.0.0.2:4650".parse().expect("an address"), expect };
         let cluster = |local| Setup::Cluster { servers: servers.clone(), local };
-        vec![Setup::SingleNode, cluster(Some(own(3))), cluster(Some(own(1))), cluster(None)]
+        vec![Setup::SingleNode, cluster(Some(own(3))), cluster(Some(own(0))), cluster(None)]
     }
 
     #[test]

@@ -512,6 +512,7 @@ fn server_members_and_alloc_status_show_current_state() {
         version,
         free_disk: None,
         certificate_expires_at: None,
+        clock_offset_ms: None,
     };
     let server = server_with_document("list_servers", &list(json!([member.clone()])));
     let id = ServerId(7).to_string();

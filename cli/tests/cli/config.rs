@@ -77,7 +77,7 @@ raft:
   heartbeat: 100ms                # server.yml:3
   election_timeout: 600ms..900ms  # default
 # join: not set                   # default
-bootstrap_expect: 1               # default
+# bootstrap_expect: not set       # default
 # key_file: not set               # default
 snapshots:
   # to: not set                   # default

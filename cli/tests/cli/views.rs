@@ -53,6 +53,7 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
         images: BTreeMap::new(),
         deployment: deployment(name),
         rolled_back: None,
+        warnings: Vec::new(),
         groups: BTreeMap::from([(name.to_owned(), group)]),
         allocs,
     }

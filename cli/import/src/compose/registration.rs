@@ -60,7 +60,16 @@ pub(super) fn add_services(
         labels.take("id");
         let is_udp = group.ports.get(port).is_some_and(|port| port.protocol == Protocol::Udp);
         let checks = check(project, service.at, &mut labels).filter(|_| !is_udp).into_iter().collect();
-        labels.values.retain(|key, text| Service::is_valid_meta(key, text));
+        labels.values.retain(|key, text| {
+            let is_valid = Service::is_valid_meta(key, text);
+            if !is_valid {
+                project.note(
+                    service.at,
+                    format!("the service metadata `{key}` is left out, because Consul refuses it"),
+                );
+            }
+            is_valid
+        });
         group.services.push(Service {
             name: Some(valid_service_name(project, service.at, &name)),
             port: Some(port.clone()),

@@ -20,7 +20,7 @@ pub(super) async fn push(
         let detail = detail.as_ref().map(|detail| format!(" ({detail})")).unwrap_or_default();
         let error = Error::new(Kind::Refused, format!("cannot push {repository}: {cause}{detail}"));
         match cause {
-            ImageError::Permanent(_) => error.hint(format!(
+            ImageError::Rejected(_) => error.hint(format!(
                 "if the registry requires authentication, run `docker login {}`",
                 name.registry
             )),
@@ -38,7 +38,7 @@ pub(super) async fn push(
             Err(_) => return Err(to_error(ImageError::stalled(PULL_STALL_TIMEOUT))),
         };
         if let Some(message) = step.error_detail.and_then(|detail| detail.message) {
-            return Err(to_error(ImageError::Permanent(message)));
+            return Err(to_error(ImageError::Rejected(message)));
         }
         match step.status.as_deref() {
             Some("Preparing") => layers += 1,

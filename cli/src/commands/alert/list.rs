@@ -1,6 +1,6 @@
 //! Lists firing alerts, resolved alerts and channels.
 
-use proto::model::Alert;
+use proto::model::{Alert, AlertCause};
 use proto::time::{Timestamp, now};
 use proto::view::{AlertList, ChannelView};
 
@@ -38,6 +38,9 @@ pub(super) fn firing(global: &Global) -> Result<Exit, Failure> {
                 notified.into(),
                 Cell::toned(tone(alert.severity), &alert.summary),
             ]);
+            for line in &alert.details {
+                table.row(vec!["".into(), "".into(), "".into(), line.as_str().into()]);
+            }
         }
         out.line(&table.render())?;
     }
@@ -71,9 +74,14 @@ fn notification_status(list: &AlertList, alert: &Alert, now: Timestamp) -> Strin
         return format!("acknowledged by {}, {}", ack.by, ago(now, ack.at));
     }
     let is_muted = list.mutes.iter().any(|mute| mute.subject == alert.subject || mute.subject == "*");
+    let is_delayed =
+        |cause: &AlertCause| !cause.acknowledged && !cause.channels.is_empty() && cause.notified.is_empty();
     match (alert.notification_count, is_muted) {
         (0, true) => "muted".to_owned(),
         (0, false) => "not yet".to_owned(),
+        _ if alert.causes.values().any(is_delayed) => {
+            if is_muted { "muted" } else { "a new cause is delayed" }.to_owned()
+        }
         (count, _) => {
             let names = |is_delivered: bool| {
                 let some = alert.channels.iter().filter(|(_, name)| name.is_empty() != is_delivered);

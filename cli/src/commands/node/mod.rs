@@ -22,7 +22,8 @@ Examples:
   minijob node uncordon n1        Allow new allocations again
   minijob node drain n1           Move its allocations to other nodes
   minijob node drain n1 --cancel  Cancel the drain
-  minijob node purge n1           Remove a node that is permanently down";
+  minijob node purge n1           Remove a node that is permanently down
+  minijob node stop-unknown n1    Stop allocations that the servers do not know";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -47,6 +48,8 @@ pub enum NodeCommand {
     Drain(drain::Args),
     /// Remove a node that is down
     Purge(NodeArg),
+    /// Stop allocations that the servers do not know, as after a restore
+    StopUnknown(NodeArg),
 }
 
 #[derive(Debug, clap::Args)]
@@ -63,6 +66,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         Some(NodeCommand::Uncordon(NodeArg { node })) => set_eligibility(node, true, global),
         Some(NodeCommand::Drain(args)) => drain::main(args, global),
         Some(NodeCommand::Purge(NodeArg { node })) => purge(node, global),
+        Some(NodeCommand::StopUnknown(NodeArg { node })) => stop_unknown(node, global),
     }
 }
 
@@ -105,6 +109,20 @@ fn set_eligibility(node: &str, eligible: bool, global: &Global) -> Result<Exit, 
         (false, true) => format!("{node}: was not cordoned"),
     };
     write_result::show(&mut out, &result, None, &summary)
+}
+
+fn stop_unknown(node: &str, global: &Global) -> Result<Exit, Failure> {
+    let request = v1::StopUnknownRequest { request_id: write_result::request_id(), node: node.to_owned() };
+    let call = |mut client: Client| {
+        let request = request.clone();
+        async move { client.stop_unknown(request).await }
+    };
+    let mut out = Out::new(global);
+    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let result = write_result::parse_reply(&reply)?;
+    let summary =
+        if result.changed { "stopping its unknown allocations" } else { "no unknown allocations to stop" };
+    write_result::show(&mut out, &result, None, &format!("{node}: {summary}"))
 }
 
 fn purge(node: &str, global: &Global) -> Result<Exit, Failure> {

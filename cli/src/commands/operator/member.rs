@@ -82,10 +82,9 @@ fn list(global: &Global) -> Result<Exit, Failure> {
 }
 
 fn state(member: &MemberView) -> (Tone, String) {
-    match (member.revoked, member.revoked_until) {
-        (false, _) => (Tone::Plain, "member".to_owned()),
-        (true, Some(until)) => (Tone::Bad, format!("revoked until {until}")),
-        (true, None) => (Tone::Bad, "revoked".to_owned()),
+    match member.revoked {
+        false => (Tone::Plain, "member".to_owned()),
+        true => (Tone::Bad, "revoked".to_owned()),
     }
 }
 

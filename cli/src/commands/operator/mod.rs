@@ -3,6 +3,7 @@
 mod key;
 mod member;
 mod raft;
+mod recover;
 mod reschedule;
 mod settings;
 mod snapshot;
@@ -35,7 +36,7 @@ pub enum OperatorCommand {
     Settings(settings::Args),
     /// Generate or rotate the cluster key
     Key(key::Args),
-    /// Manage Raft peers
+    /// Remove servers, or recover from a loss of quorum
     Raft(raft::Args),
     /// Resume rescheduling after a mass node loss
     Reschedule(reschedule::Args),

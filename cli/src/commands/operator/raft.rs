@@ -12,7 +12,8 @@ use crate::runtime;
 const EXAMPLES: &str = "\
 Examples:
   minijob server members           List the servers
-  minijob operator raft remove s3  Remove a permanently lost server";
+  minijob operator raft remove s3  Remove a permanently lost server
+  minijob operator raft recover    Continue with this server after most are lost";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -31,10 +32,19 @@ pub enum RaftCommand {
         #[arg(value_name = "SERVER")]
         server: String,
     },
+    /// Recover from the permanent loss of a majority of the servers
+    ///
+    /// Run this on a surviving server's host, whether the server is running or stopped. That server becomes a
+    /// cluster of one with the same jobs, nodes, tokens and certificates. Running tasks are not restarted.
+    /// Changes that only the lost servers had stored are lost.
+    Recover(super::recover::Args),
 }
 
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let RaftCommand::Remove { server } = &args.command;
+    let server = match &args.command {
+        RaftCommand::Remove { server } => server,
+        RaftCommand::Recover(args) => return super::recover::main(args, global),
+    };
     let call = |mut client: Client| {
         let request = v1::RemoveServerRequest { server: server.clone() };
         async move { client.remove_server(request).await }

@@ -329,7 +329,13 @@ fn task_exit_code(reports: &[Report]) -> Option<u8> {
     let mut failed: Vec<_> = allocs.filter(|alloc| alloc.state == proto::model::AllocState::Failed).collect();
     failed.sort_by_key(|alloc| (alloc.name.clone(), std::cmp::Reverse(alloc.ended_at)));
     let ends = failed.iter().flat_map(|alloc| &alloc.tasks).filter_map(crate::follow::failed_exit);
-    ends.map(|end| shell_exit_code(&end.reason)).next()
+    // A failed start ends the wait while its allocation is still being retried.
+    let reported = reports.iter().filter_map(|report| match &report.result {
+        FollowResult::Finished(Outcome::Failed(failure)) => failure.reason.as_ref(),
+        _ => None,
+    });
+    let failed_starts = reported.filter(|reason| matches!(reason, ExitReason::StartFailed { .. }));
+    ends.map(|end| &end.reason).chain(failed_starts).map(shell_exit_code).next()
 }
 
 fn shell_exit_code(reason: &ExitReason) -> u8 {
@@ -370,7 +376,7 @@ mod tests {
             errno: 2,
             message: "/no/such".into(),
         };
-        let not_retried = "not retried: n1 is excluded; fix the cause, then run `minijob restart web`";
+        let not_retried = "not retried: fix the cause, then run `minijob restart web`";
         assert_eq!(failure_hint(&failure_with(missing, not_retried), now), not_retried);
         let crashed = AllocFailure {
             reschedule_at: Some(now.plus(std::time::Duration::from_secs(6))),

@@ -80,6 +80,9 @@ fn show_head(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Failu
     if let Some(failed) = job.rolled_back.as_ref().filter(|failed| failed.message != summary.message) {
         out.toned(Tone::Warn, &failed.message)?;
     }
+    for warning in &job.warnings {
+        out.toned(Tone::Warn, &format!("warning: {warning}"))?;
+    }
     if job.images.is_empty() { Ok(()) } else { out.line(&format!("image {}", images(job))) }
 }
 

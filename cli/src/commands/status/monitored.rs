@@ -73,7 +73,7 @@ pub(in crate::commands) fn table<'a>(
             node.into(),
             Cell::toned(tone, resource.state.as_str()),
             ago(now, resource.since).into(),
-            resource.message.as_str().into(),
+            resource.reason().into(),
         ]);
     }
     table.render()

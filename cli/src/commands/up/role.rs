@@ -66,7 +66,7 @@ fn decide(options: JoinOptions, found: &[Vec<SocketAddr>], local: &BTreeSet<IpAd
     let own = listen.map(|listen| {
         let is_initial = found.iter().any(|found| found.contains(&listen));
         // An additional server joins the existing cluster instead of bootstrapping one.
-        LocalServer { listen, expect: if is_initial { expect } else { 1 } }
+        LocalServer { listen, expect: if is_initial { expect } else { 0 } }
     });
     Ok(Setup::Cluster { servers: join.iter().map(Address::host_and_port).collect(), local: own })
 }
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn additional_server_joins_without_bootstrapping() {
         let fourth = role_for(THREE_SERVERS, Some("10.0.0.4:4650"), &["10.0.0.4"]);
-        assert_eq!(local_server(fourth), Some(("10.0.0.4:4650".to_owned(), 1)));
+        assert_eq!(local_server(fourth), Some(("10.0.0.4:4650".to_owned(), 0)));
         let error =
             role_for(THREE_SERVERS, Some("10.0.0.9:4650"), &["127.0.0.1", "10.0.0.4"]).expect_err("not ours");
         assert!(error.message.contains("10.0.0.9") && error.hint.contains("10.0.0.4"), "{error:?}");

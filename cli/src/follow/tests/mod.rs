@@ -41,6 +41,7 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
         images: BTreeMap::new(),
         deployment: deployment(),
         rolled_back: None,
+        warnings: Vec::new(),
         groups: BTreeMap::from([("web".to_owned(), group)]),
         allocs,
     }
@@ -130,6 +131,21 @@ fn in_backoff(restart_attempt: u32, max_attempts: Option<u32>) -> AllocView {
         ..task("backoff")
     };
     AllocView { tasks: vec![dead], ..alloc(0, AllocState::Running) }
+}
+
+#[test]
+fn failed_start_ends_the_wait_at_once_only_if_the_job_is_at_fault() {
+    for (job_fault, kind) in [(true, JobType::Service), (true, JobType::Batch), (false, JobType::Service)] {
+        let mut alloc = in_backoff(2, Some(4));
+        let reason =
+            ExitReason::StartFailed { step: "exec".into(), errno: 2, message: "typo".into(), job_fault };
+        alloc.tasks[0].last_exit = Some(exit_at(reason, 100));
+        let mut status = job(Health::Failing, 1, vec![alloc]);
+        status.summary.kind = kind;
+        let outcome =
+            Follower::new(Goal { wait_for_completion: true, ..goal() }).observe(status, NOW).outcome;
+        assert_eq!(matches!(outcome, FollowState::Finished(Outcome::Failed(_))), job_fault, "{outcome:?}");
+    }
 }
 
 fn failed(index: u32) -> AllocView {

@@ -250,6 +250,13 @@ impl Control for Fake {
         .await
     }
 
+    async fn stop_unknown(
+        &self,
+        request: Request<v1::StopUnknownRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        self.handle_write("stop_unknown", &request.into_inner().node).await
+    }
+
     async fn drain_node(
         &self,
         request: Request<v1::DrainNodeRequest>,

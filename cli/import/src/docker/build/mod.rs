@@ -86,7 +86,7 @@ fn build_error(build: &Build, reason: String) -> Error {
 /// Converts a failed build step into an error with Docker's message.
 fn check_step(step: BuildInfo) -> Result<BuildInfo, ImageError> {
     match step.error_detail.as_ref().and_then(|detail| detail.message.clone()) {
-        Some(message) => Err(ImageError::Permanent(message)),
+        Some(message) => Err(ImageError::Rejected(message)),
         None => Ok(step),
     }
 }

@@ -1,0 +1,97 @@
+//! `minijob operator raft recover`: continues with one server after the permanent loss of the quorum.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::PathBuf;
+
+use proto::error::{Error, Kind};
+use proto::time::now;
+use server::recovery::Survivor;
+use server_core::membership::recovery::{Contact, OtherServer};
+
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::{Out, ago, count};
+use crate::{config, runtime};
+
+const CONSEQUENCES: &str = "\
+Changes that only the removed servers had stored are lost. Allocations from such changes keep running, and
+`alloc_unknown` events report them. Changes that this server had stored but not yet confirmed take effect.
+Running tasks are not restarted. Fenced tasks, such as singletons, stop while there is no quorum and start
+again after the recovery. The removed servers can rejoin only with empty data directories.
+Continue only if the unreachable servers are permanently lost, and not merely cut off by the network.";
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Data directory of the server [default: the same as for `minijob server`]
+    #[arg(long, env = "MINIJOB_DATA_DIR", value_name = "DIR", hide_env_values = true)]
+    pub data_dir: Option<PathBuf>,
+    /// Configuration file of the server [default: /etc/minijob/server.yml, if it exists]
+    #[arg(long, env = "MINIJOB_CONFIG", value_name = "FILE", hide_env_values = true)]
+    pub config: Option<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// See [`Survivor`]. Fails with [`Kind::Refused`] if the recovery is not confirmed.
+pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    let data_dir = match &args.data_dir {
+        Some(dir) => dir.clone(),
+        None => config::server::data_dir(args.config.as_deref())?,
+    };
+    let mut out = Out::new(global);
+    runtime::single_threaded(async {
+        let survivor = Survivor::open(&data_dir).await?;
+        let others = survivor.check().await?;
+        // A closed standard error is not a reason to refuse.
+        let _ = writeln!(io::stderr(), "{}", describe(&survivor, &others));
+        if !args.yes {
+            confirm()?;
+            // A server may have returned in the meantime.
+            survivor.check().await?;
+        }
+        let (name, was_running) = (survivor.name().to_owned(), survivor.was_running());
+        survivor.recover()?;
+        if out.json {
+            let removed: Vec<_> = others.iter().map(|other| &other.name).collect();
+            out.write_json(
+                &serde_json::json!({ "server": name, "removed": removed, "running": was_running }),
+            )?;
+            return Ok(Exit::SUCCESS);
+        }
+        let next = if was_running { "it is starting again" } else { "start it with its usual configuration" };
+        out.line(&format!("recovered: {name} is now the only server; {next}"))?;
+        out.line("to tolerate failures again, start two servers with empty data directories and --join")?;
+        Ok(Exit::SUCCESS)
+    })
+}
+
+fn describe(survivor: &Survivor, others: &[OtherServer]) -> String {
+    let state = survivor.state();
+    let removed = others.iter().map(|OtherServer { name, addr, contact, .. }| match contact {
+        Contact::Unreachable(reason) => format!("  {name} at {addr}: unreachable ({reason})\n"),
+        _ => format!("  {name} at {addr}: running without newer data; it will stop\n"),
+    });
+    format!(
+        "Server {} has {} and {}, last changed {}. The recovery removes these servers:\n{}{CONSEQUENCES}",
+        survivor.name(),
+        count(state.jobs.len(), "job"),
+        count(state.nodes.iter().count(), "node"),
+        ago(now(), state.now),
+        removed.collect::<String>()
+    )
+}
+
+fn confirm() -> Result<(), Error> {
+    let refused = Error::new(Kind::Refused, "the cluster was not recovered");
+    if !io::stdin().is_terminal() {
+        return Err(refused.hint("pass `--yes` to confirm"));
+    }
+    let _ = write!(io::stderr(), "type `recover` to confirm: ");
+    let mut answer = String::new();
+    let read = io::stdin().read_line(&mut answer);
+    if read.is_ok() && answer.trim() == "recover" { Ok(()) } else { Err(refused) }
+}

@@ -1,0 +1,131 @@
+//! Writes log lines to standard error without letting its reader stop the daemon.
+//!
+//! A closed pipe, a full disk or a stalled journal must not interrupt heartbeats and restarts. Lines that
+//! cannot be written are dropped, and the next line that is written says how many.
+
+use std::io::{self, Write};
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::sync::{Mutex, PoisonError};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use tracing::Metadata;
+use tracing_subscriber::fmt::MakeWriter;
+
+use super::journal::priority_prefix;
+
+/// How long a line waits for a slow reader. Once a line was dropped, the following ones do not wait.
+const READER_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+
+/// The format of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Text,
+    Json,
+    /// Text with a priority prefix.
+    Journal,
+}
+
+/// The destination of the log. Writing to it never fails.
+#[derive(Debug)]
+pub struct LogOutput {
+    format: Format,
+    /// The number of lines dropped since the last written one. The lock also keeps lines from interleaving.
+    dropped: Mutex<u64>,
+}
+
+impl LogOutput {
+    #[must_use]
+    pub const fn new(format: Format) -> Self {
+        Self { format, dropped: Mutex::new(0) }
+    }
+
+    fn write_line(&self, fd: BorrowedFd<'_>, line: &[u8]) {
+        let mut dropped = self.dropped.lock().unwrap_or_else(PoisonError::into_inner);
+        if *dropped > 0 && write_within(fd, self.notice(*dropped).as_bytes(), &Timespec::default()) {
+            *dropped = 0;
+        }
+        if *dropped > 0 || !write_within(fd, line, &READER_TIMEOUT) {
+            *dropped += 1;
+        }
+    }
+
+    /// The notice starts with a line break, because the first dropped line may have been written in part.
+    fn notice(&self, dropped: u64) -> String {
+        let message = format!("dropped {dropped} log lines because standard error was not writable");
+        match self.format {
+            Format::Text => format!("\nWARN {message}\n"),
+            Format::Journal => format!("\n{}{message}\n", priority_prefix(tracing::Level::WARN)),
+            Format::Json => {
+                format!("\n{}\n", serde_json::json!({"level": "WARN", "fields": {"message": message}}))
+            }
+        }
+    }
+}
+
+/// Returns whether all bytes were written. The descriptor is shared with other processes, so it has to stay in
+/// blocking mode. A pipe that polls as writable accepts `PIPE_BUF` bytes without blocking.
+fn write_within(fd: BorrowedFd<'_>, mut bytes: &[u8], timeout: &Timespec) -> bool {
+    while !bytes.is_empty() {
+        let chunk = &bytes[..bytes.len().min(rustix::pipe::PIPE_BUF)];
+        let ready = poll(&mut [PollFd::new(&fd, PollFlags::OUT)], Some(timeout));
+        match ready.and_then(|ready| if ready == 0 { Ok(0) } else { rustix::io::write(fd, chunk) }) {
+            Err(Errno::INTR) => {}
+            Ok(0) | Err(_) => return false,
+            Ok(written) => bytes = &bytes[written..],
+        }
+    }
+    true
+}
+
+/// The writer for one log event, which the formatter passes in a single call.
+pub struct Line<'a> {
+    output: &'a LogOutput,
+    prefix: &'static str,
+}
+
+impl<'a> MakeWriter<'a> for LogOutput {
+    type Writer = Line<'a>;
+
+    fn make_writer(&'a self) -> Line<'a> {
+        Line { output: self, prefix: "" }
+    }
+
+    fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Line<'a> {
+        let prefix = if self.format == Format::Journal { priority_prefix(*meta.level()) } else { "" };
+        Line { output: self, prefix }
+    }
+}
+
+impl Write for Line<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.output.write_line(io::stderr().as_fd(), &[self.prefix.as_bytes(), bytes].concat());
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    #[test]
+    fn full_pipe_drops_lines_and_reports_their_number() {
+        let (mut reader, writer) = io::pipe().expect("create a pipe");
+        let mut filler = vec![b'x'; rustix::pipe::fcntl_getpipe_size(&writer).expect("read the capacity")];
+        let output = LogOutput::new(Format::Text);
+        for line in [&filler[..], b"one\n", b"two\n"] {
+            output.write_line(writer.as_fd(), line);
+        }
+        reader.read_exact(&mut filler).expect("drain the pipe");
+        output.write_line(writer.as_fd(), b"three\n");
+        drop(writer);
+        let text = io::read_to_string(reader).expect("read the pipe");
+        assert_eq!(text, "\nWARN dropped 2 log lines because standard error was not writable\nthree\n");
+    }
+}
