@@ -68,7 +68,7 @@ async fn concurrent_requests_share_one_pull() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn registry_rejections_are_permanent_and_network_errors_transient() {
+async fn registry_rejections_differ_from_network_errors() {
     let (docker, dir) = (DockerDaemon::shared(), tempfile::tempdir().expect("a temporary directory"));
     let (open, closed) = (Registry::start(docker, false), Registry::start(docker, true));
     let (name, _) = publish(docker, &closed, "secret:1");
@@ -83,20 +83,17 @@ async fn registry_rejections_are_permanent_and_network_errors_transient() {
 
     let missing = refused(&images(None), pull_request(&format!("{}/none:1", open.addr()))).await;
     assert!(
-        matches!(&missing, ImageError::Permanent(message) if message.contains("not found")),
+        matches!(&missing, ImageError::Rejected(message) if message.contains("not found")),
         "{missing:?}"
     );
     let anonymous = refused(&images(None), pull_request(&name)).await;
     assert!(
-        matches!(&anonymous, ImageError::Permanent(message) if message.contains("no basic auth")),
+        matches!(&anonymous, ImageError::Rejected(message) if message.contains("no basic auth")),
         "{anonymous:?}"
     );
     let auth = |password: &str| Some(Auth { username: USER.into(), password: password.into() });
     let wrong = refused(&images(None), PullRequest { auth: auth("guess"), ..pull_request(&name) }).await;
-    assert!(
-        matches!(&wrong, ImageError::Permanent(message) if message.contains("unauthorized")),
-        "{wrong:?}"
-    );
+    assert!(matches!(&wrong, ImageError::Rejected(message) if message.contains("unauthorized")), "{wrong:?}");
 
     let file = dir.path().join("registries.json");
     std::fs::write(&file, json!({ "credHelpers": { closed.addr(): "of-nobody" } }).to_string())

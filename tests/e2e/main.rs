@@ -7,5 +7,6 @@ mod discovery;
 mod docker;
 mod jobs;
 mod logs;
+mod recovery;
 mod scheduling;
 mod standalone;

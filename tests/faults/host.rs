@@ -10,7 +10,7 @@ use support::process;
 use crate::net::{DelayQueue, Filter, Netns, address};
 
 /// The listen port of every server.
-const PORT: u16 = 4650;
+pub(crate) const PORT: u16 = 4650;
 
 /// A simulated host. Host 0 runs server `s0` and agent `n0`, and so on.
 pub(crate) struct Host {

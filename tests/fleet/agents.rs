@@ -76,7 +76,7 @@ impl Fleet {
             health: None,
             templates_changed: false,
         };
-        AllocStatus { id: alloc.id, seq: self.reports, state, tasks: vec![task] }
+        AllocStatus::new(alloc.id, self.reports, state, vec![task])
     }
 
     fn schedule_exit(&mut self, alloc: &Alloc) {

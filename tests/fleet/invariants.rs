@@ -72,15 +72,14 @@ impl Fleet {
     fn fitting_nodes(&self, record: &JobRecord, name: &str, group: &Group) -> Vec<NodeId> {
         let rules: Vec<Expr> = group.all_constraints().map(|text| Expr::parse(text).unwrap()).collect();
         let live = record.live.iter().filter_map(|id| self.state.allocs.get(*id));
-        let here: BTreeSet<NodeId> = live.filter(|alloc| !alloc.lost).map(|alloc| alloc.node).collect();
+        let of_group = live.filter(|alloc| !alloc.lost && *alloc.group == *name);
+        let here: BTreeSet<NodeId> = of_group.map(|alloc| alloc.node).collect();
         let must_differ = group.placement.distinct.is_some();
-        let avoid = record.group(name).map(|memory| memory.avoid.clone()).unwrap_or_default();
         let takes = |node: &NodeRecord| {
             let id = node.identity.id;
             let is_held = |port: &Port| port.number.is_some_and(|number| node.ports.contains(number));
             node.is_schedulable()
                 && group.resources().fits(node.free())
-                && !avoid.contains(&id)
                 && !(must_differ && here.contains(&id))
                 && !group.ports.values().any(is_held)
                 && rules.iter().all(|rule| rule.matches(&NodeAttributes::new(&node.identity)))

@@ -142,7 +142,7 @@ impl History {
             health: None,
             templates_changed: false,
         };
-        let statuses = vec![AllocStatus { id, seq: self.log.len() as u64, state, tasks: vec![task] }];
+        let statuses = vec![AllocStatus::new(id, self.log.len() as u64, state, vec![task])];
         self.apply_internal(Kind::AllocStatus { node: alloc.node, generation, statuses });
     }
 
@@ -199,7 +199,7 @@ fn history() -> History {
     let liveness = proto::model::Liveness::Down;
     history.apply_internal(Kind::NodeLiveness(vec![LivenessChange { node, generation, liveness }]));
     history.settle();
-    let foreign = AllocStatus { id: AllocId(99), seq: 1, state: AllocState::Running, tasks: vec![] };
+    let foreign = AllocStatus::new(AllocId(99), 1, AllocState::Running, vec![]);
     let takes = Resources { cpu_millis: 10, memory_bytes: 1 << 20 };
     let reported = vec![(ClusterEpoch(6), foreign, takes)];
     history.apply_internal(Kind::RegisterNode { identity: node_identity(2), reported, seen: None });
@@ -215,6 +215,7 @@ fn history() -> History {
     deployments(&mut history);
     drains(&mut history);
     members(&mut history);
+    history.apply_internal(Kind::Recover { cluster_epoch: ClusterEpoch(24), survivor: "s1".into() });
     history.apply_internal(Kind::EstablishLeadership {
         server: ServerId(8),
         boot_nonce: 1,
@@ -363,7 +364,7 @@ fn remaining_commands(history: &mut History) {
     );
     let generation = history.state.nodes.get(&node).expect("node").generation;
     let (kind, state) = (MonitoredKind::Disk, MonitoredState::Down);
-    let disk = MonitoredResource { kind, name: "/".into(), state, message: "it is full".into(), since };
+    let disk = MonitoredResource::new(kind, "/".into(), state, "it is full".into(), since);
     history.apply_internal(Kind::PutMonitored { node, generation, resources: vec![disk] });
     let interval =
         HealthInterval { health: Health::Failing, since, message: "exit 1".into(), times: 1, breaks_ms: 0 };
@@ -371,6 +372,10 @@ fn remaining_commands(history: &mut History) {
     let mute =
         AlertChange::Mute { subject: "*".into(), until: Some(Timestamp(history.now + 60_000)), by: None };
     history.apply(27, Kind::ChangeAlerts(Box::new(mute)));
+    history.apply_internal(Kind::ReportDuplicate { node, message: Some("a clone was refused".into()) });
+    history.apply(28, Kind::StopUnknown { node });
+    history.apply_internal(Kind::StepClock { to: Timestamp(history.now - 7000) });
+    history.apply_internal(Kind::Tick);
 }
 
 /// Saves a backup, changes the state and restores the backup. A second restore uploads only its first chunk.
@@ -385,6 +390,7 @@ fn restores(history: &mut History) {
     }
     history.apply(23, Kind::Restore { upload: 21, bytes, cluster_epoch: ClusterEpoch(22), force: false });
     assert_eq!(history.state.cluster_epoch, Some(ClusterEpoch(22)), "the backup was restored");
+    history.apply_internal(Kind::Recover { cluster_epoch: ClusterEpoch(24), survivor: "s1".into() });
     history.apply_internal(Kind::EstablishLeadership {
         server: ServerId(8),
         boot_nonce: 1,
@@ -429,7 +435,7 @@ fn v1_log_and_snapshot_decode_to_the_same_state() {
         );
         replayed.apply(command);
     }
-    assert_eq!(kinds.len(), 33, "a kind of command is missing: {kinds:?}");
+    assert_eq!(kinds.len(), 38, "a kind of command is missing: {kinds:?}");
     let restored = read_snapshot(&mut snapshot.as_slice()).expect("an old snapshot can be read");
     assert_eq!(restored.check(), vec![]);
     assert_eq!(

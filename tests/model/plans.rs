@@ -241,6 +241,7 @@ const fn score_name(score: DecidingScore) -> &'static str {
     match score {
         DecidingScore::Affinity => "affinity",
         DecidingScore::Spread => "spread",
+        DecidingScore::StartFailure => "start failures",
         DecidingScore::Domain => "failure domain",
         DecidingScore::AntiAffinity => "anti-affinity",
         DecidingScore::BinPack => "bin packing",

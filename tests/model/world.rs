@@ -265,6 +265,6 @@ impl World {
             health: None,
             templates_changed: false,
         };
-        AllocStatus { id: alloc.id, seq: self.reports, state, tasks: vec![task] }
+        AllocStatus::new(alloc.id, self.reports, state, vec![task])
     }
 }

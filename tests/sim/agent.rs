@@ -49,6 +49,8 @@ pub struct AgentProcess {
     batch: u64,
     /// The send time of the last heartbeat that a quorum confirmed.
     pub confirmed: Option<BootTime>,
+    /// The allocations to which that confirmation does not apply.
+    pub withheld: Vec<u64>,
 }
 
 impl AgentProcess {
@@ -68,6 +70,7 @@ impl AgentProcess {
             last_resync_at: 0,
             batch: 0,
             confirmed: None,
+            withheld: Vec::new(),
         }
     }
 }
@@ -101,7 +104,7 @@ impl Sim {
             .filter(|(_, process)| process.ended.is_some())
             .map(|(attempt, _)| attempt.clone())
             .collect();
-        let mut may_start = true;
+        let mut may_start = machine.disk.confirmed_boot.as_ref() == Some(&boot_id);
         let mut found = Vec::new();
         for stored in machine.disk.records.values() {
             let mut record = Record::decode(&stored.encode()).expect("a record that was written can be read");
@@ -317,7 +320,8 @@ impl Sim {
             }
             Kind::StatusAck(ack) => proc.outbox.acknowledge(ack.batch),
             Kind::Redirect(redirect) => self.reconnect(agent, Some(&redirect.leader)),
-            Kind::FenceAck(ack) => self.renew_fences(agent, BootTime(ack.boottime_ms)),
+            Kind::FenceAck(ack) => self.renew_fences(agent, BootTime(ack.boottime_ms), ack.withheld),
+            Kind::Refused(_) => unreachable!("the simulation has no duplicate agents"),
             Kind::HeartbeatAck(_) | Kind::OpenLogs(_) | Kind::OpenExec(_) | Kind::Request(_) => {}
         }
     }
@@ -444,7 +448,7 @@ impl Sim {
         }
         let Some(proc) = self.agent(agent) else { return };
         if remaining.is_empty() {
-            proc.outbox.put(AllocStatus { id, seq: 1, state: AllocState::Stopped, tasks: Vec::new() });
+            proc.outbox.put(AllocStatus::new(id, 1, AllocState::Stopped, Vec::new()));
         } else {
             // Check again when the next complete set arrives.
             proc.base = None;

@@ -137,6 +137,8 @@ impl Sim {
 
     /// Allows task starts after a complete set has arrived, and resumes the deferred starts.
     pub fn allow_starts(&mut self, agent: AgentId) {
+        let machine = &mut self.machines[agent.machine];
+        machine.disk.confirmed_boot = Some(machine.boot_id());
         let Some(proc) = self.agent(agent) else { return };
         proc.may_start = true;
         let mut waiting = Vec::new();
@@ -174,9 +176,9 @@ impl Sim {
                 alloc.starting.remove(&attempt.task);
                 TaskEvent::Started { attempt: number, pid: 7, at: wall }
             }
-            DriverEvent::Failed { permanent, .. } => {
+            DriverEvent::Failed { job_fault, .. } => {
                 alloc.starting.remove(&attempt.task);
-                TaskEvent::StartFailed { attempt: number, reason: start_failure(permanent), permanent }
+                TaskEvent::StartFailed { attempt: number, reason: start_failure(job_fault) }
             }
             DriverEvent::Exited(_) => {
                 let Some(end) = process.and_then(|process| process.ended) else { return };
@@ -292,7 +294,8 @@ impl Sim {
         let after = self.rng.work.within(1, 40);
         let now = self.machine_time(agent.machine).boot;
         let Some(proc) = self.agent(agent) else { return };
-        let (may_start, confirmed) = (proc.may_start, proc.confirmed);
+        let confirmed = proc.confirmed.filter(|_| !proc.withheld.contains(&attempt.alloc.0));
+        let may_start = proc.may_start;
         let Some(alloc) = proc.allocs.get_mut(&attempt.alloc) else { return };
         let task = alloc.record.tasks.get(&attempt.task);
         let desired = |task: &client_core::task_machine::TaskState| {
@@ -351,7 +354,13 @@ impl Sim {
                 task.health = Some(CheckResult { status: CheckStatus::Failing, since, message });
             }
         }
-        let status = AllocStatus { id: record.id, seq: 0, state: record.state, tasks };
+        // No other program takes ports here, and a group has at most one dynamic port, so the seeds keep them distinct.
+        let ports =
+            client_core::ports::choose(&record.spec.group.ports, BTreeMap::new(), record.id.0, |_| true);
+        let status = AllocStatus {
+            ports: ports.unwrap_or_default(),
+            ..AllocStatus::new(record.id, 0, record.state, tasks)
+        };
         if alloc.reported.as_ref().is_none_or(|before| differs(before, &status)) {
             alloc.seq += 1;
             let status = AllocStatus { seq: alloc.seq, ..status };

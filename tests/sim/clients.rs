@@ -7,7 +7,7 @@ use std::time::Duration;
 use proto::ids::{AllocId, JobKey, JobVersion, RequestId};
 use proto::model::{
     Backoff, Condition, Dependency, Eligibility, Group, Interval, Job, JobType, Lifecycle, Migrate,
-    OnExhausted, Port, Reschedule, Resources, Restart, RestartOn, Task,
+    OnExhausted, OnLoss, Port, Reschedule, Resources, Restart, RestartOn, Task,
 };
 use server_core::state::{Alloc, Command, DeploymentAction, DrainStep, Kind, Outcome, Settings};
 use support::rng::Rng;
@@ -310,7 +310,12 @@ fn group(rng: &mut Rng, kind: JobType, machines: usize) -> Group {
     let stop_after = is_fenced.then(|| Duration::from_millis(rng.within(1500, 8000)));
     let group =
         Group { migrate, count, ports, max_run, restart, reschedule, stop_after, ..Group::new(kind, tasks) };
-    Group { update: releases::update_policy(rng, &group), ..group }
+    let on_loss = match rng.within(0, 5) {
+        0 if kind != JobType::System => OnLoss::Wait,
+        1 if kind == JobType::Service && !is_fenced => OnLoss::KeepOriginal,
+        _ => OnLoss::KeepReplacement,
+    };
+    Group { update: releases::update_policy(rng, &group), on_loss, ..group }
 }
 
 /// Returns a random selection of lifecycle hooks and sidecars.

@@ -73,13 +73,13 @@ impl Sim {
         let now = self.machine_time(at).boot;
         if !known {
             if deadline.is_some_and(|until| until <= now) {
-                self.queue.at(after, Event::Driver(agent, DriverEvent::Failed { attempt, permanent: false }));
+                self.queue.at(after, Event::Driver(agent, DriverEvent::Failed { attempt, job_fault: false }));
                 return;
             }
             let record = self.machines[at].disk.records.get(&attempt.alloc);
             let task = record.map(|record| record.spec.group.tasks[&attempt.task].clone());
-            if let Some(permanent) = task.and_then(|task| self.fails_to_start(at, &task)) {
-                self.queue.at(after, Event::Driver(agent, DriverEvent::Failed { attempt, permanent }));
+            if let Some(job_fault) = task.and_then(|task| self.fails_to_start(at, &task)) {
+                self.queue.at(after, Event::Driver(agent, DriverEvent::Failed { attempt, job_fault }));
                 return;
             }
             self.start_process(at, &attempt, deadline);
@@ -87,11 +87,12 @@ impl Sim {
         self.queue.at(after, Event::Driver(agent, DriverEvent::Started(attempt)));
     }
 
-    /// Decides whether a start or a preparation fails on a machine, and if so, whether it does permanently.
+    /// Decides whether a start or a preparation fails on a machine, and if so, whether the job is at fault.
     pub fn fails_to_start(&mut self, at: usize, task: &Task) -> Option<bool> {
         let cannot = task.env.get("cannot").is_some_and(|on| on.contains(&at.to_string()));
         let flaw = Flaw::of(task);
-        if cannot || flaw == Some(Flaw::MissingProgram) {
+        // Every cause passes, so a run converges only if no failed start is permanent.
+        if !self.faults_ended && (cannot || flaw == Some(Flaw::MissingProgram)) {
             return Some(true);
         }
         let permille = if flaw == Some(Flaw::FlakyRegistry) { 700 } else { 20 };

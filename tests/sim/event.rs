@@ -96,7 +96,7 @@ pub enum DriverEvent {
     /// A start request failed.
     Failed {
         attempt: Attempt,
-        permanent: bool,
+        job_fault: bool,
     },
     /// A stop request named an attempt that the driver does not have.
     Unknown(Attempt),

@@ -13,6 +13,9 @@ impl Sim {
         // Inject faults more often in clusters with several servers.
         let longest = if self.servers.len() == 1 { 4000 } else { 3000 };
         self.queue.at(self.now + self.rng.faults.within(200, longest), Event::Fault);
+        if self.now < self.faults_paused_until {
+            return;
+        }
         let machine = self.rng.faults.below(self.machines.len() as u64) as usize;
         let server = self.rng.faults.below(self.servers.len() as u64) as usize;
         match self.rng.faults.below(100) {
@@ -51,8 +54,8 @@ impl Sim {
             }
             78..=83 => self.freeze_server(server),
             84..=87 => self.partition_server(server),
-            88..=89 => self.split_network(machine),
-            90..=95 => self.queue.at(self.now, Event::Elect),
+            88..=90 => self.split_network(machine),
+            91..=95 => self.queue.at(self.now, Event::Elect),
             _ => self.take_snapshot(server),
         }
     }

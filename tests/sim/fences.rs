@@ -79,18 +79,21 @@ impl Sim {
             return;
         }
         let Some(leader) = self.leader(lead) else { return };
-        let heard = leader.fences.last_heartbeat.entry(leader.sessions[&conn].node).or_insert(beat.arrived);
+        let node = leader.sessions[&conn].node;
+        let heard = leader.fences.last_heartbeat.entry(node).or_insert(beat.arrived);
         *heard = beat.arrived.max(*heard);
-        let ack = v1::FenceAck { boottime_ms: beat.sent.0 };
+        let inherited = leader.view.nodes.get(&node).into_iter().flat_map(|node| &node.inherited);
+        let ack = v1::FenceAck { boottime_ms: beat.sent.0, withheld: inherited.map(|id| id.0).collect() };
         self.send_down(conn, server_message::Kind::FenceAck(ack));
     }
 
     /// Handles a fence acknowledgment: extends the deadlines and resumes the starts that waited for it.
-    pub fn renew_fences(&mut self, agent: AgentId, sent: BootTime) {
+    pub fn renew_fences(&mut self, agent: AgentId, sent: BootTime, withheld: Vec<u64>) {
         let Some(proc) = self.agent(agent).filter(|proc| Some(sent) > proc.confirmed) else { return };
         let before = proc.confirmed.replace(sent);
         let (mut fenced, mut waiting) = (Vec::new(), Vec::new());
-        for (id, alloc) in &mut proc.allocs {
+        proc.withheld = withheld;
+        for (id, alloc) in proc.allocs.iter_mut().filter(|(id, _)| !proc.withheld.contains(&id.0)) {
             let Some(fence) = alloc.record.spec.fence else { continue };
             let until = deadline(sent, fence.after);
             let runs = |task: &TaskState| matches!(task.phase, Phase::Running | Phase::Stopping);
@@ -155,5 +158,5 @@ impl Sim {
 
 /// Returns the task event for a start that the fence forbids.
 pub fn fenced(attempt: u32) -> TaskEvent {
-    TaskEvent::StartFailed { attempt, reason: ExitReason::Lease, permanent: true }
+    TaskEvent::StartFailed { attempt, reason: ExitReason::Lease }
 }

@@ -4,10 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use jobspec::alertfile::{self, Alerting};
 use proto::ids::JobKey;
-use proto::model::{AlertKind, DeploymentStatus, Health, Liveness};
+use proto::model::{Action, AlertKind, DeploymentStatus, Health, Liveness};
+use proto::time::Timestamp;
 use server_core::alerts::conditions::subject_of_job;
 use server_core::alerts::{Observed, routing};
 use server_core::health::health_interval;
@@ -17,6 +19,7 @@ use server_core::state::{AlertChange, Command, JobRecord, Kind, State};
 use crate::group_count::present;
 use crate::injected_bugs::Bug;
 use crate::invariants::{Step, ensure};
+use crate::outages::{self, Outages};
 use crate::sim::{Sim, Violation};
 
 const INVARIANT: &str = "health_and_alerts";
@@ -24,27 +27,74 @@ const CONFIG_TEXT: &str = "channels: {ops: {command: [/bin/true]}}";
 static CONFIG: LazyLock<Alerting> = LazyLock::new(|| alertfile::read("alerts.yml", CONFIG_TEXT).unwrap());
 
 /// The alerting of one simulated cluster.
+#[derive(Default)]
 pub struct HealthAndAlerts {
-    observed: Observed,
-    /// A separate state that holds only the alerts.
-    alerting: State,
+    pub alerter: Alerter,
+    outages: Outages,
     seen_health: BTreeSet<Health>,
     seen_alerts: BTreeSet<AlertKind>,
 }
 
-impl Default for HealthAndAlerts {
+/// The leader's part of alerting.
+#[derive(Clone)]
+pub struct Alerter {
+    pub bug: Bug,
+    observed: Observed,
+    /// A separate state that holds only the alerts.
+    alerting: State,
+    /// The number of notifications of a new cause, by subject.
+    notifications: BTreeMap<String, u64>,
+}
+
+impl Default for Alerter {
     fn default() -> Self {
         let mut alerting = State::default();
         let channels = CONFIG.channels.keys().cloned().collect();
         let put =
             AlertChange::Put { text: CONFIG_TEXT.into(), secrets: BTreeMap::new(), channels, expected: None };
         alerting.apply(Command::internal(alerting.now, Kind::ChangeAlerts(Box::new(put))));
-        Self {
-            observed: Observed::default(),
-            alerting,
-            seen_health: BTreeSet::new(),
-            seen_alerts: BTreeSet::new(),
+        Self { bug: Bug::None, observed: Observed::default(), alerting, notifications: BTreeMap::new() }
+    }
+}
+
+impl Alerter {
+    fn notifications_of(&self, key: &JobKey) -> u64 {
+        self.notifications.get(&subject_of_job(key)).copied().unwrap_or(0)
+    }
+
+    /// Evaluates jobs and applies the routing decision. Checks that a second decision sends nothing more.
+    fn route(&mut self, state: &State, jobs: &BTreeSet<JobKey>, now: Timestamp) -> Result<(), Violation> {
+        jobs.iter().for_each(|key| self.observed.update_job(state, key, now));
+        let mut state = state.clone();
+        state.alerts = self.alerting.alerts.clone();
+        self.observed.update_cluster(&state, Vec::new(), now);
+        self.bug.after_evaluation(&mut self.observed);
+        let now = self.alerting.now.max(now);
+        for round in 0.. {
+            let decision = routing::decide(&CONFIG, &self.alerting.alerts, &self.observed, "sim", now);
+            let Some(change) = decision.change else { break };
+            let AlertChange::Notify { messages, .. } = &change else { break };
+            // The second decision may forget an old cause that the first one has reported.
+            let holds = round == 0 || (round == 1 && messages.is_empty());
+            ensure(INVARIANT, holds, || format!("a further decision proposes {change:?}"))?;
+            let is_news = |action| matches!(action, Action::Firing | Action::SeverityRaised);
+            for alert in messages.iter().filter(|(_, it)| is_news(it.action)).flat_map(|(_, it)| &it.alerts) {
+                *self.notifications.entry(alert.subject.clone()).or_default() += 1;
+            }
+            self.alerting.apply(Command::internal(now, Kind::ChangeAlerts(Box::new(change))));
         }
+        let open = &self.alerting.alerts.open;
+        let subjects: BTreeSet<&String> = open.values().map(|alert| &alert.subject).collect();
+        ensure(INVARIANT, subjects.len() == open.len(), || format!("a subject has two open alerts: {open:?}"))
+    }
+
+    /// Returns the number of notifications about a job once the longest delay for an outage has passed.
+    fn notifications_after_delays(&self, state: &State, key: &JobKey) -> Result<u64, Violation> {
+        let (mut later, jobs) = (self.clone(), BTreeSet::from([key.clone()]));
+        for seconds in [40, 340, 380] {
+            later.route(state, &jobs, state.now.plus(Duration::from_secs(seconds)))?;
+        }
+        Ok(later.notifications_of(key))
     }
 }
 
@@ -53,24 +103,31 @@ impl HealthAndAlerts {
     pub fn step(&mut self, step: &Step<'_>) -> Result<(), Violation> {
         let changes = &step.applied.changes;
         let with_events = changes.events.iter().filter_map(|event| event.subject.job_key());
-        self.evaluate(step.after, &with_events.chain(changes.jobs.iter().cloned()).collect())
+        let mut jobs: BTreeSet<JobKey> = with_events.chain(changes.jobs.iter().cloned()).collect();
+        // A new leader knows only the replicated state.
+        if matches!(step.command.kind, Kind::EstablishLeadership { .. }) {
+            self.alerter.observed = Observed::default();
+            jobs.extend(step.after.jobs.iter().map(|(key, _)| key.clone()));
+        }
+        self.evaluate(step.after, &jobs)
     }
 
     /// Checks that the open alerts cover every job and every node that is down at the end of a run.
     pub fn finish(&mut self, state: &State) -> Result<(), Violation> {
         let jobs = state.jobs.iter().map(|(key, _)| key.clone());
-        self.evaluate(state, &jobs.chain(self.observed.jobs_to_recheck()).collect())?;
+        self.evaluate(state, &jobs.chain(self.alerter.observed.jobs_to_recheck()).collect())?;
         // Let the waiting times of the default rules pass.
-        self.alerting.now = state.now.plus(std::time::Duration::from_secs(2 * 3600));
-        self.route(state)?;
-        let open: BTreeSet<&str> = self.alerting.alerts.open.values().map(|alert| &*alert.subject).collect();
+        self.alerter.alerting.now = state.now.plus(Duration::from_secs(2 * 3600));
+        self.alerter.route(state, &BTreeSet::new(), state.now)?;
+        let open: BTreeSet<&str> =
+            self.alerter.alerting.alerts.open.values().map(|alert| &*alert.subject).collect();
         for (key, record) in state.jobs.iter() {
             let (subject, health) = (subject_of_job(key), health_interval(state, record, state.now).health);
-            let cause =
-                self.observed.firing.get(&subject).and_then(|condition| condition.caused_by.as_deref());
+            let causes = self.alerter.observed.firing.get(&subject).into_iter().flat_map(|it| &it.causes);
+            let mut explanations = causes.filter_map(|cause| cause.caused_by.as_deref());
             let holds = match health {
                 Health::Failing | Health::Waiting => {
-                    open.contains(&*subject) || cause.is_some_and(|it| open.contains(it))
+                    open.contains(&*subject) || explanations.any(|it| open.contains(it))
                 }
                 Health::Healthy | Health::Complete | Health::Stopped => !open.contains(&*subject),
                 Health::Pending => true,
@@ -80,7 +137,7 @@ impl HealthAndAlerts {
         for (_, node) in state.nodes.iter() {
             let (name, liveness) = (&node.identity.name, node.liveness);
             // A machine that lost its disk registers as a new node with the same name.
-            if state.nodes.named(name).any(|other| other.registered_at > node.registered_at) {
+            if node.is_replaced() {
                 continue;
             }
             let has_alert = open.contains(&*format!("node {name}"));
@@ -92,31 +149,29 @@ impl HealthAndAlerts {
     }
 
     fn evaluate(&mut self, state: &State, jobs: &BTreeSet<JobKey>) -> Result<(), Violation> {
+        let mut down = Vec::new();
         for key in jobs {
-            if let Some(record) = state.jobs.get(key) {
-                self.seen_health.insert(check_health(state, record)?);
-            }
-            self.observed.update_job(state, key, state.now);
+            let Some(record) = state.jobs.get(key) else {
+                self.outages.forget(key);
+                continue;
+            };
+            let health = check_health(state, record)?;
+            self.seen_health.insert(health);
+            let groups = self.outages.step(state, record, health, self.alerter.notifications_of(key));
+            down.extend(groups.into_iter().map(|group| (key, group)));
         }
-        self.route(state)
-    }
-
-    /// Applies one routing decision, and checks that a second one has nothing to add.
-    fn route(&mut self, state: &State) -> Result<(), Violation> {
-        let now = self.alerting.now.max(state.now);
-        let mut state = state.clone();
-        state.alerts = self.alerting.alerts.clone();
-        self.observed.update_cluster(&state, Vec::new(), state.now);
-        let decide =
-            |alerting: &State| routing::decide(&CONFIG, &alerting.alerts, &self.observed, "sim", now).change;
-        let Some(change) = decide(&self.alerting) else { return Ok(()) };
-        self.alerting.apply(Command::internal(now, Kind::ChangeAlerts(Box::new(change))));
-        let again = decide(&self.alerting);
-        ensure(INVARIANT, again.is_none(), || format!("a second decision proposes {again:?}"))?;
-        let open = &self.alerting.alerts.open;
-        self.seen_alerts.extend(open.values().map(|alert| alert.kind));
-        let subjects: BTreeSet<&String> = open.values().map(|alert| &alert.subject).collect();
-        ensure(INVARIANT, subjects.len() == open.len(), || format!("a subject has two open alerts: {open:?}"))
+        self.alerter.route(state, jobs, state.now)?;
+        let open = &self.alerter.alerting.alerts.open;
+        self.seen_alerts
+            .extend(open.values().flat_map(|alert| alert.causes.values()).map(|cause| cause.kind));
+        for (key, (group, before)) in down {
+            let is_notified = self.alerter.notifications_of(key) > before
+                || self.alerter.notifications_after_delays(state, key)? > before;
+            ensure(outages::INVARIANT, is_notified, || {
+                format!("group {group} of {key} is down without a notification; the open alerts are {open:?}")
+            })?;
+        }
+        Ok(())
     }
 }
 
@@ -159,6 +214,7 @@ fn simulation_reaches_every_health_status_and_the_main_alert_kinds() {
         AlertKind::NodeLost,
         AlertKind::Unplaceable,
         AlertKind::TaskFailed,
+        AlertKind::JobDown,
         AlertKind::RetriesExhausted,
     ]);
     let (mut seen_health, mut seen_alerts) = (BTreeSet::new(), BTreeSet::new());

@@ -8,7 +8,8 @@ use std::time::Duration;
 use client_core::assignments::{Action, Decision, LocalAlloc, Position};
 use client_core::task_machine::{Effect, Outcome, Phase, TaskState};
 use proto::ids::{AllocId, JobKey, RequestId};
-use proto::model::DeploymentStatus;
+use proto::model::{AlertKind, DeploymentStatus};
+use server_core::alerts::Observed;
 use server_core::fence::Fences;
 use server_core::state::{Applied, Command, Kind, Plan, PlanStep, RolloutStep, State};
 
@@ -43,6 +44,8 @@ pub enum Bug {
     IgnoresMinHealthyTime,
     /// A new leader forgets that a deployment has failed, and continues it.
     LeaderForgetsFailure,
+    /// A job's alert notifies once for each kind of failure, and not when a group goes down.
+    AlertsOnlyByKind,
 }
 
 impl Bug {
@@ -64,6 +67,16 @@ impl Bug {
             forget_failures(state);
         }
         applied
+    }
+
+    /// Runs after the alert conditions have been evaluated.
+    pub fn after_evaluation(self, observed: &mut Observed) {
+        for condition in observed.firing.values_mut().filter(|_| self == Self::AlertsOnlyByKind) {
+            condition
+                .causes
+                .retain(|it| ![AlertKind::JobDown, AlertKind::StartOverdue].contains(&it.alert.kind));
+            condition.causes.iter_mut().for_each(|it| it.id = it.alert.kind.as_str().to_owned());
+        }
     }
 
     /// Runs after the scheduler has made a plan for `jobs`.

@@ -63,6 +63,7 @@ impl Invariants {
         self.failed_versions.step(&step)?;
         self.stop_first.step(&step);
         self.rollout_coverage.step(&step);
+        crate::clock_steps::check(&step)?;
         self.health_and_alerts.step(&step)?;
         let found = after.check();
         match found.first() {

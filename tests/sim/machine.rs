@@ -41,6 +41,8 @@ pub struct Disk {
     pub number: u64,
     pub records: BTreeMap<AllocId, Record>,
     pub position: Option<Position>,
+    /// The boot in which the agent last received a complete set.
+    pub confirmed_boot: Option<String>,
 }
 
 impl Machine {
@@ -100,7 +102,7 @@ impl Disk {
     /// Creates an empty disk. Each disk number gives the machine a different node ID.
     pub fn new(machine: u64, number: u64) -> Self {
         let node = NodeId(1000 + machine + 100 * number);
-        Self { node, number, records: BTreeMap::new(), position: None }
+        Self { node, number, records: BTreeMap::new(), position: None, confirmed_boot: None }
     }
 }
 

@@ -41,12 +41,15 @@ impl Monotonicity {
 }
 
 fn check_immutable_fields(before: &Alloc, after: &Alloc) -> Result<(), Violation> {
-    // The release of a hold adds the resources and ports that the predecessor was holding.
+    // The release of a hold adds the resources and ports that the predecessor was holding. The agent's first report
+    // adds the dynamic port.
+    let reserved =
+        |alloc: &Alloc| Vec::from_iter(alloc.ports.iter().filter(|(name, _)| name != "any").cloned());
     let is_same_reservation = match before.is_held() && after.is_occupant() {
         true => {
             before.resources.fits(after.resources) && before.ports.iter().all(|it| after.ports.contains(it))
         }
-        false => before.resources == after.resources && before.ports == after.ports,
+        false => before.resources == after.resources && reserved(before) == reserved(after),
     };
     let same = before.job == after.job
         && before.group == after.group

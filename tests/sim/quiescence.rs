@@ -9,7 +9,7 @@ use proto::ids::AllocId;
 use proto::model::{AllocState, DeploymentStatus, Desired, Liveness};
 use proto::time::Timestamp;
 use server_core::scheduler::{self, DesiredSlots};
-use server_core::state::{Alloc, Cause, FailedSlot, JobRecord, NodeRecord, State};
+use server_core::state::{Alloc, Cause, JobRecord, NodeRecord, State};
 
 use crate::sim::Sim;
 
@@ -128,7 +128,7 @@ fn awaits_promotion(state: &State, record: &JobRecord, now: Timestamp) -> bool {
 struct Shortfall {
     /// The number of allocations and replacements that are reported as blocked.
     waiting: usize,
-    /// The number of empty slots that have exhausted their attempts, or that keep retrying an older version.
+    /// The number of empty slots that have exhausted their attempts.
     exhausted: usize,
     /// A replacement has failed, and the next attempt is not due.
     is_halted: bool,
@@ -136,21 +136,10 @@ struct Shortfall {
 
 impl Shortfall {
     fn of(state: &State, record: &JobRecord, name: &str, allocs: &[&Alloc], now: Timestamp) -> Self {
-        let per_node = record.current().job.groups[name].kind.is_per_node();
         let memory = record.group(name);
         let exhausted = memory.map_or(0, |memory| {
             let open = |index: &u32| !allocs.iter().any(|alloc| alloc.is_occupant() && alloc.index == *index);
-            // System allocations cannot move to another node.
-            let is_avoided = |slot: &FailedSlot| per_node && memory.avoid.contains(&slot.node);
-            let is_exhausted = |slot: &FailedSlot| slot.due.is_none() || is_avoided(slot);
-            // Only the current version avoids the nodes on which it cannot start.
-            let retries_fallback = |index: u32, slot: &FailedSlot| {
-                let is_older =
-                    record.slot_version(name, index).is_some_and(|it| it.version != record.current().version);
-                is_older && slot.due.is_some_and(|due| due > now)
-            };
-            let failed = memory.failed.iter().filter(|(index, _)| open(index));
-            failed.filter(|(index, slot)| is_exhausted(slot) || retries_fallback(**index, slot)).count()
+            memory.failed.iter().filter(|(index, slot)| open(index) && slot.due.is_none()).count()
         });
         let waiting = memory.and_then(|memory| memory.wait.as_ref()).map_or(0, |wait| wait.count as usize);
         let is_halted = state.halts(record, name).any(|halt| halt.retry_at.is_none_or(|at| at > now));

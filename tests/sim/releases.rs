@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::model::{Group, Job, Order, Task, Update};
 use support::rng::Rng;
 
-/// The defect of a bad version. Except for `MissingProgram` and `Unplaceable`, it disappears when fault
+/// The defect of a bad version. Except for `Unplaceable`, it disappears when fault
 /// injection ends, so that a version that is not rolled back can converge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {

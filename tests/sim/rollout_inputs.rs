@@ -12,10 +12,10 @@ use crate::event::{AgentId, Event};
 use crate::releases::Flaw;
 use crate::sim::{FAULT_PERIOD, Sim, trace_line};
 
-/// Returns the reason for a failed start or preparation. Only a permanent failure is the job's fault.
-pub fn start_failure(permanent: bool) -> ExitReason {
-    let (step, message) = if permanent { ("exec", "no such file") } else { ("pull", "registry unreachable") };
-    ExitReason::StartFailed { step: step.into(), errno: 2, message: message.into(), job_fault: permanent }
+/// Returns the reason for a failed start or preparation.
+pub fn start_failure(job_fault: bool) -> ExitReason {
+    let (step, message) = if job_fault { ("exec", "no such file") } else { ("pull", "registry unreachable") };
+    ExitReason::StartFailed { step: step.into(), errno: 2, message: message.into(), job_fault }
 }
 
 impl Sim {
@@ -78,8 +78,8 @@ impl Sim {
         let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get(&id)) else { return true };
         let tasks = alloc.record.spec.group.tasks.clone();
         let failure = tasks.into_iter().find_map(|(name, task)| {
-            let permanent = self.fails_to_start(agent.machine, &task)?;
-            Some(PrepareFailure { task: name, reason: start_failure(permanent) })
+            let job_fault = self.fails_to_start(agent.machine, &task)?;
+            Some(PrepareFailure { task: name, reason: start_failure(job_fault) })
         });
         trace_line!(self, "n{} has prepared alloc {}, failure: {failure:?}", agent.machine, id.0);
         let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) else { return true };

@@ -86,6 +86,7 @@ const INJECTED_BUGS: &[(Bug, &str)] = &[
     (Bug::IgnoresFences, "fence_exclusion"),
     (Bug::IgnoresMinHealthyTime, "healthy_minimum"),
     (Bug::LeaderForgetsFailure, "failed_versions"),
+    (Bug::AlertsOnlyByKind, "outages"),
     (Bug::UnconfirmedFenceAck, "fence_exclusion"),
 ];
 

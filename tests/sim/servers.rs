@@ -110,10 +110,20 @@ impl Sim {
         self.schedule_failover(server);
     }
 
-    /// Cuts the leader and one machine off from the rest of the cluster, for longer than a fence lasts.
+    /// Cuts the leader and one machine off from the rest of the cluster, for longer than a fence lasts. Prefers
+    /// a machine with a fenced process, because only that case puts the fencing protocol to the test.
     pub fn split_network(&mut self, machine: usize) {
         let Some(Leadership { server, .. }) = self.leading.filter(|_| self.servers.len() > 1) else { return };
+        let is_fenced = |at: &usize| {
+            self.machines[*at].processes.values().any(|it| it.ended.is_none() && it.deadline.is_some())
+        };
+        let fenced = (machine..self.machines.len()).chain(0..machine).find(is_fenced);
+        let machine = fenced.unwrap_or(machine);
         let until = self.now + self.rng.faults.within(14_000, 25_000);
+        if fenced.is_some() {
+            // Another fault would usually end the old leader's session before the fence has expired.
+            self.faults_paused_until = until;
+        }
         trace_line!(self, "server {server} and n{machine} are partitioned from the rest until {until}");
         self.servers[server].partitioned = true;
         self.queue.at(until, Event::Rejoin(server));

@@ -44,7 +44,10 @@ impl Sim {
         match message {
             AgentMessage::Open => {
                 let revision = self.leader(lead).map_or(0, |leader| leader.view.revision.0);
-                self.send_down(conn, server_message::Kind::Hello(v1::Hello { revision }));
+                self.send_down(
+                    conn,
+                    server_message::Kind::Hello(v1::Hello { revision, ..Default::default() }),
+                );
             }
             AgentMessage::Register(identity, reported, seen) => {
                 let session = Session {
@@ -120,6 +123,8 @@ impl Sim {
         session.desired = Some(DesiredSet::new(node, incarnation, held));
         session.base = leader.view.revision;
         let hello = v1::Registered {
+            replaced_nodes: Vec::new(),
+            earlier_executors: Vec::new(),
             position: Some(message::position(&leader.view)),
             previous_cluster_epoch: leader.view.previous_cluster_epoch.map_or(0, |id| id.0),
             heartbeat_ms: 1000,
@@ -154,12 +159,16 @@ impl Sim {
         if !self.is_current(lead, conn) {
             return;
         }
-        let now = self.server_boottime(lead.server);
+        let (now, time) = (self.server_boottime(lead.server), self.server_time(lead.server));
         let Some(leader) = self.leader(lead) else { return };
         let session = &leader.sessions[&conn];
         let timeout = leader.view.settings.node_timeout;
         if let (Some(leases), Some(generation)) = (&mut leader.leases, session.generation) {
             leases.renew(session.node, generation, now, timeout);
+        }
+        let node = session.node;
+        if leader.view.must_register_again(node, time) {
+            return self.end_session(lead, conn, "the fence of the previous boot has expired");
         }
         if let Some(sent) = fenced {
             self.confirm_later(lead, conn, sent);

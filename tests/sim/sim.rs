@@ -71,6 +71,8 @@ pub struct Sim {
     pub invariants: Invariants,
     /// Fault injection has ended.
     pub faults_ended: bool,
+    /// No further fault is injected before this time.
+    pub faults_paused_until: u64,
     pub done: bool,
     pub violation: Option<Violation>,
 }
@@ -102,9 +104,11 @@ impl Sim {
             clients: Clients::default(),
             invariants: Invariants::default(),
             faults_ended: false,
+            faults_paused_until: 0,
             done: false,
             violation: None,
         };
+        sim.invariants.health_and_alerts.alerter.bug = bug;
         sim.build();
         sim
     }

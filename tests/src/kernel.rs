@@ -85,7 +85,7 @@ impl Kernel {
         for id in &live {
             let Some(node) = self.state.allocs.get(*id).map(|alloc| alloc.node) else { continue };
             let Some(generation) = self.state.nodes.get(&node).map(|node| node.generation) else { continue };
-            let ended = AllocStatus { id: *id, seq: 1, state: AllocState::Stopped, tasks: vec![] };
+            let ended = AllocStatus::new(*id, 1, AllocState::Stopped, vec![]);
             self.apply(Kind::AllocStatus { node, generation, statuses: vec![ended] });
         }
         self.apply(Kind::Gc(Gc { allocs: live }));

@@ -116,8 +116,8 @@ fn full_disk_delays_task_starts_but_not_stops() {
             1,
             &format!("echo $$ >> {}; exec sleep 100000", notes.path("late")),
         ));
-        wait_for_save_error(&cluster, "the agent logs the write error and its cause");
         assert_eq!(cluster.run(&["stop", "goes"]).code, 0);
+        wait_for_save_error(&cluster, "the agent logs the write error and its cause");
         let wait_for_exit = |pid: u32| {
             until(DEFAULT_TIMEOUT, "the task has exited", || {
                 if process::is_alive(pid) { Err("still running".into()) } else { Ok(()) }

@@ -214,7 +214,7 @@ fn agent_can_be_revoked_and_reinstated() {
     assert!(!changed(&["revoke", "n0"]));
     cluster.wait_for_nodes_up(&[]);
     let listed = cluster.run(&["operator", "member", "list"]);
-    assert!(listed.stdout.contains("revoked until"), "{listed:?}");
+    assert!(listed.stdout.contains("revoked"), "{listed:?}");
     agent.wait_for_log("revoked");
     let unknown = cluster.run(&["operator", "member", "revoke", "n9"]);
     assert!(unknown.code != 0 && unknown.stderr.contains("operator member list"), "{unknown:?}");

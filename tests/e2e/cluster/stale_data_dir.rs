@@ -37,7 +37,7 @@ fn server_with_a_stale_data_directory_stops_no_tasks() {
     std::fs::remove_dir_all(cluster.server_dir()).expect("writable");
     copy(&backup_dir, &cluster.server_dir());
     cluster.start_server();
-    wait_for_log(&cluster, "the servers' state is older than what this agent has seen");
+    wait_for_log(&cluster, "the servers' state is older than the agent's");
     assert_eq!(cluster.run(&["status", "late"]).code, 3, "the copy is old");
     assert!(running.iter().all(|pid| is_alive(*pid)), "{}", cluster.logs());
 
@@ -46,10 +46,7 @@ fn server_with_a_stale_data_directory_stops_no_tasks() {
         cluster.submit(&format!("name: note{number}\ncount: 0\ncommand: \"true\"\n"));
     }
     cluster.submit(&job::shell("new", 2, "exec sleep 1000"));
-    wait_for_log(
-        &cluster,
-        "assigned allocation ID conflicts with a different allocation on this node; leaving that one running",
-    );
+    wait_for_log(&cluster, "a different one with this ID runs here");
     cluster.wait_job("old", "the old job is reported as healthy", |status| status["healthy"] == 2);
     assert!(running.iter().all(|pid| is_alive(*pid)), "{}", cluster.logs());
 }

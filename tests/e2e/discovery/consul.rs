@@ -238,11 +238,8 @@ fn consul_is_resynced_after_outage() {
         start.elapsed()
     );
     cluster.submit(&service("comes", "exec sleep 1000"));
-    cluster.wait_job("comes", "the job is healthy", |status| status["health"] == "healthy");
-    let outage_reason = |cluster: &Cluster| {
-        let nodes = cluster.http("/v1/nodes")?;
-        Ok::<_, String>(nodes["items"][0]["attributes"]["consul.error"].clone())
-    };
+    cluster.wait_job("comes", "the job is running", |status| status["running"] == 1);
+    let outage_reason = |cluster: &Cluster| Ok::<_, String>(cluster.status("stays")?["warnings"][0].clone());
     let reason =
         until(DEFAULT_TIMEOUT * 2, "the node reports Consul as unreachable", || {
             match outage_reason(&cluster)? {

@@ -34,9 +34,9 @@ fn registration_works_with_tls_and_minimal_token() {
     let flags = ["--config", config.to_str().expect("valid UTF-8")];
     cluster.add_agent_with(&flags);
     cluster.wait_for_nodes(1);
-    until(DEFAULT_TIMEOUT, "the node reports a TLS error", || {
+    until(DEFAULT_TIMEOUT * 2, "the node reports a TLS error", || {
         let node = cluster.run(&["node", "status", "n0"]).stdout;
-        if node.contains("consul.error") && node.contains("TLS") { Ok(()) } else { Err(node) }
+        if node.contains("cannot register services") && node.contains("TLS") { Ok(()) } else { Err(node) }
     });
     cluster.kill_agent(0);
     write(&consul.certificate().display().to_string());

@@ -154,7 +154,27 @@ fn container_survives_agent_crash() {
     assert!(numbers.windows(2).all(|pair| pair[1] == pair[0] + 1), "missing or duplicate lines: {numbers:?}");
 }
 
-/// A start that can never succeed fails immediately, with the error from the registry or from Docker.
+/// A tag that is pushed late is found by a retry. A later restart does not need the registry, even with
+/// `pull: always`.
+#[test]
+fn image_pushed_later_is_pulled_and_restart_needs_no_registry() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let cluster = cluster(docker);
+    let registry = Registry::start(docker, false);
+    let keys = "args: [sleep, '1000']\ndocker: {pull: always}\nrestart: {attempts: -1, delay: 300ms, backoff: constant}";
+    let first = cluster.submit_with(&format!("name: late\nimage: {}/late:1\n{keys}\n", registry.addr()), &[]);
+    assert!(first.code == 1 && first.stderr.contains("/late:1"), "{first:?}");
+    registry.push(docker, IMAGE, "late:1");
+    let before = pids(&cluster.wait_job("late", "the container runs", |status| status["running"] == 1));
+    drop(registry);
+    support::process::signal(before[0], Signal::SIGKILL);
+    cluster.wait_job("late", "the container runs again", |status| {
+        status["running"] == 1 && ![vec![], before.clone()].contains(&pids(status))
+    });
+}
+
+/// `run` reports a mistake in the job at the first failed start, with the error from the registry or from Docker.
 #[test]
 fn missing_image_or_program_fails_immediately() {
     let docker = DockerDaemon::shared();

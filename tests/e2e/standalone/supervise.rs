@@ -236,9 +236,11 @@ fn sighup_restarts_only_changed_jobs() {
 #[test]
 fn unrunnable_program_uses_shell_exit_codes() {
     for (program, code) in [("no-such-program", 127), ("./no-such-program", 127), ("/etc/passwd", 126)] {
-        let mut supervisor =
-            Supervised::start(jobs_dir(&[]), |_| clean_command(&["supervise", "--", program]));
+        let mut supervisor = Supervised::start(jobs_dir(&[]), |_| {
+            clean_command(&["supervise", "--restart-delay", "100ms", "--", program])
+        });
         assert_eq!(supervisor.wait_for_exit(), code, "{program}");
+        supervisor.wait_for_line("err", "gave up after 4 attempts");
         supervisor.wait_for_line("err", "could not start");
     }
 }

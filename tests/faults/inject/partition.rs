@@ -1,6 +1,7 @@
 //! Network partitions between hosts, in one or both directions. Packets are dropped silently.
 
 use crate::cluster::Cluster;
+use crate::host::PORT;
 
 impl Cluster {
     /// Drops all packets from `from` to `to`. The other direction is unchanged.
@@ -21,6 +22,13 @@ impl Cluster {
         for other in self.others(number) {
             self.cut(number, other);
         }
+    }
+
+    /// Drops all packets to the port of a host's server.
+    pub(crate) fn close_server_port(&mut self, number: usize) {
+        let host = &mut self.hosts[number];
+        host.filter.closed_port = Some(PORT);
+        host.apply_filter();
     }
 
     /// Replaces all partitions with the given `(from, to)` pairs.

@@ -3,8 +3,8 @@ use std::time::Duration;
 use crate::cluster::Cluster;
 use crate::inject::clock::WallClock;
 
-/// The wall clock jumps forward and back by hours, first on the leader's host and then on a follower's. No
-/// node is lost, no task restarts, no election starts, and new jobs still run.
+/// The wall clock jumps forward and back by hours, first on the leader's host and then on a follower's. The
+/// leader transfers its leadership once. No node is lost, no task restarts, and new jobs still run.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
 fn clock_jumps_lose_no_node_and_restart_no_task() {
@@ -12,9 +12,10 @@ fn clock_jumps_lose_no_node_and_restart_no_task() {
     let clocks: Vec<_> = cluster.hosts.iter_mut().map(WallClock::prepare).collect();
     cluster.bootstrap();
     cluster.serve("web", 3);
-    let (before, leader, elections) = (cluster.task_pids(), cluster.leader(), cluster.elections());
+    let (before, first) = (cluster.task_pids(), cluster.leader());
     let mut number = 0;
-    for host in [leader, cluster.others(leader)[0]] {
+    for is_leader in [true, false] {
+        let host = if is_leader { first } else { 3 - first - cluster.leader() };
         for hours in [5, -5, 0] {
             clocks[host].jump(hours);
             // Wait longer than the node timeout.
@@ -27,7 +28,7 @@ fn clock_jumps_lose_no_node_and_restart_no_task() {
             assert_eq!(cluster.task_pids(), before, "{hours} hours on host {host}");
         }
     }
-    assert_eq!((cluster.leader(), cluster.elections()), (leader, elections));
+    assert_eq!(cluster.logs().matches("; transferring leadership").count(), 1);
     let events = cluster.run(&["events"]).stdout;
-    assert!(!events.contains("is not responding"), "{events}");
+    assert!(!events.contains("is not responding") && !events.contains("time moved"), "{events}");
 }

@@ -3,6 +3,7 @@
 mod agent_cut_off;
 mod bootstrap;
 mod clock_jumps;
+mod closed_port;
 mod disks;
 mod frozen;
 mod guide;

@@ -90,8 +90,14 @@ fn seeds() -> Vec<Vec<u8>> {
     let identity =
         v1::Identity { node_id: 1, name: "n".into(), capacity: Some(resources), ..Default::default() };
     let position = Some(v1::Position { cluster_epoch: 5, leader_epoch: 1, revision: 9 });
-    let register =
-        v1::Register { wire: 1, identity: Some(identity), allocs: vec![held], position, hello_revision: 7 };
+    let register = v1::Register {
+        wire: 1,
+        identity: Some(identity),
+        allocs: vec![held],
+        position,
+        hello_revision: 7,
+        claim: None,
+    };
     let spec = spec::Spec {
         namespace: "default".into(),
         job: "web".into(),
@@ -116,7 +122,7 @@ fn seeds() -> Vec<Vec<u8>> {
         v1::CompleteSet { position, assignments: assignments.clone(), released: vec![4], more: true };
     let increment = v1::Increment { position, base: 8, assignments, released: vec![4] };
     let registered = v1::Registered { position, ..Default::default() };
-    let up = |kind| chosen(1, v1::AgentMessage { kind: Some(kind) }.encode_to_vec());
+    let up = |kind| chosen(1, v1::AgentMessage { kind: Some(kind), wall_ms: 0 }.encode_to_vec());
     let down = |kind| chosen(2, v1::ServerMessage { kind: Some(kind) }.encode_to_vec());
     vec![
         chosen(0, job::to_wire(&web).encode_to_vec()),

@@ -72,7 +72,7 @@ pub fn status(id: u64, seq: u64, state: AllocState) -> AllocStatus {
         health: None,
         templates_changed: false,
     };
-    AllocStatus { id: AllocId(id), seq, state, tasks: vec![task] }
+    AllocStatus::new(AllocId(id), seq, state, vec![task])
 }
 
 fn own(kind: Kind) -> Command {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::NodeId;
 use proto::model::{Group, Port, Resources, Task};
-use server_core::state::{ALLOCS_PER_NODE, Alloc, DYNAMIC_PORT_FIRST, DYNAMIC_PORT_LAST, State};
+use server_core::state::{ALLOCS_PER_NODE, Alloc, State};
 
 /// One node's resources. `cpu` and `memory` are `(total, used)`.
 #[derive(Clone)]
@@ -13,7 +13,6 @@ pub struct NodeCapacity {
     pub memory: (u64, u64),
     allocs: usize,
     static_ports: BTreeSet<u16>,
-    dynamic_ports: usize,
 }
 
 /// Returns a group that needs only what an allocation of `spec` needs beyond the resources and ports of `old`.
@@ -50,7 +49,6 @@ impl ClusterCapacity {
                 memory: (all.memory_bytes, memory),
                 allocs: 0,
                 static_ports: BTreeSet::new(),
-                dynamic_ports: 0,
             };
             capacities.insert(*id, capacity);
         }
@@ -62,8 +60,6 @@ impl ClusterCapacity {
             capacity.allocs += 1;
             for (_, port) in alloc.ports.iter() {
                 capacity.static_ports.insert(*port);
-                capacity.dynamic_ports +=
-                    usize::from((DYNAMIC_PORT_FIRST..=DYNAMIC_PORT_LAST).contains(port));
             }
         }
         Self(capacities)
@@ -84,7 +80,6 @@ impl ClusterCapacity {
         capacity.release_except_ports(alloc);
         for (_, port) in alloc.ports.iter() {
             capacity.static_ports.remove(port);
-            capacity.dynamic_ports -= usize::from((DYNAMIC_PORT_FIRST..=DYNAMIC_PORT_LAST).contains(port));
         }
     }
 }
@@ -94,12 +89,7 @@ impl NodeCapacity {
         self.cpu.1 += group.resources().cpu_millis;
         self.memory.1 += group.resources().memory_bytes;
         self.allocs += 1;
-        for port in group.ports.values() {
-            match port.number {
-                Some(number) => drop(self.static_ports.insert(number)),
-                None => self.dynamic_ports += 1,
-            }
-        }
+        self.static_ports.extend(group.ports.values().filter_map(|port| port.number));
     }
 
     /// Releases an allocation's resources but not its ports.
@@ -118,11 +108,7 @@ impl NodeCapacity {
 
     /// Returns whether another allocation fits, including its ports and the per-node limit.
     pub fn fits(&self, group: &Group) -> bool {
-        let dynamic = group.ports.values().filter(|port| port.number.is_none()).count();
         let is_held = |port: &Port| port.number.is_some_and(|number| self.static_ports.contains(&number));
-        self.allocs < ALLOCS_PER_NODE
-            && self.has_enough(group)
-            && !group.ports.values().any(is_held)
-            && self.dynamic_ports + dynamic <= usize::from(DYNAMIC_PORT_LAST - DYNAMIC_PORT_FIRST) + 1
+        self.allocs < ALLOCS_PER_NODE && self.has_enough(group) && !group.ports.values().any(is_held)
     }
 }

@@ -1,10 +1,12 @@
-//! Node ranking. The criteria in order are weighted affinities and spreads, fewest allocations of the group
+//! Node ranking. Nodes on which the group failed to start rank last. The other criteria in order are
+//! weighted affinities and spreads, fewest allocations of the group
 //! in the failure domain, fewest on the node, bin packing, and lowest node ID.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jobspec::expr::{Expr, NodeAttributes, Path};
-use proto::ids::NodeId;
+use proto::ids::{AllocId, NodeId};
 use proto::model::{Eligibility, Group, Liveness};
 use server_core::state::{NodeRecord, State};
 
@@ -16,7 +18,7 @@ use super::rules::{Rules, attribute};
 const SCALE: i64 = 1000;
 
 /// A node's score. Lower is better.
-type Score = (i64, usize, usize, u64, NodeId);
+type Score = (Option<(usize, AllocId)>, i64, usize, usize, u64, NodeId);
 
 /// How a group ranks nodes.
 pub struct Ranking {
@@ -27,6 +29,9 @@ pub struct Ranking {
     by_domain: bool,
     /// The relative CPU and memory load; see [`shares`].
     shares: (i128, i128),
+    /// The nodes on which the group failed to start, ordered by the number of the last choice that selected them and
+    /// then by their latest allocation.
+    failed: RefCell<BTreeMap<NodeId, (usize, AllocId)>>,
 }
 
 struct SpreadRule {
@@ -51,7 +56,11 @@ impl Ranking {
             SpreadRule { path, weight: i64::from(one.weight), targets: one.targets.clone(), others }
         };
         let has_domains = state.nodes.iter().any(|(_, node)| node.identity.failure_domain.is_some());
+        let failed = fitting
+            .iter()
+            .filter_map(|node| Some((*node, (0, rules.last_attempt_after_failure(state, *node)?))));
         Self {
+            failed: RefCell::new(failed.collect()),
             affinities: group.placement.affinities.iter().map(affinity).collect(),
             spreads: group.placement.spread.iter().map(spread).collect(),
             by_domain: group.placement.spread.is_empty() && group.count > 1 && has_domains,
@@ -63,6 +72,19 @@ impl Ranking {
     /// Selects a node for one allocation: its required node, else the node where it was restarted, else the
     /// best node. The node where it failed is the last resort.
     pub fn choose(
+        &self,
+        state: &State,
+        request: &SlotRequest,
+        fitting: &[NodeId],
+        taken: &[NodeId],
+        capacities: &ClusterCapacity,
+    ) -> Option<NodeId> {
+        let node = self.best(state, request, fitting, taken, capacities)?;
+        self.failed.borrow_mut().entry(node).and_modify(|order| order.0 = taken.len() + 1);
+        Some(node)
+    }
+
+    fn best(
         &self,
         state: &State,
         request: &SlotRequest,
@@ -95,7 +117,8 @@ impl Ranking {
             };
             taken.iter().filter(is_there).count()
         });
-        (spread - SCALE * affinity, in_domain, on_node, self.waste(node, capacities), node)
+        let failed = self.failed.borrow().get(&node).copied();
+        (failed, spread - SCALE * affinity, in_domain, on_node, self.waste(node, capacities), node)
     }
 
     /// Returns the spread penalty of a node. It grows with the value's allocations and equals the weight at

@@ -38,8 +38,7 @@ pub fn of(state: &State, record: &JobRecord, group: &str, verdicts: &Verdicts) -
         taken.insert(index);
         let may_begin =
             memory.failed.get(&index).is_none_or(|slot| slot.due.is_some_and(|due| due <= state.now));
-        // Skip nodes where this version failed to start permanently.
-        if may_begin && !memory.avoid.contains(&node) {
+        if may_begin {
             diff.requests.push(SlotRequest { only: Some(node), ..SlotRequest::new(index, current.version) });
         }
     }

@@ -1,11 +1,9 @@
 //! The hard requirements that a group has of a node.
 
-use std::collections::BTreeSet;
-
 use jobspec::expr::{Expr, NodeAttributes, Path};
-use proto::ids::{JobVersion, NodeId};
+use proto::ids::{AllocId, JobVersion, NodeId};
 use proto::model::{Eligibility, Group, Liveness, NodeIdentity};
-use server_core::state::{JobRecord, NodeRecord, State};
+use server_core::state::{Alloc, JobRecord, NodeRecord, State};
 
 use super::capacity::ClusterCapacity;
 use super::reservations::Reservations;
@@ -16,8 +14,7 @@ pub struct Rules<'s> {
     pub group: Group,
     constraints: Vec<Expr>,
     distinct: Option<Path>,
-    /// Nodes where the current version failed to start.
-    avoid: BTreeSet<NodeId>,
+    version: JobVersion,
 }
 
 impl<'s> Rules<'s> {
@@ -29,9 +26,7 @@ impl<'s> Rules<'s> {
         let spec = record.version(version).unwrap().job.groups[group].as_ref().clone();
         let constraints = spec.all_constraints().map(|text| Expr::parse(text).unwrap()).collect();
         let distinct = spec.placement.distinct.as_ref().map(|text| text.parse().unwrap());
-        let memory = record.group(group).filter(|_| version == record.current().version);
-        let avoid = memory.map(|memory| memory.avoid.clone()).unwrap_or_default();
-        Self { record, name: group.to_owned(), group: spec, constraints, distinct, avoid }
+        Self { record, name: group.to_owned(), group: spec, constraints, distinct, version }
     }
 
     /// Returns whether a node meets the group's pin, volumes and constraints, regardless of capacity and
@@ -68,14 +63,29 @@ impl<'s> Rules<'s> {
 
     /// Returns the nodes that would accept another allocation if they had the capacity.
     pub fn eligible_nodes(&self, state: &State, taken: &[NodeId]) -> Vec<NodeId> {
-        let takes = |id: &NodeId, node: &NodeRecord| {
+        let takes = |node: &NodeRecord| {
             node.liveness == Liveness::Up
                 && node.eligibility == Eligibility::Eligible
                 && self.allow(&node.identity)
-                && !self.avoid.contains(id)
+                && node.start_blocker(&self.group).is_none()
                 && self.is_distinct(state, &node.identity, taken)
         };
-        state.nodes.iter().filter(|(id, node)| takes(id, node)).map(|(id, _)| *id).collect()
+        state.nodes.iter().filter(|(_, node)| takes(node)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the group's latest allocation on `node` if this specification failed to start there within the last
+    /// hour and has not been healthy there since.
+    pub fn last_attempt_after_failure(&self, state: &State, node: NodeId) -> Option<AllocId> {
+        let version = self.record.version(self.version).unwrap();
+        let all = state.allocs.iter().map(|(_, alloc)| alloc);
+        let here: Vec<&Alloc> = all
+            .filter(|it| it.node == node && it.job == self.record.key && *it.group == self.name)
+            .filter(|it| version.is_run_by(it))
+            .collect();
+        let is_recent = |alloc: &Alloc| alloc.ended_at.is_some_and(|at| state.now.since(at).as_secs() < 3600);
+        let failed = here.iter().filter(|it| it.failed_to_start() && is_recent(it)).map(|it| it.id).max()?;
+        let has_recovered = here.iter().any(|it| it.id > failed && it.healthy);
+        here.iter().map(|it| it.id).max().filter(|_| !has_recovered)
     }
 
     pub fn has_distinct(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use crate::http;
 
@@ -36,6 +36,8 @@ pub struct Report {
     pub errors: BTreeMap<String, usize>,
     /// The pages that the requests of the last second returned.
     pub final_pages: BTreeSet<String>,
+    /// The wall-clock time of the first failed request, for comparison with the daemons' logs.
+    pub first_failure: Option<SystemTime>,
 }
 
 impl Load {
@@ -90,6 +92,7 @@ impl Report {
                 }
                 Err(error) => {
                     failing_since.get_or_insert(at);
+                    report.first_failure.get_or_insert_with(|| SystemTime::now() - at.elapsed());
                     report.failed += 1;
                     *report.errors.entry(error).or_default() += 1;
                 }

@@ -37,8 +37,10 @@ impl Traefik {
         let addr = free.local_addr().expect("it is bound").to_string();
         drop(free);
         // `--pdeathsig` kills the process when this thread exits for any reason.
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]).arg(crate::paths::peer("traefik"));
+        // At normal priority on a loaded host, Traefik can take longer than a test's `shutdown_delay` to apply
+        // a change from Consul.
+        let mut command = Command::new("nice");
+        command.args(["-n", "-15", "setpriv", "--pdeathsig", "KILL"]).arg(crate::paths::peer("traefik"));
         command.arg(format!("--entryPoints.web.address={addr}"));
         command.arg(format!("--providers.consulCatalog.endpoint.address={}", consul.addr()));
         command.args(["--providers.consulCatalog.exposedByDefault=false", "--global.checkNewVersion=false"]);

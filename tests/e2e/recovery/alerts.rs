@@ -1,0 +1,89 @@
+//! An open alert hides no later failure, and incidents are separate.
+
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use support::cluster::{Cluster, pids};
+use support::job;
+use support::receivers::webhook::Webhook;
+
+fn cluster_with_webhook(agents: usize) -> (Cluster, Webhook) {
+    let (cluster, hook) = (Cluster::start(agents), Webhook::start());
+    let added = cluster.run(&["alert", "add", "webhook", &hook.url("/hook")]);
+    assert_eq!(added.code, 0, "{added:?}");
+    (cluster, hook)
+}
+
+/// Waits for a notification other than a resolution, and returns its alert whose summary contains `text`.
+fn notified(hook: &Webhook, text: &str) -> Value {
+    let find = |body: &[u8]| {
+        let message: Value = serde_json::from_slice(body).ok()?;
+        let mut alerts = message["alerts"].as_array().filter(|_| message["action"] != "resolved")?.iter();
+        alerts.find(|alert| alert["summary"].as_str().is_some_and(|summary| summary.contains(text))).cloned()
+    };
+    find(&hook.wait_for(text, |request| find(&request.body).is_some()).body).expect("the alert")
+}
+
+#[test]
+fn outage_of_a_new_version_notifies_while_an_acknowledged_alert_is_open() {
+    let (mut cluster, hook) = cluster_with_webhook(1);
+    let broken = cluster.dir().join("broken");
+    let version = |number: u32| {
+        let check =
+            format!("{{script: [/bin/sh, -c, 'test ! -e {}'], interval: 1s, failures: 1}}", broken.display());
+        let more = format!("services: [{{port: none, checks: [{check}]}}]");
+        job::quick_updates(&job::with("web", "service", 3, &format!("exec sleep 100{number}"), &more))
+    };
+    assert_eq!(cluster.submit_with(&version(1), &[]).code, 0);
+    let status = cluster.wait_job("web", "healthy", |status| status["healthy"] == 3);
+    support::process::signal(pids(&status)[0], Signal::SIGKILL);
+    let first = notified(&hook, "SIGKILL");
+    assert_eq!(cluster.run(&["alert", "ack", &first["id"].to_string()]).code, 0);
+    let deployed = cluster.submit_with(&version(2), &[]);
+    assert_eq!(deployed.code, 0, "{deployed:?}");
+    cluster.kill_server(Signal::SIGKILL);
+    cluster.start_server();
+
+    std::fs::write(&broken, "").expect("writable");
+    let outage = notified(&hook, "web is down, 0 of 3 healthy");
+    assert_eq!((&outage["kind"], &outage["severity"]), (&"job_down".into(), &"critical".into()), "{outage}");
+    let list = cluster.run(&["alert"]).stdout;
+    assert!(list.contains("0 of 3 healthy") && list.contains("is unhealthy"), "{list}");
+    assert!(!list.contains("SIGKILL") && !list.contains("acknowledged"), "{list}");
+}
+
+#[test]
+fn failure_after_stop_and_start_is_a_new_alert() {
+    let (cluster, hook) = cluster_with_webhook(1);
+    let crash = |signal| support::process::signal(cluster.serve("web", 1, "exec sleep 1000")[0], signal);
+    crash(Signal::SIGKILL);
+    let first = notified(&hook, "SIGKILL");
+    assert_eq!(cluster.run(&["stop", "web"]).code, 0);
+    crash(Signal::SIGUSR1);
+    let second = notified(&hook, "signal 10");
+    assert!(second["id"] != first["id"] && second["since"].as_str() > first["since"].as_str(), "{second}");
+    assert_eq!(second["kind"], "task_failed");
+}
+
+#[test]
+fn kill_reported_late_by_a_lost_node_is_not_part_of_the_next_incident() {
+    let (mut cluster, hook) = cluster_with_webhook(1);
+    let original = cluster.serve("web", 1, "exec sleep 1000")[0];
+    cluster.add_agent();
+    cluster.wait_for_nodes(2);
+    cluster.kill_agent(0);
+    support::process::signal(original, Signal::SIGKILL);
+    let has = |status: &Value, node: &str, field: &str, value: Value| {
+        status["allocs"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|it| it["node_name"] == node && it[field] == value)
+    };
+    cluster.wait_job("web", "replaced", |status| has(status, "n1", "healthy", true.into()));
+    cluster.start_agent(0);
+    let status = cluster
+        .wait_job("web", "the original has ended", |status| !has(status, "n0", "state", "running".into()));
+    support::process::signal(pids(&status)[0], Signal::SIGUSR1);
+    let alert = notified(&hook, "signal 10");
+    assert!(!alert["summary"].to_string().contains("crash loop"), "{alert}");
+}

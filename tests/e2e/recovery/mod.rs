@@ -1,0 +1,14 @@
+//! Recovery from everyday trouble, without an operator and without duplicate work.
+
+mod alerts;
+mod clock;
+mod conditions;
+mod disconnect;
+mod host;
+mod identity;
+mod network_changes;
+mod orphans;
+mod ports;
+mod reboot_hooks;
+mod servers;
+mod task_output;
