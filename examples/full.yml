@@ -65,7 +65,8 @@ groups:
       min_healthy_time: 5s
       healthy_deadline: 5m
     # Stop the allocation if its node is disconnected for 10 seconds. Its replacement starts only after that.
-    disconnect: {stop_after: 10s}
+    # `replace: false` would wait for the node instead. `on_return: keep_original` needs a group without a fence.
+    disconnect: {stop_after: 10s, replace: true, on_return: keep_replacement}
     singleton: false
     tasks:
       server:
