@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use crate::http;
 
@@ -36,8 +36,8 @@ pub struct Report {
     pub errors: BTreeMap<String, usize>,
     /// The pages that the requests of the last second returned.
     pub final_pages: BTreeSet<String>,
-    /// The wall-clock time of the first failed request, for comparison with the daemons' logs.
-    pub first_failure: Option<SystemTime>,
+    /// The time from the first request to the first failed one.
+    pub first_failure: Option<Duration>,
 }
 
 impl Load {
@@ -81,6 +81,7 @@ impl Report {
         let mut report = Self { sent: samples.len(), ..Self::default() };
         let last_second = samples.iter().rev().take(RATE as usize);
         report.final_pages = last_second.filter_map(|(_, result)| result.clone().ok()).collect();
+        let start = samples.first().map(|(at, _)| *at);
         let mut failing_since: Option<Instant> = None;
         for (at, result) in samples {
             let gap = failing_since.map_or(Duration::ZERO, |since| at - since);
@@ -92,7 +93,7 @@ impl Report {
                 }
                 Err(error) => {
                     failing_since.get_or_insert(at);
-                    report.first_failure.get_or_insert_with(|| SystemTime::now() - at.elapsed());
+                    report.first_failure = report.first_failure.or(start.map(|start| at - start));
                     report.failed += 1;
                     *report.errors.entry(error).or_default() += 1;
                 }
