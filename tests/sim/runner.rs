@@ -72,6 +72,12 @@ fn invariants_hold_for_every_seed() {
     }
 }
 
+/// In this seed, a fence expires while its allocation is stopping, and the allocation has a poststop task.
+#[test]
+fn poststop_task_does_not_run_beside_a_replacement() {
+    assert_eq!(run(456, Bug::None), None);
+}
+
 /// Each injected bug and the invariant that must detect it.
 const INJECTED_BUGS: &[(Bug, &str)] = &[
     (Bug::OverCommit, "capacity"),

@@ -345,7 +345,9 @@ fn handle_exit(
             RestartDecision::Exhausted => (Phase::Ended(Outcome::Failed), state.restarts),
         }
     };
-    let reason = if stopped { stopped_reason(rules) } else { end.reason };
+    // A fence that expires during a stop must stay on record, or a poststop task would run beside the replacement.
+    let is_fenced = end.reason == ExitReason::Lease && stopped_reason(rules) == ExitReason::Stopped;
+    let reason = if stopped && !is_fenced { stopped_reason(rules) } else { end.reason };
     // Keep the output tail whenever the task fails permanently, even after exit code 0, because it may
     // explain the failure.
     let gave_up = phase == Phase::Ended(Outcome::Failed);
