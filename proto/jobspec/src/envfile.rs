@@ -38,101 +38,49 @@ pub enum EnvFileErrorKind {
     NulByte,
 }
 
-/// One variable definition in an environment file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
-    /// Line number, starting at 1.
-    pub number: u32,
-    pub name: String,
-    /// The value, unquoted and unescaped. `None` if the line has no `=`.
-    pub value: Option<String>,
-    /// The quote character around the value, if any.
-    pub quote: Option<char>,
-}
-
 /// Parses an environment file in linear time and returns its variables in file order.
 ///
 /// # Errors
 /// Returns [`EnvFileError`] for the first invalid line.
 pub fn parse(text: &str) -> Result<Vec<(String, String)>, EnvFileError> {
-    let variable = |line: Result<Line, EnvFileError>| {
-        let Line { number, name, value, .. } = line?;
-        let value = value.ok_or(EnvFileError { line: number, kind: EnvFileErrorKind::MissingEquals })?;
-        Ok((name, value))
-    };
-    lines(text, "$").map(variable).collect()
-}
-
-/// Iterates over the definitions in an environment file, for callers that apply their own rules. Iteration
-/// stops after the first error. `dollar` is the replacement for `\$` in double quotes.
-pub fn lines<'t>(
-    text: &'t str,
-    dollar: &'static str,
-) -> impl Iterator<Item = Result<Line, EnvFileError>> + 't {
     // Skip the byte order mark that some editors write.
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut number = 1;
-    std::iter::from_fn(move || {
-        let blank = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
-        while !rest.is_empty() {
-            let end = rest.find('\n').map_or(rest.len(), |end| end + 1);
-            if !blank(&rest[..end]) {
-                break;
-            }
-            (rest, number) = (&rest[end..], number + 1);
+    let (mut line, mut variables) = (1, Vec::new());
+    while !rest.is_empty() {
+        let mut end = rest.find('\n').map_or(rest.len(), |end| end + 1);
+        if !rest[..end].trim().is_empty() && !rest[..end].trim_start().starts_with('#') {
+            let variable;
+            (variable, end) = parse_line(rest, end).map_err(|kind| EnvFileError { line, kind })?;
+            variables.push(variable);
         }
-        if rest.is_empty() {
-            return None;
-        }
-        match parse_line(rest, number, dollar) {
-            Ok((line, consumed)) => {
-                number += rest[..consumed].matches('\n').count() as u32;
-                rest = &rest[consumed..];
-                Some(Ok(line))
-            }
-            Err(kind) => {
-                rest = "";
-                Some(Err(EnvFileError { line: number, kind }))
-            }
-        }
-    })
+        line += rest[..end].matches('\n').count() as u32;
+        rest = &rest[end..];
+    }
+    Ok(variables)
 }
 
-/// Parses the definition at the start of `text`. Also returns the number of bytes consumed.
-fn parse_line(text: &str, number: u32, dollar: &str) -> Result<(Line, usize), EnvFileErrorKind> {
-    let end = text.find('\n').map_or(text.len(), |end| end + 1);
-    let (name, value) = match text[..end].split_once('=') {
-        Some((name, value)) => (name, Some(value)),
-        None => (&text[..end], None),
-    };
+/// Parses the definition at the start of `text`, whose first line has `end` bytes. Also returns the number of
+/// bytes consumed.
+fn parse_line(text: &str, end: usize) -> Result<((String, String), usize), EnvFileErrorKind> {
+    let (name, value) = text[..end].split_once('=').ok_or(EnvFileErrorKind::MissingEquals)?;
     let name = name.trim();
     let name = name.strip_prefix("export ").map_or(name, str::trim_start);
     if !is_name(name) {
-        return Err(if value.is_none() {
-            EnvFileErrorKind::MissingEquals
-        } else {
-            EnvFileErrorKind::InvalidName
-        });
+        return Err(EnvFileErrorKind::InvalidName);
     }
-    let plain = |value: Option<&str>| Line {
-        number,
-        name: name.to_owned(),
-        value: value.map(|value| value.trim_end().to_owned()),
-        quote: None,
-    };
-    let value = value.map(|value| value.trim_start_matches([' ', '\t']));
-    let (line, consumed) = match value.and_then(|value| Some((value, value.chars().next()?))) {
-        Some((value, quote @ ('"' | '\''))) => {
+    let value = value.trim_start_matches([' ', '\t']);
+    let (value, consumed) = match value.chars().next() {
+        Some(quote @ ('"' | '\'')) => {
             let from = end - value.len() + 1;
-            let (value, consumed) = parse_quoted(&text[from..], quote, dollar)?;
-            (Line { value: Some(value), quote: Some(quote), ..plain(None) }, from + consumed)
+            let (value, consumed) = parse_quoted(&text[from..], quote)?;
+            (value, from + consumed)
         }
-        _ => (plain(value), end),
+        _ => (value.trim_end().to_owned(), end),
     };
-    if line.value.as_ref().is_some_and(|value| value.contains('\0')) {
+    if value.contains('\0') {
         return Err(EnvFileErrorKind::NulByte);
     }
-    Ok((line, consumed))
+    Ok(((name.to_owned(), value), consumed))
 }
 
 fn is_name(name: &str) -> bool {
@@ -143,7 +91,7 @@ fn is_name(name: &str) -> bool {
 
 /// Parses the text after an opening quote. Returns the value and the number of bytes consumed, including the
 /// rest of the last line.
-fn parse_quoted(text: &str, quote: char, dollar: &str) -> Result<(String, usize), EnvFileErrorKind> {
+fn parse_quoted(text: &str, quote: char) -> Result<(String, usize), EnvFileErrorKind> {
     let mut value = String::new();
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
@@ -164,8 +112,7 @@ fn parse_quoted(text: &str, quote: char, dollar: &str) -> Result<(String, usize)
             Some('n') => value.push('\n'),
             Some('r') => value.push('\r'),
             Some('t') => value.push('\t'),
-            Some('$') => value.push_str(dollar),
-            Some(plain @ ('"' | '\\')) => value.push(plain),
+            Some(plain @ ('"' | '\\' | '$')) => value.push(plain),
             Some(other) => value.extend(['\\', other]),
             None => break,
         }
@@ -216,15 +163,6 @@ mod tests {
         let variables = read("KEY=\"-----BEGIN\nabc\n-----END\"\nB=2");
         assert_eq!(variables[0].1, "-----BEGIN\nabc\n-----END");
         assert_eq!(variables[1], ("B".into(), "2".into()));
-    }
-
-    #[test]
-    fn lines_report_number_and_quote_style() {
-        let lines: Vec<Line> =
-            lines("A=1\n\nB\nC=\"\\$x\"\n", "$$").collect::<Result<_, _>>().expect("right");
-        let shown: Vec<_> =
-            lines.iter().map(|line| (line.number, line.value.as_deref(), line.quote)).collect();
-        assert_eq!(shown, [(1, Some("1"), None), (3, None, None), (4, Some("$$x"), Some('"'))]);
     }
 
     #[test]

@@ -255,6 +255,10 @@ pub struct TaskStatus {
     /// Whether a template with `on_change: restart` now renders differently than when the attempt started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub templates_changed: bool,
+    /// The Docker volumes that keep the container's anonymous volumes, such as its image's `VOLUME`. Only the
+    /// agent knows them, because it has the image.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_volumes: Vec<String>,
 }
 
 /// The status of an allocation as reported by its agent. Each report replaces all earlier ones.

@@ -31,6 +31,19 @@ pub struct Container {
     pub auth: Option<Auth>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub network: Network,
+    /// The group's named networks that the container joins instead of its allocation's private network.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub networks: BTreeMap<String, super::Endpoint>,
+    /// The container's name in Docker, which must be unique on the node. `None` generates a name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub name: Option<String>,
+    /// Paths that get a volume of their own, in addition to those that the image declares with `VOLUME`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub anonymous_volumes: Vec<String>,
+    /// Whether the anonymous volumes hold disposable data. They are then removed with the allocation, and do
+    /// not bind the slot to its node.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ephemeral: bool,
     /// Names of the group's ports that the container listens on. See [`super::Group::published_by`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<String>,
@@ -111,6 +124,45 @@ pub struct Container {
     /// The OCI runtime that Docker uses for the container.
     #[serde(default, skip_serializing_if = "is_default")]
     pub runtime: Option<String>,
+    /// Ports that the container listens on without publishing them, as `PORT[-PORT][/PROTOCOL]`. Proxies such
+    /// as Traefik read them from Docker.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub expose: Vec<String>,
+    /// Rules for access to devices by number, such as `c 189:* rwm`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub device_cgroup_rules: Vec<String>,
+    /// Driver capabilities of the GPUs, such as `video`. Requires `gpus`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gpu_capabilities: Vec<String>,
+    /// The domain of the host name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub domainname: Option<String>,
+    /// The name of a container outside the job whose network namespace the container joins. Requires
+    /// [`Network::None`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub network_of: Option<String>,
+    /// With `host`, the container shares the node's host name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uts: Option<String>,
+    /// With `host`, Docker does not remap the container's users.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub userns_mode: Option<String>,
+    /// cgroup namespace mode: `host` or `private`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cgroup: Option<String>,
+    /// The cgroup below which Docker creates the container's cgroup.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cgroup_parent: Option<String>,
+    /// The GPUs to use: `all`, a number, or `device=ID,ID`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gpus: Option<String>,
+    /// Docker's CPU weight, as a number. `None` derives it from the task's CPU reservation.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cpu_shares: Option<String>,
+    /// The limit for memory and swap together, as a size or `unlimited`. `None` allows no swap beyond the
+    /// memory limit.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub memswap_limit: Option<String>,
     /// `None` uses the image's health check.
     #[serde(default, skip_serializing_if = "is_default")]
     pub healthcheck: Option<Healthcheck>,
@@ -171,6 +223,9 @@ pub struct Healthcheck {
     /// Grace period after the start, during which failures do not count.
     #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub start_period: Option<Duration>,
+    /// Time between checks during the start period. Requires Docker Engine 25.
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
+    pub start_interval: Option<Duration>,
     /// Number of consecutive failures that make the container unhealthy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retries: Option<u32>,
@@ -196,6 +251,10 @@ impl Container {
             pull: Pull::default(),
             auth: None,
             network: Network::default(),
+            networks: BTreeMap::new(),
+            name: None,
+            anonymous_volumes: Vec::new(),
+            ephemeral: false,
             ports: Vec::new(),
             hostname: None,
             aliases: Vec::new(),
@@ -223,6 +282,18 @@ impl Container {
             cpuset: None,
             platform: None,
             runtime: None,
+            expose: Vec::new(),
+            device_cgroup_rules: Vec::new(),
+            gpu_capabilities: Vec::new(),
+            domainname: None,
+            network_of: None,
+            uts: None,
+            userns_mode: None,
+            cgroup: None,
+            cgroup_parent: None,
+            gpus: None,
+            cpu_shares: None,
+            memswap_limit: None,
             healthcheck: None,
             logging: None,
         }
@@ -245,9 +316,28 @@ impl Container {
         }
     }
 
+    /// Returns the job file keys of the settings that only a node with `allow_root` accepts.
+    pub fn root_settings(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let settings = [
+            ("privileged", self.privileged),
+            ("cap_add", !self.cap_add.is_empty()),
+            ("devices", !self.devices.is_empty()),
+            ("device_cgroup_rules", !self.device_cgroup_rules.is_empty()),
+            ("gpus", self.gpus.is_some()),
+            ("pid", self.pid.is_some()),
+            ("uts", self.uts.is_some()),
+            ("userns_mode", self.userns_mode.is_some()),
+            ("cgroup", self.cgroup.as_deref() == Some("host")),
+            ("cgroup_parent", self.cgroup_parent.is_some()),
+            ("network_of", self.network_of.is_some()),
+            ("security_opt", self.security_opt.iter().any(|option| option.contains("unconfined"))),
+        ];
+        settings.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
+    }
+
     /// Returns the string list settings with their job file keys.
     #[must_use]
-    pub fn lists(&self) -> [(&'static str, &Vec<String>); 12] {
+    pub fn lists(&self) -> [(&'static str, &Vec<String>); 15] {
         [
             ("ports", &self.ports),
             ("aliases", &self.aliases),
@@ -261,11 +351,14 @@ impl Container {
             ("group_add", &self.group_add),
             ("security_opt", &self.security_opt),
             ("tmpfs", &self.tmpfs),
+            ("expose", &self.expose),
+            ("device_cgroup_rules", &self.device_cgroup_rules),
+            ("gpu_capabilities", &self.gpu_capabilities),
         ]
     }
 
     /// Mutable version of `lists`.
-    pub fn lists_mut(&mut self) -> [(&'static str, &mut Vec<String>); 12] {
+    pub fn lists_mut(&mut self) -> [(&'static str, &mut Vec<String>); 15] {
         [
             ("ports", &mut self.ports),
             ("aliases", &mut self.aliases),
@@ -279,12 +372,15 @@ impl Container {
             ("group_add", &mut self.group_add),
             ("security_opt", &mut self.security_opt),
             ("tmpfs", &mut self.tmpfs),
+            ("expose", &mut self.expose),
+            ("device_cgroup_rules", &mut self.device_cgroup_rules),
+            ("gpu_capabilities", &mut self.gpu_capabilities),
         ]
     }
 
     /// Returns the string settings with their job file keys.
     #[must_use]
-    pub fn strings(&self) -> [(&'static str, &Option<String>); 6] {
+    pub fn strings(&self) -> [(&'static str, &Option<String>); 15] {
         [
             ("hostname", &self.hostname),
             ("pid", &self.pid),
@@ -292,11 +388,20 @@ impl Container {
             ("cpuset", &self.cpuset),
             ("platform", &self.platform),
             ("runtime", &self.runtime),
+            ("domainname", &self.domainname),
+            ("network_of", &self.network_of),
+            ("uts", &self.uts),
+            ("userns_mode", &self.userns_mode),
+            ("cgroup", &self.cgroup),
+            ("cgroup_parent", &self.cgroup_parent),
+            ("gpus", &self.gpus),
+            ("cpu_shares", &self.cpu_shares),
+            ("memswap_limit", &self.memswap_limit),
         ]
     }
 
     /// Mutable version of `strings`.
-    pub fn strings_mut(&mut self) -> [(&'static str, &mut Option<String>); 6] {
+    pub fn strings_mut(&mut self) -> [(&'static str, &mut Option<String>); 15] {
         [
             ("hostname", &mut self.hostname),
             ("pid", &mut self.pid),
@@ -304,6 +409,15 @@ impl Container {
             ("cpuset", &mut self.cpuset),
             ("platform", &mut self.platform),
             ("runtime", &mut self.runtime),
+            ("domainname", &mut self.domainname),
+            ("network_of", &mut self.network_of),
+            ("uts", &mut self.uts),
+            ("userns_mode", &mut self.userns_mode),
+            ("cgroup", &mut self.cgroup),
+            ("cgroup_parent", &mut self.cgroup_parent),
+            ("gpus", &mut self.gpus),
+            ("cpu_shares", &mut self.cpu_shares),
+            ("memswap_limit", &mut self.memswap_limit),
         ]
     }
 

@@ -1,5 +1,7 @@
 //! Volumes, mounts and files that are available to a task.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::encoding::{binary, is_default};
@@ -15,13 +17,64 @@ pub struct Volume {
     /// node that has the volume.
     #[serde(default, skip_serializing_if = "is_default")]
     pub shared: bool,
+    /// Whether the agent creates a missing host path as a directory, within its `allow_paths`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub create: bool,
+    /// How a Docker volume is created.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub docker: DockerVolumeOptions,
+}
+
+/// The settings with which Docker creates a named volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DockerVolumeOptions {
+    /// Whether the volume must already exist. A start then fails instead of creating an empty volume.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub external: bool,
+    /// Docker's volume driver. `None` selects `local`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub driver: Option<String>,
+    /// Options of the driver, such as `type: nfs`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub options: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub labels: BTreeMap<String, String>,
+}
+
+impl DockerVolumeOptions {
+    /// Returns the host path that the `local` driver would bind-mount. The node must allow it.
+    #[must_use]
+    pub fn bind_path(&self) -> Option<&str> {
+        let is_bind = self.local_option("o")?.split(',').any(|flag| matches!(flag, "bind" | "rbind"));
+        is_bind.then(|| self.local_option("device").unwrap_or_default())
+    }
+
+    /// Returns whether the `local` driver would mount a device or a kernel file system, which requires
+    /// `allow_root`.
+    #[must_use]
+    pub fn mounts_device(&self) -> bool {
+        let kind = self.local_option("type");
+        let is_harmless = matches!(kind, Some("nfs" | "nfs4" | "cifs" | "smb3" | "tmpfs"));
+        kind.or(self.local_option("device")).is_some() && !is_harmless && self.bind_path().is_none()
+    }
+
+    fn local_option(&self, key: &str) -> Option<&str> {
+        let is_local = matches!(self.driver.as_deref(), None | Some("" | "local"));
+        self.options.get(key).filter(|_| is_local).map(String::as_str)
+    }
 }
 
 impl Volume {
     /// Returns a writable, node-local volume.
     #[must_use]
-    pub const fn new(source: VolumeSource) -> Self {
-        Self { source, read_only: false, shared: false }
+    pub fn new(source: VolumeSource) -> Self {
+        Self {
+            source,
+            read_only: false,
+            shared: false,
+            create: false,
+            docker: DockerVolumeOptions::default(),
+        }
     }
 
     /// Returns whether Docker manages the volume.
@@ -62,6 +115,9 @@ pub struct Mount {
     /// Whether the mount is read-only for this task.
     #[serde(default, skip_serializing_if = "is_default")]
     pub read_only: bool,
+    /// Docker's mount options for a container: a propagation mode such as `rslave`, `z`, `Z` or `nocopy`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub options: Vec<String>,
 }
 
 /// A file whose content is embedded in the job.

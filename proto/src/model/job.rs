@@ -1,6 +1,6 @@
 //! The job specification: a job, its groups and their tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,9 @@ pub struct Job {
     /// --prune` stops jobs that came from a directory and are no longer in it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub origin: Option<String>,
+    /// Whether all groups run on one node and move to another node together. System groups are exempt.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub colocate: bool,
 }
 
 /// A set of tasks that are placed together on one node. The scheduler places `count` allocations of a group.
@@ -52,6 +55,12 @@ pub struct Group {
     /// Volumes that the tasks may mount, by name.
     #[serde(default, skip_serializing_if = "is_default")]
     pub volumes: BTreeMap<String, Volume>,
+    /// Docker networks that the containers may join, by their name in the job.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub networks: BTreeMap<String, super::NamedNetwork>,
+    /// Whether a batch group runs again each time the job is submitted, even if nothing has changed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rerun: bool,
     /// The time limit for a batch allocation, after which it is stopped and fails with `timeout`. `None`
     /// means no limit.
     #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
@@ -97,7 +106,7 @@ impl Job {
     pub fn new(key: JobKey, kind: JobType, groups: impl IntoIterator<Item = (String, Group)>) -> Self {
         let groups = groups.into_iter().map(|(name, group)| (name, Box::new(group))).collect();
         let (meta, alerts) = (BTreeMap::new(), JobAlerts::default());
-        Self { key, kind, priority: DEFAULT_PRIORITY, meta, groups, alerts, origin: None }
+        Self { key, kind, priority: DEFAULT_PRIORITY, meta, groups, alerts, origin: None, colocate: false }
     }
 
     /// Returns the container settings of all container tasks.
@@ -107,6 +116,18 @@ impl Job {
             Program::Container(container) => Some(&mut **container),
             Program::Command(_) => None,
         })
+    }
+
+    /// Returns the job's own groups that `group` depends on, directly or through other groups.
+    #[must_use]
+    pub fn dependencies_of(&self, group: &str) -> BTreeSet<String> {
+        let (mut found, mut pending) = (BTreeSet::new(), vec![group]);
+        while let Some(name) = pending.pop() {
+            let direct = self.groups.get(name).into_iter().flat_map(|group| &group.depends_on);
+            let own = direct.filter(|it| it.job.is_none()).filter_map(|it| it.group.as_deref());
+            pending.extend(own.filter(|name| found.insert((*name).to_owned())));
+        }
+        found
     }
 
     /// Returns whether all groups run to completion.
@@ -135,6 +156,8 @@ impl Group {
             restart,
             reschedule,
             volumes,
+            networks: BTreeMap::new(),
+            rerun: false,
             max_run: None,
             placement,
             depends_on,
@@ -187,7 +210,7 @@ impl Group {
     pub fn host_volumes(&self) -> impl Iterator<Item = &str> {
         self.volumes.values().filter_map(|volume| match &volume.source {
             VolumeSource::Host(name) | VolumeSource::Path(name) => Some(name.as_str()),
-            VolumeSource::Docker(_) => None,
+            VolumeSource::Docker(_) => volume.docker.bind_path(),
         })
     }
 
@@ -262,7 +285,7 @@ impl Group {
 
     /// Returns whether a change to `other` can be applied without replacing running allocations. This is the
     /// case if the groups differ only in count, restart, reschedule, update, migrate, dependencies, services,
-    /// `shutdown_delay`, `on_loss`, logs or the `shared` flag of volumes.
+    /// `shutdown_delay`, `on_loss`, `rerun`, logs or the `shared` flag of volumes.
     #[must_use]
     pub fn can_update_in_place(&self, other: &Self) -> bool {
         let only_logs_differ = |mine: &Task, theirs: &Task| {
@@ -270,10 +293,13 @@ impl Group {
             Task { logs, after, restart: theirs.restart, ..mine.clone() } == *theirs
         };
         let same_volume = |(mine, theirs): (&Volume, &Volume)| {
-            mine.source == theirs.source && mine.read_only == theirs.read_only
+            mine.source == theirs.source
+                && mine.read_only == theirs.read_only
+                && (mine.create, &mine.docker) == (theirs.create, &theirs.docker)
         };
         self.kind == other.kind
             && self.ports == other.ports
+            && self.networks == other.networks
             && self.volumes.keys().eq(other.volumes.keys())
             && self.volumes.values().zip(other.volumes.values()).all(same_volume)
             && self.max_run == other.max_run

@@ -3,6 +3,7 @@
 pub mod after;
 mod alert;
 mod alloc;
+mod anonymous_volume;
 mod check_result;
 mod container;
 pub mod dependency;
@@ -15,6 +16,7 @@ mod isolation;
 mod job;
 mod job_type;
 mod monitored;
+mod network;
 mod node;
 mod placement;
 pub mod policy;
@@ -33,17 +35,19 @@ pub use alert::{
     ALERT_TAIL_BYTES, ALERTS_PER_MESSAGE, Acknowledgment, Action, Alert, AlertCause, AlertKind, JobAlerts,
     Message, Mute,
 };
+pub use anonymous_volume::{VOLUME_ALIAS_LABEL, anonymous_volume_name, clean_container_path};
 pub use check_result::{CheckResult, CheckStatus};
 pub use container::{Auth, Container, Healthcheck, Logging, Network, Pull};
 pub use dependency::{Condition, Dependency};
 pub use event::{Event, EventKind, Severity, Subject, SubjectJob};
-pub use files::{Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
+pub use files::{DockerVolumeOptions, Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
 pub use health::{Health, HealthInterval};
 pub use image::{DEFAULT_REGISTRY, ImageName};
 pub use isolation::{CAPABILITIES, Confinement, Isolate, Limits, RLIMITS, Rlimit};
 pub use job::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job};
 pub use job_type::JobType;
 pub use monitored::{BlockedStarts, MonitoredKind, MonitoredResource, MonitoredState};
+pub use network::{Endpoint, NamedNetwork, Subnet};
 pub use node::{Eligibility, Liveness, NodeIdentity};
 pub use placement::{Affinity, DEFAULT_WEIGHT, Placement, Spread};
 pub use policy::{Backoff, Interval, Migrate, OnExhausted, OnLoss, Reschedule, Restart, RestartOn};
@@ -53,4 +57,4 @@ pub use service::{Check, CheckRestart, HttpProbe, Initial, OnDown, Probe, Servic
 pub use service_overlay::{ServiceOverlay, ServiceOverlays};
 pub use task::{Lifecycle, LogPolicy, Program, Task};
 pub use template::{OnChange, Template};
-pub use update::{DeploymentStatus, Order, RolloutFailure, StopFirstReason, Update};
+pub use update::{DeploymentStatus, OnCrash, Order, RolloutFailure, StopFirstReason, Update};

@@ -4,9 +4,10 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::Group;
 use super::encoding::is_default;
 
-/// A node port that is reserved for a group, for both TCP and UDP.
+/// A node port that is reserved for a group. See [`Group::reserved_port`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Port {
     /// A static port number. If `None`, the agent chooses a free port from 20000 to 32000.
@@ -42,6 +43,46 @@ impl Port {
     #[must_use]
     pub const fn fixed(number: u16) -> Self {
         Self { number: Some(number), ..Self::DYNAMIC }
+    }
+
+    /// Returns a static port for both protocols on all addresses.
+    #[must_use]
+    pub const fn exclusive(number: u16) -> Self {
+        Self { protocol: Protocol::Both, ..Self::fixed(number) }
+    }
+
+    /// Returns whether both ports have the same static number, a common protocol and a common address, so
+    /// that one node cannot provide both.
+    #[must_use]
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        let protocols = [self.protocol, other.protocol];
+        let common_address = match (self.address, other.address) {
+            (Some(a), Some(b)) if a.is_ipv4() != b.is_ipv4() => false,
+            (Some(a), Some(b)) => a == b || a.is_unspecified() || b.is_unspecified(),
+            _ => true,
+        };
+        self.number.is_some()
+            && self.number == other.number
+            && (self.protocol == other.protocol || protocols.contains(&Protocol::Both))
+            && common_address
+    }
+}
+
+impl Group {
+    /// Returns what a static port reserves on its node: the protocol and address that Docker publishes, or both
+    /// protocols on all addresses if the task binds the port itself. Returns `None` for a dynamic port.
+    #[must_use]
+    pub fn reserved_port(&self, name: &str) -> Option<Port> {
+        let port = self.ports.get(name)?;
+        let number = port.number?;
+        let container = self.listener(name).and_then(|task| self.tasks.get(task)?.container());
+        let is_published = container.is_some_and(|container| container.network.publishes());
+        Some(if is_published { Port { to: None, ..*port } } else { Port::exclusive(number) })
+    }
+
+    /// Returns [`Self::reserved_port`] for each static port.
+    pub fn reserved_ports(&self) -> impl Iterator<Item = Port> {
+        self.ports.keys().filter_map(|name| self.reserved_port(name))
     }
 }
 

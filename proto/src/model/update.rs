@@ -37,6 +37,25 @@ pub struct Update {
     /// Whether the deployment is promoted as soon as all canaries are healthy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub auto_promote: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub on_crash: OnCrash,
+}
+
+/// What a deployment does when a task of the new version exits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OnCrash {
+    /// The deployment fails at once.
+    #[default]
+    Fail,
+    /// The task follows its restart policy. The deployment fails if the policy gives up, or if the allocation
+    /// is not healthy within `healthy_deadline`.
+    Restart,
+}
+
+impl OnCrash {
+    /// All values with their names in job files.
+    pub const WORDS: [(&'static str, Self); 2] = [("fail", Self::Fail), ("restart", Self::Restart)];
 }
 
 impl Default for Update {
@@ -50,6 +69,7 @@ impl Default for Update {
             auto_revert: None,
             canary: 0,
             auto_promote: false,
+            on_crash: OnCrash::Fail,
         }
     }
 }
@@ -82,6 +102,8 @@ impl Order {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopFirstReason {
     Fenced,
+    ContainerName,
+    StaticAddress,
     Requested,
     WritableVolume,
     /// The container binds ports of the node that the job does not declare.
@@ -94,6 +116,8 @@ impl fmt::Display for StopFirstReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Fenced => "the group is fenced by `singleton` or `disconnect.stop_after`",
+            Self::ContainerName => "only one container can have the `docker.name`",
+            Self::StaticAddress => "only one container can have the static address",
             Self::Requested => "the job sets `order: stop_first`",
             Self::WritableVolume => "the group has a writable volume",
             Self::HostNetwork => "a container uses the host network and declares no ports",
@@ -113,6 +137,7 @@ impl Group {
         let mut containers = self.tasks.values().filter_map(|task| task.container());
         match self.update.order {
             _ if self.has_fence() => Some(StopFirstReason::Fenced),
+            _ if self.single_copy_reason().is_some() => self.single_copy_reason(),
             Some(Order::StopFirst) => Some(StopFirstReason::Requested),
             Some(Order::StartFirst) => None,
             None if self.has_writable_volume() => Some(StopFirstReason::WritableVolume),
@@ -123,6 +148,16 @@ impl Group {
             }
             None => None,
         }
+    }
+
+    /// Returns the Docker setting that limits the group to one allocation at a time, if there is one.
+    #[must_use]
+    pub fn single_copy_reason(&self) -> Option<StopFirstReason> {
+        self.tasks.values().filter_map(|task| task.container()).find_map(|container| {
+            let has_address = container.networks.values().any(|it| it.addresses().next().is_some());
+            let name = container.name.as_ref().map(|_| StopFirstReason::ContainerName);
+            name.or(has_address.then_some(StopFirstReason::StaticAddress))
+        })
     }
 
     /// Returns whether any task can write to a volume, including a shared one.

@@ -45,6 +45,10 @@ pub struct DeploymentView {
     /// Whether all canaries are healthy and the deployment waits for `deployment promote`.
     #[serde(default)]
     pub awaiting_promotion: bool,
+    /// With `on_crash: restart`: whether all new allocations are healthy and have never crashed, and the
+    /// deployment only waits for a `min_healthy_time` of at most 10 seconds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub serving: bool,
     /// The progress of each group that the deployment covers.
     pub groups: BTreeMap<String, GroupDeploymentView>,
 }

@@ -109,9 +109,15 @@ pub struct JobStatus {
     /// If the current version is an automatic rollback: the deployment that failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<DeploymentView>,
+    /// For a colocated job: its node, and whether the job fails over to another node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub colocation: Option<String>,
     /// The node conditions that affect the job, such as an unreachable registry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Explains which groups do not fail over because of anonymous volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_note: Option<String>,
     /// Groups by name.
     pub groups: BTreeMap<String, GroupStatus>,
     /// Live allocations first, then sorted by group, index and age.
@@ -119,7 +125,7 @@ pub struct JobStatus {
 }
 
 /// The status of one group of a job.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupStatus {
     /// Number of desired allocations.
     pub desired: u32,
@@ -127,8 +133,17 @@ pub struct GroupStatus {
     pub running: u32,
     /// Number of healthy allocations.
     pub healthy: u32,
-    /// Number of completed batch allocations.
+    /// Number of slots that have exited successfully and are not restarted.
     pub complete: u32,
+    /// Number of slots that have failed and are not retried.
+    #[serde(default)]
+    pub failed: u32,
+    /// Whether this is a batch group that must complete before a submission of the job has succeeded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub step: bool,
+    /// With `on_crash: restart`: for how long a new allocation may crash before it counts as failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub crash_tolerance_ms: Option<u64>,
     /// Allocations that cannot be placed yet, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
@@ -160,6 +175,14 @@ impl Waiting {
         } else {
             format!("{}; {}", self.message, self.advice)
         }
+    }
+
+    /// Returns whether the allocations wait only for other groups of their job, which is part of a normal start.
+    #[must_use]
+    pub fn is_for_own_group(&self) -> bool {
+        self.message
+            .split("; ")
+            .all(|part| part.starts_with("waiting for group `") && !part.contains(" of job `"))
     }
 
     /// Returns whether the count and message are equal, ignoring the advice.
@@ -325,6 +348,13 @@ pub struct GroupPlacement {
     /// Number of allocations that the write stopped.
     #[serde(default)]
     pub stopped: u32,
+    /// Whether the submission starts slots again that had exited or failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub started_again: bool,
+    /// Whether the write removed the group from the job. `stopped` then includes the allocations that keep running
+    /// until the deployment has succeeded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
     /// Allocations that cannot be placed yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Waiting>,
@@ -333,7 +363,8 @@ pub struct GroupPlacement {
 /// The result of a write.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WriteResult {
-    /// Whether the write changed anything. Submitting the same job twice does not.
+    /// Whether the write changed anything. Submitting the same job twice does not, even if it starts ended
+    /// slots again.
     pub changed: bool,
     /// The job's version after the write, or 0 if the write does not concern a job.
     pub version: JobVersion,

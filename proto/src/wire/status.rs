@@ -11,6 +11,8 @@ use crate::time::Timestamp;
 
 /// Maximum size of the output that is replicated with a failed exit.
 const TAIL_BYTES: usize = 4096;
+/// Maximum number of volume names that are replicated for a task.
+const MAX_KEPT_VOLUMES: usize = 100;
 /// Maximum size in bytes of a failure message, which is stored in events.
 pub const MAX_MESSAGE_BYTES: usize = 1024;
 
@@ -88,6 +90,7 @@ fn task_to_wire(task: &TaskStatus) -> v1::TaskStatus {
         last_exit: task.last_exit.as_ref().map(exit_to_wire),
         health: task.health.as_ref().map(check_result_to_wire),
         templates_changed: task.templates_changed,
+        kept_volumes: task.kept_volumes.clone(),
     }
 }
 
@@ -101,6 +104,7 @@ fn task_from_wire(task: v1::TaskStatus) -> Result<TaskStatus, BadMessage> {
         Ok(v1::TaskPhase::Ended) => TaskPhase::Ended,
         _ => return Err(BadMessage { field: "phase" }),
     };
+    let kept_volumes = task.kept_volumes.into_iter().take(MAX_KEPT_VOLUMES);
     Ok(TaskStatus {
         name: task.name,
         phase,
@@ -112,6 +116,7 @@ fn task_from_wire(task: v1::TaskStatus) -> Result<TaskStatus, BadMessage> {
         last_exit: task.last_exit.map(exit_from_wire).transpose()?,
         health: task.health.map(check_result_from_wire).transpose()?,
         templates_changed: task.templates_changed,
+        kept_volumes: kept_volumes.map(|name| truncated(name, MAX_MESSAGE_BYTES)).collect(),
     })
 }
 

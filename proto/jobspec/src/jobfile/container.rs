@@ -6,10 +6,10 @@ use proto::model::{Auth, Container, Healthcheck, Logging, Network, Pull};
 use proto::units::{show_duration, show_size};
 
 use super::emit::YamlWriter;
-use super::isolation;
 use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Size, Text, Time};
 use super::keys::{Key, Level, NONE, integer, key};
 use super::table::{Table, strings};
+use super::{isolation, networks};
 use crate::validate::RETRIES;
 use crate::yaml::{Node, Reader, Value, describe_node};
 
@@ -19,6 +19,14 @@ pub(super) const DOCKER_KEYS: &[Key] = &[
         Keywords(&["bridge", "shared", "host", "none"]),
         "`bridge`: a network per allocation, where tasks reach each other by name; `shared`: the same, but the tasks also share localhost",
     ),
+    key(
+        "networks",
+        Either(&List(&Text), &Map(&Section(Level::Endpoint))),
+        "The named networks that the container joins instead of its allocation's private network",
+    ),
+    key("name", Text, "The container's name in Docker (default: generated)"),
+    key("anonymous_volumes", List(&Text), "Paths that get a volume of their own, like an image's `VOLUME`"),
+    key("ephemeral", Bool, "Remove the anonymous volumes with the allocation, so that it can fail over"),
     key(
         "ports",
         List(&Name),
@@ -70,6 +78,18 @@ pub(super) const DOCKER_KEYS: &[Key] = &[
     key("cpuset", Text, "The CPUs that the container may use: `0-3,7`"),
     key("platform", Text, "The image platform: `linux/arm64`"),
     key("runtime", Text, "The Docker runtime to use"),
+    key("expose", List(&Text), "Ports that the container listens on without publishing them: `80`, `53/udp`"),
+    key("domainname", Text, "The domain of the container's host name"),
+    key("network_of", Text, "A container outside the job whose network to share; requires `network: none`"),
+    key("uts", Keywords(&["host", "none"]), "`host` shares the node's host name"),
+    key("userns_mode", Keywords(&["host", "none"]), "`host` disables Docker's remapping of users"),
+    key("cgroup", Keywords(&["host", "private"]), "cgroup namespace mode"),
+    key("cgroup_parent", Text, "The parent of the container's cgroup"),
+    key("device_cgroup_rules", List(&Text), "Access to devices by number: `c 189:* rwm`"),
+    key("gpus", Text, "The GPUs to use: `all`, a number, or `device=ID,ID`"),
+    key("gpu_capabilities", List(&Text), "Driver capabilities of the GPUs: `compute`, `video`"),
+    key("cpu_shares", Text, "Docker's CPU weight (default: 1024 per core of `resources.cpu`)"),
+    key("memswap_limit", Text, "The limit for memory and swap together: a size, or `unlimited`"),
 ];
 
 pub(super) const AUTH_KEYS: &[Key] = &[
@@ -82,6 +102,7 @@ pub(super) const HEALTHCHECK_KEYS: &[Key] = &[
     key("interval", Time, "Time between checks (default: from the image, or 30s)"),
     key("timeout", Time, "Time after which a check fails (default: from the image, or 30s)"),
     key("start_period", Time, "Startup period during which failures are not counted"),
+    key("start_interval", Time, "Time between checks during the startup period; requires Docker Engine 25"),
     key(
         "retries",
         integer(RETRIES),
@@ -171,6 +192,14 @@ fn settings(reader: &mut Reader<'_>, node: &Node, container: &mut Container) {
     for (key, flag) in container.flags_mut() {
         *flag = table.bool(reader, key).unwrap_or(*flag);
     }
+    container.networks =
+        table.get("networks").map(|node| networks::endpoints(reader, node)).unwrap_or_default();
+    container.name = table.text(reader, "name");
+    container.anonymous_volumes = table
+        .get("anonymous_volumes")
+        .map(|node| strings(reader, node, "anonymous_volumes", "write `anonymous_volumes: [/data]`"))
+        .unwrap_or_default();
+    container.ephemeral = table.flag(reader, "ephemeral");
     container.pull = table.keyword(reader, "pull", &Pull::WORDS).unwrap_or_default();
     container.network = table.keyword(reader, "network", &Network::WORDS).unwrap_or_default();
     container.shm_bytes = table.get_set("shm_size").and_then(|node| reader.size(node, "shm_size", 0));
@@ -219,6 +248,7 @@ fn healthcheck(reader: &mut Reader<'_>, node: &Node) -> Option<Healthcheck> {
         interval: table.duration(reader, "interval"),
         timeout: table.duration(reader, "timeout"),
         start_period: table.duration(reader, "start_period"),
+        start_interval: table.duration(reader, "start_interval"),
         retries: table.integer(reader, "retries", RETRIES),
     })
 }
@@ -260,6 +290,11 @@ pub(super) fn render_container(out: &mut YamlWriter, container: &Container) {
     if out.should_write(container.network != plain.network) {
         out.yaml(10, "network", container.network.as_str());
     }
+    networks::render_endpoints(out, &container.networks);
+    container.name.iter().for_each(|name| out.text(10, "name", name));
+    out.open_list(10, "anonymous_volumes", container.anonymous_volumes.is_empty());
+    container.anonymous_volumes.iter().for_each(|path| out.item(12, path));
+    out.flag(10, "ephemeral", container.ephemeral);
     if out.should_write(container.pull != plain.pull) {
         out.yaml(10, "pull", container.pull.as_str());
     }
@@ -302,8 +337,12 @@ fn render_healthcheck(out: &mut YamlWriter, check: &Healthcheck) {
     out.open(10, "healthcheck");
     // Write `test` even if it is empty, so that the mapping has at least one key.
     out.list(12, "test", &check.test);
-    let times =
-        [("interval", check.interval), ("timeout", check.timeout), ("start_period", check.start_period)];
+    let times = [
+        ("interval", check.interval),
+        ("timeout", check.timeout),
+        ("start_period", check.start_period),
+        ("start_interval", check.start_interval),
+    ];
     for (key, time) in times {
         time.into_iter().for_each(|time| out.yaml(12, key, &show_duration(time)));
     }

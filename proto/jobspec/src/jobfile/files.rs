@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use proto::model::{Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
+use proto::model::{DockerVolumeOptions, Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
 
 use super::emit::YamlWriter;
-use super::keys::Shape::{Bool, Mode, Name, Text};
+use super::keys::Shape::{Bool, List, Map, Mode, Name, Text};
 use super::keys::{Key, Level, key};
 use super::scope::{EnvScope, Scope};
-use super::table::{Table, check_len, list, tables};
+use super::table::{Table, check_len, list, strings, tables};
 use super::{paths, variables};
 use crate::envfile;
 use crate::validate::{EMBEDDED_FILE_BYTES, ENV_FILES_PER_TASK, rules};
@@ -27,12 +27,22 @@ pub(super) const VOLUME_KEYS: &[Key] = &[
         Bool,
         "Whether any node that has the volume can run the group, because the data is shared or disposable",
     ),
+    key("create", Bool, "Create a missing `path` as a directory, within the agent's `allow_paths`"),
+    key("external", Bool, "Require an existing Docker volume instead of creating an empty one"),
+    key("driver", Text, "The driver of a Docker volume (default: `local`)"),
+    key("options", Map(&Text), "Driver options of a Docker volume"),
+    key("labels", Map(&Text), "Labels that a Docker volume gets when it is created"),
 ];
 
 pub(super) const MOUNT_KEYS: &[Key] = &[
     key("volume", Name, "A volume of the group"),
     key("to", Text, "The absolute path at which to mount the volume"),
     key("read_only", Bool, "Mount the volume read-only for this task"),
+    key(
+        "options",
+        List(&Text),
+        "Docker's mount options: a propagation mode such as `rslave`, `z`, `Z`, `nocopy`",
+    ),
 ];
 
 pub(super) const FILE_KEYS: &[Key] = &[
@@ -99,7 +109,18 @@ fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
             placeholder
         }
     };
-    Volume { source, read_only: table.flag(reader, "read_only"), shared: table.flag(reader, "shared") }
+    Volume {
+        source,
+        read_only: table.flag(reader, "read_only"),
+        shared: table.flag(reader, "shared"),
+        create: table.flag(reader, "create"),
+        docker: DockerVolumeOptions {
+            external: table.flag(reader, "external"),
+            driver: table.text(reader, "driver"),
+            options: table.text_map(reader, "options", "write `options: {type: nfs}`"),
+            labels: table.text_map(reader, "labels", "write `labels: {owner: shop}`"),
+        },
+    }
 }
 
 pub(super) fn mounts(reader: &mut Reader<'_>, node: &Node) -> Vec<Mount> {
@@ -116,6 +137,10 @@ pub(super) fn mounts(reader: &mut Reader<'_>, node: &Node) -> Vec<Mount> {
             volume: volume.and_then(|node| reader.name(node, "volume")).unwrap_or_default(),
             to: to.and_then(|node| paths::literal(reader, node, "to")).unwrap_or_default(),
             read_only: table.flag(reader, "read_only"),
+            options: table
+                .get("options")
+                .map(|node| strings(reader, node, "options", "write `options: [rslave]`"))
+                .unwrap_or_default(),
         })
     })
 }
@@ -272,6 +297,14 @@ pub(super) fn render_volumes(out: &mut YamlWriter, volumes: &BTreeMap<String, Vo
         }
         out.flag(8, "read_only", volume.read_only);
         out.flag(8, "shared", volume.shared);
+        if volume.is_docker() {
+            out.flag(8, "external", volume.docker.external);
+            volume.docker.driver.iter().for_each(|driver| out.text(8, "driver", driver));
+            out.map(8, "options", &volume.docker.options);
+            out.map(8, "labels", &volume.docker.labels);
+        } else {
+            out.flag(8, "create", volume.create);
+        }
     }
 }
 
@@ -304,5 +337,8 @@ pub(super) fn render_mounts(out: &mut YamlWriter, mounts: &[Mount]) {
         out.item_entry(10, "volume", &mount.volume);
         out.text(12, "to", &mount.to);
         out.flag(12, "read_only", mount.read_only);
+        if !mount.options.is_empty() {
+            out.list(12, "options", &mount.options);
+        }
     }
 }

@@ -11,7 +11,7 @@ use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text,
 use super::keys::{Key, Level, NONE, Shape, integer, key};
 use super::scope::Scope;
 use super::table::Table;
-use super::{depends, files, placement, ports, restart, services, task, update};
+use super::{depends, files, networks, placement, ports, restart, services, task, update};
 use crate::validate::{COUNT, TASKS_HINT, TASKS_PER_GROUP};
 use crate::yaml::{Node, Reader, pairs};
 
@@ -39,6 +39,8 @@ pub(super) const GROUP_KEYS: &[Key] = &[
     ),
     key("migrate", Section(Level::Migrate), "How allocations are migrated off a draining node"),
     key("volumes", Map(&Section(Level::Volume)), "Volumes that the tasks can mount, by name"),
+    networks::NETWORKS,
+    key("rerun", Bool, "Run a completed batch group again each time the job is submitted"),
     key(
         "max_run",
         DURATION_OR_NONE,
@@ -137,6 +139,8 @@ pub(super) fn group(
         restart: restart.unwrap_or(restart::default_restart(kind)),
         reschedule: reschedule.unwrap_or(restart::default_reschedule(kind)),
         volumes: table.get("volumes").map(|node| files::volumes(reader, node)).unwrap_or_default(),
+        networks: networks::networks(reader, table),
+        rerun: table.flag(reader, "rerun"),
         max_run: table.get_set("max_run").and_then(|_| table.duration(reader, "max_run")),
         placement: placement::placement(reader, table),
         depends_on: table.get("depends_on").map(|node| depends::depends_on(reader, node)).unwrap_or_default(),
@@ -251,6 +255,8 @@ pub(super) fn render_shared_keys(out: &mut YamlWriter, group: &Group) {
         None => out.comment(4, &format!("shutdown_delay: {}", show_duration(group.default_shutdown_delay()))),
     }
     files::render_volumes(out, &group.volumes);
+    networks::render_networks(out, &group.networks);
+    out.flag(4, "rerun", group.rerun);
     let max_run = group.max_run.map_or_else(|| "none".to_owned(), show_duration);
     if out.should_write(group.max_run.is_some()) {
         out.yaml(4, "max_run", &max_run);

@@ -12,7 +12,7 @@ use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text}
 use super::keys::{Key, Level, integer, key, unsupported};
 use super::locate::Locator;
 use super::table::Table;
-use super::{group, placement, task, update, variables};
+use super::{group, networks, placement, task, update, variables};
 use crate::validate;
 use crate::validate::{GROUPS_HINT, GROUPS_PER_JOB, JOB_STORED_BYTES, PRIORITY, ValidationError};
 use crate::yaml::{Mark, Node, Reader, Value, pairs};
@@ -39,6 +39,8 @@ pub(super) const JOB_KEYS: &[Key] = &[
         Map(&Section(Level::Variable)),
         "Variables for `${var.NAME}`, set with `--var NAME=VALUE` or `--var-file FILE`",
     ),
+    key("colocate", Bool, "Run all groups on one node, and move them to another node together"),
+    networks::NETWORKS,
     placement::CONSTRAINTS,
     placement::AFFINITIES,
     placement::SPREAD_OVER,
@@ -122,6 +124,7 @@ pub(super) fn job(reader: &mut Reader<'_>, node: &Node) -> (Job, Mark) {
         groups,
         alerts: table.get("alerts").map(|node| alerts(reader, node)).unwrap_or_default(),
         origin: None,
+        colocate: table.flag(reader, "colocate"),
     };
     let at = table.get("name").map_or(table.at, |node| node.at);
     match validate::validate(&job) {
@@ -212,6 +215,7 @@ fn groups(
         group.placement = placement::inherited(shared, group.placement, kind);
         groups.insert(name.to_owned(), Box::new(group));
     }
+    networks::inherit(reader, table, &mut groups);
     reject_uninherited_keys(reader, table, &groups);
     groups
 }
@@ -272,6 +276,7 @@ fn render_head(out: &mut YamlWriter, job: &Job) {
         out.yaml(0, "type", job.kind.as_str());
     }
     out.number(0, "priority", job.priority, DEFAULT_PRIORITY);
+    out.flag(0, "colocate", job.colocate);
     out.map(0, "meta", &job.meta);
     if job.alerts != JobAlerts::default() {
         render_alerts(out, &job.alerts);

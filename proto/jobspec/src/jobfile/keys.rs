@@ -41,6 +41,9 @@ levels! {
     Spread: "a spread", placement::SPREAD_KEYS;
     Variable: "a variable", variables::VARIABLE_KEYS;
     Volume: "a volume", files::VOLUME_KEYS;
+    Network: "a network", networks::NETWORK_KEYS;
+    Subnet: "a subnet", networks::SUBNET_KEYS;
+    Endpoint: "an endpoint", networks::ENDPOINT_KEYS;
     Mount: "a mount", files::MOUNT_KEYS;
     File: "a file", files::FILE_KEYS;
     EnvFile: "an env_file", files::ENV_FILE_KEYS;

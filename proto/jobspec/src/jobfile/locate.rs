@@ -46,12 +46,12 @@ impl<'n> Locator<'n> {
         }
     }
 
-    /// Finds the value of a violation. If a group inherits the value from the job's `update`, the message names
-    /// the group, because the position does not.
+    /// Finds the value of a violation. If a group inherits the value from the job's `update` or `networks`, the
+    /// message names the group, because the position does not.
     fn locate(&self, reader: &Reader<'_>, mut violation: Violation) -> (Located<'n>, Violation) {
         let found = self.find(reader, &violation.path, &violation);
-        if let [_, Step::Key(group), Step::Key(section), _] = violation.path.as_slice()
-            && section == "update"
+        if let [_, Step::Key(group), Step::Key(section), _, ..] = violation.path.as_slice()
+            && (section == "update" || section == "networks")
             && !found.is_exact
         {
             let inherited = self.find(reader, &violation.path[2..], &violation);

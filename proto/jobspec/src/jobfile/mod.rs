@@ -15,6 +15,7 @@ mod isolation;
 mod job;
 mod keys;
 mod locate;
+mod networks;
 mod paths;
 mod placement;
 mod ports;

@@ -1,8 +1,8 @@
 //! The `update` and `migrate` policies, which control how allocations are replaced.
 
-use proto::model::{Group, JobType, Migrate, Order, Update};
+use proto::model::{Group, JobType, Migrate, OnCrash, Order, Update};
 
-use super::emit::YamlWriter;
+use super::emit::{YamlWriter, keyword_for};
 use super::keys::Shape::{Bool, Keywords, Time};
 use super::keys::{Key, Level, integer, key};
 use super::table::Table;
@@ -43,6 +43,11 @@ pub(super) const UPDATE_KEYS: &[Key] = &[
         "Number of new allocations that run beside the old ones until the deployment is promoted (default: 0)",
     ),
     key("auto_promote", Bool, "Promote the deployment as soon as all canaries are healthy"),
+    key(
+        "on_crash",
+        Keywords(&["fail", "restart"]),
+        "Whether a crash of the new version fails the deployment at once, or follows the restart policy until `healthy_deadline` (default: `fail`)",
+    ),
 ];
 
 pub(super) const MIGRATE_KEYS: &[Key] = &[
@@ -71,6 +76,7 @@ pub(super) fn update(reader: &mut Reader<'_>, node: &Node, inherited: Update) ->
         auto_revert: table.bool(reader, "auto_revert").or(inherited.auto_revert),
         canary: table.integer(reader, "canary", COUNT).unwrap_or(inherited.canary),
         auto_promote: table.bool(reader, "auto_promote").unwrap_or(inherited.auto_promote),
+        on_crash: table.keyword(reader, "on_crash", &OnCrash::WORDS).unwrap_or(inherited.on_crash),
     }
 }
 
@@ -126,6 +132,9 @@ pub(super) fn render_update(out: &mut YamlWriter, group: &Group) {
     }
     out.number(6, "canary", update.canary, default.canary);
     out.flag(6, "auto_promote", update.auto_promote);
+    if out.should_write(update.on_crash != default.on_crash) {
+        out.yaml(6, "on_crash", keyword_for(&OnCrash::WORDS, &update.on_crash));
+    }
 }
 
 pub(super) fn render_migrate(out: &mut YamlWriter, group: &Group) {

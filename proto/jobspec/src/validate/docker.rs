@@ -1,5 +1,6 @@
 //! Rules for the Docker settings of a task.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ pub fn check_value(key: &str, text: &str) -> Result<(), &'static str> {
     }
     let (is_valid, expected) = match key {
         "ports" => (proto::names::is_name(text), "the name of a port of the group"),
-        "aliases" | "hostname" | "dns_search" => {
+        "aliases" | "hostname" | "domainname" | "dns_search" => {
             (is_host(text), "a name of letters, digits, `-`, `_` and `.`")
         }
         "extra_hosts" => (is_host_entry(text), "`NAME:ADDRESS`, such as `db:10.0.0.7`"),
@@ -37,7 +38,18 @@ pub fn check_value(key: &str, text: &str) -> Result<(), &'static str> {
         "devices" => (is_device(text), "`/dev/NAME`, `/dev/NAME:/dev/INSIDE` or `/dev/NAME:/dev/INSIDE:rwm`"),
         "group_add" => (rules::is_user(text) && !text.contains(':'), "the name or number of a group"),
         "tmpfs" => (is_tmpfs(text), "an absolute path, or `PATH:OPTIONS` such as `/run:size=64m`"),
-        "pid" => (text == "host", "`host`"),
+        "pid" | "uts" | "userns_mode" => (text == "host", "`host`"),
+        "cgroup" => (matches!(text, "host" | "private"), "`host` or `private`"),
+        "expose" => (exposed_ports(text).is_some(), "a port such as `80`, `53/udp` or `8000-8010`"),
+        "device_cgroup_rules" => (text.split(' ').count() == 3, "a rule such as `c 189:* rwm`"),
+        "gpus" => (
+            text == "all" || text.parse::<u16>().is_ok() || text.starts_with("device="),
+            "`all`, a number, or `device=ID,ID`",
+        ),
+        "cpu_shares" => (text.parse().is_ok_and(|n: u32| (2..=262_144).contains(&n)), "2 to 262144"),
+        "memswap_limit" => {
+            (text == "unlimited" || proto::units::parse_size(text).is_ok(), "a size, or `unlimited`")
+        }
         "ipc" => (matches!(text, "host" | "private" | "shareable"), "`private`, `shareable` or `host`"),
         "cpuset" => {
             (text.chars().all(|c| c.is_ascii_digit() || c == ',' || c == '-'), "CPUs such as `0-3,7`")
@@ -45,6 +57,16 @@ pub fn check_value(key: &str, text: &str) -> Result<(), &'static str> {
         _ => (!text.contains(char::is_whitespace), "a string without spaces"),
     };
     if is_valid { Ok(()) } else { Err(expected) }
+}
+
+/// Expands an entry of `expose` to Docker's port names, such as `80/tcp`. Returns `None` if it is invalid.
+#[must_use]
+pub fn exposed_ports(text: &str) -> Option<impl Iterator<Item = String>> {
+    let (range, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+    let is_valid = 0 < first && first <= last && matches!(protocol, "tcp" | "udp" | "sctp");
+    is_valid.then(|| (first..=last).map(move |port| format!("{port}/{protocol}")))
 }
 
 /// Checks a container that is not part of a job yet. The paths are relative to its task.
@@ -78,6 +100,24 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, container: &Container, gr
         .shm_bytes
         .into_iter()
         .for_each(|bytes| report.min_size(at.key("shm_size"), bytes, MIN_SHM_BYTES));
+    // Docker has one rule for the names of containers and volumes.
+    if let Some(name) = container.name.as_ref().filter(|name| !is_volume_name(name)) {
+        report.expected(at.key("name"), name, "a container name of at least two characters").hint(NAME_RULE);
+    }
+    report.list(
+        at.key("anonymous_volumes"),
+        &container.anonymous_volumes,
+        CONTAINER_ENTRIES,
+        |report, at, path| {
+            report.path(at, path, rules::absolute);
+        },
+    );
+    if container.network_of.is_some() && container.network != proto::model::Network::None {
+        report.add(at.key("network_of"), "`network_of` requires `network: none`");
+    }
+    if container.gpus.is_none() && !container.gpu_capabilities.is_empty() {
+        report.add(at.key("gpu_capabilities"), "`gpu_capabilities` requires `gpus`");
+    }
     check_rlimits(report, at.key("ulimits"), &container.ulimits);
     report.entries(at.key("labels"), container.labels.len(), CONTAINER_ENTRIES);
     report.entries(at.key("sysctls"), container.sysctls.len(), CONTAINER_ENTRIES);
@@ -107,6 +147,19 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, container: &Container, gr
     }
 }
 
+/// Checks the settings that networks and volumes have in common.
+pub(super) fn check_driver(
+    report: &mut Report,
+    at: Path<'_>,
+    driver: Option<&str>,
+    options: &BTreeMap<String, String>,
+    labels: &BTreeMap<String, String>,
+) {
+    driver.iter().for_each(|driver| check_text(report, at.key("driver"), "driver", driver, None));
+    report.entries(at.key("options"), options.len(), CONTAINER_ENTRIES);
+    report.entries(at.key("labels"), labels.len(), CONTAINER_ENTRIES);
+}
+
 fn check_text(report: &mut Report, at: Path<'_>, key: &str, value: &str, group: Option<&Group>) {
     if let Err(expected) = check_value(key, value) {
         let near = key.starts_with("cap_").then(|| nearest(value, CAPABILITIES.into_iter())).flatten();
@@ -122,16 +175,15 @@ fn check_text(report: &mut Report, at: Path<'_>, key: &str, value: &str, group: 
     }
 }
 
-/// Returns whether Docker accepts a health check `test`: empty, `NONE`, `CMD` with a command, or `CMD-SHELL`
-/// with one string.
+/// Returns whether Docker accepts a health check `test`: empty, `NONE`, or `CMD` or `CMD-SHELL` with a
+/// command.
 #[must_use]
 pub fn is_healthcheck_test(test: &[String]) -> bool {
     match test.split_first() {
         None => true,
         Some((kind, rest)) => match kind.as_str() {
             "NONE" => rest.is_empty(),
-            "CMD" => !rest.is_empty(),
-            "CMD-SHELL" => rest.len() == 1,
+            "CMD" | "CMD-SHELL" => !rest.is_empty(),
             _ => false,
         },
     }
@@ -140,10 +192,17 @@ pub fn is_healthcheck_test(test: &[String]) -> bool {
 /// Returns whether `name` is a valid Docker volume name.
 #[must_use]
 pub fn is_volume_name(name: &str) -> bool {
+    name.len() > 1 && is_name(name)
+}
+
+/// The hint for a name that fails [`is_name`].
+pub(super) const NAME_RULE: &str =
+    "use letters, digits, `_`, `.` and `-`, and start with a letter or a digit";
+
+/// Returns whether `name` has the syntax of Docker's names for containers, networks and volumes.
+pub(super) fn is_name(name: &str) -> bool {
     let inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    (2..=255).contains(&name.len())
-        && name.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && name.chars().all(inner)
+    name.len() <= 255 && name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(inner)
 }
 
 /// Returns whether `name` has the syntax of a sysctl name.
@@ -205,6 +264,9 @@ mod tests {
             ("pid", "host", "container:x"),
             ("ipc", "shareable", "service:x"),
             ("cpuset", "0-3,7", "all"),
+            ("expose", "8000-8010/udp", "80:80"),
+            ("gpus", "device=0,1", "some"),
+            ("memswap_limit", "unlimited", "-1"),
             ("platform", "linux/arm64", "a b"),
         ] {
             assert_eq!(check_value(key, good), Ok(()), "{key}: {good}");
@@ -222,8 +284,6 @@ mod tests {
         let test =
             |words: &[&str]| is_healthcheck_test(&words.iter().map(ToString::to_string).collect::<Vec<_>>());
         assert!(test(&[]) && test(&["NONE"]) && test(&["CMD", "true"]) && test(&["CMD-SHELL", "exit 0"]));
-        assert!(
-            !test(&["curl"]) && !test(&["CMD"]) && !test(&["CMD-SHELL", "a", "b"]) && !test(&["NONE", "a"])
-        );
+        assert!(!test(&["curl"]) && !test(&["CMD"]) && !test(&["CMD-SHELL"]) && !test(&["NONE", "a"]));
     }
 }

@@ -1,21 +1,21 @@
 //! Rules for a group: its count, policies, ports and volumes.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::model::policy::MIN_DELAY;
 use proto::model::{
-    Group, Interval, JobType, Lifecycle, OnExhausted, OnLoss, Restart, Task, VolumeSource, after,
+    DockerVolumeOptions, Group, Interval, JobType, Lifecycle, OnExhausted, OnLoss, Port, Restart, Task,
+    Volume, VolumeSource, after,
 };
 use proto::units::show_duration;
 
 use super::report::{Path, Report};
 use super::{
-    ATTEMPTS, COUNT, PORT_NUMBER, PORTS_PER_GROUP, TASKS_HINT, TASKS_PER_GROUP, VOLUMES_PER_GROUP, docker,
-    rules, service, task, update,
+    ATTEMPTS, CONTAINER_ENTRIES, COUNT, PORT_NUMBER, PORTS_PER_GROUP, TASKS_HINT, TASKS_PER_GROUP,
+    VOLUMES_PER_GROUP, docker, networks, rules, service, task, update,
 };
 
-pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
+pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group, is_colocated: bool) {
     report.integer(at.key("count"), group.count, COUNT);
     check_per_node(report, at, group);
     check_fence(report, at, group);
@@ -31,18 +31,28 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
             report.add(at.key("max_run"), "`max_run` only applies to batch jobs").hint(hint).at_key();
         }
     }
-    // The checks below look up ports, volumes and tasks, so their numbers must be bounded.
+    if group.rerun && group.kind != JobType::Batch {
+        let hint = "remove `rerun`, or write `type: batch`";
+        report.add(at.key("rerun"), "`rerun` only applies to batch groups").hint(hint).at_key();
+    }
+    if let Some(reason) = group.single_copy_reason().filter(|_| group.count > 1) {
+        let message = format!("`count` is {}, but {reason}", group.count);
+        report.add(at.key("count"), message).hint("write `count: 1`, or use `docker.aliases` instead");
+    }
+    // The checks below look up ports, volumes, networks and tasks, so their numbers must be bounded.
     let bounded = [
         report.count(at.key("ports"), group.ports.len(), PORTS_PER_GROUP, "ports", " in a group"),
         report.count(at.key("volumes"), group.volumes.len(), VOLUMES_PER_GROUP, "volumes", " in a group"),
         report.count(at.key("tasks"), group.tasks.len(), TASKS_PER_GROUP, "tasks", ""),
+        report.entries(at.key("networks"), group.networks.len(), CONTAINER_ENTRIES),
     ];
-    if bounded == [true; 3] {
+    if bounded == [true; 4] {
         check_ports(report, at.key("ports"), group);
         check_volumes(report, at.key("volumes"), group);
         check_tasks(report, at.key("tasks"), group);
         service::check(report, at.key("services"), group);
-        update::check(report, at, group);
+        networks::check(report, at.key("networks"), group);
+        update::check(report, at, group, is_colocated);
     }
 }
 
@@ -169,19 +179,20 @@ fn check_retries(
 }
 
 fn check_ports(report: &mut Report, at: Path<'_>, group: &Group) {
-    let mut owners: BTreeMap<u16, &str> = BTreeMap::new();
+    let mut owners: Vec<(&str, Port)> = Vec::new();
     for (name, port) in &group.ports {
         let here = at.key(name);
         report.key_name(here, name, "port");
         port.to.into_iter().for_each(|to| report.integer(here.key("to"), to, PORT_NUMBER));
-        let Some(number) = port.number else { continue };
+        let Some((number, reserved)) = port.number.zip(group.reserved_port(name)) else { continue };
         report.integer(here.key("static"), number, PORT_NUMBER);
-        if let Some(other) = owners.insert(number, name) {
+        if let Some((other, _)) = owners.iter().rfind(|(_, other)| other.conflicts_with(&reserved)) {
             let violation =
                 report.add(here.key("static"), format!("port {number} is used twice in this group"));
             violation.hint("to use one port for TCP and UDP, write `protocol: both`");
             violation.duplicates = Some(at.key(other).key("static").steps());
         }
+        owners.push((name, reserved));
     }
     check_listeners(report, at, group);
 }
@@ -226,6 +237,7 @@ fn check_volumes(report: &mut Report, at: Path<'_>, group: &Group) {
             VolumeSource::Host(host) => {
                 report.name(at.key("host"), host, "host volume");
             }
+            VolumeSource::Path(path) if path == "/" => {}
             VolumeSource::Path(path) => {
                 report.path(at.key("path"), path, rules::absolute);
             }
@@ -235,5 +247,30 @@ fn check_volumes(report: &mut Report, at: Path<'_>, group: &Group) {
             }
             VolumeSource::Docker(_) => {}
         }
+        check_creation(report, at, volume);
+    }
+}
+
+/// Checks the settings with which a volume is created.
+fn check_creation(report: &mut Report, at: Path<'_>, volume: &Volume) {
+    if volume.create && !matches!(volume.source, VolumeSource::Path(_)) {
+        report.add(at.key("create"), "`create` only applies to `path` volumes").hint("remove it").at_key();
+    }
+    let DockerVolumeOptions { external, driver, options, labels } = &volume.docker;
+    docker::check_driver(report, at, driver.as_deref(), options, labels);
+    for (key, is_set) in [
+        ("external", *external),
+        ("driver", driver.is_some()),
+        ("options", !options.is_empty()),
+        ("labels", !labels.is_empty()),
+    ] {
+        let message = match volume.is_docker() {
+            false if is_set => format!("`{key}` only applies to `docker` volumes"),
+            true if is_set && *external && key != "external" => {
+                format!("an `external` volume is never created, so `{key}` has no effect")
+            }
+            _ => continue,
+        };
+        report.add(at.key(key), message).hint("remove it").at_key();
     }
 }

@@ -4,8 +4,10 @@
 //! itself checks only what the model cannot represent: syntax, the type of each value, conflicting keys,
 //! referenced files and `${...}` names.
 
+mod conflicts;
 pub mod docker;
 mod group;
+pub(crate) mod networks;
 mod placement;
 mod report;
 pub mod rules;
@@ -171,8 +173,12 @@ fn check_job(report: &mut Report, job: &Job) {
         let mut valid_expressions = BTreeSet::new();
         for (name, group) in &job.groups {
             report.key_name(groups.key(name), name, "group");
-            group::check(report, groups.key(name), group);
+            group::check(report, groups.key(name), group, job.colocate);
             placement::check(report, groups.key(name), &group.placement, &mut valid_expressions);
+        }
+        // Conflicts with an invalid group would be follow-up errors, and their cost would not be bounded.
+        if report.violations.is_empty() {
+            conflicts::check(report, groups, job);
         }
         placement::check_dependencies(report, groups, job);
     }

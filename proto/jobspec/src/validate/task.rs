@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::model::{
-    CAPABILITIES, Confinement, Container, Group, Network, OnChange, Program, RLIMITS, Rlimit, Task,
+    CAPABILITIES, Confinement, Container, Group, Mount, OnChange, Program, RLIMITS, Rlimit, Task,
 };
 use proto::units::{show_cpu, show_size};
 
 use super::report::{Path, Report};
 use super::{
     ARGS_PER_TASK, ENV_FILES_PER_TASK, ENV_PER_TASK, FILES_PER_TASK, LOG_FILES, MOUNTS_PER_TASK, NICE,
-    OOM_SCORE, PIDS, RELOAD_HINT, TEMPLATES_PER_TASK, docker, rules,
+    OOM_SCORE, PIDS, RELOAD_HINT, TEMPLATES_PER_TASK, docker, networks, rules,
 };
 use crate::template;
 use crate::yaml::{did_you_mean, nearest, quote};
@@ -24,6 +24,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
         Program::Container(container) => {
             docker::check(report, at, container, Some(group));
             check_host_names(report, at.key("docker"), container);
+            networks::check_endpoints(report, at.key("docker").key("networks"), container, group);
         }
     }
     if report.count(at.key("args"), task.args.len(), ARGS_PER_TASK, "arguments", " in a task") {
@@ -60,11 +61,12 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
     check_confinement(report, at, &task.confinement);
 }
 
-/// Reports the host names that a container cannot have in its network mode.
+/// Reports the host names and networks that a container cannot have in its network mode.
 fn check_host_names(report: &mut Report, at: Path<'_>, container: &Container) {
     for (key, is_ignored) in [
-        ("hostname", container.hostname.is_some() && container.network == Network::Host),
+        ("hostname", container.hostname.is_some() && container.network_of.is_some()),
         ("aliases", !container.aliases.is_empty() && !container.network.publishes()),
+        ("networks", !container.networks.is_empty() && !container.network.publishes()),
     ] {
         if is_ignored {
             let message = format!(
@@ -179,7 +181,7 @@ fn check_mounts(report: &mut Report, at: Path<'_>, task: &Task, group: &Group) {
                     .hint("process tasks can only mount `path` and `host` volumes")
                     .at_key();
             }
-            Some(_) => {}
+            Some(volume) => check_mount_options(report, at.key("options"), mount, volume.is_docker(), task),
             None => {
                 let known = || group.volumes.keys().map(String::as_str);
                 let hint = match nearest(name, known()) {
@@ -193,6 +195,24 @@ fn check_mounts(report: &mut Report, at: Path<'_>, task: &Task, group: &Group) {
             }
         }
     });
+}
+
+fn check_mount_options(report: &mut Report, at: Path<'_>, mount: &Mount, is_docker: bool, task: &Task) {
+    const PROPAGATION: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
+    let of_source: &[&str] = if is_docker { &["nocopy"] } else { &PROPAGATION };
+    let mut remaining = vec![of_source, &["z", "Z"]];
+    for option in &mount.options {
+        let kind = remaining.iter().position(|words| words.contains(&option.as_str()));
+        if let Some(kind) = kind.filter(|_| task.container().is_some()) {
+            remaining.remove(kind);
+            continue;
+        }
+        let hint = match task.container() {
+            Some(_) => format!("use at most one of `z` and `Z`, and one of `{}`", of_source.join("`, `")),
+            None => "only containers have mount options".to_owned(),
+        };
+        report.add(at, format!("the option {} is not valid for this mount", quote(option))).hint(hint);
+    }
 }
 
 fn check_limits(report: &mut Report, at: Path<'_>, task: &Task) {

@@ -99,7 +99,8 @@ fn container_rules() {
 #[test]
 fn task_rules() {
     let file = |to: &str, mode| TaskFile { to: to.into(), content: "x".into(), mode };
-    let mount = |to: &str| Mount { volume: "data".into(), to: to.into(), read_only: false };
+    let mount =
+        |to: &str| Mount { volume: "data".into(), to: to.into(), read_only: false, options: Vec::new() };
     let rlimit = |name: &str, soft, hard| [(name.to_owned(), Rlimit { soft, hard })].into();
     let path = |path: &str| Volume::new(VolumeSource::Path(path.into()));
     let cases: Vec<(Vec<String>, &str)> = vec![

@@ -22,7 +22,7 @@ pub(crate) fn inapplicable(key: &str, kind: JobType) -> Option<(String, String)>
     Some((format!("`{key}` does not apply to a `{kind}` group"), format!("remove `{key}`; {reason}")))
 }
 
-pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
+pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group, is_colocated: bool) {
     let mut applies = |key, is_set: bool| match inapplicable(key, group.kind) {
         Some((message, hint)) if is_set => {
             report.add(at.key(key), message).hint(hint).at_key();
@@ -35,7 +35,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group) {
         check_migrate(report, at.key("migrate"), &group.migrate);
     }
     if has_update {
-        check_update(report, at.key("update"), group);
+        check_update(report, at.key("update"), group, is_colocated);
     }
 }
 
@@ -46,7 +46,7 @@ fn check_migrate(report: &mut Report, at: Path<'_>, migrate: &Migrate) {
     check_deadline(report, at, "healthy_deadline", (migrate.healthy_deadline, default.healthy_deadline), min);
 }
 
-fn check_update(report: &mut Report, at: Path<'_>, group: &Group) {
+fn check_update(report: &mut Report, at: Path<'_>, group: &Group, is_colocated: bool) {
     let (update, default) = (&group.update, Update::default());
     report.integer(at.key("max_parallel"), update.max_parallel, MAX_PARALLEL);
     let min = (update.min_healthy_time, default.min_healthy_time);
@@ -71,13 +71,13 @@ fn check_update(report: &mut Report, at: Path<'_>, group: &Group) {
             .hint(format!("set `progress_deadline` to at least {healthy}"));
     }
     if update.order == Some(Order::StartFirst)
-        && let Some((obstacle, remedy)) = overlap_obstacle(group)
+        && let Some((obstacle, remedy)) = overlap_obstacle(group, is_colocated)
     {
         let message = format!("`order: start_first` runs two copies at once, but {obstacle}");
         report.add(at.key("order"), message).hint(format!("write `order: stop_first`, or {remedy}"));
     }
     if update.canary > 0 {
-        check_canary(report, at.key("canary"), group);
+        check_canary(report, at.key("canary"), group, is_colocated);
     } else if update.auto_promote {
         let hint = "add `canary: 1`, or write `auto_promote: false`";
         report
@@ -105,7 +105,7 @@ fn check_deadline(
     report.add(at.key(key), message).hint(hint).at_key().or_key("min_healthy_time");
 }
 
-fn check_canary(report: &mut Report, at: Path<'_>, group: &Group) {
+fn check_canary(report: &mut Report, at: Path<'_>, group: &Group, is_colocated: bool) {
     let (Update { canary, order, .. }, count) = (group.update, group.count);
     // A group that is scaled to 0 keeps its policy for later.
     if group.kind.is_per_node() || count == 0 {
@@ -114,7 +114,7 @@ fn check_canary(report: &mut Report, at: Path<'_>, group: &Group) {
         let hint = format!("write at most `canary: {count}`, which is a blue/green deployment");
         report.add(at, format!("`canary` ({canary}) must not be greater than `count` ({count})")).hint(hint);
     }
-    let obstacle = overlap_obstacle(group).or_else(|| match order {
+    let obstacle = overlap_obstacle(group, is_colocated).or_else(|| match order {
         Some(Order::StopFirst) => {
             Some(("`order` is `stop_first`".to_owned(), "change `order` to `start_first`"))
         }
@@ -131,18 +131,22 @@ fn check_canary(report: &mut Report, at: Path<'_>, group: &Group) {
 }
 
 /// Returns why an allocation can never run beside its replacement, and how to change that.
-fn overlap_obstacle(group: &Group) -> Option<(String, &'static str)> {
+fn overlap_obstacle(group: &Group, is_colocated: bool) -> Option<(String, &'static str)> {
     if group.singleton {
         return Some(("`singleton` forbids a second copy".to_owned(), "remove `singleton`"));
     }
     if group.stop_after.is_some() {
         return Some(("`disconnect.stop_after` forbids a second copy".to_owned(), "remove `stop_after`"));
     }
+    if let Some(reason) = group.single_copy_reason() {
+        return Some((reason.to_string(), "use `docker.aliases` instead"));
+    }
     let port = group.ports.values().find_map(|port| port.number)?;
     let node = match &group.placement.node {
         _ if group.kind.is_per_node() => "each node of a `system` group".to_owned(),
         Some(node) => format!("node {}", quote(node)),
         None if group.has_local_data() => "the node that holds the volume".to_owned(),
+        None if is_colocated => "the node of a job with `colocate`".to_owned(),
         None => return None,
     };
     Some((format!("only one copy can use static port {port} on {node}"), "use a dynamic port"))

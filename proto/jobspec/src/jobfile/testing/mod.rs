@@ -1,5 +1,6 @@
 //! Proptest strategies for random jobs that a job file can express.
 
+mod docker;
 mod services;
 mod templates;
 mod update;
@@ -118,35 +119,48 @@ fn healthcheck() -> BoxedStrategy<Healthcheck> {
             interval,
             timeout,
             start_period,
+            start_interval: timeout,
             retries,
         })
         .boxed()
 }
 
+/// Valid sample values of the list and string settings of a container.
+const LISTS: [(&str, &str); 13] = [
+    ("aliases", "my_db.local"),
+    ("extra_hosts", "six:[::1]"),
+    ("dns", "10.0.0.1"),
+    ("dns_search", "corp.local"),
+    ("dns_options", "ndots:2"),
+    ("cap_add", "net_admin"),
+    ("cap_drop", "all"),
+    ("devices", "/dev/kvm:/dev/kvm:rw"),
+    ("group_add", "1000"),
+    ("expose", "80-90/udp"),
+    ("device_cgroup_rules", "c 189:* rwm"),
+    ("security_opt", "no-new-privileges:true"),
+    ("tmpfs", "/run:size=64m,mode=1777"),
+];
+const TEXTS: [(&str, &str); 14] = [
+    ("hostname", "web-1"),
+    ("domainname", "corp.local"),
+    ("uts", "host"),
+    ("userns_mode", "host"),
+    ("cgroup", "private"),
+    ("cgroup_parent", "web.slice"),
+    ("pid", "host"),
+    ("ipc", "shareable"),
+    ("cpuset", "0-3,7"),
+    ("platform", "linux/arm64"),
+    ("runtime", "runsc"),
+    ("gpus", "device=0,1"),
+    ("cpu_shares", "512"),
+    ("memswap_limit", "1GiB"),
+];
+
 /// Containers with every kind of setting. Each list or string setting is either unset or has one valid sample
 /// value.
 fn container() -> BoxedStrategy<Container> {
-    const LISTS: [(&str, &str); 11] = [
-        ("aliases", "my_db.local"),
-        ("extra_hosts", "six:[::1]"),
-        ("dns", "10.0.0.1"),
-        ("dns_search", "corp.local"),
-        ("dns_options", "ndots:2"),
-        ("cap_add", "net_admin"),
-        ("cap_drop", "all"),
-        ("devices", "/dev/kvm:/dev/kvm:rw"),
-        ("group_add", "1000"),
-        ("security_opt", "no-new-privileges:true"),
-        ("tmpfs", "/run:size=64m,mode=1777"),
-    ];
-    const TEXTS: [(&str, &str); 6] = [
-        ("hostname", "web-1"),
-        ("pid", "host"),
-        ("ipc", "shareable"),
-        ("cpuset", "0-3,7"),
-        ("platform", "linux/arm64"),
-        ("runtime", "runsc"),
-    ];
     let image = prop_oneof!["[a-z0-9]{1,8}", "[a-z]{1,5}\\.local:5000/[a-z]{1,5}:[a-z0-9]{1,5}"];
     let words = (sample::select(&Pull::WORDS[..]), sample::select(&Network::WORDS[..]));
     let maps = (btree_map("[a-z.]{1,9}", text(), 0..3), btree_map("net\\.[a-z]{1,9}", text(), 0..2));
@@ -185,7 +199,8 @@ fn container() -> BoxedStrategy<Container> {
                     *text = known.filter(|_| next()).map(|(_, value)| (*value).to_owned());
                 }
                 container.flags_mut().into_iter().for_each(|(_, flag)| *flag = next());
-                container.hostname.take_if(|_| container.network == Network::Host);
+                let may_share = container.network == Network::None && container.hostname.is_none();
+                container.network_of = may_share.then(|| "vpn".to_owned());
                 container.aliases.retain(|_| container.network.publishes());
                 container
             },
@@ -250,9 +265,9 @@ fn files() -> impl Strategy<Value = Vec<TaskFile>> {
 fn volume() -> impl Strategy<Value = Volume> {
     let source = prop_oneof![name().prop_map(VolumeSource::Host), absolute().prop_map(VolumeSource::Path)];
     (source, any::<bool>(), any::<bool>()).prop_map(|(source, read_only, shared)| Volume {
-        source,
         read_only,
         shared,
+        ..Volume::new(source)
     })
 }
 
@@ -422,7 +437,7 @@ fn group(kind: JobType) -> impl Strategy<Value = Group> {
                         let volume =
                             volumes.keys().nth(index.index(volumes.len())).cloned().unwrap_or_default();
                         if task.mounts.iter().all(|other| other.to != to) {
-                            task.mounts.push(Mount { volume, to, read_only });
+                            task.mounts.push(Mount { volume, to, read_only, options: Vec::new() });
                         }
                     }
                 }
@@ -493,9 +508,18 @@ pub(crate) fn job() -> impl Strategy<Value = Job> {
         on,
         mute,
     });
-    (key_of_job, 1u8..=100, btree_map(key(), text(), 0..4), groups, vec(pick, 0..4), alerts).prop_map(
-        |(key, priority, meta, (kind, groups), picks, alerts)| {
-            with_dependencies(Job { priority, meta, alerts, ..Job::new(key, kind, groups) }, &picks)
-        },
+    (
+        key_of_job,
+        1u8..=100,
+        btree_map(key(), text(), 0..4),
+        groups,
+        vec(pick, 0..4),
+        alerts,
+        (any::<u8>(), text()),
     )
+        .prop_map(|(key, priority, meta, (kind, groups), picks, alerts, (bits, text))| {
+            let job =
+                with_dependencies(Job { priority, meta, alerts, ..Job::new(key, kind, groups) }, &picks);
+            docker::with_docker_settings(job, bits, &text)
+        })
 }

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use proptest::{option, sample};
-use proto::model::{Group, JobType, Migrate, Order, Update};
+use proto::model::{Group, JobType, Migrate, OnCrash, Order, Update};
 
 use super::millis;
 
@@ -27,6 +27,7 @@ fn update() -> impl Strategy<Value = Update> {
             auto_revert,
             canary,
             auto_promote,
+            on_crash: OnCrash::WORDS[canary as usize % 2].1,
         },
     )
 }

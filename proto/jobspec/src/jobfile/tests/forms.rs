@@ -162,8 +162,8 @@ groups:
         [("local/a", b"${var.x} ${job.name}", 0o600), ("b", b"\0\x01\xff", 0o644)];
     assert_eq!(files, expected);
     assert_eq!(task.env_files, [NodeEnvFile { path: "/etc/x.env".into(), optional: true }]);
-    let mount = |volume: &str, to: &str, read_only| Mount { volume: volume.into(), to: to.into(), read_only };
-    assert_eq!(task.mounts, [mount("data", "/data", false), mount("cache", "/cache", true)]);
+    let mounts: Vec<_> = task.mounts.iter().map(|it: &Mount| (&*it.volume, &*it.to, it.read_only)).collect();
+    assert_eq!(mounts, [("data", "/data", false), ("cache", "/cache", true)]);
     let rlimit = |soft, hard| Rlimit { soft, hard };
     let confinement = Confinement {
         rlimits: [
@@ -409,6 +409,7 @@ name: web
 namespace: default
 type: service
 priority: 50
+colocate: false
 meta: {}
 groups:
   web:
@@ -420,6 +421,8 @@ groups:
     services: []
     # shutdown_delay: 0ms
     volumes: {}
+    networks: {}
+    rerun: false
     max_run: none
     constraints: []
     affinities: []
@@ -450,6 +453,7 @@ groups:
       # auto_revert: true, unless the new version has run on a writable volume
       canary: 0
       auto_promote: false
+      on_crash: fail
     migrate:
       max_parallel: 1
       min_healthy_time: 5s

@@ -8,5 +8,6 @@ mod forms;
 mod hostile;
 mod ignored;
 mod inputs;
+mod networks;
 mod services;
 mod update;

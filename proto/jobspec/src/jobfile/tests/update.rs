@@ -20,7 +20,7 @@ fn short_form_sets_every_key() {
     let job =
         job("name: a\ncommand: b\nports: {http: {}}\nservices: [{tags: [live], canary_tags: [next]}]\n\
          update: {order: start_first, max_parallel: 2, min_healthy_time: 0s, healthy_deadline: 1s,\n  \
-         progress_deadline: 2s, auto_revert: false, canary: 1, auto_promote: true}\n");
+         progress_deadline: 2s, auto_revert: false, canary: 1, auto_promote: true, on_crash: restart}\n");
     let expected = Update {
         order: Some(Order::StartFirst),
         max_parallel: 2,
@@ -30,6 +30,7 @@ fn short_form_sets_every_key() {
         auto_revert: Some(false),
         canary: 1,
         auto_promote: true,
+        on_crash: proto::model::OnCrash::Restart,
     };
     assert_eq!(job.groups["a"].update, expected);
     assert_eq!(job.groups["a"].services[0].canary_tags, ["next"]);
