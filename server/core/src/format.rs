@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use proto::ids::NodeId;
 
 pub use crate::duration::approx_duration;
-use crate::state::{DecidingScore, State};
+use crate::state::{DecidingScore, JobRecord, State};
 
 /// The maximum length of a cause in a list, so that it fits in one or two terminal lines.
 const LINE_CHARS: usize = 240;
@@ -43,6 +43,27 @@ pub fn node_name(state: &State, id: NodeId) -> Cow<'_, str> {
         Some(node) => Cow::Borrowed(&node.identity.name),
         None => Cow::Owned(id.to_string()),
     }
+}
+
+/// Names the node of a colocated job, and says whether the job can leave it. Returns `None` if it has no node.
+#[must_use]
+pub fn colocation(state: &State, record: &JobRecord) -> Option<String> {
+    let mut data: Vec<(&str, NodeId)> = record.colocated_data().collect();
+    data.dedup();
+    if let Some((_, node)) = data.first() {
+        let groups = data.iter().map(|(group, _)| *group).collect::<Vec<_>>().join(", ");
+        let node = node_name(state, *node);
+        return Some(format!(
+            "the job stays on {node} and does not fail over: the volumes of {groups} are there"
+        ));
+    }
+    let node = node_name(state, record.node.filter(|_| !record.stopped)?);
+    let is_pinned = record.current().job.groups.values().any(|group| group.placement.node.is_some());
+    Some(match () {
+        () if state.is_moving(record) => format!("the job moves to {node} when its allocations have stopped"),
+        () if is_pinned => format!("the job stays on {node} and does not fail over: `node` pins it there"),
+        () => format!("the job is colocated on {node} and fails over as a whole"),
+    })
 }
 
 #[cfg(test)]

@@ -152,6 +152,7 @@ impl World {
                 last_exit: None,
                 health: None,
                 templates_changed: false,
+                kept_volumes: Vec::new(),
             };
             let status = AllocStatus::new(alloc.id, self.reports - 1000, state, vec![task]);
             self.report_on(alloc.node, status);

@@ -277,6 +277,7 @@ fn observed(id: u64, seq: u64, state: AllocState) -> AllocStatus {
         last_exit: None,
         health: None,
         templates_changed: false,
+        kept_volumes: Vec::new(),
     };
     AllocStatus::new(proto::ids::AllocId(id), seq, state, vec![task])
 }

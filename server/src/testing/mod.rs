@@ -65,6 +65,7 @@ pub(crate) fn running(name: &str, at: Timestamp) -> TaskStatus {
         last_exit: None,
         health: None,
         templates_changed: false,
+        kept_volumes: Vec::new(),
     }
 }
 

@@ -40,10 +40,11 @@ fn collectable(state: &State, job: &JobRecord, now: Timestamp) -> Vec<AllocId> {
     let excess = job.terminal.len().saturating_sub(settings.alloc_history_limit);
     let old =
         |at: Option<Timestamp>| at.is_some_and(|at| state.age_of(at, now) > settings.alloc_gc_threshold);
-    let ended =
-        job.terminal.iter().enumerate().filter(|(at, id)| {
-            *at < excess || state.allocs.get(**id).is_some_and(|alloc| old(alloc.ended_at))
-        });
+    // Without its start failures, a large colocated job would move back and forth.
+    let ended = job.terminal.iter().enumerate().filter(|(at, id)| {
+        let alloc = state.allocs.get(**id);
+        alloc.is_some_and(|it| old(it.ended_at) || (*at < excess && !job.records_start_failure(it)))
+    });
     // Allocations that have been lost for this long are collected too. If their node returns, they are
     // unknown to the servers.
     let lost = job.live.iter().filter(|id| {

@@ -61,7 +61,7 @@ impl GroupCounts {
         let is_rolling = deployment.status == DeploymentStatus::Running;
         match progress.healthy_at_start.min(self.desired) {
             _ if spec.kind.is_batch() && is_rolling => true,
-            before if before > 0 && is_rolling => {
+            before if before > 0 && is_rolling && !self.is_complete() => {
                 self.passing >= before.saturating_sub(spec.update.max_parallel).max(1)
             }
             _ => self.complete + self.healthy >= self.desired,

@@ -37,6 +37,7 @@ pub fn deployment_view(
         rollback_of: deployment.rollback_of,
         failure: deployment.failure.clone(),
         notes: Vec::new(),
+        serving: is_current && state.is_serving(record),
         awaiting_promotion: is_current && state.awaits_promotion(record, now),
         groups: groups.collect(),
     };

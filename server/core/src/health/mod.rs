@@ -22,7 +22,7 @@ use proto::model::{
 };
 use proto::names::alloc_name;
 use proto::time::Timestamp;
-use proto::view::Health;
+use proto::view::{Health, Waiting};
 
 use crate::format::node_name;
 use crate::format::one_line;
@@ -63,7 +63,7 @@ impl JobHealth {
 ///   crashed and not yet recovered. A task has recovered once it has run longer than every attempt in its
 ///   crash loop, or for the restart policy's `max_delay`. This is stricter than the allocation's
 ///   `healthy` flag.
-/// - Waiting: some allocations cannot be placed.
+/// - Waiting: some allocations cannot be placed, unless they only wait for other groups of the job.
 /// - Pending: other desired allocations are not healthy yet.
 /// - Stopped: a user stopped the job, even if its allocations are still shutting down.
 #[must_use]
@@ -380,7 +380,11 @@ fn waits<'s>(
     let waiting = record.groups.iter().filter(move |(name, _)| !is_only_deployment(name)).filter_map(
         |(name, group)| {
             let since = group.wait.as_ref()?.since;
-            Some((name, RescheduleInfo::new(state, record, name)?.waiting()?, since))
+            Some((
+                name,
+                RescheduleInfo::new(state, record, name)?.waiting().filter(|it| !it.is_for_own_group())?,
+                since,
+            ))
         },
     );
     waiting.map(|(name, waits, since)| {
@@ -433,6 +437,9 @@ fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupC
         .filter(|alloc| alloc.is_active() && is_current(record, alloc))
         .find_map(|alloc| failing_check(alloc));
     let why = why.map_or(String::new(), |(task, check)| format!(": task {}: {}", task.name, check.message));
+    let wait =
+        record.group(group).and_then(|it| it.wait.as_ref()).map(|it| waiting(state, record, group, it));
+    parts.extend(wait.filter(Waiting::is_for_own_group).map(|wait| wait.message));
     let text = format!("{group}: {}{why}", parts.join(", "));
     let (kind, id) = (AlertKind::StartOverdue, format!("v{} {group}", record.current().version));
     Cause { kind, id, group: group.to_owned(), ..Cause::new(Health::Pending, since, text) }

@@ -2,31 +2,49 @@
 //! far.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use proto::ids::{JobKey, NodeId};
+use proto::model::Port;
 
 use super::filter::Request;
 use super::reservation::Reservations;
-use crate::state::{Alloc, NodeTable, Nodes, RowIndex, State};
+use crate::state::{Alloc, NodeTable, RowIndex, State};
 
 /// A copy of the node table, with the static ports and reservations that this decision has used.
+#[derive(Clone)]
 pub(super) struct ProposedCapacity<'s> {
-    nodes: &'s Nodes,
+    state: &'s State,
     pub(super) table: NodeTable,
-    ports: BTreeSet<(NodeId, u16)>,
+    ports: BTreeMap<NodeId, Vec<Port>>,
     reservations: Cow<'s, Reservations>,
+    /// The capacity that colocated jobs need for their empty slots.
+    held: BTreeMap<Arc<JobKey>, (RowIndex, NodeId, Request)>,
 }
 
 impl<'s> ProposedCapacity<'s> {
     pub(super) fn new(state: &'s State) -> Self {
         let reservations = Cow::Owned(Reservations::default());
-        Self { nodes: &state.nodes, table: state.nodes.table().clone(), ports: BTreeSet::new(), reservations }
+        let table = state.nodes.table().clone();
+        Self { state, table, ports: BTreeMap::new(), reservations, held: BTreeMap::new() }
     }
 
     /// Returns the state's capacity with existing reservations applied.
     pub(super) fn with_reservations(state: &'s State, reservations: &'s Reservations) -> Self {
         Self { reservations: Cow::Borrowed(reservations), ..Self::new(state) }
+    }
+
+    /// Subtracts a request that fits, until [`Self::release`] is called for its job.
+    pub(super) fn hold(&mut self, row_index: RowIndex, node: NodeId, request: Request) {
+        self.take(row_index, node, &request, None);
+        self.held.insert(request.job.clone(), (row_index, node, request));
+    }
+
+    pub(super) fn release(&mut self, job: &JobKey) {
+        let Some((row_index, node, request)) = self.held.remove(job) else { return };
+        self.table.give_back(row_index, request.need);
+        self.ports.entry(node).or_default().retain(|port| !request.static_ports.contains(port));
     }
 
     /// Returns whether no node is reserved.
@@ -59,14 +77,13 @@ impl<'s> ProposedCapacity<'s> {
     }
 
     /// Returns whether a port is in use on the node or was assigned by this decision.
-    pub(super) fn is_port_taken(&self, node: NodeId, port: u16) -> bool {
-        let in_use = self.nodes.get(&node).is_some_and(|record| record.ports.contains(port));
-        in_use || self.ports.contains(&(node, port))
+    pub(super) fn is_port_taken(&self, node: NodeId, port: Port, request: &Request) -> bool {
+        self.state.is_port_taken(node, port, request.takes_over) || self.is_port_proposed(node, port)
     }
 
     /// Returns whether this decision has assigned the port on the node.
-    pub(super) fn is_port_proposed(&self, node: NodeId, port: u16) -> bool {
-        self.ports.contains(&(node, port))
+    pub(super) fn is_port_proposed(&self, node: NodeId, port: Port) -> bool {
+        self.ports.get(&node).is_some_and(|ports| ports.iter().any(|other| other.conflicts_with(&port)))
     }
 
     /// Subtracts one allocation's resources and static ports from a node, except for the resources that it
@@ -79,6 +96,6 @@ impl<'s> ProposedCapacity<'s> {
         shared: Option<&Alloc>,
     ) {
         self.table.take(row_index, shared.map_or(request.need, |old| request.need_beyond(old)));
-        self.ports.extend(request.static_ports.iter().map(|port| (node, *port)));
+        request.static_ports.iter().for_each(|port| self.ports.entry(node).or_default().push(*port));
     }
 }

@@ -93,7 +93,7 @@ impl PlacementInfo {
             anti_affinity: choice.anti_affinity,
             cpu_permille: use_permille.0,
             memory_permille: use_permille.1,
-            same_node: slot_request.avoid == Some(choice.node),
+            same_node: slot_request.avoid == Some(choice.node) && slot_request.only.is_none(),
             preferred: slot_request.prefer == Some(choice.node),
             has_data: slot_request.has_data,
             runner_up: taken.runner_up,

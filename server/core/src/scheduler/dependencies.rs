@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use proto::ids::{JobKey, JobVersion};
-use proto::model::{AllocState, Condition, Dependency, Group};
+use proto::model::{AllocState, Condition, Dependency, Desired, Group};
 
 use super::system::{DesiredSlots, desired_slots};
 use crate::state::{Alloc, JobRecord, State};
@@ -71,6 +71,11 @@ pub(super) fn started_slots(
 ) -> BTreeSet<u32> {
     let all = record.live.iter().chain(&record.terminal).filter_map(|id| state.allocs.get(*id));
     let lost = all.filter(|alloc| alloc.lost && alloc.spec_version == spec_version && *alloc.group == *group);
+    // A colocated job that has moved starts in order again.
+    let is_left_behind = |alloc: &Alloc| {
+        record.has_moved_from(alloc) || (record.is_colocated(alloc) && alloc.desired != Desired::Run)
+    };
+    let lost = lost.filter(|alloc| !is_left_behind(alloc));
     let mut started: BTreeSet<u32> = lost.map(|alloc| alloc.index).collect();
     started.extend(record.group(group).into_iter().flat_map(|memory| memory.restarts.keys()));
     started
@@ -104,7 +109,7 @@ fn unmet_for_dependency(state: &State, record: &JobRecord, dependency: &Dependen
         .filter(|(_, group)| group.count > 0)
         .map(|(name, _)| Progress::new(state, other, name, dependency))
         .collect();
-    if open.is_empty() {
+    if open.is_empty() && dependency.job.is_some() {
         return vec![Unmet::new(format!("waiting for {dependency}, which is scaled to 0"))];
     }
     // A completed job still satisfies `completed` after it is stopped.
@@ -140,7 +145,11 @@ impl Progress {
         let accepts_outdated = is_stalled && dependency.job.is_some();
         let is_ready = |alloc: &Alloc| match dependency.condition {
             Condition::Started => alloc.state == AllocState::Running,
-            Condition::Healthy => alloc.healthy,
+            // A health check is proof enough. Without one, the tasks must have run for a moment.
+            Condition::Healthy => {
+                alloc.healthy
+                    || (alloc.passing_since.is_some() && alloc.tasks.iter().all(|it| it.health.is_some()))
+            }
             Condition::Completed => false,
         };
         let filled = record.filled.get(name).into_iter().flat_map(|slots| slots.iter());
@@ -151,7 +160,11 @@ impl Progress {
         let DesiredSlots { slots, done } = desired_slots(state, record, name);
         let exhausted =
             memory.map_or(0, |memory| memory.failed.values().filter(|slot| slot.due.is_none()).count());
-        let ready = filled.filter_map(|(_, id)| state.allocs.get(*id)).filter(counts).count() + done as usize;
+        let failed = memory.into_iter().flat_map(|memory| memory.failed.values());
+        let has_started = |alloc: &&Alloc| dependency.condition == Condition::Started && alloc.has_started();
+        let ended =
+            done as usize + failed.filter_map(|slot| state.allocs.get(slot.last)).filter(has_started).count();
+        let ready = filled.filter_map(|(_, id)| state.allocs.get(*id)).filter(counts).count() + ended;
         Self { group: name.to_owned(), desired: slots as usize, ready, exhausted }
     }
 

@@ -231,6 +231,9 @@ fn stop_first_reason(spec: &Group, old_spec: &Group, old: &Alloc) -> String {
     let port = spec.ports.values().filter_map(|port| port.number).find(|port| old.holds_port(*port));
     match (spec.stop_first_reason().or(of_old), port) {
         (Some(reason), _) => reason.to_string(),
+        (None, _) if old.kept_volumes().next().is_some() && spec.keeps_anonymous_volumes() => {
+            "the container keeps data in an anonymous volume, such as its image's VOLUME".to_owned()
+        }
         (None, Some(port)) => {
             format!("the old copy holds static port {port}, and no other node can take the new one")
         }
@@ -262,7 +265,7 @@ pub(super) fn simulate_stops(state: &mut State, key: &JobKey, now: Timestamp) {
 
 /// Simulates the agents and the operator: the new allocations become healthy, the steps complete, and the
 /// canaries are promoted. Returns whether anything changed.
-fn simulate_starts(state: &mut State, key: &JobKey, first_new: AllocId) -> bool {
+pub(super) fn simulate_starts(state: &mut State, key: &JobKey, first_new: AllocId) -> bool {
     let Some(record) = state.jobs.get(key).cloned() else { return false };
     let current = record.current();
     let next_state = |alloc: &Alloc| match record.spec_of(alloc) {
@@ -299,6 +302,7 @@ fn report(state: &mut State, id: AllocId, next: AllocState, now: Timestamp) {
         last_exit: None,
         health: None,
         templates_changed: false,
+        kept_volumes: Vec::new(),
     });
     let seq = alloc.reported.1.saturating_add(1);
     let status = AllocStatus::new(id, seq, next, task.into_iter().collect());

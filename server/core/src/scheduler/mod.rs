@@ -2,6 +2,7 @@
 //! state plans nothing.
 
 mod capacity;
+mod colocation;
 mod decision;
 mod dependencies;
 mod dry_run;
@@ -39,6 +40,7 @@ use proto::time::Timestamp;
 
 use crate::state::{Cause, JobRecord, PlanItem, PlanStep, PlanWait, State};
 use capacity::ProposedCapacity;
+use colocation::Search;
 use filter::Request;
 use filter::cache::FeasibilityCache;
 use place::{PlacementResult, Placer};
@@ -78,30 +80,50 @@ pub fn schedule_scored(
 ) -> Decision {
     let mut decision = Decision::default();
     let SchedulerState { feasibility_cache: cache, reservations, fences } = &mut *memory;
-    let mut diffs: Vec<(&Arc<JobRecord>, GroupDiff)> = Vec::new();
-    for record in jobs.iter().filter_map(|key| state.jobs.get(key)) {
-        diffs.extend(reconcile(state, record, now, fences, cache).into_iter().map(|diff| (record, diff)));
-    }
+    let records = jobs.iter().filter_map(|key| state.jobs.get(key));
+    let jobs: Vec<(&Arc<JobRecord>, Vec<GroupDiff>)> =
+        records.map(|record| (record, reconcile(state, record, now, fences, cache))).collect();
     // Collect all stops first, so that preemption also sees those of jobs later in the order.
-    decision.plan.stops.extend(diffs.iter().flat_map(|(_, diff)| &diff.stop));
+    decision.plan.stops.extend(jobs.iter().flat_map(|(_, diffs)| diffs).flat_map(|diff| &diff.stop));
     let mut preemptions = Preemptions::new(&decision.plan.stops);
     reservations.refresh(state);
     let mut capacity = ProposedCapacity::with_reservations(state, reservations);
-    for (record, diff) in diffs {
-        decision.plan.updates.extend(&diff.update);
-        decision.plan.steps.extend(diff.steps.iter().map(|step| PlanStep {
-            job: record.key.as_ref().clone(),
-            version: record.current().version,
-            seen: state.revision,
-            step: step.clone(),
-        }));
-        if let Some(due) = diff.wake_at {
-            let at = decision.wake_at.entry(record.key.as_ref().clone()).or_insert(due);
-            *at = due.min(*at);
+    let needs_capacity = jobs.iter().flat_map(|(_, diffs)| diffs).any(GroupDiff::needs_capacity);
+    let mut holders = if needs_capacity { colocation::placed_jobs(state) } else { Vec::new() };
+    for (record, mut diffs) in jobs {
+        let priority = record.current().job.priority;
+        while let Some((holder, node)) = holders.pop_if(|(it, _)| it.current().job.priority >= priority) {
+            colocation::hold_capacity(state, holder, (node, &[]), &mut capacity, cache);
         }
-        let result = place_group(state, record, &diff, &mut capacity, cache, scores, &mut decision);
-        if !result.slots.is_empty() && state.settings.preemption {
-            preemptions.preempt_for(state, record, &diff, &result, &mut capacity, cache);
+        capacity.release(&record.key);
+        let first = decision.placements.len();
+        let search = colocation::find_node(state, record, &mut diffs, &capacity, cache);
+        for diff in diffs {
+            add_changes(state, record, &diff, &mut decision);
+            let result = place_group(state, record, &diff, &mut capacity, cache, scores, &mut decision);
+            if !result.slots.is_empty()
+                && state.settings.preemption
+                && let Some(request) = Request::new(state, record, &diff.group, cache)
+            {
+                preemptions.preempt_for(state, request, &result, &mut capacity);
+            }
+        }
+        if !matches!(search, Search::Found(_)) {
+            decision.blocked.insert(record.key.as_ref().clone());
+        }
+        match search {
+            Search::Found(None) | Search::Stays(None) => {}
+            Search::Found(Some(node)) | Search::Stays(Some(node)) => {
+                let placed = &decision.placements[first..];
+                colocation::hold_capacity(state, record, (node, placed), &mut capacity, cache);
+            }
+            Search::Failed(whole) => {
+                if state.settings.preemption {
+                    let unplaced =
+                        Unplaced { slots: vec![colocation::whole_slot(record)], placed: Vec::new() };
+                    preemptions.preempt_for(state, *whole, &unplaced, &mut capacity);
+                }
+            }
         }
     }
     decision.plan.stops.extend(preemptions.into_stops(state, &capacity));
@@ -109,6 +131,21 @@ pub fn schedule_scored(
     decision.has_reservations = !remaining_reservations.is_empty();
     memory.reservations = remaining_reservations;
     decision
+}
+
+/// Adds the changes of `diff` that need no node.
+fn add_changes(state: &State, record: &JobRecord, diff: &GroupDiff, decision: &mut Decision) {
+    decision.plan.updates.extend(&diff.update);
+    decision.plan.steps.extend(diff.steps.iter().map(|step| PlanStep {
+        job: record.key.as_ref().clone(),
+        version: record.current().version,
+        seen: state.revision,
+        step: step.clone(),
+    }));
+    if let Some(due) = diff.wake_at {
+        let at = decision.wake_at.entry(record.key.as_ref().clone()).or_insert(due);
+        *at = due.min(*at);
+    }
 }
 
 /// Returns whether a blocked job may now fit on one of `freed_nodes`.
@@ -124,9 +161,10 @@ pub fn may_fit(
     let SchedulerState { feasibility_cache: cache, reservations, fences } = memory;
     let capacity = ProposedCapacity::with_reservations(state, reservations);
     let diffs = reconcile(state, record, now, fences, cache);
-    diffs.iter().filter(|diff| !diff.place.is_empty()).any(|diff| {
+    diffs.iter().filter(|diff| diff.needs_capacity()).any(|diff| {
         // These have requirements of their own, and only a full decision can tell.
-        if diff.place.iter().any(|slot| slot.replaces.is_some() || slot.fallback.is_some()) {
+        let is_special = |slot: &SlotRequest| slot.replaces.is_some() || slot.fallback.is_some();
+        if diff.needs_node.is_some() || diff.place.iter().any(is_special) {
             return true;
         }
         let Some(request) = Request::new(state, record, &diff.group, cache) else { return false };
@@ -164,7 +202,7 @@ fn place_group<'s>(
     for slot in &diff.place {
         by_version.entry(slot.fallback.unwrap_or(current.version)).or_default().push(*slot);
     }
-    let waits = [&diff.dependency_wait, &diff.failure_wait, &diff.loss_wait];
+    let waits = [&diff.dependency_wait, &diff.failure_wait, &diff.loss_wait, &diff.node_wait];
     let mut reasons: Vec<String> = waits.into_iter().filter(|wait| !wait.is_empty()).cloned().collect();
     // Slots that are blocked for other reasons are reported too, but freed capacity does not wake them.
     let mut count = diff.blocked;

@@ -12,10 +12,9 @@ use proto::model::{Desired, Resources, StopReason};
 use super::Unplaced;
 use super::capacity::ProposedCapacity;
 use super::dependencies::depends_on_alloc;
-use super::filter::cache::FeasibilityCache;
 use super::filter::{FilterReason, Request};
-use super::reconcile::{GroupDiff, SlotRequest, only_nodes};
-use crate::state::{Alloc, JobRecord, NodeRecord, PlanStop, Row, State};
+use super::reconcile::{SlotRequest, only_nodes};
+use crate::state::{Alloc, NodeRecord, PlanStop, Row, State};
 
 /// The minimum priority difference for preemption.
 const MIN_PRIORITY_DELTA: u8 = 10;
@@ -40,13 +39,10 @@ impl Preemptions {
     pub(super) fn preempt_for(
         &mut self,
         state: &State,
-        record: &JobRecord,
-        diff: &GroupDiff,
+        mut request: Request,
         unplaced: &Unplaced,
         capacity: &mut ProposedCapacity<'_>,
-        cache: &mut FeasibilityCache,
     ) {
-        let Some(mut request) = Request::new(state, record, &diff.group, cache) else { return };
         unplaced.placed.iter().for_each(|node| request.constraints.record_placement(state, *node));
         // Slots that can run anywhere go first. Slots that are tied to a node follow once those are placed.
         let only = only_nodes(&unplaced.slots);

@@ -13,9 +13,10 @@ use proto::model::{Desired, Resources};
 use proto::time::Timestamp;
 
 use super::capacity::ProposedCapacity;
+use super::colocation::{whole_job, whole_slot};
 use super::filter::{FilterReason, Request};
 use super::precedence::Precedence;
-use super::reconcile::{GroupDiff, only_nodes, reconcile};
+use super::reconcile::{SlotRequest, only_nodes, reconcile};
 use super::scheduler_state::SchedulerState;
 use crate::fence::Fences;
 use crate::state::{Alloc, JobRecord, Row, State};
@@ -156,14 +157,18 @@ impl SchedulerState {
                     break;
                 }
                 let wait = record.group(&diff.group).and_then(|group| group.wait.as_ref());
-                if diff.place.is_empty() || !is_starving(wait, now) {
+                if !diff.needs_capacity() || !is_starving(wait, now) {
                     continue;
                 }
-                let Some(request) = Request::new(state, record, &diff.group, &mut self.feasibility_cache)
-                else {
-                    continue;
+                let cache = &mut self.feasibility_cache;
+                let (request, slots) = match diff.needs_node {
+                    Some(cause) => {
+                        (whole_job(state, record, (&diff.group, cause), cache), vec![whole_slot(record)])
+                    }
+                    None => (Request::new(state, record, &diff.group, cache), diff.place),
                 };
-                if let Some(node) = closest(state, &request, &diff, &reservations, &mut future_capacity) {
+                let Some(request) = request else { continue };
+                if let Some(node) = closest(state, &request, &slots, &reservations, &mut future_capacity) {
                     reservations.nodes.insert(node, Reservation::new(&request, false));
                 }
             }
@@ -181,11 +186,11 @@ fn is_starving(wait: Option<&crate::state::Wait>, now: Timestamp) -> bool {
 fn closest(
     state: &State,
     request: &Request,
-    diff: &GroupDiff,
+    slots: &[SlotRequest],
     reservations: &Reservations,
     future_capacity: &mut FutureCapacity,
 ) -> Option<NodeId> {
-    let only = only_nodes(&diff.place);
+    let only = only_nodes(slots);
     let need = Resources { cpu_millis: request.need.cpu_millis, memory_bytes: request.need.memory_bytes };
     let capacity = ProposedCapacity::new(state);
     // Filter by total size first. A job that is too large for every node may be blocked forever, so it must

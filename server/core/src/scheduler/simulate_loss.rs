@@ -8,11 +8,14 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Job, Liveness};
 use proto::time::Timestamp;
 
-use super::dry_run::{ROUNDS, force_at_once, simulate_stops};
+use super::dry_run::{ROUNDS, force_at_once, simulate_starts, simulate_stops};
 use super::explain::advice::{Shortage, advice};
 use super::schedule_with;
 use super::scheduler_state::SchedulerState;
 use crate::state::{Kind, LivenessChange, Outcome, Plan, Rejection, State};
+
+/// The longest chain of dependencies that is followed.
+const MAX_START_ROUNDS: usize = 32;
 
 /// The predicted effect of losing some nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,11 +75,11 @@ pub fn simulate_loss(
         force_at_once(&mut world.state, &key);
     }
     let keys: Vec<JobKey> = state_keys(&world.state);
-    world.settle(&keys);
+    world.start_all(&keys);
     let unplaced_before = waits(&world.state);
     let first_new = AllocId(world.state.next_id);
     let affected = world.lose(lost);
-    world.settle(&keys);
+    world.start_all(&keys);
     Ok(world.collect_loss(&affected, &unplaced_before, first_new))
 }
 
@@ -103,6 +106,19 @@ struct Simulation {
 impl Simulation {
     fn apply(&mut self, kind: Kind) -> Outcome {
         self.state.apply_at(self.now, kind).outcome
+    }
+
+    /// Settles, and lets the new allocations of colocated jobs start, so that their dependents are placed too.
+    fn start_all(&mut self, keys: &[JobKey]) {
+        let first_new = AllocId(self.state.next_id);
+        for _ in 0..MAX_START_ROUNDS {
+            self.settle(keys);
+            let colocated = self.state.colocated_jobs.clone();
+            if colocated.iter().filter(|key| simulate_starts(&mut self.state, key, first_new)).count() == 0 {
+                return;
+            }
+            self.now = self.state.now;
+        }
     }
 
     /// Schedules and applies plans until nothing changes, for at most `ROUNDS` rounds.

@@ -95,7 +95,7 @@ pub enum Kind {
     /// Rolls back by copying an earlier version into a new version.
     RevertJob {
         key: JobKey,
-        /// `None` selects the newest stable version whose specification differs, and keeps the current counts.
+        /// `None` selects [`super::JobRecord::revert_target`], and keeps the current counts.
         to: Option<JobVersion>,
     },
     /// Promotes, pauses, resumes or fails the deployment of the current version.
@@ -108,6 +108,9 @@ pub enum Kind {
     /// Creates a new version that replaces all allocations with identical ones.
     RestartJob {
         key: JobKey,
+        /// Replace only the allocations of this group.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        group: Option<String>,
         /// Replace all allocations at once instead of rolling.
         at_once: bool,
     },
@@ -423,6 +426,8 @@ pub enum RolloutStep {
     Succeed,
     /// The deployment has missed its `progress_deadline`, for the given reason.
     Fail(String),
+    /// The colocated job stops, and then starts on this node.
+    Move(NodeId, super::MoveCause),
 }
 
 /// An in-place update: the allocation moves to a newer job version without a restart.

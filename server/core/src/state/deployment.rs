@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::ids::{JobVersion, Revision};
-use proto::model::{Condition, DeploymentStatus, Group, Job, RolloutFailure};
+use proto::model::{Condition, DeploymentStatus, Group, Job, OnCrash, RolloutFailure, Update};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -194,11 +194,13 @@ impl JobRecord {
         self.versions.iter().rev().find(|version| version.is_stable())
     }
 
-    /// Returns the newest stable version that differs from the current one in more than its counts.
+    /// Returns the deployment's fallback, which need not be stable, or else the newest stable version that differs
+    /// from the current one in more than its counts.
     #[must_use]
     pub fn revert_target(&self) -> Option<&Arc<VersionRecord>> {
         let mut stable = self.versions.iter().rev().filter(|version| version.is_stable());
-        stable.find(|version| !is_same_spec(&version.job, &self.current().job))
+        let fallback = self.current().deployment.fallback.and_then(|version| self.version(version));
+        fallback.or_else(|| stable.find(|version| !is_same_spec(&version.job, &self.current().job)))
     }
 
     pub(super) fn deployment_mut(&mut self) -> &mut Deployment {
@@ -229,7 +231,8 @@ impl State {
         is_recent.then(|| since.plus(min_healthy_time))
     }
 
-    /// Returns the number of a group's occupants and canaries that run the current version and are proven.
+    /// Returns the number of a group's occupants and canaries that run the current version and are proven. A slot
+    /// that has completed counts as an occupant.
     #[must_use]
     pub fn updated_counts(&self, record: &JobRecord, group: &str, now: Timestamp) -> (u32, u32) {
         let current = record.current();
@@ -237,9 +240,41 @@ impl State {
         let is_proven =
             |alloc: &Alloc| self.proven_at(alloc, spec.update.min_healthy_time).is_some_and(|at| at <= now);
         let updated = self.active_allocs(record, group).filter(|it| current.is_run_by(it) && is_proven(it));
-        updated.fold((0, 0), |(occupants, canaries), alloc| {
+        let done = record.group(group).map_or(0, |it| u32::try_from(it.done.len()).unwrap_or(u32::MAX));
+        updated.fold((done, 0), |(occupants, canaries), alloc| {
             (occupants + u32::from(alloc.is_occupant()), canaries + u32::from(alloc.is_canary()))
         })
+    }
+
+    /// Returns whether a deployment with `on_crash: restart` has replaced everything without a crash, and only
+    /// waits for a `min_healthy_time` that is not longer than the default.
+    ///
+    /// `run` reports a Compose project as healthy at this point. The version therefore becomes stable if another
+    /// one is submitted now, or a rollback of that one would undo both.
+    #[must_use]
+    pub fn is_serving(&self, record: &JobRecord) -> bool {
+        let current = record.current();
+        let deployment = &current.deployment;
+        let live = || record.live.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| !alloc.lost);
+        let is_updated = |name: &String| {
+            let Some(spec) = current.job.groups.get(name) else { return false };
+            let is_tolerant = spec.update.on_crash == OnCrash::Restart
+                && spec.update.min_healthy_time <= Update::default().min_healthy_time;
+            let is_new = |alloc: &Alloc| {
+                is_tolerant
+                    && alloc.healthy
+                    && current.is_run_by(alloc)
+                    && alloc.tasks.iter().all(|it| it.attempt <= 1)
+            };
+            let mut allocs = live().filter(|alloc| *alloc.group == **name);
+            let done = record.group(name).map_or(0, |group| group.done.len());
+            allocs.clone().count() + done >= spec.count as usize && allocs.all(is_new)
+        };
+        deployment.status == DeploymentStatus::Running
+            && deployment.is_gated()
+            && !record.stopped
+            && live().all(|alloc| alloc.is_active() && alloc.is_occupant())
+            && deployment.groups.keys().all(is_updated)
     }
 
     /// Returns whether the current deployment has canaries and all of them are proven.
@@ -298,6 +333,17 @@ pub fn steps_of<'j>(job: &'j Job, group: &'j str) -> BTreeSet<&'j str> {
         unvisited.extend(completed.filter_map(|it| it.group.as_deref()).filter(|step| steps.insert(*step)));
     }
     steps
+}
+
+/// Returns for how long the crashes of a group follow its restart policy without failing a deployment, or `None`
+/// for `on_crash: fail`. A step has no `update` settings, and uses those of the groups that wait for it.
+#[must_use]
+pub fn crash_tolerance(job: &Job, name: &str) -> Option<Duration> {
+    let is_batch = job.groups.get(name)?.kind.is_batch();
+    let tolerant = job.groups.iter().filter(|(_, group)| group.update.on_crash == OnCrash::Restart);
+    let deciding =
+        tolerant.filter(|(other, _)| *other == name || (is_batch && steps_of(job, other).contains(name)));
+    deciding.map(|(_, group)| group.update.healthy_deadline).max()
 }
 
 /// Returns the steps of all service and system groups of the job.

@@ -76,13 +76,15 @@ impl State {
     }
 
     /// Returns whether an allocation stops last in a drain, after its consumers have left. This applies to
-    /// system allocations and to services with local volumes, which cannot migrate.
+    /// system allocations and to services that cannot migrate, because they or their colocated job have local
+    /// volumes.
     fn drains_last(&self, alloc: &Alloc) -> bool {
         let record = self.jobs.get(alloc.job.as_ref());
         let version = record.and_then(|record| record.version(alloc.version));
         let group = version.and_then(|version| version.job.groups.get(alloc.group.as_ref()));
         group.is_some_and(|group| {
-            group.kind.is_per_node() || (group.has_local_data() && !group.kind.is_batch())
+            let has_data = record.is_some_and(|it| it.is_tied_to_data(alloc) || !it.data_nodes().is_empty());
+            group.kind.is_per_node() || (has_data && !group.kind.is_batch())
         })
     }
 }

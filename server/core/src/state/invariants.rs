@@ -1,10 +1,10 @@
 //! The invariants that hold after every command. The tests and the simulation check them after each step.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 use proto::ids::{AllocId, NodeId};
-use proto::model::{Desired, Group, Resources};
+use proto::model::{Desired, Group, Port, Resources};
 
 use super::nodes::row;
 use super::{Alloc, Dependents, JobRecord, NodeRecord, Role, State};
@@ -56,7 +56,7 @@ impl State {
     /// I1: the node is not overcommitted, and its usage totals equal the sums over its allocations.
     fn check_node(&self, id: NodeId, node: &NodeRecord, violations: &mut Vec<String>) {
         let mut sum = node.orphans.values().fold(Resources::default(), |sum, part| sum.plus(*part));
-        let (mut ports, mut fixed) = (Vec::new(), BTreeMap::<u16, AllocId>::new());
+        let (mut ports, mut fixed) = (Vec::new(), Vec::<(Port, &Alloc)>::new());
         for alloc in
             node.allocs.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| alloc.holds_resources)
         {
@@ -64,12 +64,16 @@ impl State {
             ports.extend(alloc.ports.iter().map(|(_, port)| *port));
             // The servers do not choose dynamic ports, so only static ones are certain to differ.
             let spec = self.jobs.get(&alloc.job).and_then(|record| record.spec_of(alloc));
-            let is_static = |name: &str| spec.and_then(|spec| spec.ports.get(name)?.number).is_some();
-            for (_, port) in alloc.ports.iter().filter(|(name, _)| is_static(name)) {
-                let duplicate = fixed.insert(*port, alloc.id);
+            for port in alloc.ports.iter().filter_map(|(name, _)| spec?.reserved_port(name)) {
+                // A replacement on hold may reserve more protocols or addresses than the allocation it waits for.
+                let waits_for = |old: &Alloc| !alloc.is_occupant() && alloc.previous == Some(old.id);
+                let duplicate =
+                    fixed.iter().find(|(held, old)| held.conflicts_with(&port) && !waits_for(old));
+                let duplicate = duplicate.map(|(_, other)| other.id);
                 ensure(violations, duplicate.is_none(), || {
-                    format!("I1: port {port} of node {id} is assigned to both {} and {duplicate:?}", alloc.id)
+                    format!("I1: {port:?} of node {id} is assigned to both {} and {duplicate:?}", alloc.id)
                 });
+                fixed.push((port, alloc));
             }
         }
         let counted = node
@@ -142,6 +146,7 @@ impl State {
         });
         self.check_system_groups(job, violations);
         self.check_volume_bindings(job, violations);
+        self.check_colocation(job, violations);
         for id in &job.terminal {
             ensure(violations, self.allocs.get(*id).is_some_and(Alloc::is_terminal), || {
                 format!("{id} is wrongly listed as terminal")
@@ -171,6 +176,19 @@ impl State {
                 )
             });
         }
+    }
+
+    /// Checks that a colocated job is on one node, which is the job's node unless all allocations are stopping.
+    fn check_colocation(&self, job: &JobRecord, violations: &mut Vec<String>) {
+        let colocate = job.current().job.colocate;
+        let is_listed = self.colocated_jobs.contains(job.key.as_ref());
+        ensure(violations, is_listed == colocate && (colocate || job.node.is_none()), || {
+            format!("the colocation of job {} is inconsistent", job.key)
+        });
+        let active = self.colocated_allocs(job).filter(|alloc| alloc.is_active());
+        let nodes: BTreeSet<Option<NodeId>> =
+            self.colocated_allocs(job).map(|it| Some(it.node)).chain(active.map(|_| job.node)).collect();
+        ensure(violations, nodes.len() <= 1, || format!("colocated job {} is split over {nodes:?}", job.key));
     }
 
     /// Checks the system job index, and that each system allocation is in the slot assigned to its node.

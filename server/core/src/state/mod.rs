@@ -9,6 +9,7 @@ mod changes;
 mod classes;
 mod cluster_version;
 mod codec;
+mod colocation;
 mod command;
 mod dedup;
 mod dependents;
@@ -47,6 +48,7 @@ pub use codec::{
     RecordError, decode_command, decode_outcome, encode_command, encode_outcome, read_snapshot,
     write_snapshot,
 };
+pub use colocation::{MoveCause, reruns_after_move};
 pub use command::COMMAND_BYTES_MAX;
 pub use command::{
     Command, DecidingScore, DrainStep, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun,
@@ -54,7 +56,7 @@ pub use command::{
 };
 pub use dedup::DedupCache;
 pub use dependents::Dependents;
-pub use deployment::{Deployment, DeploymentAction, GroupDeployment, steps};
+pub use deployment::{Deployment, DeploymentAction, GroupDeployment, crash_tolerance, steps};
 pub use drain::{Drain, DrainAction};
 pub use events::{EventLog, RecentEvents};
 pub use invariants::Violation;
@@ -131,6 +133,8 @@ pub struct State {
     pub jobs: Jobs,
     /// The jobs that have a system group. They are reevaluated whenever a node becomes schedulable.
     pub system_jobs: imbl::OrdSet<JobKey>,
+    /// The jobs whose current version sets `colocate`.
+    pub colocated_jobs: imbl::OrdSet<JobKey>,
     /// All registered nodes that have not been purged.
     pub nodes: Nodes,
     /// The reverse index of job dependencies.
@@ -201,6 +205,7 @@ impl Default for State {
             operator_token: None,
             jobs: Jobs::default(),
             system_jobs: imbl::OrdSet::default(),
+            colocated_jobs: imbl::OrdSet::default(),
             dependents: Dependents::default(),
             nodes: Nodes::default(),
             allocs: Pages::default(),

@@ -3,11 +3,15 @@
 use std::fmt;
 
 use imbl::OrdMap;
+use proto::ids::{AllocId, NodeId};
+use proto::model::Port;
+
+use super::{Alloc, State};
 
 /// The static ports that allocations reserve, and the dynamic ports that the agent has reported.
 ///
-/// Each port has a count of its holders. There can be two, because an agent may choose a dynamic port before it
-/// receives an allocation with the same static port, and because its reports arrive one at a time.
+/// Each number has a count of its holders. Containers may use one number with different protocols or addresses.
+/// An agent may also choose a dynamic port before it receives an allocation with the same static port.
 #[derive(Clone, Default)]
 pub struct Ports(OrdMap<u16, u32>);
 
@@ -33,6 +37,47 @@ impl Ports {
     /// Returns the used ports in ascending order, once for each holder.
     pub fn iter(&self) -> impl Iterator<Item = u16> {
         self.0.iter().flat_map(|(port, holders)| std::iter::repeat_n(*port, *holders as usize))
+    }
+}
+
+impl State {
+    /// Returns what an allocation's ports reserve. A dynamic port reserves its whole number.
+    pub fn ports_of<'s>(&'s self, alloc: &'s Alloc) -> impl Iterator<Item = Port> {
+        alloc.ports.iter().map(move |(name, number)| {
+            let spec = self.jobs.get(&alloc.job).and_then(|record| record.spec_of(alloc));
+            spec.and_then(|spec| spec.reserved_port(name)).unwrap_or(Port::exclusive(*number))
+        })
+    }
+
+    /// Returns whether `old` reserves all of `port`, so that its replacement on hold need not reserve it.
+    #[must_use]
+    pub fn hands_over_port(&self, old: &Alloc, port: Port) -> bool {
+        self.ports_of(old).any(|held| held == port || port.number.map(Port::exclusive) == Some(held))
+    }
+
+    /// Returns the allocations on a node whose ports conflict with a static port.
+    pub fn port_holders(&self, node: NodeId, port: Port) -> impl Iterator<Item = &Alloc> {
+        let number = port.number.unwrap_or_default();
+        let node = self.nodes.get(&node).filter(|node| node.ports.contains(number));
+        let allocs =
+            node.into_iter().flat_map(|node| node.allocs.iter()).filter_map(|id| self.allocs.get(*id));
+        allocs.filter(move |alloc| {
+            alloc.holds_resources
+                && alloc.holds_port(number)
+                && self.ports_of(alloc).any(|held| held.conflicts_with(&port))
+        })
+    }
+
+    /// Returns whether an allocation other than `except` prevents the use of a static port on a node.
+    #[must_use]
+    pub fn is_port_taken(&self, node: NodeId, port: Port, except: Option<AllocId>) -> bool {
+        match port.number {
+            // The common case needs no look at the node's allocations.
+            Some(number) if port == Port::exclusive(number) && except.is_none() => {
+                self.nodes.get(&node).is_some_and(|node| node.ports.contains(number))
+            }
+            _ => self.port_holders(node, port).any(|holder| Some(holder.id) != except),
+        }
     }
 }
 

@@ -48,6 +48,8 @@ pub struct JobRecord {
     pub groups: BTreeMap<String, Box<GroupState>>,
     /// The node that holds each slot's local volumes.
     pub volume_bindings: VolumeBindings,
+    /// The node of a colocated job, from its first placement on. The node may have been purged since.
+    pub node: Option<NodeId>,
     /// The health history, oldest first. The last entry may briefly lag behind the actual health.
     pub health: Arc<[HealthInterval]>,
     /// The job's recent events.

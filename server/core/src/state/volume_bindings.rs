@@ -3,36 +3,73 @@
 //! Bindings belong to the job and survive new versions, stops and scale-downs. The current version decides
 //! whether a binding applies ([`JobRecord::bound_node`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
 use proto::ids::NodeId;
-use proto::model::{ExitReason, TaskPhase, TaskStatus};
+use proto::model::{ExitReason, Group, TaskPhase, TaskStatus};
 
 use super::{Alloc, JobRecord, State};
 
 /// The node that holds each slot's local volumes, by group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeBindings {
-    groups: BTreeMap<String, OrdMap<u32, NodeId>>,
+    groups: BTreeMap<String, OrdMap<u32, Binding>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Binding {
+    node: NodeId,
+    /// The kept anonymous volumes that the slot's allocations have reported. The job does not name them.
+    kept: BTreeSet<String>,
 }
 
 impl VolumeBindings {
     /// Returns the node that holds a slot's volumes.
     #[must_use]
     pub fn get(&self, group: &str, index: u32) -> Option<NodeId> {
-        self.groups.get(group)?.get(&index).copied()
+        Some(self.groups.get(group)?.get(&index)?.node)
+    }
+
+    /// Returns the names of the kept anonymous volumes of a slot.
+    pub fn kept(&self, group: &str, index: u32) -> impl Iterator<Item = &String> + use<'_> {
+        let binding = self.groups.get(group).and_then(|slots| slots.get(&index));
+        binding.into_iter().flat_map(|binding| &binding.kept)
+    }
+
+    /// Returns the node on which a slot must run `spec`, or `None` if `spec` does not use the slot's data.
+    #[must_use]
+    pub fn node_for(&self, spec: &Group, group: &str, index: u32) -> Option<NodeId> {
+        let binding = self.groups.get(group)?.get(&index)?;
+        let keeps = || !binding.kept.is_empty() && spec.keeps_anonymous_volumes() && !spec.kind.is_per_node();
+        (spec.has_local_data() || keeps()).then_some(binding.node)
+    }
+
+    /// Returns whether any slot of the group has kept anonymous volumes that `spec` would use.
+    #[must_use]
+    pub fn has_kept(&self, spec: &Group, group: &str) -> bool {
+        let mut bindings = self.groups.get(group).into_iter().flat_map(OrdMap::values);
+        spec.keeps_anonymous_volumes() && bindings.any(|binding| !binding.kept.is_empty())
     }
 
     /// Returns all bindings, ordered by group and slot.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u32, NodeId)> {
         self.groups
             .iter()
-            .flat_map(|(group, slots)| slots.iter().map(move |(index, node)| (group.as_str(), *index, *node)))
+            .flat_map(|(group, slots)| slots.iter().map(move |(index, it)| (group.as_str(), *index, it.node)))
     }
 
-    pub(super) fn bind(&mut self, group: &str, index: u32, node: NodeId) {
-        self.groups.entry(group.to_owned()).or_default().insert(index, node);
+    /// Binds a slot to `node`, and adds `kept` to the kept volumes that are already known.
+    pub(super) fn bind<'k>(
+        &mut self,
+        group: &str,
+        index: u32,
+        node: NodeId,
+        kept: impl IntoIterator<Item = &'k String>,
+    ) {
+        let mut all: BTreeSet<String> = self.kept(group, index).cloned().collect();
+        all.extend(kept.into_iter().cloned());
+        self.groups.entry(group.to_owned()).or_default().insert(index, Binding { node, kept: all });
     }
 
     pub(super) fn release(&mut self, group: &str, index: u32) {
@@ -49,10 +86,10 @@ impl VolumeBindings {
     }
 }
 
-impl<'g> FromIterator<(&'g str, u32, NodeId)> for VolumeBindings {
-    fn from_iter<I: IntoIterator<Item = (&'g str, u32, NodeId)>>(bindings: I) -> Self {
+impl<'g> FromIterator<(&'g str, u32, NodeId, &'g [String])> for VolumeBindings {
+    fn from_iter<I: IntoIterator<Item = (&'g str, u32, NodeId, &'g [String])>>(bindings: I) -> Self {
         let mut all = Self::default();
-        bindings.into_iter().for_each(|(group, index, node)| all.bind(group, index, node));
+        bindings.into_iter().for_each(|(group, index, node, kept)| all.bind(group, index, node, kept));
         all
     }
 }
@@ -62,12 +99,53 @@ impl JobRecord {
     /// is allowed.
     #[must_use]
     pub fn bound_node(&self, group: &str, index: u32) -> Option<NodeId> {
-        let bound_node = self.volume_bindings.get(group, index)?;
-        self.current().job.groups.get(group)?.has_local_data().then_some(bound_node)
+        self.volume_bindings.node_for(self.current().job.groups.get(group)?, group, index)
+    }
+
+    /// Returns whether an allocation cannot migrate, because its data is on its node.
+    #[must_use]
+    pub fn is_tied_to_data(&self, alloc: &Alloc) -> bool {
+        self.spec_of(alloc).is_some_and(|spec| {
+            spec.has_local_data() || self.volume_bindings.node_for(spec, &alloc.group, alloc.index).is_some()
+        })
+    }
+
+    /// Returns whether an allocation writes to kept anonymous volumes. Until it has started, the answer is
+    /// that of its predecessors.
+    #[must_use]
+    pub fn uses_kept_volumes(&self, alloc: &Alloc) -> bool {
+        let is_starting = || alloc.tasks.is_empty() || !alloc.tasks.iter().all(has_run);
+        alloc.kept_volumes().next().is_some()
+            || (self.volume_bindings.kept(&alloc.group, alloc.index).next().is_some()
+                && is_starting()
+                && self.spec_of(alloc).is_some_and(|spec| spec.keeps_anonymous_volumes()))
+    }
+
+    /// Returns whether `spec`, as the specification of `group`, can write to a declared or a kept volume.
+    #[must_use]
+    pub fn writes_to_volume(&self, spec: &Group, group: &str) -> bool {
+        spec.has_writable_volume() || self.volume_bindings.has_kept(spec, group)
     }
 }
 
 impl State {
+    /// Returns the kept anonymous volumes that a slot needs. Those of earlier versions count until all tasks of
+    /// a stable version have started without them.
+    #[must_use]
+    pub fn needed_kept_volumes(&self, record: &JobRecord, group: &str, index: u32) -> BTreeSet<String> {
+        let current = record.current();
+        let is_settled = |alloc: &&Alloc| {
+            current.deployment.is_successful()
+                && current.is_run_by(alloc)
+                && alloc.has_started()
+                && alloc.tasks.iter().all(has_run)
+        };
+        match record.occupant_of(group, index).and_then(|id| self.allocs.get(id)).filter(is_settled) {
+            Some(occupant) => occupant.kept_volumes().cloned().collect(),
+            None => record.volume_bindings.kept(group, index).cloned().collect(),
+        }
+    }
+
     /// Returns whether an allocation has local data: it occupies its slot, has started, and its group has
     /// local volumes.
     pub(super) fn has_data(&self, alloc: &Alloc) -> bool {
@@ -76,11 +154,17 @@ impl State {
             let fills = record.occupant_of(&alloc.group, alloc.index) == Some(alloc.id);
             record.version(alloc.version).filter(|_| fills)?.job.groups.get(alloc.group.as_ref())
         };
-        alloc.has_started() && group().is_some_and(|group| group.has_local_data())
+        let keeps = |group: &Group| alloc.kept_volumes().next().is_some() && !group.kind.is_per_node();
+        alloc.has_started() && group().is_some_and(|group| group.has_local_data() || keeps(group))
     }
 }
 
 impl Alloc {
+    /// Returns the kept anonymous volumes that the agent has reported.
+    pub fn kept_volumes(&self) -> impl Iterator<Item = &String> {
+        self.tasks.iter().flat_map(|task| &task.kept_volumes)
+    }
+
     /// Returns whether any task has ever run, according to the last report.
     #[must_use]
     pub fn has_started(&self) -> bool {

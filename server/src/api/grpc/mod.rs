@@ -118,8 +118,10 @@ impl v1::control_server::Control for Control {
         let (id, key) = (request_id(&body.request_id)?, JobKey::new(body.namespace, body.name));
         let (cluster, hub) = (&self.context.cluster, &self.context.hub);
         reply(match body.pull {
-            true => handlers::renew_images((cluster, hub), &caller, id, &key, body.at_once).await?,
-            false => handlers::restart_job(cluster, &caller, id, &key, body.at_once).await?,
+            true => {
+                handlers::renew_images((cluster, hub), &caller, id, &key, body.group, body.at_once).await?
+            }
+            false => handlers::restart_job(cluster, &caller, id, &key, body.group, body.at_once).await?,
         })
     }
 
@@ -142,6 +144,13 @@ impl v1::control_server::Control for Control {
         let id = request_id(&body.request_id)?;
         let cluster = &self.context.cluster;
         reply(handlers::move_volume(cluster, &caller, id, (&body.namespace, &body.target), &body.node).await?)
+    }
+
+    async fn remove_volume(&self, request: Request<v1::RemoveVolumeRequest>) -> Reply<v1::RemoveVolumeReply> {
+        let (caller, body) = split_request(request)?;
+        let (id, Context { cluster, hub, .. }) = (request_id(&body.request_id)?, &self.context);
+        let node_name = handlers::remove_volume(cluster, hub, &caller, id, &body.name, &body.node).await?;
+        Ok(Response::new(v1::RemoveVolumeReply { node_name }))
     }
 
     async fn set_eligibility(&self, request: Request<v1::SetEligibilityRequest>) -> Reply<v1::WriteReply> {

@@ -96,9 +96,16 @@ pub async fn renew_images(
     caller: &Caller,
     request: RequestId,
     key: &JobKey,
+    group: Option<String>,
     at_once: bool,
 ) -> Result<WriteResult, Error> {
     caller.require(Capability::Submit)?;
+    if let Some(group) = group {
+        let message = format!("newer images can be pulled only for the whole job, not for group `{group}`");
+        let hint =
+            format!("run `minijob restart {key} --pull`; it restarts only the groups whose image changed");
+        return Err(Error::new(ErrorKind::Invalid, message).hint(hint));
+    }
     let key = resolve_key(caller, key)?;
     let state = cluster.snapshot();
     let job = resolve::job(&state, caller, &key)?.current().job.clone();

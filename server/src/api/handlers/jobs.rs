@@ -36,7 +36,7 @@ pub struct PutJob {
 
 /// Submits a job. The result includes the placement if the scheduler finishes within `PLACEMENT_WAIT`.
 ///
-/// Submitting an unchanged job does nothing, unless the job is stopped, in which case it starts again. New
+/// Submitting an unchanged job only starts it if it is stopped, and starts its ended services and steps. New
 /// images are pinned to their current digests, which takes at most `DIGEST_TIMEOUT`.
 ///
 /// # Errors

@@ -58,5 +58,5 @@ pub use signal::{RunningTask, TaskQuery, signal};
 pub use stats::{add_progress, add_usage};
 pub use uptime::list_uptime;
 pub use versions::{export_job, job_history, plan_job, restart_job, revert_job, scale_job, start_job};
-pub use volumes::{list_volumes, move_volume, release_volume};
+pub use volumes::{list_volumes, move_volume, release_volume, remove_volume};
 pub use wait::Wait;

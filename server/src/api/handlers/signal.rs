@@ -38,7 +38,7 @@ pub struct RunningTask {
     pub node: NodeId,
 }
 
-/// Sends a signal to the process group of a running task. A repeated request ID returns the same result
+/// Sends a signal to a running task. A repeated request ID returns the same result
 /// without sending the signal again, as long as the agent remembers the ID.
 ///
 /// # Errors

@@ -97,7 +97,7 @@ pub async fn start_job(
     change(cluster, caller, request, key, |key| Kind::StartJob { key }).await
 }
 
-/// Replaces all allocations of a job, one at a time or all at once. A batch job runs again.
+/// Replaces all allocations of a job or of one group, one at a time or all at once. A batch job runs again.
 ///
 /// # Errors
 /// `forbidden`, `not_found`, `refused` if the job is stopped, or an error of [`Cluster::write`].
@@ -106,9 +106,10 @@ pub async fn restart_job(
     caller: &Caller,
     request: RequestId,
     key: &JobKey,
+    group: Option<String>,
     at_once: bool,
 ) -> Result<WriteResult, Error> {
-    change(cluster, caller, request, key, |key| Kind::RestartJob { key, at_once }).await
+    change(cluster, caller, request, key, |key| Kind::RestartJob { key, group, at_once }).await
 }
 
 async fn change(

@@ -1,15 +1,24 @@
-//! Lists, releases and moves the bindings of slots to node-local volumes.
+//! Lists, releases and moves the bindings of slots to node-local volumes, and deletes volumes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{NodeId, RequestId};
+use proto::ids::{AllocId, NodeId, RequestId};
 use proto::view::{VolumeList, VolumeView, WriteResult};
-use server_core::state::Kind;
+use proto::wire::v1::agent_request;
+use server_core::format::node_name;
+use server_core::state::{Kind, State};
 
 use super::jobs::{with_placement, write_job};
 use super::resolve::{self, Target};
-use super::{Caller, Capability};
+use super::{Caller, Capability, logs};
 use crate::api::views;
 use crate::cluster::Cluster;
+use crate::sessions::{AgentRequest, Hub};
+
+/// Time for an agent to delete a volume. The deletion continues after a timeout.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Lists volume bindings by job and slot. An empty namespace means all that the caller may access.
 ///
@@ -80,4 +89,48 @@ async fn rebind(
     let kind = Kind::RebindVolume { key: key.clone(), group, index, to };
     let result = write_job(cluster, caller, request, &key, kind).await?;
     Ok(with_placement(cluster, &key, result).await)
+}
+
+/// Deletes a Docker volume with its data, and returns the name of its node. `node` may be empty if only one
+/// node can be meant. Volume bindings do not change.
+///
+/// # Errors
+/// `forbidden`, `invalid` if the node is ambiguous, `refused` if a job or a container uses the volume,
+/// `not_found`, or `unavailable` if the agent does not respond.
+pub async fn remove_volume(
+    cluster: &Cluster,
+    hub: &Hub,
+    caller: &Caller,
+    request: RequestId,
+    name: &str,
+    node: &str,
+) -> Result<String, Error> {
+    caller.require(Capability::Operator)?;
+    logs::require_leader(cluster, "volume removals")?;
+    let node = node_of_unused_volume(&cluster.snapshot(), name, node)?;
+    let kind = agent_request::Kind::RemoveVolume(name.to_owned());
+    hub.call(node, &AgentRequest { alloc: AllocId(0), request, kind }, REMOVE_TIMEOUT).await?;
+    Ok(node_name(&cluster.snapshot(), node).into_owned())
+}
+
+fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId, Error> {
+    let mut bindings = views::volume_list(state).items;
+    bindings.retain(|binding| binding.volumes.iter().any(|volume| volume == name));
+    let candidates: BTreeSet<NodeId> = match node {
+        "" if bindings.is_empty() => state.nodes.iter().map(|(id, _)| *id).collect(),
+        "" => bindings.iter().map(|binding| binding.node).collect(),
+        node => [resolve::node(state, node)?.identity.id].into(),
+    };
+    let Some(node) = candidates.first().copied().filter(|_| candidates.len() == 1) else {
+        let error = Error::new(ErrorKind::Invalid, format!("cannot determine which node has volume {name}"));
+        return Err(error.hint(format!("run `minijob volume rm {name} --node NODE`")));
+    };
+    // Docker protects a volume only while a container exists, and none exists during a replacement.
+    match bindings.iter().find(|binding| binding.node == node && binding.state != "released") {
+        Some(user) => {
+            Err(Error::new(ErrorKind::Refused, format!("volume {name} is in use by {}", user.name))
+                .hint("stop its job with `minijob stop JOB` first"))
+        }
+        None => Ok(node),
+    }
 }

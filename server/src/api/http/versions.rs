@@ -44,6 +44,9 @@ pub(crate) struct RevertBody {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RestartBody {
+    /// Restarts only this group. Cannot be combined with `pull`.
+    #[serde(default)]
+    group: Option<String>,
     /// Restarts all allocations at the same time instead of one by one.
     #[serde(default)]
     at_once: bool,
@@ -138,8 +141,8 @@ pub(crate) async fn restart(
     let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(params.namespace, name));
     let (cluster, hub) = (&context.cluster, &context.hub);
     Ok(Json(match body.pull {
-        true => handlers::renew_images((cluster, hub), &caller, id, &key, body.at_once).await?,
-        false => handlers::restart_job(cluster, &caller, id, &key, body.at_once).await?,
+        true => handlers::renew_images((cluster, hub), &caller, id, &key, body.group, body.at_once).await?,
+        false => handlers::restart_job(cluster, &caller, id, &key, body.group, body.at_once).await?,
     }))
 }
 

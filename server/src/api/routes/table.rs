@@ -48,6 +48,7 @@ pub(in crate::api) const RPCS: &[Rpc] = &[
     ("Control/GetDeployment", Needs(Read), LeaderRead),
     // Nodes.
     ("Control/SetEligibility", Needs(Operator), LeaderWrite),
+    ("Control/RemoveVolume", Needs(Operator), LeaderWrite),
     ("Control/PurgeNode", Needs(Operator), LeaderWrite),
     ("Control/StopUnknown", Needs(Operator), LeaderWrite),
     ("Control/DrainNode", Needs(Operator), LeaderWrite),

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use proto::ids::Revision;
-use proto::model::Desired;
-use proto::time::Timestamp;
+use proto::model::{Desired, EventKind, Group};
+use proto::time::{Timestamp, millis};
 use proto::view::{
     AllocView, GroupPlacement, GroupStatus, Health, JobList, JobStatus, JobSummary, Placement, Waiting,
 };
@@ -17,7 +17,7 @@ use server_core::health::{
 };
 use server_core::scheduler::{advice, desired_slots};
 use server_core::state::images::all;
-use server_core::state::{Alloc, JobRecord, State};
+use server_core::state::{Alloc, JobRecord, State, crash_tolerance, steps};
 
 use super::alloc::alloc_of;
 use super::conditions;
@@ -59,7 +59,9 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         images: all(&record.current().job),
         deployment: deployment_view(state, record, record.current(), now),
         rolled_back: rolled_back(state, record, now),
+        colocation: server_core::format::colocation(state, record),
         warnings: conditions::of_job(state, record).into_iter().map(|line| line.text).collect(),
+        volume_note: super::volume::failover_note(state, record),
         groups: counts.iter().map(shown).collect(),
         allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
     }
@@ -71,13 +73,22 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
 #[must_use]
 pub fn placement(state: &State, record: &JobRecord, write: Revision) -> Placement {
     let mut groups: BTreeMap<String, GroupPlacement> = BTreeMap::new();
+    let reopened: Vec<_> = record
+        .events
+        .iter()
+        .filter(|it| it.revision == write && it.kind == EventKind::AllocRestarted)
+        .collect();
     for name in record.current().job.groups.keys() {
         let desired = if record.stopped { 0 } else { desired_slots(state, record, name).slots };
         let wait = record.group(name).and_then(|group_state| group_state.wait.as_ref());
         let advised =
             |wait| Waiting { advice: advice(state, record, name), ..waiting(state, record, name, wait) };
         let waiting = wait.map(advised);
-        groups.insert(name.clone(), GroupPlacement { desired, waiting, ..GroupPlacement::default() });
+        let started_again = reopened.iter().any(|event| event.subject.group.as_ref() == Some(name));
+        groups.insert(
+            name.clone(),
+            GroupPlacement { desired, started_again, waiting, ..GroupPlacement::default() },
+        );
     }
     let occupants = live(state, record).filter(|alloc| alloc.is_occupant());
     for alloc in occupants.filter(|alloc| alloc.is_active() && is_current(record, alloc)) {
@@ -93,6 +104,14 @@ pub fn placement(state: &State, record: &JobRecord, write: Revision) -> Placemen
         if let Some(group) = groups.get_mut(&*alloc.group) {
             group.stopped += 1;
         }
+    }
+    let previous = record.versions.iter().rev().nth(1).filter(|_| record.current().revision == write);
+    for name in previous.into_iter().flat_map(|version| version.job.groups.keys()) {
+        groups.entry(name.clone()).or_insert_with(|| {
+            let stopped = live(state, record).filter(|alloc| *alloc.group == **name).count();
+            let stopped = u32::try_from(stopped).unwrap_or(u32::MAX);
+            GroupPlacement { removed: true, stopped, ..GroupPlacement::default() }
+        });
     }
     Placement { groups }
 }
@@ -130,7 +149,14 @@ fn summary(record: &JobRecord, counts: &BTreeMap<&str, GroupCounts>, health_info
 
 fn group_status(state: &State, record: &JobRecord, name: &str, group_count: &GroupCounts) -> GroupStatus {
     let reschedule = RescheduleInfo::new(state, record, name);
+    let job = &record.current().job;
+    let is_step = |spec: &Group| spec.kind.is_batch() && (spec.rerun || steps(job).contains(name));
+    let failed =
+        record.group(name).map_or(0, |it| it.failed.values().filter(|slot| slot.due.is_none()).count());
     GroupStatus {
+        failed: u32::try_from(failed).unwrap_or(u32::MAX),
+        step: !job.is_batch() && job.groups.get(name).is_some_and(|spec| is_step(spec)),
+        crash_tolerance_ms: crash_tolerance(job, name).map(millis),
         desired: group_count.desired,
         running: group_count.running,
         healthy: group_count.healthy,

@@ -68,7 +68,7 @@ fn healthy_job_serializes_to_expected_json() {
         "namespace": "default", "name": "web", "type": "service", "version": 1,
         "health": "healthy", "desired": 1, "running": 1, "healthy": 1, "message": "",
         "created_at": "2023-11-14T22:13:20.000Z", "submitted_at": "2023-11-14T22:13:20.000Z", "revision": 6,
-        "groups": {"web": {"desired": 1, "running": 1, "healthy": 1, "complete": 0}},
+        "groups": {"web": {"desired": 1, "running": 1, "healthy": 1, "complete": 0, "failed": 0}},
         "allocs": [{
             "id": "ALLOC", "name": "web.0", "namespace": "default", "job": "web", "version": 1,
             "group": "web", "index": 0, "node": "NODE", "node_name": "n1",

@@ -1,5 +1,7 @@
 //! The list of node-local volume bindings.
 
+use std::collections::BTreeSet;
+
 use proto::names::alloc_name;
 use proto::view::{VolumeList, VolumeView};
 use server_core::format::node_name;
@@ -23,13 +25,37 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
             None => "released",
         };
         let names = spec.into_iter().flat_map(|spec| spec.data_volumes());
+        let names = names.map(|volume| volume.source.name().to_owned());
         VolumeView {
             namespace: record.key.namespace.clone(),
             name: alloc_name(&record.key.name, group, index),
             node,
             node_name: node_name(state, node).into_owned(),
-            volumes: names.map(|volume| volume.source.name().to_owned()).collect(),
+            volumes: names.chain(state.needed_kept_volumes(record, group, index)).collect(),
             state: status.to_owned(),
         }
     })
+}
+
+/// Explains that groups do not fail over because of anonymous volumes, which the job file may not mention.
+pub(super) fn failover_note(state: &State, record: &JobRecord) -> Option<String> {
+    let (mut groups, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+    for (group, index, node) in record.volume_bindings.iter() {
+        let spec = record.current().job.groups.get(group);
+        if spec.is_some_and(|spec| !spec.has_local_data()) && record.bound_node(group, index).is_some() {
+            groups.insert(group);
+            nodes.insert(node);
+        }
+    }
+    let place = match (nodes.first()?, nodes.len()) {
+        (node, 1) => node_name(state, *node).into_owned(),
+        (_, count) => format!("{count} nodes"),
+    };
+    let (keeps, does) = if groups.len() == 1 { ("keeps", "does") } else { ("keep", "do") };
+    Some(format!(
+        "{} {keeps} data on {place} in anonymous volumes, such as an image's VOLUME, and {does} not fail over; see \
+         `minijob volume list`. If the data is disposable, set `docker.ephemeral: true`, or `x-minijob: \
+         {{ephemeral: true}}` in a Compose file",
+        Vec::from_iter(groups).join(", ")
+    ))
 }

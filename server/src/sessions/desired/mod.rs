@@ -232,6 +232,7 @@ fn spec(state: &State, alloc: &Alloc) -> Option<v1::AllocSpec> {
         fence_ms: alloc.fence.map_or(0, millis),
         fence_token: alloc.created.0,
         hold: alloc.is_held(),
+        dependencies: described.dependencies_of(&alloc.group).into_iter().collect(),
     })
 }
 

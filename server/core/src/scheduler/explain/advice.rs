@@ -9,14 +9,15 @@ use proto::ids::NodeId;
 use proto::model::{DEFAULT_NAMESPACE, Group};
 use proto::units::{show_cpu, show_size};
 
-use super::holder_of;
 use super::volumes;
+use crate::format::node_name;
 use crate::scheduler::capacity::ProposedCapacity;
+use crate::scheduler::colocation::whole_job;
 use crate::scheduler::dependencies::has_unmet_dependency;
 use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::filter::constraints::ConstraintViolation;
 use crate::scheduler::filter::{FilterReason, Request, group_allocs};
-use crate::state::{JobRecord, NodeRecord, Row, State};
+use crate::state::{Alloc, JobRecord, MoveCause, NodeRecord, Row, State};
 
 /// The allocations of a group that cannot be placed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,12 +39,58 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
     if has_unmet_dependency(state, record, group) {
         return String::new();
     }
-    let Some(request) = Request::new(state, record, group, &mut FeasibilityCache::default()) else {
-        return String::new();
+    let (job, cache) = (&record.current().job, &mut FeasibilityCache::default());
+    let is_colocated = job.colocate && job.groups.get(group).is_some_and(|it| !it.kind.is_per_node());
+    let staying = state.colocated_allocs(record).next().filter(|it| !state.nodes.is_draining(it.node));
+    let request = match staying {
+        None if is_colocated => whole_job(state, record, (group, MoveCause::Start), cache),
+        _ => Request::new(state, record, group, cache),
     };
+    let Some(request) = request else { return String::new() };
     let capacity = ProposedCapacity::new(state);
-    volumes::advice(state, record, &request, &capacity)
+    let node = staying.filter(|_| is_colocated).map(|alloc| alloc.node);
+    swap_advice(state, record, &request)
+        .or_else(|| move_advice(state, record, &request, &capacity, node?))
+        .or_else(|| volumes::advice(state, record, &request, &capacity))
         .unwrap_or_else(|| Advisor::new(state, record, &request, &capacity).advice())
+}
+
+/// Recognizes a port that another group of the job only gives up once its own replacement, which also waits, is placed.
+fn swap_advice(state: &State, record: &JobRecord, request: &Request) -> Option<String> {
+    let is_stuck = |alloc: &&Alloc| {
+        let waits = record.group(&alloc.group).is_some_and(|group| group.wait.is_some());
+        waits && alloc.is_active() && *alloc.group != *request.group && !record.current().is_run_by(alloc)
+    };
+    let holds_port = |alloc: &&Alloc| {
+        let mut held = record.spec_of(alloc).into_iter().flat_map(Group::reserved_ports);
+        held.any(|held| request.spec().reserved_ports().any(|port| port.conflicts_with(&held)))
+    };
+    let holder =
+        record.live.iter().filter_map(|id| state.allocs.get(*id)).filter(is_stuck).find(holds_port)?;
+    Some(format!(
+        "group `{}` holds the port and is also waiting; swap ports in two steps: move one group to a free port, then submit the final ports",
+        holder.group
+    ))
+}
+
+/// Suggests moving a colocated job off `node`, if the job can move and the node only lacks capacity or a port.
+fn move_advice(
+    state: &State,
+    record: &JobRecord,
+    request: &Request,
+    capacity: &ProposedCapacity<'_>,
+    node: NodeId,
+) -> Option<String> {
+    let (name, key, row) = (node_name(state, node), &record.key, capacity.table.index_of(node)?);
+    let is_short = match request.filter_reason(state, row, &capacity.table.row(row), capacity)? {
+        FilterReason::Cpu | FilterReason::Memory | FilterReason::Full => true,
+        FilterReason::Port(port) => request.port_holder(state, node, port).is_none_or(|it| it.job != *key),
+        _ => false,
+    };
+    let is_pinned = record.current().job.groups.values().any(|group| group.placement.node.is_some());
+    (is_short && !is_pinned && record.data_nodes().is_empty() && state.nodes.len() > 1).then(|| format!(
+        "see `minijob node status {name}`; to let the whole job choose a node again, run `minijob stop {key}` and `minijob start {key}`"
+    ))
 }
 
 /// Collects the reasons why nodes do not fit. For each reason it keeps one example: the node with the lowest
@@ -148,7 +195,11 @@ impl<'a> Advisor<'a> {
         let (port, node) = self.port?;
         let node = self.state.nodes.get(&node)?;
         let name = &node.identity.name;
-        Some(match holder_of(self.state, node, port) {
+        Some(match self.request.port_holder(self.state, node.identity.id, port) {
+            // The allocation of a removed group is about to stop.
+            Some(holder) if holder.job == self.record.key && self.record.group(&holder.group).is_none() => {
+                String::new()
+            }
             Some(holder) if holder.job == self.record.key => {
                 let scale_hint =
                     self.scale_down_hint().map(|scale_hint| format!("; {scale_hint}")).unwrap_or_default();

@@ -93,10 +93,10 @@ pub(super) fn describe_reason(
             let verb = if count == 1 { "has" } else { "have" };
             format!(
                 "{nodes} {verb} port {port} in use{}",
-                state
-                    .nodes
-                    .get(&first)
-                    .map_or_else(String::new, |node| port_holder_suffix(state, node, port))
+                state.nodes.get(&first).map_or_else(String::new, |node| port_holder_suffix(
+                    node,
+                    request.port_holder(state, first, port)
+                ))
             )
         }
         FilterReason::Reserved => {
@@ -147,15 +147,8 @@ fn describe_constraint(request: &Request, rule: ConstraintViolation, nodes: &str
     }
 }
 
-/// Returns the allocation that holds a port on a node.
-pub(super) fn holder_of<'s>(state: &'s State, node: &NodeRecord, port: u16) -> Option<&'s Alloc> {
-    let holds = |alloc: &&Alloc| alloc.holds_resources && alloc.ports.iter().any(|(_, taken)| *taken == port);
-    node.allocs.iter().filter_map(|id| state.allocs.get(*id)).find(holds)
-}
-
 /// Formats the holder of a port and its node as a message suffix.
-fn port_holder_suffix(state: &State, node: &NodeRecord, port: u16) -> String {
-    let holder = holder_of(state, node, port);
+fn port_holder_suffix(node: &NodeRecord, holder: Option<&Alloc>) -> String {
     let name = holder.map(|alloc| format!(" by {}", alloc.name())).unwrap_or_default();
     if name.is_empty() {
         format!(" on {}", node.identity.name)

@@ -27,7 +27,9 @@ pub(crate) fn explain_unplaced_slots(
             FilterReason::Cordoned if state.nodes.is_draining(*bound_node) => "which is draining".to_owned(),
             _ => super::describe_reason((state, capacity), request, reason, ("which", 1), *bound_node),
         };
-        Some(format!("its volumes are on {name}, {which}"))
+        let has_data = unplaced.iter().any(|slot_request| slot_request.has_data);
+        let subject = if has_data { "its volumes are" } else { "the job is colocated" };
+        Some(format!("{subject} on {name}, {which}"))
     });
     let mut causes: Vec<String> = bound_causes.take(NODES_NAMED).collect();
     if bound_nodes.len() > NODES_NAMED {
@@ -48,7 +50,9 @@ pub(crate) fn advice(
 ) -> Option<String> {
     let is_free = |index: &u32| record.occupant_of(&request.group, *index).is_none();
     let free = (0..request.spec().count).filter(is_free);
-    let mut bound_nodes = free.filter_map(|index| record.bound_node(&request.group, index));
+    let bound_nodes = free.filter_map(|index| record.bound_node(&request.group, index));
+    let mut bound_nodes =
+        bound_nodes.chain(record.data_nodes().into_iter().filter(|_| !request.spec().kind.is_per_node()));
     let (bound_node, (name, reason)) = bound_nodes.find_map(|bound_node| {
         Some((bound_node, bound_node_problem(state, request, capacity, bound_node)?))
     })?;

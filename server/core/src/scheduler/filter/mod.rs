@@ -6,11 +6,10 @@ pub(super) mod constraints;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use proto::ids::{JobKey, NodeId};
+use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Group, Liveness, Port, Resources};
 
 use super::capacity::ProposedCapacity;
-use super::explain::holder_of;
 use super::precedence::Precedence;
 use super::score::spread::Spreads;
 use crate::state::{
@@ -26,9 +25,11 @@ pub(super) struct Request {
     pub(super) job: Arc<JobKey>,
     pub(super) group: String,
     pub(super) need: ResourceRequest,
-    pub(super) static_ports: Vec<u16>,
-    /// The nodes with a condition that prevents the group's tasks from starting.
-    impaired: BTreeSet<NodeId>,
+    pub(super) static_ports: Vec<Port>,
+    /// The allocation that stops first, so that its ports are no obstacle.
+    pub(super) takes_over: Option<AllocId>,
+    /// The nodes that cannot start the group's tasks.
+    pub(super) impaired: BTreeSet<NodeId>,
     /// The job's position in the scheduling order.
     pub(super) precedence: Precedence,
     pub(super) constraints: Constraints,
@@ -55,14 +56,13 @@ impl Request {
     ) -> Option<Self> {
         let spec = version.job.groups.get(group)?;
         let impaired = state.nodes.impaired().filter(|node| node.start_blocker(spec).is_some());
-        let fixed = |port: &Port| port.number;
-        let static_ports: Vec<u16> = spec.ports.values().filter_map(fixed).collect();
         let Resources { cpu_millis, memory_bytes } = spec.resources();
         Some(Self {
             job: record.key.clone(),
             group: group.to_owned(),
             need: ResourceRequest { cpu_millis, memory_bytes },
-            static_ports,
+            static_ports: spec.reserved_ports().collect(),
+            takes_over: None,
             impaired: impaired.map(|node| node.identity.id).collect(),
             precedence: Precedence::of(record),
             constraints: Constraints::new(state, spec, group_allocs(state, record, group), cache),
@@ -79,9 +79,11 @@ impl Request {
         cache: &mut FeasibilityCache,
     ) -> Self {
         let others = group_allocs(state, record, &self.group).filter(|alloc| alloc.index != old.index);
+        let ports = self.static_ports.iter().copied();
         Self {
             need: self.need_beyond(old),
-            static_ports: self.static_ports.iter().copied().filter(|port| !old.holds_port(*port)).collect(),
+            static_ports: ports.filter(|port| !state.hands_over_port(old, *port)).collect(),
+            takes_over: Some(old.id),
             constraints: Constraints::new(state, self.spec(), others, cache),
             ..self.clone()
         }
@@ -152,7 +154,13 @@ impl Request {
     }
 
     fn conflicting_port(&self, node: NodeId, capacity: &ProposedCapacity<'_>) -> Option<u16> {
-        self.static_ports.iter().copied().find(|port| capacity.is_port_taken(node, *port))
+        self.static_ports.iter().find(|port| capacity.is_port_taken(node, **port, self))?.number
+    }
+
+    /// Returns an allocation on the node that conflicts with a required port of this number.
+    pub(super) fn port_holder<'s>(&self, state: &'s State, node: NodeId, number: u16) -> Option<&'s Alloc> {
+        let ports = self.static_ports.iter().filter(|port| port.number == Some(number));
+        ports.flat_map(|port| state.port_holders(node, *port)).find(|it| Some(it.id) != self.takes_over)
     }
 
     /// Returns whether every required static port on the node is free or held by an allocation for which
@@ -164,11 +172,11 @@ impl Request {
         capacity: &ProposedCapacity<'_>,
         will_stop: impl Fn(&Alloc) -> bool,
     ) -> bool {
-        let Some(record) = state.nodes.get(&node) else { return false };
-        let comes_free = |port: &u16| {
-            !capacity.is_port_proposed(node, *port) && holder_of(state, record, *port).is_some_and(&will_stop)
+        let leaves = |holder: &Alloc| Some(holder.id) == self.takes_over || will_stop(holder);
+        let comes_free = |port: &Port| {
+            !capacity.is_port_proposed(node, *port) && state.port_holders(node, *port).all(leaves)
         };
-        self.static_ports.iter().filter(|port| capacity.is_port_taken(node, **port)).all(comes_free)
+        self.static_ports.iter().all(comes_free)
     }
 
     /// Returns the first reason why one more allocation does not fit on a node.

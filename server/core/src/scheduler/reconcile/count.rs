@@ -95,8 +95,8 @@ impl GroupView<'_> {
         for slot_request in &mut diff.place {
             let version = slot_request.fallback.and_then(|version| self.record.version(version));
             let spec = version.and_then(|it| it.job.groups.get(self.name)).map_or(self.group, |spec| spec);
-            let only = self.record.volume_bindings.get(self.name, slot_request.index);
-            if only.is_some() && spec.has_local_data() {
+            let only = self.record.volume_bindings.node_for(spec, self.name, slot_request.index);
+            if only.is_some() {
                 *slot_request =
                     SlotRequest { only, has_data: true, avoid: None, prefer: None, ..*slot_request };
             }

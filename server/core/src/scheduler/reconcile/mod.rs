@@ -5,6 +5,7 @@
 //! exceeds its count, except for the replacements of a rollout. A lost allocation is replaced
 //! immediately, unless `lost` finds a reason to wait.
 
+mod colocation;
 mod count;
 mod group;
 mod lost;
@@ -21,7 +22,7 @@ use proto::time::Timestamp;
 use super::filter::cache::FeasibilityCache;
 use super::system::SystemGroup;
 use crate::fence::Fences;
-use crate::state::{Alloc, JobRecord, PlanStop, PlanUpdate, Replacement, RolloutStep, State};
+use crate::state::{Alloc, JobRecord, MoveCause, PlanStop, PlanUpdate, Replacement, RolloutStep, State};
 use group::GroupView;
 use outcome::Progress;
 
@@ -45,11 +46,21 @@ pub(super) struct GroupDiff {
     pub(super) loss_wait: String,
     /// The message about slots whose version has failed, or empty. Those slots count toward `blocked`.
     pub(super) failure_wait: String,
+    /// The colocated job needs a node. This is set in at most one of its diffs.
+    pub(super) needs_node: Option<MoveCause>,
+    /// The placements that wait for that node.
+    pub(super) deferred: Vec<SlotRequest>,
+    /// The message about deferred placements that got no node, or empty. Those slots count toward `blocked`.
+    pub(super) node_wait: String,
     /// This system group has no eligible node.
     pub(super) has_no_nodes: bool,
 }
 
 impl GroupDiff {
+    pub(super) fn needs_capacity(&self) -> bool {
+        !self.place.is_empty() || self.needs_node.is_some()
+    }
+
     fn wake_by(&mut self, due: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(due, |at| at.min(due)));
     }
@@ -93,7 +104,7 @@ impl SlotRequest {
         state.allocs.get(replace.old).filter(|old| old.node == node)
     }
 
-    const fn new(index: u32) -> Self {
+    pub(super) const fn new(index: u32) -> Self {
         Self { index, avoid: None, prefer: None, only: None, has_data: false, fallback: None, replaces: None }
     }
 
@@ -133,6 +144,9 @@ pub(super) fn reconcile(
     };
     let mut diffs: Vec<GroupDiff> = groups.into_iter().map(&mut diff_group).collect();
     outcome::decide(state, record, &mut diffs, now);
+    if job.colocate {
+        colocation::restrict(state, record, &mut diffs, cache);
+    }
     diffs
 }
 
@@ -149,9 +163,9 @@ fn outlives_group(record: &JobRecord, alloc: &Alloc) -> bool {
         let done = record.group(name).map_or(0, |group| group.done.len());
         step.kind.is_batch() && current.deployment.groups.contains_key(name) && done < step.count as usize
     };
-    let mut ports = groups.clone().flat_map(|(_, group)| group.ports.values()).filter_map(|port| port.number);
-    groups.any(is_unfinished_step)
-        || (spec.stop_first_reason().is_none() && !ports.any(|it| alloc.holds_port(it)))
+    let mut ports = groups.clone().flat_map(|(_, group)| group.reserved_ports());
+    let is_held = |port| spec.reserved_ports().any(|held| held.conflicts_with(&port));
+    groups.any(is_unfinished_step) || (spec.stop_first_reason().is_none() && !ports.any(is_held))
 }
 
 fn stop_all(name: &str, allocs: &[&Alloc], reason: StopReason) -> GroupDiff {

@@ -248,7 +248,7 @@ impl<'a> GroupView<'a> {
             return None;
         }
         // System allocations and those with local volumes cannot move. The drain stops them last.
-        let has_data = || self.record.spec_of(old).is_some_and(|spec| spec.has_local_data());
+        let has_data = || self.record.is_tied_to_data(old);
         if needs(Cause::Drain) && !self.group.kind.is_per_node() && !has_data() {
             return Some(Cause::Drain);
         }
@@ -374,6 +374,7 @@ impl<'a> GroupView<'a> {
 
     fn order_for(&self, old: &Alloc) -> Order {
         let must_stop = old.fence.is_some()
+            || (self.record.uses_kept_volumes(old) && self.group.keeps_anonymous_volumes())
             || self.group.stop_first_reason().is_some()
             || (self.group.update.order.is_none()
                 && self.record.spec_of(old).is_some_and(|spec| spec.has_writable_volume()));

@@ -4,7 +4,7 @@
 pub(super) mod binpack;
 pub(super) mod domain;
 pub(super) mod spread;
-mod start_failures;
+pub(super) mod start_failures;
 pub(super) mod top_k;
 
 use std::cmp::{Ordering, Reverse};

@@ -1,6 +1,7 @@
 //! Ranks the nodes on which a group has recently failed to start below all others.
 //!
-//! They are never excluded, because the cause, such as a package upgrade or a registry outage, usually passes.
+//! They are not excluded, because the cause, such as a package upgrade or a registry outage, usually passes. Only
+//! a colocated job that leaves its node because of a start failure skips them.
 //! The failures are read from the terminal allocations, so garbage collection can only shorten the penalty.
 
 use std::collections::BTreeMap;
@@ -12,23 +13,24 @@ use crate::scheduler::filter::Request;
 use crate::state::{Alloc, State};
 
 /// How long a failure counts. Afterward the node is used again, so that the group does not stay unbalanced.
-const MEMORY: Duration = Duration::from_secs(3600);
+pub(in crate::scheduler) const MEMORY: Duration = Duration::from_secs(3600);
 
 /// The penalty of each node with a start failure. The node that was tried longest ago has the lowest one, so
 /// that retries go through all nodes in turn.
 #[derive(Default)]
-pub(super) struct StartFailures(BTreeMap<NodeId, u32>);
+pub(in crate::scheduler) struct StartFailures(BTreeMap<NodeId, u32>);
 
 impl StartFailures {
     /// Finds the nodes on which the requested specification failed to start and has not been healthy since.
-    pub(super) fn of(state: &State, request: &Request) -> Self {
+    pub(in crate::scheduler) fn of(state: &State, request: &Request) -> Self {
         let Some(record) = state.jobs.get(&request.job) else { return Self::default() };
         let alloc = |id: &AllocId| {
             state.allocs.get(*id).filter(|it| *it.group == request.group && request.version.is_run_by(it))
         };
         let is_recent =
             |alloc: &&Alloc| alloc.ended_at.is_some_and(|at| state.age_of(at, state.now) < MEMORY);
-        let failed = record.terminal.iter().filter_map(alloc).filter(|it| it.failed_to_start());
+        let has_failed = |alloc: &&Alloc| alloc.failed_to_start() || record.records_start_failure(alloc);
+        let failed = record.terminal.iter().filter_map(alloc).filter(has_failed);
         let mut failed: BTreeMap<NodeId, AllocId> =
             failed.filter(is_recent).map(|it| (it.node, it.id)).collect();
         if failed.is_empty() {
@@ -44,6 +46,10 @@ impl StartFailures {
         let mut nodes: Vec<NodeId> = failed.into_keys().collect();
         nodes.sort_by_key(|node| latest.get(node));
         Self(nodes.into_iter().zip(1..).collect())
+    }
+
+    pub(in crate::scheduler) fn into_nodes(self) -> impl Iterator<Item = NodeId> {
+        self.0.into_keys()
     }
 
     /// Returns a node's penalty, which is 0 if the group has not failed to start there.

@@ -45,6 +45,7 @@ fn report_running(world: &mut World, id: AllocId) {
         last_exit: None,
         health: None,
         templates_changed: false,
+        kept_volumes: Vec::new(),
     };
     world.report_on(alloc.node, AllocStatus::new(id, 1, AllocState::Running, vec![task]));
 }
@@ -307,4 +308,22 @@ fn system_group_keeps_waiting_across_evaluations() {
     report_running(&mut world, db);
     world.settle();
     assert_eq!(active(&world, "daemon"), ["daemon.0", "daemon.1"]);
+}
+
+#[test]
+fn dependency_that_has_ended_or_is_scaled_to_zero_does_not_block() {
+    for (condition, count, is_met) in
+        [(Condition::Started, 1, true), (Condition::Healthy, 1, false), (Condition::Healthy, 0, true)]
+    {
+        let (mut world, mut job) = (World::new(1), shop(condition));
+        job.groups.get_mut("db").expect("the group").count = count;
+        world.put(job);
+        world.settle();
+        if count > 0 {
+            let db = alloc_of_group(&world, "shop", "db");
+            report_exit(&mut world, db, ExitReason::Exit(1));
+            world.settle();
+        }
+        assert_eq!(active(&world, "shop") == ["web.0"], is_met, "{condition:?} {count}");
+    }
 }

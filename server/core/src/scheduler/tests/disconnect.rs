@@ -48,7 +48,7 @@ fn slot_waits_for_its_node_however_long_it_is_away() {
 fn new_version_waits_for_the_lost_allocation() {
     let (mut world, id, _) = start(batch("web", 1), OnLoss::Wait);
     lose_first_node(&mut world);
-    world.apply(Kind::RestartJob { key: JobKey::new("default", "web"), at_once: true });
+    world.apply(Kind::RestartJob { key: JobKey::new("default", "web"), group: None, at_once: true });
     world.settle();
     assert_eq!(world.live("web"), [id]);
 }

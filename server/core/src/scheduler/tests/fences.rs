@@ -65,6 +65,7 @@ fn report_fenced(world: &mut World, id: AllocId) {
         last_exit: Some(end),
         health: None,
         templates_changed: false,
+        kept_volumes: Vec::new(),
     };
     let node = world.alloc(id).node;
     world.report_on(node, AllocStatus::new(id, 99, AllocState::Failed, vec![task]));

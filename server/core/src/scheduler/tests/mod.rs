@@ -1,6 +1,7 @@
 //! Scheduler tests. Each builds a cluster and compares the decision with a text summary.
 
 mod advice;
+mod colocation;
 mod dependencies;
 mod deployments;
 mod disconnect;
@@ -85,9 +86,14 @@ fn cordon(world: &mut World, node: u64) {
 fn report_exit(world: &mut World, id: AllocId, reason: ExitReason) {
     let alloc = world.alloc(id).clone();
     let state = if reason.is_success() { AllocState::Complete } else { AllocState::Failed };
+    world.report_on(alloc.node, AllocStatus::new(id, 99, state, vec![ended_task(&alloc.group, reason)]));
+}
+
+/// The status of a task whose first attempt has ended.
+fn ended_task(name: &str, reason: ExitReason) -> TaskStatus {
     let last_exit = Some(TaskExit { reason, at: Timestamp(1), ran: Default::default(), tail: String::new() });
-    let task = TaskStatus {
-        name: alloc.group.to_string(),
+    TaskStatus {
+        name: name.to_owned(),
         phase: TaskPhase::Ended,
         attempt: 1,
         restart_attempt: 1,
@@ -97,8 +103,8 @@ fn report_exit(world: &mut World, id: AllocId, reason: ExitReason) {
         last_exit,
         health: None,
         templates_changed: false,
-    };
-    world.report_on(alloc.node, AllocStatus::new(id, 99, state, vec![task]));
+        kept_volumes: Vec::new(),
+    }
 }
 
 /// The status that an agent reports for a running allocation.

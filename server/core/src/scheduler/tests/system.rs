@@ -347,7 +347,7 @@ fn node_table_order_does_not_affect_decisions() {
     }
     world.put(daemon());
     world.settle_healthy();
-    world.apply(Kind::RestartJob { key: key(), at_once: true });
+    world.apply(Kind::RestartJob { key: key(), group: None, at_once: true });
     world.settle();
     for node in 0..3 {
         finish_on(&mut world, node, AllocState::Stopped);

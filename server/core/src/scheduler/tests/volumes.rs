@@ -18,7 +18,12 @@ fn with_volume(mut job: Job, volume: Volume) -> Job {
     for group in job.groups.values_mut() {
         group.volumes.insert("data".into(), volume.clone());
         for task in group.tasks.values_mut() {
-            task.mounts = vec![Mount { volume: "data".into(), to: "/data".into(), read_only: false }];
+            task.mounts = vec![Mount {
+                volume: "data".into(),
+                to: "/data".into(),
+                read_only: false,
+                options: Vec::new(),
+            }];
         }
     }
     job
@@ -124,7 +129,7 @@ fn every_replacement_is_placed_on_the_bound_node() {
         task.env.insert("A".into(), "b".into());
     });
     let others: Vec<Kind> = vec![
-        Kind::RestartJob { key: key(), at_once: false },
+        Kind::RestartJob { key: key(), group: None, at_once: false },
         Kind::PutJob { job: Box::new(changed), expected: None, message: String::new() },
         Kind::StopJob { key: key(), purge: false },
         Kind::StartJob { key: key() },
@@ -230,6 +235,7 @@ fn report_failed(world: &mut World, alloc: &Alloc, reason: ExitReason) {
         last_exit: Some(last_end),
         health: None,
         templates_changed: false,
+        kept_volumes: Vec::new(),
     };
     let status = AllocStatus::new(alloc.id, 99_999, AllocState::Failed, vec![task]);
     world.report_on(alloc.node, status);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proto::ids::{AllocId, NodeId};
-use proto::model::{Group, Resources};
+use proto::model::{Group, Port, Resources};
 
 use crate::state::{ALLOCS_PER_NODE, Alloc, Changes, NodeRecord, State};
 
@@ -12,15 +12,24 @@ use crate::state::{ALLOCS_PER_NODE, Alloc, Changes, NodeRecord, State};
 pub(super) struct Footprint {
     pub(super) resources: Resources,
     pub(super) ports: Arc<[(String, u16)]>,
+    /// The same ports with their protocols and addresses.
+    reserved: Vec<Port>,
+    /// The allocation that stops before the ports are used.
+    replaces: Option<AllocId>,
 }
 
 impl Footprint {
     /// `shared` is the allocation on the same node whose resources and ports are taken over later.
-    pub(super) fn new(group: &Group, shared: Option<&Alloc>) -> Self {
-        let fixed = group.ports.iter().filter_map(|(name, port)| port.number.map(|it| (name.clone(), it)));
-        let ports: Vec<_> =
-            fixed.filter(|(_, port)| !shared.is_some_and(|old| old.holds_port(*port))).collect();
+    pub(super) fn new(state: &State, group: &Group, shared: Option<&Alloc>) -> Self {
+        let fixed = group.ports.keys().filter_map(|name| {
+            let port = group.reserved_port(name)?;
+            let is_handed_over = shared.is_some_and(|old| state.hands_over_port(old, port));
+            (!is_handed_over).then_some(((name.clone(), port.number?), port))
+        });
+        let (ports, reserved): (Vec<_>, Vec<_>) = fixed.unzip();
         Self {
+            reserved,
+            replaces: shared.map(|old| old.id),
             resources: shared.map_or_else(|| group.resources(), |old| old.additional(group.resources())),
             // The default `Arc` is shared, which avoids a heap allocation when there are no ports.
             ports: if ports.is_empty() { Arc::default() } else { ports.into() },
@@ -111,8 +120,8 @@ impl State {
         if requested.memory_bytes.saturating_mul(count) > free.memory_bytes {
             return Some("memory");
         }
-        let is_taken = |(_, port): &(String, u16)| count > 1 || record.ports.contains(*port);
-        footprint.ports.iter().any(is_taken).then_some("ports")
+        let is_taken = |port: &Port| count > 1 || self.is_port_taken(node, *port, footprint.replaces);
+        footprint.reserved.iter().any(is_taken).then_some("ports")
     }
 }
 

@@ -132,6 +132,7 @@ impl State {
             cluster_epoch: _, previous_cluster_epoch: _, ancestor_epochs: _, stable_id: _, revision: _,
             moved_back: _, next_id: _, now: _, clock_offset_ms: _, cluster_version: _, leader_epoch: _, last_plan_seq: _,
             settings: _, authority: _, revoked: _, operator_token: _, system_jobs: _, dependents: _, events: _,
+            colocated_jobs: _,
         } = self;
         visit(Record, clock_jumped_at);
         restored.iter_mut().for_each(|restored| visit(Timer, &mut restored.at));
@@ -160,7 +161,7 @@ fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
     let JobRecord {
         created_at, versions, groups, health,
         key: _, stopped: _, purge: _, created: _, modified: _, live: _, terminal: _, filled: _, replacements: _,
-        lost: _, volume_bindings: _, events: _, completion_recorded: _, setback: _, failed_version: _,
+        lost: _, volume_bindings: _, events: _, completion_recorded: _, setback: _, failed_version: _, node: _,
     } = job;
     visit(Record, created_at);
     versions.iter_mut().for_each(|version| visit_version(Arc::make_mut(version), visit));

@@ -43,7 +43,7 @@ impl State {
             self.remove_alloc(id, changes);
         }
         self.jobs.remove(key);
-        self.sync_system_jobs(key);
+        self.sync_job_indexes(key);
         self.unmute_job(key);
         let mut text = format!("job `{key}` and its history were removed");
         if !lost.is_empty() {

@@ -8,6 +8,7 @@ use proto::ids::{JobKey, JobVersion};
 use proto::model::{DeploymentStatus, EventKind, Job, Subject};
 
 use super::deployments::Origin;
+use super::volume_bindings::reject_canary_on_kept_volumes;
 use crate::state::events::EventDraft;
 use crate::state::passwords::{has_redacted, unredact};
 use crate::state::{
@@ -43,8 +44,17 @@ impl State {
         } else {
             job
         };
+        if let Some(rejection) = existing.as_ref().and_then(|it| reject_canary_on_kept_volumes(it, &job)) {
+            return Outcome::Rejected(rejection);
+        }
         match existing {
-            Some(record) => self.put_job(&record, job, Origin::Submit, actor, message, changes),
+            Some(record) => {
+                let outcome = self.put_job(&record, job, Origin::Submit, actor, message, changes);
+                if !matches!(outcome, Outcome::Rejected(_)) {
+                    self.reopen_ended_slots(&key, changes);
+                }
+                outcome
+            }
             None => self.create_job(job, actor, message, changes),
         }
     }
@@ -64,6 +74,16 @@ impl State {
         let same = *record.current().job == job && !is_retry;
         if same && !record.stopped {
             return self.job_written(&record.key, false);
+        }
+        if let Some(rejection) = self.reject_if_spread(record, &job) {
+            return Outcome::Rejected(rejection);
+        }
+        let mut record = record;
+        let settled;
+        if origin == Origin::Submit && self.is_serving(record) {
+            self.succeed(&record.key, changes);
+            settled = self.jobs.get(&record.key).cloned();
+            record = settled.as_deref().unwrap_or(record);
         }
         let target = format!("to version {}", record.current().version.next());
         let text = match (record.stopped, same) {
@@ -103,10 +123,11 @@ impl State {
             completion_recorded: false,
             setback: Default::default(),
             failed_version: None,
+            node: None,
         };
         self.dependents.replace(None, Some(&record.current().job));
         self.jobs.insert(record);
-        self.sync_system_jobs(&key);
+        self.sync_job_indexes(&key);
         let text = format!("job `{key}` was submitted");
         self.record(changes, EventDraft::info(EventKind::JobSubmitted, Subject::job(&key), text));
         changes.jobs.insert(key.clone());
@@ -152,7 +173,9 @@ impl State {
             let is_retry = previous.deployment.failure.is_some() && origin != Some(Origin::Scale);
             sync_groups(record, previous, was_stopped, is_retry);
         }
-        self.sync_system_jobs(&key);
+        self.sync_job_indexes(&key);
+        self.sync_job_node(&key);
+        changes.freed_nodes.extend(before.node);
         let kind = if was_stopped { EventKind::JobSubmitted } else { EventKind::JobUpdated };
         let event = EventDraft::info(kind, Subject::job(&key), format!("job `{key}` was {text}"));
         self.record(changes, event.reason(reason));
@@ -160,8 +183,8 @@ impl State {
         self.job_written(&key, true)
     }
 
-    /// Updates the system job index from the job's current version.
-    pub(in crate::state) fn sync_system_jobs(&mut self, key: &JobKey) {
+    /// Updates the indexes of system and colocated jobs from the job's current version.
+    pub(in crate::state) fn sync_job_indexes(&mut self, key: &JobKey) {
         let record = self.jobs.get(key);
         if record
             .is_some_and(|record| record.current().job.groups.values().any(|group| group.kind.is_per_node()))
@@ -169,6 +192,11 @@ impl State {
             self.system_jobs.insert(key.clone());
         } else {
             self.system_jobs.remove(key);
+        }
+        if record.is_some_and(|record| record.current().job.colocate) {
+            self.colocated_jobs.insert(key.clone());
+        } else {
+            self.colocated_jobs.remove(key);
         }
     }
 
@@ -224,6 +252,7 @@ impl State {
         if let Some(record) = self.jobs.get_mut(key) {
             (record.stopped, record.purge, record.modified) = (true, purge, at);
             record.failed_version = None;
+            changes.freed_nodes.extend(record.node);
             record.groups.values_mut().for_each(|group| group.wait = None);
         }
         if was_running {

@@ -104,6 +104,7 @@ impl State {
             && !current.deployment.keeps_fallback()
             && [original, replacement].into_iter().all(is_unfenced_and_current)
             && record.replacement_of(group, index).is_none()
+            && !record.has_moved_from(original)
             && record.bound_node(group, index).is_none_or(|node| node == original.node)
             && !self.nodes.is_draining(original.node)
             && status.state == AllocState::Running
@@ -121,6 +122,7 @@ impl State {
         let has_moved =
             record.bound_node(&lost.group, lost.index).is_some_and(|bound_node| bound_node != lost.node);
         done || has_moved
+            || record.has_moved_from(lost)
             || newer.is_some_and(is_fenced)
             || self.has_fenced_successor(record, lost)
             || record.filled.get(&lost.group).is_some_and(|slots| slots.contains_key(&lost.index))

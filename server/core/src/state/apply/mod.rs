@@ -5,6 +5,7 @@ mod alerts;
 mod capacity;
 mod clock;
 mod cluster_version;
+mod colocation;
 mod deployments;
 mod drain;
 mod external_services;
@@ -104,7 +105,9 @@ impl State {
             }
             Kind::StartJob { key } => self.start_job(&key, &command.actor, changes),
             Kind::RevertJob { key, to } => self.revert_job(&key, to, command.actor, changes),
-            Kind::RestartJob { key, at_once } => self.restart_job(&key, at_once, command.actor, changes),
+            Kind::RestartJob { key, group, at_once } => {
+                self.restart_job(&key, group.as_deref(), at_once, command.actor, changes)
+            }
             Kind::RenewImages { key, at_once, digests } => {
                 self.renew_images(&key, at_once, &digests, command.actor, changes)
             }

@@ -78,6 +78,10 @@ impl State {
         if !node.is_schedulable() || node.start_blocker(group).is_some() {
             return Err("node is not schedulable");
         }
+        let is_split = record.node.is_some_and(|own| own != run.node) || self.is_moving(record);
+        if is_split && !group.kind.is_per_node() {
+            return Err("job is colocated on another node");
+        }
         let slots = run.first_index..run.first_index.saturating_add(run.count);
         let filled = record.filled.get(item.group.as_str());
         let receives = |index: u32| record.slot_version(&item.group, index).map(|it| it.version);
@@ -96,11 +100,11 @@ impl State {
         {
             return Err("slot is done or has failed");
         }
-        let bound_node = |index: u32| record.volume_bindings.get(&item.group, index);
-        if group.has_local_data() && slots.clone().filter_map(bound_node).any(|node| node != run.node) {
+        let bound_node = |index: u32| record.volume_bindings.node_for(group, &item.group, index);
+        if slots.clone().filter_map(bound_node).any(|node| node != run.node) {
             return Err("volumes are bound to another node");
         }
-        let footprint = Footprint::new(group, shared);
+        let footprint = Footprint::new(self, group, shared);
         if let Some(resource) = self.exhausted_resource(run.node, &footprint, run.count) {
             return Err(resource);
         }
@@ -173,6 +177,8 @@ impl State {
         record.completion_recorded = false;
         if group.kind.is_per_node() {
             record.groups.entry(item.group.clone()).or_default().node_slots.assign(run.node, index);
+        } else if record.current().job.colocate {
+            record.node = Some(run.node);
         }
         let alloc = Alloc {
             id,

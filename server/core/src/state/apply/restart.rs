@@ -1,13 +1,13 @@
-//! Restarts single allocations.
+//! Restarts single allocations, and the slots that have ended.
 
 use proto::error::Kind as ErrorKind;
-use proto::ids::AllocId;
-use proto::model::{Desired, EventKind, StopReason};
+use proto::ids::{AllocId, JobKey};
+use proto::model::{Desired, EventKind, StopReason, Subject};
 
 use super::plans::subject_of;
 use super::versions::job_stopped;
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, GroupState, Outcome, PlanStop, Rejection, Restarting, State};
+use crate::state::{Alloc, Changes, GroupState, Outcome, PlanStop, Rejection, Restarting, State, steps};
 
 impl State {
     /// Restarts an allocation. An active allocation is asked to stop, and a lost one is given up. For a terminal one the slot is
@@ -82,6 +82,41 @@ impl State {
         let text = format!("restarting {} as requested by {actor}", alloc.name());
         self.record(changes, EventDraft::info(EventKind::AllocRestarted, subject_of(alloc), text));
         true
+    }
+
+    /// Lets the slots that would never run again start like new ones, after their dependencies: all of a service
+    /// or of a group with `rerun`, and the failed ones of a step. Records one event for each such group.
+    pub(super) fn reopen_ended_slots(&mut self, key: &JobKey, changes: &mut Changes) {
+        let Some(job) = self.jobs.get(key).map(|record| record.current().job.clone()) else { return };
+        let steps = steps(&job);
+        for (name, spec) in &job.groups {
+            let reopens_done = !spec.kind.is_batch() || spec.rerun;
+            let reopens_failed = reopens_done || (steps.contains(name.as_str()) && !spec.runs_at_most_once());
+            let has_ended = |group: &GroupState| {
+                (reopens_done && !group.done.is_empty())
+                    || (reopens_failed && group.failed.values().any(|slot| slot.due.is_none()))
+            };
+            if !self.jobs.get(key).and_then(|record| record.group(name)).is_some_and(has_ended) {
+                continue;
+            }
+            let Some(record) = self.jobs.get_mut(key) else { return };
+            record.completion_recorded = false;
+            let group = record.groups.entry(name.clone()).or_default();
+            group.failed =
+                std::mem::take(&mut group.failed).into_iter().filter(|it| it.1.due.is_some()).collect();
+            if reopens_done {
+                group.done.clear();
+            }
+            self.record_setback(key);
+            changes.jobs.insert(key.clone());
+            let shown = proto::names::group_name(&key.name, name);
+            let text = format!("starting {shown} again because the job was submitted");
+            let subject = Subject { group: Some(name.clone()), ..Subject::job(key) };
+            self.record(
+                changes,
+                EventDraft::info(EventKind::AllocRestarted, subject, text).reason("submitted"),
+            );
+        }
     }
 
     /// Marks the slot for a restart if the allocation stopped for a user or template restart. Returns whether

@@ -67,6 +67,9 @@ impl State {
             task.health = merge_check_result(&before, task);
             keep_known_times(&before, task);
         }
+        if status.state == AllocState::Complete && self.must_keep_running(&before) {
+            status.state = AllocState::Failed;
+        }
         let now = self.now;
         let Some(alloc) = self.allocs.get_mut(id) else { return };
         alloc.reported = stamp;
@@ -85,7 +88,7 @@ impl State {
             self.sync_stabilizing(id, before.passing_since.filter(|_| !before.healthy), &after);
         }
         changes.jobs.insert(after.job.as_ref().clone());
-        if !before.has_started() && after.has_started() {
+        if (!before.has_started() && after.has_started()) || before.kept_volumes().ne(after.kept_volumes()) {
             self.bind_volumes(id);
         }
         self.record_task_events(&before, &after, changes);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jobspec::validate::{Step, ValidationError, validate};
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
 use proto::model::Job;
@@ -44,6 +45,15 @@ impl State {
         }
         let message = format!("{name} scaled from {} to {count}", group.count);
         group.count = count;
+        // Only the rules for the count apply here. A `canary` may exceed a count that is lowered for a while.
+        if let Err(ValidationError::Violations(found)) = validate(&job)
+            && let Some(violation) = found
+                .into_iter()
+                .find(|it| matches!(it.path.last(), Some(Step::Key(key)) if key == "count" || key == "ports"))
+        {
+            let message = format!("cannot scale group `{name}` of job `{key}`: {}", violation.message);
+            return Outcome::Rejected(Rejection::new(ErrorKind::Refused, message).hint(violation.hint));
+        }
         self.put_job(&record, job, Origin::Scale, actor, message, changes)
     }
 
@@ -59,7 +69,7 @@ impl State {
     }
 
     /// Copies a retained version into a new version. Does nothing if the job is running with an identical
-    /// specification. The steps of a stable version have already run, and do not run again.
+    /// specification. The steps of a stable version or a fallback have already run, and do not run again.
     pub(super) fn revert_job(
         &mut self,
         key: &JobKey,
@@ -75,7 +85,8 @@ impl State {
             Some(_) => version.job.as_ref().clone(),
             None => with_counts_of(&version.job, &record.current().job),
         };
-        let origin = if version.is_stable() { Origin::Revert } else { Origin::Submit };
+        let is_fallback = record.current().deployment.fallback == Some(version.version);
+        let origin = if version.is_stable() || is_fallback { Origin::Revert } else { Origin::Submit };
         let message = format!("reverted to version {}", version.version);
         let outcome = self.put_job(&record, job, origin, actor, message, changes);
         let is_new = self.jobs.get(key).is_some_and(|now| now.current().version != record.current().version);
@@ -85,10 +96,11 @@ impl State {
         outcome
     }
 
-    /// Replaces all allocations of a job, rolling or all at once. Completed batch slots run again.
+    /// Replaces all allocations of a job or of one group, rolling or all at once. Completed batch slots run again.
     pub(super) fn restart_job(
         &mut self,
         key: &JobKey,
+        group: Option<&str>,
         at_once: bool,
         actor: String,
         changes: &mut Changes,
@@ -97,11 +109,18 @@ impl State {
             Ok(record) => record,
             Err(rejection) => return Outcome::Rejected(rejection),
         };
-        let text = format!("restarted by {actor}");
+        let group = match group.map(|name| restartable_group(&record, name)).transpose() {
+            Ok(group) => group,
+            Err(rejection) => return Outcome::Rejected(rejection),
+        };
+        let only = group.as_ref().map(|name| format!(" (group {name})")).unwrap_or_default();
+        let text = format!("restarted by {actor}{only}");
         let job = record.current().job.as_ref().clone();
-        let mut next = self.new_version(Some(&record), job, actor, "restarted".to_owned());
+        let mut next = self.new_version(Some(&record), job, actor, format!("restarted{only}"));
         let version = next.version;
-        next.spec_version.values_mut().for_each(|spec_version| *spec_version = version);
+        let restarted =
+            next.spec_version.iter_mut().filter(|(name, _)| group.as_ref().is_none_or(|it| it == *name));
+        restarted.for_each(|(_, spec_version)| *spec_version = version);
         next.at_once = at_once;
         self.update_job(&record, Some((next, Origin::Submit)), "restarted", &text, changes)
     }
@@ -161,18 +180,39 @@ fn version_not_found(record: &JobRecord, version: Option<JobVersion>) -> Rejecti
         .hint(format!("list the versions with `minijob history {}`", key.name))
 }
 
-/// Resolves a group name. An empty name selects the job's only group.
+/// Resolves the group of a restart. The restart is refused if its new version would retry a failed version of
+/// other groups.
+fn restartable_group(record: &JobRecord, name: &str) -> Result<String, Rejection> {
+    let (key, current) = (&record.key, record.current());
+    let (name, deployment) = (resolve_group(&current.job, name)?, &current.deployment);
+    if deployment.failure.is_none() || deployment.fallback.is_none() {
+        return Ok(name);
+    }
+    let message =
+        format!("version {} of job `{key}` has failed, and a restart would retry it", current.version);
+    let alloc = proto::names::alloc_name(&key.to_string(), &name, 0);
+    let hint =
+        format!("run `minijob revert {key}` first, or restart one allocation: `minijob restart {alloc}`");
+    Err(Rejection::new(ErrorKind::Refused, message).hint(hint))
+}
+
+/// Resolves a group name, which may be spelled as in a compose file. An empty name selects the job's only group.
 fn resolve_group(job: &Job, name: &str) -> Result<String, Rejection> {
     let names: Vec<&str> = job.groups.keys().map(String::as_str).collect();
     let hint = format!("available groups: {}", names.join(", "));
+    let converted = proto::names::suggest_name(name);
     match (name, names.as_slice()) {
         ("", [only]) => Ok((*only).to_owned()),
         ("", several) => {
             let message = format!("job `{}` has {} groups: specify one", job.key, several.len());
             Err(Rejection::new(ErrorKind::Invalid, message).hint(hint))
         }
-        (name, _) if job.groups.contains_key(name) => Ok(name.to_owned()),
+        _ if job.groups.contains_key(&converted) => Ok(converted),
         (name, _) => {
+            let owner = job.groups.iter().find(|(_, group)| group.tasks.contains_key(&converted));
+            let hint = owner.map_or(hint, |(group, _)| {
+                format!("`{name}` is a task of group `{group}`; name the whole group: `{}/{group}`", job.key)
+            });
             let message = format!("job `{}` has no group `{name}`", job.key);
             Err(Rejection::new(ErrorKind::NotFound, message).hint(hint))
         }

@@ -2,7 +2,7 @@
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{Desired, EventKind, Severity, Subject};
+use proto::model::{Desired, EventKind, Group, Job, Severity, Subject};
 use proto::names::alloc_name;
 
 use super::node_admin::node_not_found;
@@ -12,13 +12,29 @@ use crate::state::{Changes, JobRecord, Outcome, Rejection, State};
 /// The maximum number of jobs listed when a node purge is rejected.
 const JOBS_NAMED: usize = 5;
 
+/// Rejects a change that would start a canary on the kept volumes of the allocation beside it.
+pub(super) fn reject_canary_on_kept_volumes(record: &JobRecord, job: &Job) -> Option<Rejection> {
+    let needs_canary = |name: &str, spec: &Group| {
+        let old = record.current().job.groups.get(name);
+        !record.stopped && spec.update.canary > 0 && old.is_some_and(|old| !old.can_update_in_place(spec))
+    };
+    let mut groups = job.groups.iter();
+    let (name, _) = groups
+        .find(|(name, spec)| needs_canary(name, spec) && record.volume_bindings.has_kept(spec, name))?;
+    let message = format!(
+        "group `{name}` cannot have a canary, because the canary would share an anonymous volume with the running copy"
+    );
+    let hint = "remove `update.canary`, or set `docker.ephemeral: true` if the volume's data is disposable";
+    Some(Rejection::new(ErrorKind::Refused, message).hint(hint))
+}
+
 impl State {
     /// Binds the slot to the allocation's node once the allocation has started with local volumes.
     /// Idempotent.
     pub(super) fn bind_volumes(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get(id).filter(|alloc| self.has_data(alloc)) else { return };
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
-        record.volume_bindings.bind(&alloc.group, alloc.index, alloc.node);
+        record.volume_bindings.bind(&alloc.group, alloc.index, alloc.node, alloc.kept_volumes());
     }
 
     /// Rebinds the selected empty slots to another node, or releases their bindings. This only affects
@@ -63,10 +79,18 @@ impl State {
             return Outcome::Rejected(Rejection::new(ErrorKind::Refused, message).hint(hint));
         }
         let moved: Vec<_> = free.into_iter().filter(|(.., node)| Some(*node) != to).collect();
+        let mut after = record.as_ref().clone();
+        let split = to.and_then(|node| {
+            moved.iter().for_each(|(name, slot, _)| after.volume_bindings.bind(name, *slot, node, []));
+            self.reject_if_data_spread(&after)
+        });
+        if let Some(rejection) = split {
+            return Outcome::Rejected(rejection);
+        }
         for (name, slot, from) in &moved {
             if let Some(record) = self.jobs.get_mut(key) {
                 match to {
-                    Some(node) => record.volume_bindings.bind(name, *slot, node),
+                    Some(node) => record.volume_bindings.bind(name, *slot, node, None),
                     None => record.volume_bindings.release(name, *slot),
                 }
             }

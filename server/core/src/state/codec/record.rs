@@ -46,14 +46,19 @@ pub(super) fn job_to_wire(record: &JobRecord) -> v1::JobRecord {
         groups: record.groups.iter().map(|(name, group)| (name.clone(), group_to_wire(group))).collect(),
         completion_announced: record.completion_recorded,
         setback_revision: record.setback.0,
+        node: record.node.map(|node| node.0),
         failed_version: record.failed_version.map_or(0, |version| version.0),
-        volume_bindings: record.volume_bindings.iter().map(volume_binding_to_wire).collect(),
+        volume_bindings: volume_bindings_to_wire(&record.volume_bindings),
         health: record.health.iter().map(health::to_wire).collect(),
     }
 }
 
-fn volume_binding_to_wire((group, index, node): (&str, u32, NodeId)) -> v1::VolumeBindingRecord {
-    v1::VolumeBindingRecord { group: group.to_owned(), index, node: node.0 }
+fn volume_bindings_to_wire(bindings: &crate::state::VolumeBindings) -> Vec<v1::VolumeBindingRecord> {
+    let to_wire = |(group, index, node): (&str, u32, NodeId)| {
+        let kept_volumes = bindings.kept(group, index).cloned().collect();
+        v1::VolumeBindingRecord { group: group.to_owned(), index, node: node.0, kept_volumes }
+    };
+    bindings.iter().map(to_wire).collect()
 }
 
 /// Decodes a job. Its allocation indexes and events are filled in from later records.
@@ -91,6 +96,7 @@ pub(super) fn job_from_wire(record: v1::JobRecord) -> Result<JobRecord, BadMessa
         filled: Default::default(),
         replacements: Default::default(),
         setback: Revision(record.setback_revision),
+        node: record.node.map(NodeId),
         failed_version: Some(JobVersion(record.failed_version)).filter(|version| version.0 != 0),
         lost: Default::default(),
         groups: record
@@ -102,7 +108,7 @@ pub(super) fn job_from_wire(record: v1::JobRecord) -> Result<JobRecord, BadMessa
         volume_bindings: record
             .volume_bindings
             .iter()
-            .map(|binding| (binding.group.as_str(), binding.index, NodeId(binding.node)))
+            .map(|it| (it.group.as_str(), it.index, NodeId(it.node), it.kept_volumes.as_slice()))
             .collect(),
         health: health.into(),
         events: Default::default(),

@@ -209,7 +209,7 @@ fn read_row(state: &mut State, kind: Kind) -> Result<(), RecordError> {
             state.dependents.replace(None, Some(&record.current().job));
             let key = record.key.as_ref().clone();
             state.jobs.insert(record);
-            state.sync_system_jobs(&key);
+            state.sync_job_indexes(&key);
         }
         Kind::Node(node) => {
             let record = node_from_wire(node)?;

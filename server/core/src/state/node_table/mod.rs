@@ -206,6 +206,15 @@ impl NodeTable {
         self.set(row_index, &row);
     }
 
+    /// Undoes a [`Self::take`] of a request that fitted.
+    pub fn give_back(&mut self, row_index: RowIndex, need: ResourceRequest) {
+        let mut row = self.row(row_index);
+        row.alloc_slots += 1;
+        row.cpu_millis.free += need.cpu_millis;
+        row.memory_bytes.free += need.memory_bytes;
+        self.set(row_index, &row);
+    }
+
     /// Inserts or replaces a node's row.
     pub(super) fn put(&mut self, node: NodeId, row: Row, class: Class) {
         let row_index = self.index_of(node).unwrap_or_else(|| self.allocate_row(node));

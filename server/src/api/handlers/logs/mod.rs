@@ -37,7 +37,7 @@ const LOG_PIECES_QUEUED: usize = 32;
 pub struct LogsQuery {
     /// Empty means the caller's own namespace.
     pub namespace: String,
-    /// A job name, an allocation ID, a unique ID prefix, or `job.group.index`.
+    /// A job name, `job/group`, an allocation ID, a unique ID prefix, or `job.group.index`.
     pub target: String,
     /// Empty means all tasks.
     pub task: String,
@@ -171,7 +171,8 @@ pub fn logs(
 ) -> Result<impl Stream<Item = LogChunk> + Send + use<>, Error> {
     caller.require(Capability::Read)?;
     let state = cluster.snapshot();
-    let target = resolve::target(&state, caller, &query.namespace, &query.target)?;
+    let name = query.target.split_once('/').map_or(query.target.as_str(), |(job, _)| job);
+    let target = resolve::target(&state, caller, &query.namespace, name)?;
     select::check_task(&state, &target, &query.task)?;
     require_leader(cluster, "log requests")?;
     let (sender, chunks) = tokio::sync::mpsc::channel(LOG_PIECES_QUEUED);

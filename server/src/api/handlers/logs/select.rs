@@ -123,7 +123,8 @@ fn allocs<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Vec<(&'s 
     for alloc in resolve::allocs_of(state, key) {
         slots.entry((&alloc.group, alloc.index)).or_default().push(alloc);
     }
-    slots.retain(|of, _| slot.is_none_or(|slot| slot == *of));
+    let only = query.target.split_once('/').map(|(_, group)| group);
+    slots.retain(|of, _| slot.is_none_or(|slot| slot == *of) && only.is_none_or(|group| group == of.0));
     let mut found = Vec::new();
     for ((group, index), mut all) in slots {
         all.sort_unstable_by_key(|alloc| alloc.id);

@@ -41,6 +41,8 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
     let detail =
         if health_info.message.is_empty() { String::new() } else { format!(": {}", health_info.message) };
     let mut present = vec![version(record)];
+    present
+        .extend(server_core::format::colocation(state, record).map(|text| ExplanationLine::new(None, text)));
     present.extend(rollout::failure(state, record, now));
     present.extend(super::conditions::of_job(state, record));
     present.extend(record.groups.iter().filter_map(|(group, group_state)| {
@@ -209,6 +211,9 @@ fn placed(state: &State, alloc: &Alloc) -> ExplanationLine {
         }
     };
     let of = match (reason.has_data, reason.preferred) {
+        _ if state.jobs.get(&alloc.job).is_some_and(|record| record.is_colocated(alloc)) => {
+            "; the job is colocated there".to_owned()
+        }
         (true, _) => "; its data is on that node".to_owned(),
         (_, true) => "; it stays on its previous node".to_owned(),
         _ => of,
@@ -261,7 +266,7 @@ fn drained(state: &State, alloc: &Alloc) -> Option<ExplanationLine> {
     let drain = node.drain.as_ref().filter(|_| node.is_draining())?;
     let (name, by) = (&node.identity.name, &drain.actor);
     let comment = if drain.message.is_empty() { String::new() } else { format!(": {}", drain.message) };
-    let stays = group_of(state, alloc).is_some_and(|group| group.has_local_data());
+    let stays = state.jobs.get(&alloc.job).is_some_and(|record| record.is_tied_to_data(alloc));
     let moves = if stays { "" } else { "it is migrating because " };
     let text = format!("{moves}{name} is being drained by {by}{comment}");
     Some(ExplanationLine::new(Some(drain.started_at), text))
@@ -278,7 +283,7 @@ fn next_for_drain(state: &State, record: Option<&Arc<JobRecord>>, alloc: &Alloc)
     let group = record.current().job.groups.get(&*alloc.group)?;
     let until = if drain.deadline.is_some() { " or the drain deadline passes" } else { "" };
     let wait = record.group(&alloc.group).and_then(|group_state| group_state.wait.as_ref());
-    let text = if group.has_local_data() && !group.kind.is_batch() {
+    let text = if record.is_tied_to_data(alloc) && !group.kind.is_batch() {
         let name = &node.identity.name;
         format!(
             "its data is on {name}, so it will stop when the other allocations have migrated{until}, and start again when {name} is eligible"

@@ -173,7 +173,7 @@ fn version_that_ran_on_a_volume_pauses_unless_the_job_accepts_the_risk() {
 fn restart_halts_instead_of_rolling_back() {
     let mut cluster = Cluster::new(2, web("good", 2));
     let before = cluster.ids();
-    cluster.world.apply(Kind::RestartJob { key: key(), at_once: false });
+    cluster.world.apply(Kind::RestartJob { key: key(), group: None, at_once: false });
     cluster.run(2);
     let new = cluster.record().replacement_of("web", 0).unwrap();
     report_exit(&mut cluster.world, new, ExitReason::Exit(1));
@@ -282,7 +282,7 @@ fn stop_and_start_do_not_let_a_bad_version_past_its_deployment() {
 #[test]
 fn halted_restart_succeeds_if_the_service_recovers() {
     let mut cluster = Cluster::new(1, static_port(web("good", 1)));
-    cluster.world.apply(Kind::RestartJob { key: key(), at_once: false });
+    cluster.world.apply(Kind::RestartJob { key: key(), group: None, at_once: false });
     cluster.run(3);
     let new = cluster.ids()[0];
     report_exit(&mut cluster.world, new, ExitReason::Exit(1));

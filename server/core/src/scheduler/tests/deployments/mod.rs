@@ -1,7 +1,9 @@
 //! Deployment tests. Simulated agents run each allocation according to the name of its program.
 
 mod failures;
+mod kept_volumes;
 mod orders;
+mod services;
 
 use std::time::Duration;
 
@@ -23,7 +25,8 @@ use crate::testing::{CLUSTER_EPOCH, World, job};
 /// Returns the job `web` with a dynamic port and the default update policy.
 ///
 /// `crash` exits at once, `late` exits after four seconds, `sick` never passes its check, `missing` cannot be
-/// prepared or started, and `offline` needs a registry that is down. Any other program works.
+/// prepared or started, and `offline` needs a registry that is down. `flaky` crashes for its first four seconds.
+/// `quit` exits with code 0 and `dead` with code 1, and neither is restarted. Any other program works.
 fn web(program: &str, count: u32) -> Job {
     with(job("web", count), |group| {
         group.update = Update::default();
@@ -44,7 +47,8 @@ fn static_port(job: Job) -> Job {
 fn volume(job: Job) -> Job {
     with(job, |group| {
         group.volumes.insert("data".into(), Volume::new(VolumeSource::Docker("data".into())));
-        let mount = Mount { volume: "data".into(), to: "/data".into(), read_only: false };
+        let mount =
+            Mount { volume: "data".into(), to: "/data".into(), read_only: false, options: Vec::new() };
         group.tasks.values_mut().for_each(|task| task.mounts.push(mount.clone()));
     })
 }
@@ -108,7 +112,8 @@ impl Cluster {
 
     fn program(&self, alloc: &Alloc) -> String {
         let spec = self.record().spec_of(alloc).unwrap();
-        spec.tasks.values().next().unwrap().command().unwrap().to_owned()
+        let task = spec.tasks.values().next().unwrap();
+        task.command().or(task.container().map(|it| it.image.as_str())).unwrap().to_owned()
     }
 
     fn occupants(&self) -> Vec<&Alloc> {
@@ -187,6 +192,11 @@ impl Cluster {
             "offline" => (AllocState::Failed, TaskPhase::Ended, start_failed(false)),
             _ if alloc.is_held() => (AllocState::Prepared, TaskPhase::Waiting, None),
             "crash" => (AllocState::Running, TaskPhase::Backoff(now), Some(ExitReason::Exit(1))),
+            "flaky" if age < Duration::from_secs(4) => {
+                (AllocState::Running, TaskPhase::Backoff(now), Some(ExitReason::Exit(1)))
+            }
+            "quit" => (AllocState::Complete, TaskPhase::Ended, Some(ExitReason::Exit(0))),
+            "dead" => (AllocState::Failed, TaskPhase::Ended, Some(ExitReason::Exit(1))),
             "late" if age >= Duration::from_secs(4) => {
                 (AllocState::Running, TaskPhase::Backoff(now), Some(ExitReason::Exit(1)))
             }
@@ -195,12 +205,15 @@ impl Cluster {
             }
             _ => (AllocState::Running, TaskPhase::Running, None),
         };
+        // Every image declares a `VOLUME`.
+        let has_volume =
+            state == AllocState::Running && self.record().spec_of(alloc).unwrap().keeps_anonymous_volumes();
         let is_sick = program == "sick" || self.sick.contains(&alloc.id);
         let failing =
             CheckResult { status: CheckStatus::Failing, since: now, message: "tcp: refused".into() };
         let task = TaskStatus {
             name: "web".into(),
-            attempt: 1,
+            attempt: 1 + u32::from(program == "flaky" && phase == TaskPhase::Running),
             restart_attempt: 1,
             max_attempts: Some(4),
             pid: 1,
@@ -208,6 +221,7 @@ impl Cluster {
             last_exit: exit.map(|reason| TaskExit { reason, at: now, ran: age, tail: "boom\n".into() }),
             health: (is_sick && phase == TaskPhase::Running).then_some(failing),
             templates_changed: self.stale.contains(&alloc.id),
+            kept_volumes: Vec::from_iter(has_volume.then(|| format!("kept-{}", alloc.index))),
             phase,
         };
         AllocStatus::new(alloc.id, alloc.reported.1 + 1, state, vec![task])

@@ -61,8 +61,12 @@ impl State {
             {
                 let outdated = healthy.iter().filter(|alloc| !next.is_run_by(alloc)).count();
                 group.canaries = spec.update.canary.min(u32::try_from(outdated).unwrap_or(u32::MAX));
+                // A submission with such canaries is refused, but a revert or a new image can still ask for them.
+                if record.volume_bindings.has_kept(spec, name) {
+                    group.canaries = 0;
+                }
                 // A slot whose data a newer version has opened must not go back to the fallback.
-                let keeps_own = deployment.has_written_data && spec.has_writable_volume();
+                let keeps_own = deployment.has_written_data && record.writes_to_volume(spec, name);
                 group.protect(spec, old.version, &occupants, keeps_own);
                 let updated = occupants.iter().filter(|alloc| next.is_run_by(alloc));
                 group.slots.extend(updated.map(|alloc| (alloc.index, None)));
@@ -90,7 +94,9 @@ impl State {
                 let deployment = record.version(*version).map(|it| &it.deployment);
                 deployment.is_some_and(|it| it.failure.is_some() && it.fallback.is_some())
             };
-            serving.filter(is_service).map(|alloc| alloc.version).filter(|it| !is_rejected(it)).min()
+            let versions = serving.filter(is_service).map(|alloc| alloc.version);
+            let oldest = versions.filter(|it| !is_rejected(it)).min();
+            oldest.filter(|it| record.version(*it).is_some_and(|version| has_passed_steps(record, version)))
         };
         // During a rollback, the oldest healthy allocations may be those of the failed version.
         let current = record.current();
@@ -98,6 +104,17 @@ impl State {
         let unstable = || record.version(current.deployment.fallback.or(restored).or_else(healthy)?);
         record.last_stable().filter(|stable| !stable.job.is_batch()).or_else(unstable)
     }
+}
+
+/// Returns false while a service of `version` still waits for a step. A rollback to that version would skip the
+/// step and start the service without it.
+fn has_passed_steps(record: &JobRecord, version: &VersionRecord) -> bool {
+    let mut services = version.job.groups.iter().filter(|(_, spec)| !spec.kind.is_batch() && spec.count > 0);
+    services.all(|(name, _)| {
+        record.filled.contains_key(name.as_str())
+            || record.group(name).is_some_and(|it| !it.done.is_empty() || !it.failed.is_empty())
+            || steps_of(&version.job, name).is_empty()
+    })
 }
 
 impl GroupDeployment {

@@ -4,18 +4,20 @@ use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    DeploymentStatus, Desired, EventKind, ExitReason, Group, RolloutFailure, Severity, StopReason, Subject,
-    TaskExit, TaskPhase, TaskStatus,
+    AllocState, DeploymentStatus, Desired, EventKind, ExitReason, Group, OnExhausted, RolloutFailure,
+    Severity, StopReason, Subject, TaskExit, TaskPhase, TaskStatus,
 };
 
 use super::Origin;
-use crate::state::deployment::{steps, with_counts_of};
+use crate::state::apply::statuses::{failed_task, last_exit};
+use crate::state::deployment::{crash_tolerance, steps, with_counts_of};
 use crate::state::events::EventDraft;
 use crate::state::volume_bindings::has_run;
 use crate::state::{Alloc, Cause, Changes, JobRecord, PlanStop, State};
 
 impl State {
-    /// Updates the deployment after a status report. A new crash of the new version fails it.
+    /// Updates the deployment after a status report. A new crash of the new version fails it, unless
+    /// `on_crash` leaves the crash to the restart policy.
     pub(in crate::state::apply) fn judge_report(
         &mut self,
         before: &Alloc,
@@ -29,6 +31,15 @@ impl State {
         }
         let is_judged = record.current().is_judged_by(after) && after.desired == Desired::Run && !after.lost;
         let is_batch = record.spec_of(after).is_some_and(|spec| spec.kind.is_batch());
+        // The scheduler watches the deadline of a service. A step may run for any time, but not crash forever.
+        let began = after.created_at.max(deployment.resumed_at);
+        let tolerance = crash_tolerance(&record.current().job, &after.group);
+        let is_tolerant = tolerance.is_some_and(|time| !is_batch || self.now < began.plus(time));
+        // A slot that is never refilled would only stay empty until the progress deadline, whatever the cause.
+        let is_final = after.state == AllocState::Failed
+            && after.is_occupant()
+            && record.spec_of(after).is_some_and(|spec| spec.restart.on_exhausted == OnExhausted::Fail);
+        let has_count = record.spec_of(after).is_some_and(|spec| !spec.kind.is_per_node());
         if !deployment.has_written_data && has_run_on_volume(record, after) {
             self.jobs
                 .get_mut(&after.job)
@@ -44,13 +55,23 @@ impl State {
                 .iter()
                 .all(|earlier| earlier.name != task.name || earlier.last_exit != task.last_exit)
         };
-        // A service that completes has no replacement to hand its slot to.
-        let must_run = !is_batch && after.is_terminal() && !after.is_occupant();
-        let crashes =
-            after.tasks.iter().filter(is_new).filter_map(|task| Some((task, crash_of(task, must_run)?)));
-        match crashes.min_by_key(|(_, exit)| exit.at) {
+        let crashes = after.tasks.iter().filter(is_new);
+        let crashes = crashes.filter_map(|task| Some((task, crash_of(task, is_tolerant)?)));
+        // Exit code 0 is a failure if the restart attempts are exhausted, or if the allocation must keep running.
+        let must_run = after.state == AllocState::Failed || (after.is_terminal() && !after.is_occupant());
+        let last = last_exit(after).filter(|_| !is_batch && must_run && failed_task(after).is_none());
+        let last = last
+            .or(failed_task(after)
+                .filter(|(_, exit)| is_final && !is_batch && exit.reason != ExitReason::Lease));
+        let last = last.and_then(|(name, exit)| Some((after.tasks.iter().find(|it| it.name == name)?, exit)));
+        match crashes.min_by_key(|(_, exit)| exit.at).or(last) {
             Some((task, exit)) => {
-                let failure = self.exit_failure(after, task, exit);
+                let mut failure = self.exit_failure(after, task, exit);
+                if exit.reason.is_success() && after.is_terminal() && task.attempt <= 1 && has_count {
+                    let (key, group) = (&after.job, &after.group);
+                    failure.message +=
+                        &format!("; if it is meant to exit, run `minijob scale {key}/{group} 0` first");
+                }
                 if is_batch {
                     // A step that has failed halfway must not be retried without an operator.
                     self.request_stop(&PlanStop { alloc: after.id, reason: StopReason::Abandoned }, changes);
@@ -60,6 +81,21 @@ impl State {
             None if is_batch && after.is_terminal() => self.record_progress(&after.job),
             None => {}
         }
+    }
+
+    /// Returns whether even a successful exit of `alloc` is a failure now, because it replaces a working service
+    /// and has not proven itself. A program that prints its usage or daemonizes would otherwise end the service.
+    pub(in crate::state::apply) fn must_keep_running(&self, alloc: &Alloc) -> bool {
+        let Some(current) = self.jobs.get(&alloc.job).map(|record| record.current()) else { return false };
+        let Some(spec) = current.job.groups.get(&*alloc.group) else { return false };
+        let was_serving =
+            current.deployment.groups.get(&*alloc.group).is_some_and(|it| it.healthy_at_start > 0);
+        let is_proven = self.proven_at(alloc, spec.update.min_healthy_time).is_some_and(|at| at <= self.now);
+        was_serving
+            && alloc.previous.is_some()
+            && alloc.is_active()
+            && current.is_judged_by(alloc)
+            && !is_proven
     }
 
     /// Describes the exit of a task.
@@ -173,13 +209,22 @@ impl State {
         job.groups.extend(kept.iter().map(|(name, group)| ((*name).clone(), (*group).clone())));
         let batch =
             job.groups.iter().filter(|(_, group)| group.kind.is_batch()).map(|(name, _)| name.clone());
-        let skipped: Vec<String> =
+        let mut skipped: Vec<String> =
             batch.filter(|name| kept.iter().all(|(other, _)| *other != name)).collect();
 
-        let text = format!("rolled back to version {}", fallback.version);
+        let mut text = format!("rolled back to version {}", fallback.version);
+        if self.reject_if_spread(&record, &job).is_some() {
+            job.colocate = false;
+            text.push_str(", but without `colocate`, because it has spread over several nodes");
+        }
         let mut next = self.new_version(Some(&record), job, "server".to_owned(), text.clone());
         let spec_versions = kept.iter().filter_map(|(name, _)| failed.spec_version.get_key_value(*name));
         next.spec_version.extend(spec_versions.map(|(name, version)| (name.clone(), *version)));
+        // A batch group that the failed version has not touched keeps its result, and is not interrupted.
+        skipped.retain(|name| {
+            failed.deployment.groups.contains_key(name)
+                || next.spec_version.get(name) != failed.spec_version.get(name)
+        });
         next.deployment.skips_steps = !all_steps.is_empty();
         self.update_job(&record, Some((next, Origin::Rollback)), "rolled_back", &text, changes);
         self.skip_groups(key, &skipped);
@@ -200,14 +245,16 @@ impl State {
     }
 }
 
-/// Returns the task's last exit if the job caused it and the task should have kept running.
-fn crash_of(task: &TaskStatus, must_run: bool) -> Option<&TaskExit> {
+/// Returns the task's last exit if the job caused it and the task should have kept running. With
+/// `is_tolerant`, an exit that the restart policy restarts does not count, unless the task could not start.
+fn crash_of(task: &TaskStatus, is_tolerant: bool) -> Option<&TaskExit> {
     let is_restarted = matches!(task.phase, TaskPhase::Backoff(_) | TaskPhase::Starting | TaskPhase::Running);
     task.last_exit.as_ref().filter(|exit| match exit.reason {
-        ExitReason::Exit(0) => is_restarted || must_run,
+        ExitReason::StartFailed { job_fault, .. } => job_fault,
+        _ if is_tolerant && task.phase != TaskPhase::Ended => false,
+        ExitReason::Exit(0) => is_restarted,
         ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom => true,
         ExitReason::Timeout | ExitReason::CheckFailed { .. } => true,
-        ExitReason::StartFailed { job_fault, .. } => job_fault,
         ExitReason::Stopped | ExitReason::Lease | ExitReason::Unknown | ExitReason::Removed => false,
     })
 }
@@ -216,7 +263,8 @@ fn crash_of(task: &TaskStatus, must_run: bool) -> Option<&TaskExit> {
 fn has_run_on_volume(record: &JobRecord, alloc: &Alloc) -> bool {
     let writes = |task: &TaskStatus| {
         let spec = record.spec_of(alloc).and_then(|spec| spec.tasks.get(&task.name));
-        spec.is_some_and(|spec| spec.mounts.iter().any(|mount| !mount.read_only))
+        !task.kept_volumes.is_empty()
+            || spec.is_some_and(|spec| spec.mounts.iter().any(|mount| !mount.read_only))
     };
     alloc.tasks.iter().any(|task| has_run(task) && writes(task)) && may_upgrade_data(record, alloc)
 }
@@ -224,24 +272,28 @@ fn has_run_on_volume(record: &JobRecord, alloc: &Alloc) -> bool {
 /// Returns whether `alloc` runs a specification other than that of the last known good version, and can write
 /// to one of that version's volumes.
 fn may_upgrade_data(record: &JobRecord, alloc: &Alloc) -> bool {
-    let Some(spec) = record.spec_of(alloc).filter(|spec| spec.has_writable_volume()) else { return false };
+    let Some(spec) = record.spec_of(alloc) else { return false };
     let fallback = record.current().deployment.fallback.and_then(|version| record.version(version));
     let Some(good) = fallback.or_else(|| record.last_stable()) else { return false };
     let mut volumes = good.job.groups.values().flat_map(|group| group.volumes.values());
     let is_same_program = good.job.groups.get(&*alloc.group).is_some_and(|old| old.can_update_in_place(spec));
-    !is_same_program && volumes.any(|old| spec.volumes.values().any(|new| new.source == old.source))
+    let shares_declared = spec.has_writable_volume()
+        && volumes.any(|old| spec.volumes.values().any(|new| new.source == old.source));
+    let shares_kept = record.uses_kept_volumes(alloc)
+        && good.job.groups.get(&*alloc.group).is_some_and(|old| old.keeps_anonymous_volumes());
+    !is_same_program && (shares_declared || shares_kept)
 }
 
 /// Returns `RolledBack`, `Paused` or `Failed`.
 fn status_after_failure(record: &JobRecord, has_written_data: bool) -> DeploymentStatus {
     let current = record.current();
-    let deployed = current.deployment.groups.keys().filter_map(|name| current.job.groups.get(name));
-    let services: Vec<_> = deployed.filter(|group| !group.kind.is_batch()).collect();
+    let deployed = current.deployment.groups.keys().filter_map(|name| current.job.groups.get_key_value(name));
+    let services: Vec<_> = deployed.filter(|(_, group)| !group.kind.is_batch()).collect();
     let says = |group: &Group, value: bool| group.update.auto_revert == Some(value);
-    if current.deployment.fallback.is_none() || services.iter().any(|group| says(group, false)) {
+    if current.deployment.fallback.is_none() || services.iter().any(|(_, group)| says(group, false)) {
         return DeploymentStatus::Failed;
     }
-    let accepts_risk = services.iter().any(|group| says(group, true))
-        && services.iter().all(|group| says(group, true) || !group.has_writable_volume());
+    let accepts_risk = services.iter().any(|(_, group)| says(group, true))
+        && services.iter().all(|(name, group)| says(group, true) || !record.writes_to_volume(group, name));
     if has_written_data && !accepts_risk { DeploymentStatus::Paused } else { DeploymentStatus::RolledBack }
 }

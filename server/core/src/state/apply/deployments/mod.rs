@@ -28,6 +28,7 @@ impl State {
         match step.step {
             RolloutStep::HandOver(replacement) => self.hand_over(replacement, changes),
             RolloutStep::TimeOut(alloc) => self.time_out(alloc, changes),
+            RolloutStep::Move(node, cause) => self.move_job(&step.job, node, cause, changes),
             RolloutStep::Succeed if may_succeed => self.succeed(&step.job, changes),
             RolloutStep::Succeed => {}
             _ if !is_running => {}
@@ -38,7 +39,7 @@ impl State {
         }
     }
 
-    fn succeed(&mut self, key: &JobKey, changes: &mut Changes) {
+    pub(super) fn succeed(&mut self, key: &JobKey, changes: &mut Changes) {
         self.end_deployment(key, DeploymentStatus::Successful);
         let Some(record) = self.jobs.get_mut(key) else { return };
         record.deployment_mut().failure = None;

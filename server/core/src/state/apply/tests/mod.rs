@@ -53,6 +53,7 @@ fn status(
         last_exit,
         health: None,
         templates_changed: false,
+        kept_volumes: Vec::new(),
     };
     AllocStatus::new(id, seq, state, vec![task])
 }

@@ -92,11 +92,24 @@ fn scaling_errors_list_the_groups() {
 }
 
 #[test]
+fn group_with_container_name_cannot_be_scaled_up() {
+    let mut world = World::new(1);
+    let named = jobspec::jobfile::parse("", "name: web\nimage: web\ndocker: {name: web}\n");
+    world.put(named.expect("valid").remove(0));
+    let rejected = rejection(&mut world, scale(2));
+    assert!(rejected.message.ends_with("only one container can have the `docker.name`"), "{rejected:?}");
+}
+
+#[test]
 fn stopped_job_cannot_be_scaled_or_restarted() {
     let mut world = running(job("web", 1));
     let id = world.live("web")[0];
     world.apply(Kind::StopJob { key: key(), purge: false });
-    let kinds = [scale(3), Kind::RestartJob { key: key(), at_once: false }, Kind::RestartAlloc { alloc: id }];
+    let kinds = [
+        scale(3),
+        Kind::RestartJob { key: key(), group: None, at_once: false },
+        Kind::RestartAlloc { alloc: id },
+    ];
     for kind in kinds {
         let rejected = rejection(&mut world, kind);
         assert_eq!(rejected.kind.as_str(), "refused");
@@ -139,7 +152,10 @@ fn revert_copies_a_retained_version() {
 fn restart_rolls_all_allocs_without_changing_the_job() {
     let mut world = running(job("web", 3));
     let before = world.live("web");
-    assert_eq!(apply_write(&mut world, Kind::RestartJob { key: key(), at_once: false }), (true, 2));
+    assert_eq!(
+        apply_write(&mut world, Kind::RestartJob { key: key(), group: None, at_once: false }),
+        (true, 2)
+    );
     world.settle();
     assert_eq!(world.live("web").len(), 4, "one at a time");
     for _ in 0..8 {
@@ -156,7 +172,7 @@ fn restart_rolls_all_allocs_without_changing_the_job() {
 fn restart_at_once_replaces_all_allocs_together() {
     let mut world = running(job("web", 3));
     let before = world.live("web");
-    apply_write(&mut world, Kind::RestartJob { key: key(), at_once: true });
+    apply_write(&mut world, Kind::RestartJob { key: key(), group: None, at_once: true });
     world.settle();
     let reasons: Vec<Desired> = before.iter().map(|id| world.alloc(*id).desired).collect();
     assert_eq!(reasons, [Desired::Stop(StopReason::Replaced); 3]);
@@ -173,7 +189,7 @@ fn restart_reruns_a_completed_batch_job() {
     end(&mut world, first, AllocState::Complete, ExitReason::Exit(0));
     world.settle();
     assert_eq!(world.live("web").len(), 0);
-    apply_write(&mut world, Kind::RestartJob { key: key(), at_once: false });
+    apply_write(&mut world, Kind::RestartJob { key: key(), group: None, at_once: false });
     world.settle();
     let second = world.live("web")[0];
     end(&mut world, second, AllocState::Complete, ExitReason::Exit(0));

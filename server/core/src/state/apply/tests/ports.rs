@@ -61,3 +61,54 @@ fn static_port_waits_until_an_equal_dynamic_port_is_replaced() {
     report_ports(&mut world, id, 4, &[("http", 26_000)]);
     assert!(world.state.nodes.get(&world.node(0)).expect("node").ports.contains(25_000));
 }
+
+fn docker_node() -> World {
+    let (mut world, mut identity) = (World::new(0), crate::testing::node_identity(0));
+    identity.attributes.insert(proto::model::Group::DOCKER_CONSTRAINT.into(), "27.0".into());
+    world.apply(Kind::RegisterNode { identity, reported: vec![], seen: None });
+    world
+}
+
+fn publishing(name: &str, port: Port) -> proto::model::Job {
+    let mut job = with_ports(name, 1, &[("main", port)]);
+    let task = proto::model::Task::from_container(proto::model::Container::new("nginx"));
+    job.groups.get_mut(name).expect("group").tasks.values_mut().for_each(|it| **it = task.clone());
+    job
+}
+
+#[test]
+fn containers_share_a_port_number_across_protocols_and_addresses() {
+    let tcp = Port::fixed(443);
+    let udp = Port { protocol: proto::model::Protocol::Udp, ..tcp };
+    let at = |address: &str| Port { address: address.parse().ok(), ..tcp };
+    for (first, second, fits) in [
+        (publishing("a", tcp), udp, true),
+        (publishing("a", at("127.0.0.1")), at("10.0.0.1"), true),
+        (publishing("a", at("127.0.0.1")), tcp, false),
+        (publishing("a", at("0.0.0.0")), at("10.0.0.1"), false),
+        (publishing("a", udp), Port::exclusive(443), false),
+        (with_ports("a", 1, &[("main", tcp)]), udp, false),
+    ] {
+        let mut world = docker_node();
+        world.put(first);
+        world.settle();
+        world.put(publishing("b", second));
+        world.settle();
+        assert_eq!((world.live("a").len(), world.live("b").len()), (1, usize::from(fits)), "{second:?}");
+        world.check();
+    }
+}
+
+#[test]
+fn replacement_on_hold_reserves_an_additional_protocol() {
+    let udp = Port { protocol: proto::model::Protocol::Udp, ..Port::fixed(443) };
+    let mut world = docker_node();
+    world.put(publishing("a", Port::fixed(443)));
+    world.settle_healthy();
+    world.put(publishing("a", Port::exclusive(443)));
+    world.settle();
+    world.put(publishing("b", udp));
+    world.settle();
+    assert_eq!((world.live("a").len(), world.live("b").len()), (2, 0));
+    world.check();
+}

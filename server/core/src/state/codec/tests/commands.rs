@@ -146,6 +146,7 @@ fn task_status() -> impl Strategy<Value = TaskStatus> {
             last_exit,
             health: None,
             templates_changed: false,
+            kept_volumes: Vec::new(),
         },
     )
 }
@@ -400,7 +401,7 @@ fn operator_command() -> impl Strategy<Value = Kind> {
         }),
         key().prop_map(|key| Kind::StartJob { key }),
         (key(), any::<Option<u64>>()).prop_map(|(key, to)| Kind::RevertJob { key, to: to.map(JobVersion) }),
-        (key(), any::<bool>()).prop_map(|(key, at_once)| Kind::RestartJob { key, at_once }),
+        (key(), any::<bool>()).prop_map(|(key, at_once)| Kind::RestartJob { key, group: None, at_once }),
         (key(), any::<bool>(), btree_map("[a-z]{1,3}:1", "sha256:[0-9a-f]{4}", 0..3))
             .prop_map(|(key, at_once, digests)| Kind::RenewImages { key, at_once, digests }),
         (1u64..).prop_map(|alloc| Kind::RestartAlloc { alloc: AllocId(alloc) }),

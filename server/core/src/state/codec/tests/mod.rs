@@ -186,8 +186,8 @@ fn apply_job_command(world: &mut World, name: &str, choice: usize, number: u32) 
         0 => Kind::ScaleJob { key, group: String::new(), count: number },
         1 => Kind::StartJob { key },
         2 => Kind::RevertJob { key, to: Some(proto::ids::JobVersion(u64::from(number))) },
-        3 => Kind::RestartJob { key, at_once: true },
-        _ => Kind::RestartJob { key, at_once: false },
+        3 => Kind::RestartJob { key, group: None, at_once: true },
+        _ => Kind::RestartJob { key, group: None, at_once: false },
     });
 }
 
@@ -215,6 +215,7 @@ fn end(world: &mut World, at: usize, code: i32, permanent: bool) {
         last_exit: Some(end),
         health: None,
         templates_changed: false,
+        kept_volumes: Vec::new(),
     };
     let ports = [("d".to_owned(), 20_000 + (alloc.reported.1 % 2) as u16)].into();
     let status = AllocStatus { ports, ..AllocStatus::new(alloc.id, alloc.reported.1 + 1, state, vec![task]) };

@@ -1,0 +1,203 @@
+//! Chooses the node of a colocated job, and holds capacity there for the groups that have not started yet.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use proto::ids::NodeId;
+use proto::model::{Group, Job, JobType, Resources, Task};
+
+use super::capacity::ProposedCapacity;
+use super::decision::PlacementInfo;
+use super::explain::volumes::explain_unplaced_slots;
+use super::filter::Request;
+use super::filter::cache::FeasibilityCache;
+use super::reconcile::{GroupDiff, SlotRequest};
+use super::score::Candidates;
+use super::score::start_failures::StartFailures;
+use crate::state::{JobRecord, MoveCause, RolloutStep, State, VersionRecord, reruns_after_move};
+
+/// The number of allocations of a group that need room, and the version that they receive.
+type Demand<'r> = Vec<(&'r String, &'r Arc<VersionRecord>, u32)>;
+
+/// The result of looking for a node.
+pub(super) enum Search {
+    /// The job has this node after the decision.
+    Found(Option<NodeId>),
+    /// The job keeps this node until another one fits.
+    Stays(Option<NodeId>),
+    /// No node fits this request for the whole job.
+    Failed(Box<Request>),
+}
+
+/// Finds a node if the job needs one, and changes `diffs` to start the job there, to move it, or to wait.
+pub(super) fn find_node(
+    state: &State,
+    record: &JobRecord,
+    diffs: &mut [GroupDiff],
+    capacity: &ProposedCapacity<'_>,
+    cache: &mut FeasibilityCache,
+) -> Search {
+    let need = diffs.iter().enumerate().find_map(|(at, diff)| Some((at, diff.needs_node?)));
+    let Some((at, cause)) = need else { return Search::Found(record.node) };
+    let Some(whole) = whole_job(state, record, (&diffs[at].group, cause), cache) else {
+        return Search::Found(record.node);
+    };
+    let slot = whole_slot(record);
+    let mut still_fits = |node: &NodeId| {
+        let rest = merge(state, record, &whole.group, &missing(state, record, *node, &[]), cache);
+        rest.zip(capacity.table.index_of(*node)).is_some_and(|(rest, row)| rest.fits(state, row, capacity))
+    };
+    let best = || {
+        let mut candidates = Candidates::collect(state, &whole, capacity, std::iter::empty(), 1);
+        Some(candidates.take_best(&mut whole.clone(), &mut capacity.clone(), &slot)?.choice.node)
+    };
+    let Some(node) = record.node.filter(|node| cause == MoveCause::Start && still_fits(node)).or_else(best)
+    else {
+        if diffs.iter().all(|diff| diff.deferred.is_empty()) {
+            return Search::Stays(record.node);
+        }
+        let causes = explain_unplaced_slots(state, &whole, capacity, &[slot]);
+        let message = match cause {
+            _ if slot.has_data => causes,
+            MoveCause::Drain => {
+                format!("its node is draining, and no other node fits the whole job: {causes}")
+            }
+            _ => format!("no node fits the whole job (`colocate`): {causes}"),
+        };
+        diffs.iter_mut().for_each(|diff| diff.block_deferred(&message));
+        return Search::Failed(Box::new(whole));
+    };
+    let moves = record.node.is_some_and(|own| own != node);
+    for diff in diffs.iter_mut() {
+        let deferred = std::mem::take(&mut diff.deferred);
+        diff.place.extend(deferred.into_iter().map(|slot| SlotRequest { only: Some(node), ..slot }));
+        if moves {
+            // The move changes the slots, so the next decision starts over.
+            diff.place.clear();
+            diff.steps.clear();
+        }
+    }
+    diffs[at].steps.extend(moves.then_some(RolloutStep::Move(node, cause)));
+    Search::Found(Some(node))
+}
+
+/// Returns the slot that stands for the whole job.
+pub(super) fn whole_slot(record: &JobRecord) -> SlotRequest {
+    let only = record.data_nodes().first().copied();
+    SlotRequest { only, has_data: only.is_some(), avoid: record.node, ..SlotRequest::new(0) }
+}
+
+/// Returns the request for everything that the job runs on a new node. It is made in the name of `group`.
+pub(super) fn whole_job(
+    state: &State,
+    record: &JobRecord,
+    (group, cause): (&str, MoveCause),
+    cache: &mut FeasibilityCache,
+) -> Option<Request> {
+    let (current, is_afresh) = (record.current(), record.starts_afresh(cause));
+    let mut demand = Demand::new();
+    for (name, spec) in current.job.groups.iter().filter(|(_, spec)| !spec.kind.is_per_node()) {
+        let reruns = is_afresh && reruns_after_move(&current.job, name, spec);
+        let count = if reruns { spec.count } else { unfinished(record, name, spec) };
+        let version = if is_afresh { Some(current) } else { record.slot_version(name, 0) };
+        demand.push((name, version.unwrap_or(current), count));
+    }
+    let mut whole = merge(state, record, group, &demand, cache)?;
+    if cause == MoveCause::StartFailure {
+        // Each node is tried once, so a failure that affects all nodes does not keep the job moving.
+        let requests = current.job.groups.keys().filter_map(|name| Request::new(state, record, name, cache));
+        let failed = requests.flat_map(|request| StartFailures::of(state, &request).into_nodes());
+        whole.impaired.extend(failed.chain(record.node));
+    }
+    Some(whole)
+}
+
+/// Returns the colocated jobs that have a node, lowest priority first.
+pub(super) fn placed_jobs(state: &State) -> Vec<(&JobRecord, NodeId)> {
+    let records = state.colocated_jobs.iter().filter_map(|key| state.jobs.get(key));
+    let mut jobs: Vec<_> = records.filter_map(|record| Some((record.as_ref(), record.node?))).collect();
+    jobs.sort_by_key(|(record, _)| record.current().job.priority);
+    jobs
+}
+
+/// Holds the capacity for the job's empty slots on `node`, so that no other job takes it while they wait for a
+/// dependency. `placed` are the job's placements in this decision.
+pub(super) fn hold_capacity(
+    state: &State,
+    record: &JobRecord,
+    (node, placed): (NodeId, &[PlacementInfo]),
+    capacity: &mut ProposedCapacity<'_>,
+    cache: &mut FeasibilityCache,
+) {
+    let demand = missing(state, record, node, placed);
+    let Some((group, ..)) = demand.iter().find(|(.., count)| *count > 0 && !record.stopped) else { return };
+    if let Some((rest, row)) = merge(state, record, group, &demand, cache).zip(capacity.table.index_of(node))
+        && rest.fits(state, row, capacity)
+    {
+        capacity.hold(row, node, rest);
+    }
+}
+
+/// Returns the number of slots that have neither completed nor failed permanently.
+fn unfinished(record: &JobRecord, name: &str, spec: &Group) -> u32 {
+    let ended = record.group(name).map_or(0, |group| {
+        group.done.len() + group.failed.values().filter(|slot| slot.due.is_none()).count()
+    });
+    spec.count.saturating_sub(u32::try_from(ended).unwrap_or(u32::MAX))
+}
+
+/// Returns the slots that have no allocation on `node` yet.
+fn missing<'r>(state: &State, record: &'r JobRecord, node: NodeId, placed: &[PlacementInfo]) -> Demand<'r> {
+    let current = record.current();
+    let mut demand = Demand::new();
+    for (name, spec) in current.job.groups.iter().filter(|(_, spec)| !spec.kind.is_per_node()) {
+        let occupants = record.filled.get(name.as_str()).into_iter().flat_map(imbl::OrdMap::values);
+        let here = occupants.filter(|id| state.allocs.get(**id).is_some_and(|it| it.node == node)).count()
+            + placed.iter().filter(|it| it.group == *name).count();
+        let count = unfinished(record, name, spec).saturating_sub(u32::try_from(here).unwrap_or(u32::MAX));
+        demand.push((name, record.slot_version(name, 0).unwrap_or(current), count));
+    }
+    demand
+}
+
+/// Builds the request of an imaginary group that has the resources, ports, volumes and placement rules of all of
+/// `demand`. Filtering, scoring, preemption and explanations then treat the job like one allocation.
+fn merge(
+    state: &State,
+    record: &JobRecord,
+    name: &str,
+    demand: &Demand<'_>,
+    cache: &mut FeasibilityCache,
+) -> Option<Request> {
+    let mut all = Group::new(JobType::Service, BTreeMap::new());
+    let (mut task, mut resources, mut ports) = (Task::new(""), Resources::default(), Vec::new());
+    for (group, version, count) in demand.iter().filter(|(.., count)| *count > 0) {
+        let request = Request::for_version(state, record, (version, group), cache)?;
+        let (spec, rules) = (request.spec(), &mut all.placement);
+        resources = (0..*count).fold(resources, |sum, _| sum.plus(spec.resources()));
+        ports.extend_from_slice(&request.static_ports);
+        rules.node = rules.node.take().or_else(|| spec.placement.node.clone());
+        append_new(&mut rules.constraints, &spec.placement.constraints);
+        append_new(&mut rules.affinities, &spec.placement.affinities);
+        let volumes = spec.volumes.values().map(|it| (format!("{:?}", it.source), it.clone()));
+        all.volumes.extend(volumes);
+        all.depends_on.extend_from_slice(&spec.depends_on);
+        if let Some(container) = spec.tasks.values().find(|it| it.container().is_some()) {
+            task.program = container.program.clone();
+        }
+    }
+    all.tasks.insert(name.to_owned(), Box::new(Task { resources, ..task }));
+    let current = record.current();
+    let job = Job::new(current.job.key.clone(), JobType::Service, [(name.to_owned(), all)]);
+    let job = Arc::new(Job { priority: current.job.priority, ..job });
+    let version = Arc::new(VersionRecord { job, ..current.as_ref().clone() });
+    let mut request = Request::for_version(state, record, (&version, name), cache)?;
+    request.static_ports = ports;
+    Some(request)
+}
+
+/// Skips duplicates, because every group has a copy of the job's own placement rules.
+fn append_new<T: Clone + PartialEq>(list: &mut Vec<T>, items: &[T]) {
+    let new: Vec<T> = items.iter().filter(|item| !list.contains(item)).cloned().collect();
+    list.extend(new);
+}

@@ -1,0 +1,168 @@
+//! Ties the placements of a colocated job to its node, and decides whether the job needs another node.
+
+use std::collections::BTreeSet;
+
+use proto::ids::NodeId;
+use proto::model::{Desired, Group, Liveness};
+
+use super::{GroupDiff, SlotRequest};
+use crate::scheduler::filter::Request;
+use crate::scheduler::filter::cache::FeasibilityCache;
+use crate::scheduler::filter::constraints::ConstraintViolation;
+use crate::scheduler::score::start_failures;
+use crate::state::{Alloc, Cause, JobRecord, MoveCause, State, reruns_after_move};
+
+/// Restricts the placements in `diffs` to the job's node. If the job needs a node, sets `needs_node` in one diff
+/// and defers the placements that must wait for it.
+pub(super) fn restrict(
+    state: &State,
+    record: &JobRecord,
+    diffs: &mut [GroupDiff],
+    cache: &mut FeasibilityCache,
+) {
+    let groups = &record.current().job.groups;
+    // A removed group may only have been renamed, and its successor needs its volumes and its container name.
+    let stops: BTreeSet<_> = diffs.iter().flat_map(|diff| &diff.stop).map(|stop| stop.alloc).collect();
+    let is_clearing = state.colocated_allocs(record).any(|alloc| {
+        !groups.contains_key(&*alloc.group) && (alloc.desired != Desired::Run || stops.contains(&alloc.id))
+    });
+    let is_colocated =
+        |diff: &&mut GroupDiff| groups.get(&diff.group).is_some_and(|it| !it.kind.is_per_node());
+    let mut diffs: Vec<&mut GroupDiff> = diffs.iter_mut().filter(is_colocated).collect();
+    let data = record.data_nodes();
+    // A move would interrupt a batch allocation, such as a migration.
+    let is_batch = |alloc: &Alloc| {
+        let is_idle = alloc.cannot_start() && !alloc.has_started();
+        alloc.is_active() && !is_idle && record.spec_of(alloc).is_some_and(|it| it.kind.is_batch())
+    };
+    let may_move = !state.colocated_allocs(record).any(is_batch);
+    let is_moving = state.is_moving(record);
+    for diff in &mut diffs {
+        let is_drain =
+            |slot: &SlotRequest| slot.replaces.is_some_and(|it| it.replacement.cause == Cause::Drain);
+        diff.place.retain(|slot| !is_moving && !(is_drain(slot) && (!may_move || !data.is_empty())));
+        diff.place.retain(|slot| !is_clearing || slot.replaces.is_some() || slot.avoid.is_some());
+        for slot in &mut diff.place {
+            *slot = SlotRequest { only: record.node, has_data: !data.is_empty(), prefer: None, ..*slot };
+        }
+    }
+    let stuck = diffs.iter().position(|diff| data.is_empty() && !is_moving && is_stuck(state, record, diff));
+    let Some(first) = diffs.iter().position(|diff| !diff.place.is_empty()).or(stuck) else { return };
+    let idle = state.colocated_allocs(record).next().is_none().then_some((first, MoveCause::Start));
+    let need = match record.node {
+        None => idle,
+        Some(node) if data.iter().any(|bound| *bound != node) => Some((first, MoveCause::Volumes)),
+        Some(_) if !data.is_empty() => idle,
+        Some(node) if state.nodes.get(&node).is_none_or(|it| it.liveness != Liveness::Up) => {
+            Some((first, MoveCause::NodeLost))
+        }
+        Some(node) if state.nodes.is_draining(node) => Some((first, MoveCause::Drain)),
+        Some(node) => {
+            let mut numbered = diffs.iter().enumerate();
+            let need =
+                numbered.find_map(|(at, diff)| Some((at, unsuitable(state, record, diff, node, cache)?)));
+            need.or(stuck.map(|at| (at, MoveCause::StartFailure))).or(idle)
+        }
+    };
+    let Some((at, cause)) = need else { return };
+    let obstacle = match () {
+        () if data.len() > 1 => Some(format!(
+            "the job is colocated, but its volumes are on several nodes; see `minijob volume list {}`",
+            record.key
+        )),
+        () if !may_move && cause == MoveCause::Volumes => {
+            Some("the job moves to the node of its volumes when its batch allocations have ended".to_owned())
+        }
+        () if !may_move => return,
+        () => diffs.iter().map(|diff| diff.loss_wait.clone()).find(|wait| !wait.is_empty()),
+    };
+    // A slot that has run before goes back to the job's node if no node takes the whole job.
+    let may_stay = |slot: &SlotRequest| match cause {
+        MoveCause::StartFailure => true,
+        MoveCause::Start | MoveCause::Constraints => {
+            slot.only.is_some()
+                && slot.replaces.is_none()
+                && (slot.avoid.is_some() || slot.fallback.is_some())
+        }
+        MoveCause::Volumes | MoveCause::NodeLost | MoveCause::Drain => false,
+    };
+    for diff in &mut diffs {
+        diff.deferred = diff.place.extract_if(.., |slot| !may_stay(slot)).collect();
+        if let Some(obstacle) = &obstacle {
+            diff.block_deferred(obstacle);
+        }
+    }
+    diffs[at].needs_node = obstacle.is_none().then_some(cause);
+}
+
+/// Returns why the job must leave `node` for the sake of one group. A move interrupts all groups, so a node
+/// condition causes one only if the group has no allocation left.
+fn unsuitable(
+    state: &State,
+    record: &JobRecord,
+    diff: &GroupDiff,
+    node: NodeId,
+    cache: &mut FeasibilityCache,
+) -> Option<MoveCause> {
+    diff.place.first()?;
+    let (request, deployment) =
+        (Request::new(state, record, &diff.group, cache)?, &record.current().deployment);
+    let is_down = state.active_allocs(record, &diff.group).next().is_none();
+    let table = state.nodes.table();
+    let violation = request.constraints.violation(state, table.class(table.index_of(node)?), node);
+    // Docker is unreachable while it restarts, which says nothing about the version.
+    let lacks_docker = matches!(violation, Some(ConstraintViolation::Constraint(at))
+        if request.spec().all_constraints().nth(at) == Some(Group::DOCKER_CONSTRAINT));
+    let is_excluded = violation.is_some_and(|it| it != ConstraintViolation::SameValue) && !lacks_docker;
+    let is_deployed = |slot: &SlotRequest| {
+        slot.fallback.is_none()
+            && slot.replaces.map_or(is_down, |it| it.replacement.cause == Cause::Deployment)
+    };
+    let waits_for_user = deployment.keeps_fallback()
+        && (deployment.failure.is_some()
+            || deployment.is_paused()
+            || deployment.groups.values().any(|group| group.canaries > 0));
+    if is_excluded && !waits_for_user && diff.place.iter().any(is_deployed) {
+        return Some(MoveCause::Constraints);
+    }
+    let is_impaired = state.nodes.get(&node)?.start_blocker(request.spec()).is_some();
+    (is_down && !deployment.keeps_fallback() && (lacks_docker || is_impaired))
+        .then_some(MoveCause::StartFailure)
+}
+
+/// Returns whether a slot of the group cannot start on the job's node, whether or not it is still being retried.
+/// While a rollback is possible, the new version is the more likely cause.
+fn is_stuck(state: &State, record: &JobRecord, diff: &GroupDiff) -> bool {
+    let (current, name) = (record.current(), diff.group.as_str());
+    let occupants = record.filled.get(name).into_iter().flat_map(imbl::OrdMap::values).copied();
+    let failed = record.group(name).into_iter().flat_map(|group| group.failed.values()).map(|slot| slot.last);
+    let is_stuck = |alloc: &Alloc| {
+        alloc.cannot_start()
+            && alloc.desired == Desired::Run
+            && diff.stop.iter().all(|stop| stop.alloc != alloc.id)
+            && current.is_run_by(alloc)
+            && record.node == Some(alloc.node)
+    };
+    // A version that has never worked may fail everywhere. It tries each node once, unless that would interrupt
+    // the allocations of an earlier version.
+    let may_try = || {
+        state.age_of(current.at, state.now) < start_failures::MEMORY
+            && state.colocated_allocs(record).all(|alloc| alloc.created >= current.revision)
+    };
+    !record.stopped
+        && !current.deployment.keeps_fallback()
+        && current.job.groups.get(name).is_some_and(|spec| reruns_after_move(&current.job, name, spec))
+        && occupants.chain(failed).filter_map(|id| state.allocs.get(id)).any(is_stuck)
+        && (current.deployment.is_successful() || may_try())
+}
+
+impl GroupDiff {
+    /// Reports the deferred placements as waiting.
+    pub(in crate::scheduler) fn block_deferred(&mut self, message: &str) {
+        if !self.deferred.is_empty() {
+            self.blocked += u32::try_from(self.deferred.len()).unwrap_or(u32::MAX);
+            self.deferred.clear();
+            message.clone_into(&mut self.node_wait);
+        }
+    }
+}
