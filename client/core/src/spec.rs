@@ -1,6 +1,6 @@
 //! The specification of an allocation as the servers assigned it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::ids::JobVersion;
@@ -23,6 +23,8 @@ pub struct Spec {
     pub meta: BTreeMap<String, String>,
     /// The group to run. Its `count` is ignored here.
     pub group: Group,
+    /// The groups of the job that this group depends on, directly or indirectly. See [`crate::stop_order`].
+    pub dependencies: BTreeSet<String>,
     /// Host ports by name. The agent chooses them (see [`crate::ports`]), so they are not part of an assignment.
     pub ports: BTreeMap<String, u16>,
     /// Limits how long the allocation may run without contact with the servers. `None` means no limit.
@@ -62,6 +64,7 @@ impl Spec {
         if self.group.can_update_in_place(&newer.group) {
             self.version = newer.version;
             self.group = newer.group.clone();
+            self.dependencies.clone_from(&newer.dependencies);
         }
     }
 }
@@ -80,6 +83,7 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
         fence_ms: spec.fence.map_or(0, |fence| millis(fence.after)),
         fence_token: spec.fence.map_or(0, |fence| fence.token),
         hold: spec.hold,
+        dependencies: spec.dependencies.iter().cloned().collect(),
     }
 }
 
@@ -103,6 +107,7 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
         index: spec.index,
         meta: spec.meta,
         group,
+        dependencies: spec.dependencies.into_iter().collect(),
         ports: BTreeMap::new(),
     };
     if spec.group.tasks.is_empty() || !spec.group.tasks.keys().all(|name| is_path_component(name)) {
@@ -130,6 +135,7 @@ mod tests {
         let spec = Spec {
             fence,
             hold: true,
+            dependencies: ["db".to_owned()].into(),
             ports: BTreeMap::new(),
             ..spec(JobType::Batch, &["web", "log-shipper"])
         };

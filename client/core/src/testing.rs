@@ -24,6 +24,7 @@ pub fn spec(kind: JobType, tasks: &[&str]) -> Spec {
         group: Group { kind, restart, ..Group::new(JobType::Service, tasks) },
         ports: BTreeMap::from([("http".to_owned(), 20_001)]),
         fence: None,
+        dependencies: Default::default(),
         hold: false,
     }
 }

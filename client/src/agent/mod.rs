@@ -126,6 +126,7 @@ impl Agent {
             check_runner: CheckRunner::new(tasks.driver.clone(), config.clock),
             outbox: outbox.clone(),
             ports: Default::default(),
+            stopping: Default::default(),
             registry: services.clone().map(|services| (identity.id, services)),
             clock: config.clock,
             may_start,

@@ -17,11 +17,24 @@ pub struct Container {
     pub publish: Vec<Publish>,
     /// Docker volumes to mount.
     pub volumes: Vec<DockerVolume>,
+    /// The slot that keeps the container's anonymous volumes. `None` if they are removed with the container.
+    pub slot: Option<Slot>,
     /// Whether other containers of the allocation must resolve this one by name, which requires a dedicated
     /// network.
     pub has_siblings: bool,
+    /// The job with its namespace. Only the job whose containers use a named network may change it.
+    pub job: String,
+    /// The named networks to join instead of the allocation's network.
+    pub networks: Vec<Attachment>,
     /// The container whose network namespace this one shares. `None` if it has its own.
     pub sandbox: Option<Box<Container>>,
+}
+
+/// A container's connection to a named network. The endpoint lists all host names.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Attachment {
+    pub network: model::NamedNetwork,
+    pub endpoint: model::Endpoint,
 }
 
 /// A host port that is published to a container.
@@ -37,13 +50,34 @@ pub struct Publish {
 /// A Docker volume and its mount point in the container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DockerVolume {
-    /// Name of the volume. It is created if it does not exist.
+    /// Name of the volume. Empty for an anonymous volume that is removed with the container.
     pub name: String,
     /// Absolute path in the container.
     pub target: PathBuf,
     pub read_only: bool,
     /// Whether other containers may write to the volume at the same time.
     pub shared: bool,
+    /// Docker's mount options.
+    pub options: Vec<String>,
+    /// How the volume is created if it does not exist.
+    pub settings: model::DockerVolumeOptions,
+}
+
+impl DockerVolume {
+    /// Returns a writable volume with default settings.
+    pub fn new(name: impl Into<String>, target: impl Into<PathBuf>) -> DockerVolume {
+        let (name, target, settings) = (name.into(), target.into(), model::DockerVolumeOptions::default());
+        DockerVolume { name, target, read_only: false, shared: false, options: Vec::new(), settings }
+    }
+}
+
+/// Identifies a slot across allocations.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Slot {
+    pub job: proto::ids::JobKey,
+    pub group: String,
+    /// `None` for a system group, whose slot number on a node can change.
+    pub index: Option<u32>,
 }
 
 impl Container {
@@ -67,7 +101,10 @@ impl Container {
             label: String::new(),
             publish: Vec::new(),
             volumes: Vec::new(),
+            slot: None,
             has_siblings: false,
+            job: String::new(),
+            networks: Vec::new(),
             sandbox: None,
         }
     }

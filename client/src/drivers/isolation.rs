@@ -40,6 +40,8 @@ pub struct Bind {
     /// directories, where it is created.
     pub target: PathBuf,
     pub read_only: bool,
+    /// Docker's mount options. Only containers have any.
+    pub options: Vec<String>,
 }
 
 /// A task mounts a volume that has no path on this node.
@@ -53,6 +55,11 @@ pub struct MissingVolume {
 }
 
 impl Bind {
+    /// Returns a writable mount without options.
+    pub fn new(source: impl Into<PathBuf>, target: impl Into<PathBuf>) -> Bind {
+        Bind { source: source.into(), target: target.into(), read_only: false, options: Vec::new() }
+    }
+
     /// Resolves the volume mounts of a task. `lookup` returns a volume's host path and whether it is
     /// read-only.
     ///
@@ -65,7 +72,8 @@ impl Bind {
         let bind = |mount: &Mount| {
             let missing = || MissingVolume { volume: mount.volume.clone(), to: mount.to.clone() };
             let (source, read_only) = lookup(&mount.volume).ok_or_else(missing)?;
-            Ok(Bind { source, target: PathBuf::from(&mount.to), read_only: read_only || mount.read_only })
+            let (read_only, options) = (read_only || mount.read_only, mount.options.clone());
+            Ok(Bind { read_only, options, ..Bind::new(source, &mount.to) })
         };
         mounts.iter().map(bind).collect()
     }
@@ -133,14 +141,15 @@ mod tests {
 
     #[test]
     fn volume_is_read_only_if_volume_or_mount_is() {
-        let mount = |read_only| Mount { volume: "data".into(), to: "/data".into(), read_only };
+        let mount =
+            |read_only| Mount { volume: "data".into(), to: "/data".into(), read_only, options: Vec::new() };
         for (mount_read_only, volume_read_only, expected) in
             [(false, false, false), (true, false, true), (false, true, true)]
         {
             let found =
                 Bind::resolve(&[mount(mount_read_only)], |_| Some(("/srv/pg".into(), volume_read_only)))
                     .expect("volume resolves");
-            let expected = Bind { source: "/srv/pg".into(), target: "/data".into(), read_only: expected };
+            let expected = Bind { read_only: expected, ..Bind::new("/srv/pg", "/data") };
             assert_eq!(found, [expected]);
         }
         let error = Bind::resolve(&[mount(false)], |_| None).expect_err("the volume is missing").to_string();

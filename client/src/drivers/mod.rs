@@ -28,6 +28,7 @@ use executor::leftovers::TaskFacts;
 pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
 pub use exits::ExitStream;
 pub use isolation::{Bind, Isolation};
+use proto::error::{Error, Kind};
 use proto::ids::AllocId;
 pub use proto::model::Limits;
 use proto::model::{Auth, ExitReason};
@@ -318,7 +319,8 @@ pub trait Driver: Send + Sync {
         let _ = id;
     }
 
-    /// Sends a signal to the main process and its process group. Succeeds if the attempt has already exited.
+    /// Sends a signal to the main process and its process group, or only to process 1 of a container. Succeeds if
+    /// the attempt has already exited.
     fn signal(&self, id: AttemptId, signal: i32) -> BoxFuture<'_, Reply<()>>;
 
     /// Sends `signal`, and after `timeout` sends SIGKILL to all remaining processes, even if the agent is
@@ -336,6 +338,26 @@ pub trait Driver: Send + Sync {
     /// Discards the state of an exited attempt. Succeeds for an unknown attempt, and is rejected for a
     /// running one.
     fn collect(&self, id: AttemptId) -> BoxFuture<'_, Reply<()>>;
+
+    /// Renames the containers of an allocation that has ended, so that their `docker.name` is free before they are
+    /// removed. Does nothing while Docker is unavailable, and gives up if Docker is slow.
+    fn free_names(&self, alloc: AllocId) -> BoxFuture<'_, ()> {
+        let _ = alloc;
+        Box::pin(async {})
+    }
+
+    /// Removes the containers that the driver has kept for the restarts of an allocation that has ended. A running
+    /// attempt is not affected. If anything remains, [`Self::unreleased`] lists the allocation after its
+    /// attempts are collected.
+    fn release(&self, alloc: AllocId) -> BoxFuture<'_, ()> {
+        let _ = alloc;
+        Box::pin(async {})
+    }
+
+    /// Returns the allocations for which the driver keeps the containers of collected attempts.
+    fn unreleased(&self) -> BoxFuture<'_, Vec<AllocId>> {
+        Box::pin(async { Vec::new() })
+    }
 
     /// Sets, moves or removes (`None`) the fence deadline, in milliseconds of boot time. All processes of the
     /// attempt are killed at the deadline.
@@ -372,6 +394,18 @@ pub trait Driver: Send + Sync {
     /// Measures the current resource usage of an attempt. For an exited attempt, returns the last
     /// measurement.
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>>;
+
+    /// Returns the kept anonymous volumes of a task's last attempt, until it is collected. Makes no request.
+    fn kept_volumes(&self, alloc: AllocId, task: &str) -> Vec<String> {
+        let _ = (alloc, task);
+        Vec::new()
+    }
+
+    /// Deletes a Docker volume and its data, unless a container mounts it.
+    fn remove_volume(&self, name: String) -> BoxFuture<'_, Result<(), Error>> {
+        let _ = name;
+        Box::pin(async { Err(Error::new(Kind::Refused, "Docker is not available on this node")) })
+    }
 
     /// Returns whether a running attempt has a built-in health check, whose result [`Self::health`] returns.
     fn has_health(&self, id: &AttemptId) -> bool {

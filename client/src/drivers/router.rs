@@ -82,6 +82,18 @@ impl Driver for DriverRouter {
         self.driver_for(&id).collect(id)
     }
 
+    fn free_names(&self, alloc: AllocId) -> BoxFuture<'_, ()> {
+        self.containers.free_names(alloc)
+    }
+
+    fn release(&self, alloc: AllocId) -> BoxFuture<'_, ()> {
+        self.containers.release(alloc)
+    }
+
+    fn unreleased(&self) -> BoxFuture<'_, Vec<AllocId>> {
+        self.containers.unreleased()
+    }
+
     fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> BoxFuture<'_, Reply<()>> {
         self.driver_for(&id).set_deadline(id, boot_ms)
     }
@@ -113,6 +125,14 @@ impl Driver for DriverRouter {
 
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>> {
         self.driver_for(&id).stats(id)
+    }
+
+    fn kept_volumes(&self, alloc: AllocId, task: &str) -> Vec<String> {
+        self.containers.kept_volumes(alloc, task)
+    }
+
+    fn remove_volume(&self, name: String) -> BoxFuture<'_, Result<(), proto::error::Error>> {
+        self.containers.remove_volume(name)
     }
 
     fn has_health(&self, id: &AttemptId) -> bool {

@@ -51,6 +51,9 @@ async fn handle(ops: &TaskOps, request: AgentRequest) -> agent_response::Kind {
         match request.kind {
             Some(agent_request::Kind::Signal(request)) => signal(ops, id, request).await,
             Some(agent_request::Kind::Ping(_)) => Ok(agent_response::Kind::Done(v1::Done {})),
+            Some(agent_request::Kind::RemoveVolume(name)) => {
+                ops.driver().remove_volume(name).await.map(|()| agent_response::Kind::Done(v1::Done {}))
+            }
             Some(agent_request::Kind::Usage(_)) => usage(ops, id).await,
             Some(agent_request::Kind::SetService(request)) => set_service(ops, id, request).await,
             Some(agent_request::Kind::Digests(query)) => Ok(digests(ops, query.images).await),

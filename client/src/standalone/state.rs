@@ -6,8 +6,10 @@ use std::sync::Arc;
 use client_core::assignments::{AssignmentUpdate, DesiredStatus, Position};
 use client_core::spec::Spec;
 use client_core::standalone::completion::SupervisedAlloc;
+use client_core::standalone::dependencies;
 use client_core::standalone::reconcile::LocalAlloc;
 use proto::ids::{AllocId, ClusterEpoch, Revision};
+use proto::time::Timestamp;
 
 use crate::runner::allocs::view::View;
 
@@ -90,6 +92,13 @@ impl State {
         }
     }
 
+    /// Retires the ended allocations of groups with `rerun`, so that they run again.
+    pub(super) fn rerun(&mut self) {
+        for entry in self.entries.values_mut() {
+            entry.is_retired |= entry.view.spec.group.rerun && entry.view.status.state.is_terminal();
+        }
+    }
+
     pub(super) fn remove(&mut self, id: AllocId) {
         self.entries.remove(&id);
     }
@@ -99,11 +108,12 @@ impl State {
     }
 
     /// Returns the allocations as input for reconciliation.
-    pub(super) fn local_allocs(&self) -> BTreeMap<AllocId, LocalAlloc> {
+    pub(super) fn local_allocs(&self, now: Timestamp) -> BTreeMap<AllocId, LocalAlloc> {
         let local = |entry: &Entry| LocalAlloc {
             spec: entry.view.spec.clone(),
             has_ended: entry.view.status.state.is_terminal(),
             is_retired: entry.is_retired,
+            reached: dependencies::reached(&entry.view.status, now),
         };
         self.entries.iter().map(|(id, entry)| (*id, local(entry))).collect()
     }

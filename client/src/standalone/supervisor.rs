@@ -47,6 +47,9 @@ const SPOOL_FILES: u32 = 2;
 /// Size of each of the `SPOOL_FILES`, for a total of 16 MiB per task.
 const SPOOL_FILE_BYTES: u64 = 4 << 20;
 
+/// How often waiting slots are evaluated, because a task without checks becomes healthy without an event.
+const WAIT_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The supervisor's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -138,6 +141,8 @@ pub struct Supervisor {
     /// Allocations taken over from a previous supervisor. Their earlier output is not forwarded again.
     recovered: BTreeSet<AllocId>,
     desired: BTreeMap<Slot, Spec>,
+    /// The slots that wait for a dependency, each with the last message about it.
+    waiting: BTreeMap<Slot, String>,
     version: JobVersion,
     sinks: Sinks,
     dropped_lines: u64,
@@ -180,6 +185,7 @@ impl Supervisor {
             state,
             agent,
             desired: BTreeMap::new(),
+            waiting: BTreeMap::new(),
             version: JobVersion(0),
             sinks,
             dropped_lines: 0,
@@ -221,6 +227,7 @@ impl Supervisor {
             tokio::select! {
                 Some(command) = commands.recv() => self.handle_command(command).await,
                 Some((id, view)) = self.changes.recv() => self.handle_change(id, view).await,
+                () = tokio::time::sleep(WAIT_INTERVAL), if !self.waiting.is_empty() => {}
             }
         };
         // Forward the remaining output, but do not let a stalled reader block the exit.
@@ -254,6 +261,7 @@ impl Supervisor {
         let mut desired = slots(jobs, self.version);
         desired.values_mut().for_each(|spec| self.adapt(spec));
         self.desired = desired;
+        self.state.rerun();
     }
 
     /// Applies the supervisor's log limits and default environment to a spec.
@@ -276,12 +284,14 @@ impl Supervisor {
 
     /// Computes the reconciliation steps and sends the resulting assignments to the manager.
     async fn reconcile(&mut self) -> Result<(), AgentStopping> {
-        let steps = steps(&self.desired, &self.state.local_allocs());
+        let steps = steps(&self.desired, &self.state.local_allocs(proto::time::now()));
+        self.report_waits(&steps);
         let mut desired_statuses = BTreeMap::new();
         let mut released = BTreeSet::new();
         let mut started = Vec::new();
         for step in steps {
             match step {
+                Step::Wait { .. } => {}
                 Step::Stop(id) => {
                     self.state.retire(id);
                     desired_statuses.insert(id, assignments::DesiredStatus::Stop(Duration::ZERO));
@@ -313,6 +323,26 @@ impl Supervisor {
             self.track(id).await?;
         }
         Ok(())
+    }
+
+    /// Reports why slots wait. A failed dependency ends the supervisor, unless the jobs came from a reload: a
+    /// broken new version must not stop the running tasks.
+    fn report_waits(&mut self, steps: &[Step]) {
+        let before = std::mem::take(&mut self.waiting);
+        for step in steps {
+            let Step::Wait { slot, dependency, condition, has_failed } = step else { continue };
+            let text = match has_failed {
+                true => format!("cannot start: {dependency} failed before it was {}", condition.as_str()),
+                false => format!("waiting for {dependency} to be {}", condition.as_str()),
+            };
+            if before.get(slot) != Some(&text) {
+                self.notify(&slot.to_string(), &text);
+            }
+            self.waiting.insert(slot.clone(), text);
+            if *has_failed && self.version == JobVersion(1) {
+                self.begin_shutdown(1);
+            }
+        }
     }
 
     /// Starts watching an allocation and forwarding its output.
@@ -373,7 +403,7 @@ impl Supervisor {
 
     /// Begins shutdown if a critical task has exited or all allocations are terminal. Returns whether it did.
     fn check_completion(&mut self) -> bool {
-        match evaluate(&self.state.supervised()) {
+        match evaluate(&self.state.supervised(), !self.waiting.is_empty()) {
             Completion::Continue => return false,
             // Retired allocations are still stopping, and their replacements start afterward.
             Completion::Finished { .. } if self.state.any_active() => return false,

@@ -260,6 +260,7 @@ fn reported_status(name: &str, task: &TaskState) -> proto::model::TaskStatus {
         last_exit: task.last_exit.clone(),
         health: None,
         templates_changed: task.templates_changed,
+        kept_volumes: task.kept_volumes.clone(),
     }
 }
 
@@ -287,6 +288,7 @@ fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
             health: None,
             check_failure: local.check_failure.clone(),
             templates_changed: task.templates_changed,
+            kept_volumes: task.kept_volumes,
         };
         tasks.insert(task.name, state);
     }

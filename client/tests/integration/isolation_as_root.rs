@@ -339,7 +339,7 @@ async fn unprivileged_task_can_traverse_created_mount_points() {
         spec.user = Some(UserIds { uid: 65534, gid: 65534, groups: vec![65534] });
         spec.isolation.isolate.mount = own_tmp;
         spec.dirs = vec![dir.clone()];
-        spec.binds = vec![Bind { source: data.clone(), target: dir.join("deep/data"), read_only: false }];
+        spec.binds = vec![Bind::new(&data, dir.join("deep/data"))];
         assert_eq!(output(&host, spec).await, format!("{}\n165534\n", dir.display()), "{own_tmp}");
         fs::remove_dir_all(dir.join("deep")).unwrap();
     }
@@ -358,9 +358,8 @@ async fn volumes_are_mounted_at_their_targets_with_correct_access() {
     fs::write(data.join("row"), "1").unwrap();
     fs::write(host.dir.path().join("one.conf"), "conf").unwrap();
     let bind = |source: &std::path::Path, target: &std::path::Path, read_only| Bind {
-        source: source.to_owned(),
-        target: target.to_owned(),
         read_only,
+        ..Bind::new(source, target)
     };
     let mut spec = StartSpec { env: path(), workdir: Some(dir.clone()), ..host.script("") };
     spec.dirs = vec![dir.clone()];

@@ -14,6 +14,10 @@ use crate::task_machine::Now;
 /// How often Docker is asked for the result of a container's own health check.
 const DOCKER_HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Time between reads of Docker's health status while a container starts. Dependent groups wait for that status,
+/// and reading it puts no load on the container.
+const DOCKER_STARTING_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Delay before the first health check of a task. It is short so that a fast task becomes healthy quickly.
 const FIRST_CHECK_DELAY: Duration = Duration::from_millis(50);
 
@@ -199,7 +203,8 @@ impl CheckState {
         if !matches!(self.status, CheckStatus::Starting | CheckStatus::Unknown) {
             return checked_at.plus(check.interval);
         }
-        self.backoff = (self.backoff * 2).min(check.interval);
+        let limit = if check.probe == Probe::Docker { DOCKER_STARTING_INTERVAL } else { check.interval };
+        self.backoff = (self.backoff * 2).min(check.interval).min(limit);
         checked_at.plus(self.backoff)
     }
 

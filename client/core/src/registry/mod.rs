@@ -117,7 +117,7 @@ const NO_PUBLIC_ADDRESS: &str =
 
 /// The check output for a service with `address: container` whose container has no address.
 const NO_CONTAINER_ADDRESS: &str =
-    "the container has no IP address; containers with `network: shared`, `host` or `none` do not get one";
+    "the container has no IP address; containers with `network: host` or `none` do not get one";
 
 /// The node that registers the services.
 #[derive(Clone, Copy, Debug)]

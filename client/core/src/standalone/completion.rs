@@ -34,13 +34,14 @@ pub enum Completion {
 /// Decides whether the supervisor is finished. With no allocations, it is.
 ///
 /// A task is critical if its job file marks it so. If there is only one task in total, that task is critical.
+/// `has_waiting` is true if a slot waits for a dependency. Finishing without that slot is a failure.
 #[must_use]
-pub fn evaluate(all: &[SupervisedAlloc<'_>]) -> Completion {
+pub fn evaluate(all: &[SupervisedAlloc<'_>], has_waiting: bool) -> Completion {
     let tasks =
         || all.iter().flat_map(|item| item.status.tasks.iter().map(move |status| (item.spec, status)));
     let is_marked = |spec: &Spec, name: &str| spec.group.tasks.get(name).is_some_and(|task| task.critical);
     let any_marked = tasks().any(|(spec, task)| is_marked(spec, &task.name));
-    let is_only = tasks().count() == 1;
+    let is_only = tasks().count() == 1 && !has_waiting;
     let ended = tasks().find_map(|(spec, task)| {
         let is_critical = if any_marked { is_marked(spec, &task.name) } else { is_only };
         let end = task.last_exit.as_ref().filter(|_| is_critical && task.phase == TaskPhase::Ended)?;
@@ -53,7 +54,7 @@ pub fn evaluate(all: &[SupervisedAlloc<'_>]) -> Completion {
         return Completion::Continue;
     }
     let any_failed = all.iter().any(|item| item.status.state == AllocState::Failed);
-    Completion::Finished { code: u8::from(any_failed) }
+    Completion::Finished { code: u8::from(any_failed || has_waiting) }
 }
 
 /// Maps a task exit to a shell-style exit code: 128 plus the number of a signal, 127 if the program was not
@@ -101,6 +102,7 @@ mod tests {
             last_exit: ended.map(|code| end(ExitReason::Exit(code))),
             health: None,
             templates_changed: false,
+            kept_volumes: Vec::new(),
         }
     }
 
@@ -109,7 +111,7 @@ mod tests {
     }
 
     fn evaluate_all(spec: &Spec, statuses: &[AllocStatus]) -> Completion {
-        evaluate(&statuses.iter().map(|status| SupervisedAlloc { spec, status }).collect::<Vec<_>>())
+        evaluate(&statuses.iter().map(|status| SupervisedAlloc { spec, status }).collect::<Vec<_>>(), false)
     }
 
     #[test]

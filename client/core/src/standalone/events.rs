@@ -192,6 +192,7 @@ mod tests {
             last_exit: None,
             health: None,
             templates_changed: false,
+            kept_volumes: Vec::new(),
         }
     }
 

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proto::ids::AllocId;
-use proto::model::Group;
+use proto::model::{Condition, Group};
 
+use super::dependencies::required;
 use super::slots::Slot;
 use crate::spec::Spec;
 
@@ -20,6 +21,8 @@ pub struct LocalAlloc {
     /// Whether the allocation was asked to stop, or ended before this supervisor process started. Its result
     /// then does not count, and its slot is filled again.
     pub is_retired: bool,
+    /// The strongest dependency condition that the allocation meets.
+    pub reached: Option<Condition>,
 }
 
 /// One reconciliation step.
@@ -32,40 +35,64 @@ pub enum Step {
     Stop(AllocId),
     /// Remove a terminal allocation whose result is no longer needed.
     Release(AllocId),
+    /// Do not start or replace the slot's allocation yet, because the dependency has not met its condition.
+    Wait {
+        slot: Slot,
+        dependency: Slot,
+        condition: Condition,
+        /// Whether the dependency has ended, so that only a reload can end the wait.
+        has_failed: bool,
+    },
 }
 
 /// Returns the steps to take, with stops before starts.
 ///
 /// An allocation whose spec changed is stopped, and its replacement starts only after it has ended, so a slot
 /// never runs twice. Changes to restart, reschedule and log settings are applied in place. An allocation that
-/// ended on its own runs again only when its spec changes.
+/// ended on its own runs again only when its spec changes. A slot is neither started nor replaced while one of
+/// its dependencies is unmet.
 #[must_use]
 pub fn steps(desired: &BTreeMap<Slot, Spec>, local: &BTreeMap<AllocId, LocalAlloc>) -> Vec<Step> {
     let mut steps = Vec::new();
-    let mut filled = BTreeSet::new();
+    let (mut current, mut outdated) = (BTreeMap::new(), Vec::new());
     for (id, local) in local {
         let slot = Slot::of(&local.spec);
-        let desired_spec = desired.get(&slot);
-        let is_same = desired_spec.is_some_and(|desired_spec| is_same(desired_spec, &local.spec));
-        let may_stay = is_same
-            || (!local.has_ended
-                && desired_spec.is_some_and(|desired_spec| can_update_in_place(&local.spec, desired_spec)));
-        if may_stay && !local.is_retired {
-            if !is_same {
+        let may_stay = |spec: &&Spec| {
+            !local.is_retired
+                && (is_same(spec, &local.spec)
+                    || (!local.has_ended && can_update_in_place(&local.spec, spec)))
+        };
+        if let Some(spec) = desired.get(&slot).filter(may_stay) {
+            if !local.has_ended
+                && (!is_same(spec, &local.spec) || spec.dependencies != local.spec.dependencies)
+            {
                 steps.push(Step::Update(*id, slot.clone()));
             }
-            filled.insert(slot);
+            current.insert(slot, local);
         } else if local.has_ended {
             steps.push(Step::Release(*id));
         } else {
-            if !local.is_retired {
-                steps.push(Step::Stop(*id));
-            }
-            filled.insert(slot);
+            outdated.push((*id, slot, local.is_retired));
         }
     }
-    let open = desired.keys().filter(|slot| !filled.contains(slot));
-    steps.extend(open.cloned().map(Step::Start));
+    let wait = |slot: &Slot| {
+        let unmet = required(desired.get(slot)?, desired).filter_map(|(dependency, condition)| {
+            let found = current.get(dependency);
+            let is_met = found.is_some_and(|local| local.reached >= Some(condition));
+            (!is_met).then_some((found.is_some_and(|local| local.has_ended), dependency, condition))
+        });
+        let (has_failed, dependency, condition) = unmet.max()?;
+        Some(Step::Wait { slot: slot.clone(), dependency: dependency.clone(), condition, has_failed })
+    };
+    let mut occupied = BTreeSet::new();
+    for (id, slot, is_retired) in outdated {
+        if !is_retired {
+            steps.push(wait(&slot).unwrap_or(Step::Stop(id)));
+        }
+        occupied.insert(slot);
+    }
+    let open = desired.keys().filter(|slot| !current.contains_key(slot) && !occupied.contains(slot));
+    steps.extend(open.map(|slot| wait(slot).unwrap_or_else(|| Step::Start(slot.clone()))));
     steps
 }
 
@@ -86,7 +113,7 @@ fn can_update_in_place(local: &Spec, desired_spec: &Spec) -> bool {
 mod tests {
     use proptest::prelude::*;
     use proto::ids::JobVersion;
-    use proto::model::Job;
+    use proto::model::{Dependency, Job};
 
     use super::super::slots::slots;
     use super::super::slots::tests::job;
@@ -101,7 +128,7 @@ mod tests {
         let specs = slots(jobs, JobVersion(1)).into_values();
         let local = |mut spec: Spec| {
             spec.ports.insert("http".into(), 20_001);
-            LocalAlloc { spec: Arc::new(spec), has_ended: false, is_retired: false }
+            LocalAlloc { spec: Arc::new(spec), has_ended: false, is_retired: false, reached: None }
         };
         (1..).map(AllocId).zip(specs.map(local)).collect()
     }
@@ -164,6 +191,32 @@ mod tests {
         assert_eq!(steps, [Step::Stop(AllocId(2)), Step::Stop(AllocId(3))]);
     }
 
+    #[test]
+    fn slot_is_started_or_replaced_only_when_its_dependency_is_met() {
+        let jobs = |command| {
+            let mut web = job("web", 1, command);
+            let dependency =
+                Dependency { job: Some("db".into()), group: None, condition: Condition::Healthy };
+            web.groups.get_mut("web").expect("there").depends_on.push(dependency);
+            [job("db", 1, "/bin/db"), web]
+        };
+        let condition = Condition::Healthy;
+        let wait =
+            |has_failed| Step::Wait { slot: slot("web"), dependency: slot("db"), condition, has_failed };
+        for (reached, has_ended, has_old, expected) in [
+            (Condition::Started, false, false, wait(false)),
+            (Condition::Started, true, true, wait(true)),
+            (Condition::Healthy, false, true, Step::Stop(AllocId(2))),
+            (Condition::Completed, true, false, Step::Start(slot("web"))),
+        ] {
+            let mut local = running(&jobs("/bin/old"));
+            local.retain(|id, _| has_old || *id == AllocId(1));
+            let db = local.get_mut(&AllocId(1)).expect("db");
+            (db.reached, db.has_ended) = (Some(reached), has_ended);
+            assert_eq!(steps(&desired_specs(&jobs("/bin/new")), &local), [expected]);
+        }
+    }
+
     proptest! {
         /// For any two sets of job files, the steps converge on the desired slots even if stops take time,
         /// and unchanged allocations keep their IDs.
@@ -185,13 +238,14 @@ mod tests {
                             next += 1;
                             prop_assert!(!local.values().any(|local| Slot::of(&local.spec) == slot), "twice: {slot}");
                             let spec = Arc::new(desired[&slot].clone());
-                            local.insert(AllocId(next), LocalAlloc { spec, has_ended: false, is_retired: false });
+                            local.insert(AllocId(next), LocalAlloc { spec, has_ended: false, is_retired: false, reached: None });
                         }
                         Step::Update(id, slot) => {
                             local.get_mut(&id).expect("the allocation exists").spec = Arc::new(desired[&slot].clone());
                         }
                         Step::Stop(id) => local.get_mut(&id).expect("the allocation exists").is_retired = true,
                         Step::Release(id) => drop(local.remove(&id)),
+                        Step::Wait { .. } => prop_assert!(false, "no group has a dependency"),
                     }
                 }
                 local.values_mut().filter(|local| local.is_retired).for_each(|local| local.has_ended = true);

@@ -46,9 +46,10 @@ pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
                     version,
                     group_name: name.clone(),
                     index,
-                    kind: job.kind,
+                    kind: group.kind,
                     meta: job.meta.clone(),
                     group: group.as_ref().clone(),
+                    dependencies: job.dependencies_of(name),
                     ports: BTreeMap::new(),
                     // Standalone mode has no servers that could start a replacement, so it needs no fence.
                     fence: None,
@@ -64,16 +65,16 @@ pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
 /// Returns an error message for each static port that more than one slot requests.
 #[must_use]
 pub fn port_conflicts(slots: &BTreeMap<Slot, Spec>) -> Vec<String> {
-    let mut owners: BTreeMap<u16, &Slot> = BTreeMap::new();
+    let mut owners = Vec::new();
     let mut conflicts = Vec::new();
     for (slot, spec) in slots {
-        for port in spec.group.ports.values() {
+        for port in spec.group.reserved_ports() {
             let Some(number) = port.number else { continue };
-            match owners.get(&number) {
-                Some(owner) => {
+            match owners.iter().find(|(held, _)| port.conflicts_with(held)) {
+                Some((_, owner)) => {
                     conflicts.push(format!("port {number} is requested by both {owner} and {slot}"))
                 }
-                None => drop(owners.insert(number, slot)),
+                None => owners.push((port, slot)),
             }
         }
     }

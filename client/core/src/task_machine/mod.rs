@@ -61,6 +61,8 @@ pub struct TaskState {
     pub check_failure: Option<String>,
     /// Whether a template with `on_change: restart` renders differently than when the attempt started.
     pub templates_changed: bool,
+    /// See [`TaskStatus::kept_volumes`]. The agent sets it, and it outlasts the attempt.
+    pub kept_volumes: Vec<String>,
 }
 
 impl Default for TaskState {
@@ -75,6 +77,7 @@ impl Default for TaskState {
             health: None,
             check_failure: None,
             templates_changed: false,
+            kept_volumes: Vec::new(),
         }
     }
 }
@@ -379,6 +382,7 @@ fn handle_exit(
             health: None,
             check_failure: None,
             templates_changed: false,
+            kept_volumes: state.kept_volumes,
         },
         effects,
     )
@@ -480,6 +484,7 @@ pub fn status(name: &str, state: &TaskState, policy: &Restart, now: Now) -> Task
             .clone()
             .filter(|_| state.phase == Phase::Running || state.check_failure.is_some()),
         templates_changed: state.templates_changed,
+        kept_volumes: state.kept_volumes.clone(),
     }
 }
 

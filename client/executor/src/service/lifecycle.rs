@@ -137,7 +137,7 @@ impl Executor {
     }
 
     /// Signals the process group of the main process, or the remaining processes if the main process has
-    /// exited.
+    /// exited. In a container, only process 1 is signaled, as by Docker, so that it can stop its children in order.
     pub(super) fn signal_main(&mut self, slot: u64, signal: i32) {
         let Some(attempt) = self.attempts.get(&slot).filter(|attempt| !attempt.has_exited()) else { return };
         let pid = attempt.record.pid;
@@ -145,8 +145,8 @@ impl Executor {
             for pid in self.members(slot) {
                 tree::signal(pid, signal);
             }
-        } else if !tree::signal_group(pid, signal) {
-            // The main process has left its process group.
+        } else if attempt.record.external || !tree::signal_group(pid, signal) {
+            // The group signal fails if the main process has left its process group.
             tree::signal(pid, signal);
         }
     }

@@ -56,3 +56,32 @@ async fn sidecars_stop_after_main_tasks_on_host_shutdown() {
     assert_eq!(phases, (TaskPhase::Stopping, TaskPhase::Running));
     assert!(started_at.elapsed() >= timeout, "the task gets its full stop_timeout");
 }
+
+#[tokio::test(start_paused = true)]
+async fn dependency_stops_after_its_dependent_has_exited() {
+    for how in ["stop", "stop and agent restart", "host shutdown"] {
+        let mut fixture = Fixture::new().await;
+        let db = Spec { group_name: "db".into(), ..scripted(JobType::Service, &[("db", "run forever")]) };
+        let api = scripted(JobType::Service, &[("api", "ignore-term; run forever")]);
+        let timeout = api.group.tasks["api"].stop_timeout;
+        fixture.run(1, db).await;
+        fixture.run(2, Spec { dependencies: ["migrate", "db"].map(str::to_owned).into(), ..api }).await;
+        for id in [1, 2] {
+            fixture.until(id, "running", |status| status.state == AllocState::Running).await;
+        }
+        let started_at = Instant::now();
+        if how == "host shutdown" {
+            let halt = fixture.agent.as_ref().expect("agent is running").halt();
+            assert!(tokio::time::timeout(timeout / 4, halt).await.is_err());
+        } else {
+            fixture.assign(vec![(1, STOP), (2, STOP)], vec![]).await;
+        }
+        if how == "stop and agent restart" {
+            tokio::time::sleep(timeout / 4).await;
+            fixture.stop().await;
+            fixture.start().await;
+        }
+        fixture.until_ended(1).await;
+        assert!(started_at.elapsed() >= timeout, "{how}: the database stopped first");
+    }
+}

@@ -19,7 +19,7 @@ const LOG_FILES: &str = "2";
 
 /// Returns whether a container is attached to its allocation's network.
 pub(super) fn has_own_network(container: &Container) -> bool {
-    container.has_siblings && container.settings.network == Network::Bridge
+    container.has_siblings && container.settings.network == Network::Bridge && container.networks.is_empty()
 }
 
 /// Builds the create request for a container, labeled as belonging to `owner`.
@@ -28,9 +28,14 @@ pub(super) fn create_body(spec: &StartSpec, container: &Container, owner: &Owner
     let non_empty = |list: &[String]| Some(list.to_vec()).filter(|list| !list.is_empty());
     ContainerCreateBody {
         image: Some(settings.reference()),
-        // A container without its own network namespace cannot set a host name.
-        hostname: matches!(settings.network, Network::Bridge | Network::None)
-            .then(|| settings.hostname.clone().unwrap_or_else(|| spec.id.task.clone())),
+        // A container in another container's network namespace cannot set a host name.
+        hostname: match settings.network {
+            Network::Shared => None,
+            Network::Host => settings.hostname.clone(),
+            _ if settings.network_of.is_some() || settings.uts.is_some() => settings.hostname.clone(),
+            _ => settings.hostname.clone().or(container.networks.is_empty().then(|| spec.id.task.clone())),
+        },
+        domainname: settings.domainname.clone().filter(|_| settings.network != Network::Shared),
         user: container.user.clone(),
         env: Some(spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect()),
         cmd: non_empty(&spec.args),
@@ -41,9 +46,9 @@ pub(super) fn create_body(spec: &StartSpec, container: &Container, owner: &Owner
         stop_signal: (spec.stop_signal != 0).then(|| spec.stop_signal.to_string()),
         healthcheck: settings.healthcheck.as_ref().map(health_config),
         labels: Some(label::for_attempt(spec, container, owner)),
-        exposed_ports: Some(ports(container).map(|(inside, _)| inside).collect()),
+        exposed_ports: Some(ports(container).map(|(inside, _)| inside).chain(exposed(settings)).collect()),
         host_config: Some(host_config(spec, container, owner)),
-        networking_config: has_own_network(container).then(|| networking_config(spec, settings, owner)),
+        networking_config: networking_config(spec, container, owner),
         ..ContainerCreateBody::default()
     }
 }
@@ -55,15 +60,23 @@ fn health_config(check: &Healthcheck) -> HealthConfig {
         interval: nanoseconds(check.interval),
         timeout: nanoseconds(check.timeout),
         start_period: nanoseconds(check.start_period),
+        start_interval: nanoseconds(check.start_interval),
         retries: check.retries.map(i64::from),
-        ..HealthConfig::default()
     }
 }
 
-fn networking_config(spec: &StartSpec, settings: &model::Container, owner: &Owner) -> NetworkingConfig {
-    let names = std::iter::once(&spec.id.task).chain(&settings.aliases).cloned().collect();
-    let endpoint = EndpointSettings { aliases: Some(names), ..EndpointSettings::default() };
-    NetworkingConfig { endpoints_config: Some(HashMap::from([(owner.network(spec.id.alloc), endpoint)])) }
+/// Docker 20.10 accepts one network at creation. The other named networks are connected before the start.
+fn networking_config(spec: &StartSpec, container: &Container, owner: &Owner) -> Option<NetworkingConfig> {
+    let endpoint = match container.networks.first() {
+        Some(first) => super::network_settings::endpoint(&first.endpoint),
+        None if has_own_network(container) => {
+            let names = std::iter::once(&spec.id.task).chain(&container.settings.aliases).cloned().collect();
+            EndpointSettings { aliases: Some(names), ..EndpointSettings::default() }
+        }
+        None => return None,
+    };
+    let endpoints = HashMap::from([(network_mode(spec, container, owner), endpoint)]);
+    Some(NetworkingConfig { endpoints_config: Some(endpoints) })
 }
 
 /// Returns each container port, such as `80/tcp`, with its host binding.
@@ -93,13 +106,17 @@ fn host_config(spec: &StartSpec, container: &Container, owner: &Owner) -> HostCo
     let memory = spec.limits.memory_bytes.map(|bytes| bytes as i64);
     HostConfig {
         // The same weight as for a process task: 1024 shares per core.
-        cpu_shares: Some((spec.cpu_millis * 1024 / 1000).max(2) as i64),
+        cpu_shares: (settings.cpu_shares.as_ref().and_then(|shares| shares.parse().ok()))
+            .or(Some((spec.cpu_millis * 1024 / 1000).max(2) as i64)),
         nano_cpus: spec.limits.cpu_millis.map(|millis| millis as i64 * 1_000_000),
         memory,
-        // No swap in addition to the memory limit.
-        memory_swap: memory,
+        // By default, no swap in addition to the memory limit. Docker uses -1 for unlimited.
+        memory_swap: (settings.memswap_limit.as_deref())
+            .map(|size| proto::units::parse_size(size).map_or(-1, |bytes| bytes as i64))
+            .or(memory),
         pids_limit: spec.limits.pids.map(i64::from),
         mounts: Some(mounts(spec, container)),
+        binds: Some(mounts_with_options(spec, container)),
         log_config: Some(log_config(settings)),
         network_mode: Some(network_mode(spec, container, owner)),
         port_bindings: Some(bindings),
@@ -123,6 +140,12 @@ fn host_config(spec: &StartSpec, container: &Container, owner: &Owner) -> HostCo
         ipc_mode: settings.ipc.clone(),
         cpuset_cpus: settings.cpuset.clone(),
         runtime: settings.runtime.clone(),
+        uts_mode: settings.uts.clone(),
+        userns_mode: settings.userns_mode.clone(),
+        cgroupns_mode: settings.cgroup.as_ref().and_then(|mode| mode.parse().ok()),
+        cgroup_parent: settings.cgroup_parent.clone(),
+        device_cgroup_rules: non_empty(&settings.device_cgroup_rules),
+        device_requests: gpu_request(settings).map(|request| vec![request]),
         oom_score_adj: spec.isolation.oom_score_adj.map(i64::from),
         ..HostConfig::default()
     }
@@ -131,29 +154,47 @@ fn host_config(spec: &StartSpec, container: &Container, owner: &Owner) -> HostCo
 fn network_mode(spec: &StartSpec, container: &Container, owner: &Owner) -> String {
     match container.settings.network {
         Network::Bridge if has_own_network(container) => owner.network(spec.id.alloc),
-        Network::Bridge => DEFAULT_NETWORK.to_owned(),
+        Network::Bridge => {
+            container.networks.first().map_or(DEFAULT_NETWORK, |it| &it.network.name).to_owned()
+        }
         Network::Shared => format!("container:{}", owner.sandbox(spec.id.alloc)),
         Network::Host => "host".to_owned(),
-        Network::None => "none".to_owned(),
+        Network::None => {
+            let other = container.settings.network_of.as_ref();
+            other.map_or_else(|| "none".to_owned(), |name| format!("container:{name}"))
+        }
     }
 }
 
 fn mounts(spec: &StartSpec, container: &Container) -> Vec<Mount> {
-    let binds = spec.binds.iter().map(|bind| Mount {
+    let binds = spec.binds.iter().filter(|bind| bind.options.is_empty()).map(|bind| Mount {
         typ: Some(MountType::BIND),
         source: Some(bind.source.display().to_string()),
         target: Some(bind.target.display().to_string()),
         read_only: Some(bind.read_only),
         ..Mount::default()
     });
-    let volumes = container.volumes.iter().map(|volume| Mount {
+    let volumes = container.volumes.iter().filter(|volume| volume.options.is_empty()).map(|volume| Mount {
         typ: Some(MountType::VOLUME),
-        source: Some(volume.name.clone()),
+        source: Some(volume.name.clone()).filter(|name| !name.is_empty()),
         target: Some(volume.target.display().to_string()),
         read_only: Some(volume.read_only),
         ..Mount::default()
     });
     binds.chain(volumes).collect()
+}
+
+/// Returns the mounts that have options, in the syntax of `docker run --volume`. The structured form has no
+/// SELinux options.
+fn mounts_with_options(spec: &StartSpec, container: &Container) -> Vec<String> {
+    let binds =
+        spec.binds.iter().map(|it| (it.source.display().to_string(), &it.target, it.read_only, &it.options));
+    let volumes = container.volumes.iter().map(|it| (it.name.clone(), &it.target, it.read_only, &it.options));
+    let all = binds.chain(volumes).filter(|(.., options)| !options.is_empty());
+    all.map(|(source, target, read_only, options)| {
+        format!("{source}:{}:{},{}", target.display(), if read_only { "ro" } else { "rw" }, options.join(","))
+    })
+    .collect()
 }
 
 /// Returns the log configuration. The agent reads output from Docker, which keeps a local copy even for
@@ -174,6 +215,24 @@ fn log_config(settings: &model::Container) -> HostConfigLogConfig {
             ])),
         },
     }
+}
+
+/// Returns the ports of `expose`. With a shared network, they belong to the sandbox container.
+fn exposed(settings: &model::Container) -> impl Iterator<Item = String> {
+    let own = settings.expose.iter().filter(|_| settings.network != Network::Shared);
+    own.filter_map(|text| jobspec::validate::docker::exposed_ports(text)).flatten()
+}
+
+fn gpu_request(settings: &model::Container) -> Option<bollard::models::DeviceRequest> {
+    let gpus = settings.gpus.as_deref()?;
+    let ids = gpus.strip_prefix("device=");
+    Some(bollard::models::DeviceRequest {
+        // Docker uses -1 for all.
+        count: ids.is_none().then(|| gpus.parse().unwrap_or(-1)),
+        device_ids: ids.map(|ids| ids.split(',').map(str::to_owned).collect()),
+        capabilities: Some(vec![[&["gpu".to_owned()], &settings.gpu_capabilities[..]].concat()]),
+        ..Default::default()
+    })
 }
 
 /// Parses `HOST_PATH[:CONTAINER_PATH][:PERMISSIONS]`.
@@ -278,15 +337,31 @@ mod tests {
     }
 
     #[test]
+    fn expose_gpus_swap_and_foreign_networks_are_mapped() {
+        let (spec, container) = start(|_, Container { settings, .. }| {
+            settings.expose = vec!["80-81".into(), "53/udp".into()];
+            (settings.gpus, settings.memswap_limit) = (Some("all".into()), Some("unlimited".into()));
+            (settings.cpu_shares, settings.cgroup) = (Some("90".into()), Some("host".into()));
+            (settings.network, settings.network_of) = (Network::None, Some("vpn".into()));
+        });
+        let body = create_body(&spec, &container, &owner());
+        assert_eq!(body.exposed_ports.expect("field is set"), ["80/tcp", "81/tcp", "53/udp"]);
+        let host = body.host_config.expect("field is set");
+        assert_eq!((body.hostname, host.network_mode.as_deref()), (None, Some("container:vpn")));
+        assert_eq!((host.cpu_shares, host.memory_swap), (Some(90), Some(-1)));
+        assert_eq!(host.device_requests.expect("field is set")[0].count, Some(-1));
+        assert!(host.cgroupns_mode.is_some());
+    }
+
+    #[test]
     fn limits_mounts_and_other_settings_are_mapped() {
         let host = host(|spec, container| {
             spec.cpu_millis = 500;
             spec.limits =
                 model::Limits { memory_bytes: Some(64 << 20), cpu_millis: Some(1500), pids: Some(9) };
-            spec.binds = vec![Bind { source: "/srv/a".into(), target: "/a".into(), read_only: true }];
-            let volume =
-                DockerVolume { name: "pg".into(), target: "/data".into(), read_only: false, shared: false };
-            container.volumes = vec![volume];
+            spec.binds = vec![Bind { read_only: true, ..Bind::new("/srv/a", "/a") }];
+            spec.binds.push(Bind { options: vec!["z".into(), "rslave".into()], ..Bind::new("/srv/b", "/b") });
+            container.volumes = vec![DockerVolume::new("pg", "/data")];
             let settings = &mut container.settings;
             settings.cap_add = vec!["net_admin".into()];
             settings.devices = vec!["/dev/a:r".into(), "/dev/b:/dev/c:rw".into()];
@@ -301,6 +376,7 @@ mod tests {
         let mounts = host.mounts.expect("field is set");
         assert_eq!((mounts[0].typ, mounts[0].read_only), (Some(MountType::BIND), Some(true)));
         assert_eq!((mounts[1].typ, mounts[1].source.as_deref()), (Some(MountType::VOLUME), Some("pg")));
+        assert_eq!(host.binds, Some(vec!["/srv/b:/b:rw,z,rslave".to_owned()]));
         assert_eq!(host.cap_add, Some(vec!["NET_ADMIN".to_owned()]));
         let devices = host.devices.expect("field is set");
         assert_eq!(devices[0].path_in_container.as_deref(), Some("/dev/a"));

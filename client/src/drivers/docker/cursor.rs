@@ -105,14 +105,14 @@ impl Cursor {
     }
 }
 
-/// Removes the cursor file of a collected attempt.
+/// Removes the cursor file of a task that has a new container.
 pub(super) fn remove(dir: &Path, id: &AttemptId) {
-    // If this fails, the file is removed later with the directory.
+    // If this fails, the old position remains, which is earlier than the new output.
     let _ = std::fs::remove_file(path(dir, id));
 }
 
 fn path(dir: &Path, id: &AttemptId) -> PathBuf {
-    dir.join(format!("{}.read.{}", id.task, id.attempt))
+    dir.join(format!("{}.read", id.task))
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
 //! Removes containers that were created but never started because the agent or Docker was killed in between.
 //! They never exit, so the normal cleanup does not see them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::Docker;
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as Phase};
-use bollard::query_parameters::{ListContainersOptions, ListNetworksOptions, RemoveContainerOptions};
+use bollard::query_parameters::{ListNetworksOptions, RemoveContainerOptions};
 use tokio::time::timeout;
 
 use super::daemon::Status;
@@ -22,7 +22,7 @@ const DANGLING_SCAN_INTERVAL: Duration = Duration::from_secs(300);
 enum ObjectKind {
     /// An attempt's container that was created but never started.
     Dangling,
-    /// An attempt's container that is running, or has exited and awaits collection.
+    /// An attempt's container that is running, or has exited and is kept until its allocation ends.
     Started,
     /// A sandbox container or network that attempts share.
     Shared,
@@ -48,7 +48,9 @@ impl Shared {
 
     /// Returns the allocations that may have dangling objects.
     async fn dangling_allocs(&self, client: &Docker) -> BTreeSet<u64> {
-        let Some(containers) = list(client, self.owner.filter()).await else { return BTreeSet::new() };
+        let Ok(containers) = self.list_containers(client, self.owner.filter()).await else {
+            return BTreeSet::new();
+        };
         let options = ListNetworksOptions { filters: Some(self.owner.filter()) };
         let networks = client.list_networks(Some(options)).await.unwrap_or_default();
         let networks = networks.into_iter().filter_map(|network| self.owner.alloc_of_network(&network.name?));
@@ -63,7 +65,9 @@ impl Shared {
     async fn sweep_alloc(&self, client: &Docker, alloc: u64) {
         let Some(_guard) = self.networks.block_starts(alloc).await else { return };
         // List again, now that no start can begin.
-        let Some(containers) = list(client, self.owner.alloc_filter(alloc)).await else { return };
+        let Ok(containers) = self.list_containers(client, self.owner.alloc_filter(alloc)).await else {
+            return;
+        };
         for dangling in containers.iter().filter(|container| kind(container) == ObjectKind::Dangling) {
             let Some(id) = &dangling.id else { continue };
             let options = RemoveContainerOptions { v: true, force: false, link: false };
@@ -81,16 +85,6 @@ impl Shared {
             let _ = client.remove_network(&self.owner.network(alloc)).await;
         }
     }
-}
-
-/// Lists containers, including exited ones. Returns `None` if the request fails.
-pub(super) async fn list(
-    client: &Docker,
-    filters: HashMap<String, Vec<String>>,
-) -> Option<Vec<ContainerSummary>> {
-    let options =
-        ListContainersOptions { all: true, filters: Some(filters), ..ListContainersOptions::default() };
-    client.list_containers(Some(options)).await.ok()
 }
 
 fn kind(container: &ContainerSummary) -> ObjectKind {

@@ -1,6 +1,6 @@
 //! Classifies Docker errors by whether the job is at fault.
 
-use super::daemon::{ApiError, Unavailable};
+use super::daemon::{ApiError, Daemon, Unavailable};
 use super::images::ImageError;
 use crate::drivers::StartFailure;
 
@@ -32,9 +32,55 @@ pub(super) enum DockerError {
         /// Name of the container that uses it.
         container: String,
     },
+    /// A named network cannot be created or joined.
+    #[error("{0}")]
+    Network(String),
+    /// A container that the agent does not own has the task's `docker.name`.
+    #[error(
+        "the name {name} belongs to a container that this agent did not create: rename it with `docker rename {name} {name}-old`, or change `docker.name` (`container_name` in a Compose file)"
+    )]
+    ForeignName { name: String },
+    /// The container of another task has the task's `docker.name`.
+    #[error(
+        "the name {name} belongs to the container of {task}: stop that job with `minijob stop`, or change `docker.name` (`container_name` in a Compose file)"
+    )]
+    NameInUse { name: String, task: String },
+    /// The file that records a container's attempt cannot be used.
+    #[error("cannot access the directory `containers` in the agent's data directory: {0}")]
+    RunFile(String),
+    /// A volume cannot be created or used.
+    #[error("{message}")]
+    Volume { message: String, job_fault: bool },
+    /// An external network is missing, or a network cannot get the job's settings.
+    #[error("{0}")]
+    NetworkSettings(String),
     /// The start was canceled.
     #[error("start canceled")]
     Canceled,
+}
+
+impl From<std::io::Error> for DockerError {
+    fn from(error: std::io::Error) -> Self {
+        Self::RunFile(error.to_string())
+    }
+}
+
+impl Daemon {
+    /// Converts the error of a request. See [`Self::classify`].
+    pub(super) fn check<T>(&self, result: Result<T, bollard::errors::Error>) -> Result<T, DockerError> {
+        result.or_else(|error| Err(self.classify(error)?.into()))
+    }
+
+    /// Like [`Self::check`], but returns `None` for a missing object.
+    pub(super) fn optional<T>(
+        &self,
+        result: Result<T, bollard::errors::Error>,
+    ) -> Result<Option<T>, DockerError> {
+        match self.check(result) {
+            Err(DockerError::Api(rejection)) if rejection.is_not_found() => Ok(None),
+            result => result.map(Some),
+        }
+    }
 }
 
 /// Fragments of Docker errors which mean that the program is not in the image.
@@ -63,7 +109,13 @@ impl DockerError {
                 };
                 failure("exec", (errno != 0).then_some(errno), format!("{program}: {reason}"), true)
             }
-            Self::Canceled => failure("docker", None, self.to_string(), false),
+            Self::NetworkSettings(message) => failure("network", None, message, true),
+            Self::Network(message) => failure("network", None, message, false),
+            Self::ForeignName { .. } => failure("docker", None, self.to_string(), true),
+            Self::Canceled | Self::NameInUse { .. } | Self::RunFile(_) => {
+                failure("docker", None, self.to_string(), false)
+            }
+            Self::Volume { message, job_fault } => failure("volume", None, message, job_fault),
             Self::VolumeInUse { .. } => failure("volume", None, self.to_string(), false),
             Self::Api(rejection) => {
                 let text = &rejection.message;
@@ -76,24 +128,35 @@ impl DockerError {
                     return Self::Exec { program: quoted_program(text), errno: libc::ENOENT }
                         .into_start_failure(program);
                 }
-                // A port or address range that is in use is a problem of the node.
-                let is_busy = [
-                    "already allocated",
-                    "address already in use",
-                    "no available",
-                    "could not find an available",
-                ]
-                .iter()
-                .any(|pattern| text.contains(pattern));
                 let is_misconfigured = JOB_PATTERNS.iter().any(|pattern| text.contains(pattern));
                 // A missing object, such as a network, is missing on this node. Docker also responds with 400
                 // to many errors of the container runtime.
                 let job_fault = is_misconfigured
-                    || (!is_busy && rejection.status == 400 && !text.contains("OCI runtime"));
-                failure("docker", None, rejection.message, job_fault)
+                    || (!is_busy(text) && rejection.status == 400 && !text.contains("OCI runtime"));
+                failure("docker", None, hide_passwords(text), job_fault)
             }
         }
     }
+}
+
+/// Returns whether a Docker error means that a port or address range is in use, which is a problem of the node.
+pub(super) fn is_busy(text: &str) -> bool {
+    let patterns =
+        ["already allocated", "address already in use", "no available", "could not find an available"];
+    patterns.iter().any(|pattern| text.contains(pattern))
+}
+
+/// Hides the passwords among mount options, which Docker repeats when it cannot mount a CIFS volume.
+fn hide_passwords(text: &str) -> String {
+    let hide = |option: &str| match option.find("password=").or_else(|| option.find("pass=")) {
+        Some(at) => format!(
+            "{}password=(hidden){}",
+            &option[..at],
+            option[at..].find(": ").map_or("", |end| &option[at + end..])
+        ),
+        None => option.to_owned(),
+    };
+    text.split(',').map(hide).collect::<Vec<_>>().join(",")
 }
 
 /// Extracts the program from `exec: "web": executable file not found in $PATH`.
@@ -108,6 +171,13 @@ mod tests {
 
     fn start_failure(status: u16, message: &str) -> StartFailure {
         DockerError::from(ApiError { status, message: message.into() }).into_start_failure("/bin/web")
+    }
+
+    #[test]
+    fn mount_error_contains_no_password() {
+        let message =
+            start_failure(500, "mount //nas/a, data: user=a,password=S3CRET: no such device").message;
+        assert_eq!(message, "docker: mount //nas/a, data: user=a,password=(hidden): no such device");
     }
 
     #[test]

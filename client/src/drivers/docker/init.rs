@@ -13,7 +13,6 @@ use futures::StreamExt;
 use super::Shared;
 use super::error::DockerError;
 use super::watch::FinalState;
-use crate::drivers::AttemptId;
 
 /// Maximum number of polls of the init, 1 ms apart. The init forks and executes quickly, even on a busy host.
 const MAX_POLLS: u32 = 1000;
@@ -43,7 +42,7 @@ impl Shared {
     pub(super) async fn wait_for_exec(
         &self,
         client: &Docker,
-        id: &AttemptId,
+        docker_id: &str,
         pid: u32,
     ) -> Result<(), DockerError> {
         for _ in 0..MAX_POLLS {
@@ -51,7 +50,7 @@ impl Shared {
                 InitState::Executed => return Ok(()),
                 InitState::Pending => tokio::time::sleep(Duration::from_millis(1)).await,
                 InitState::Exited => {
-                    return self.exec_error(client, id).await.map_or(Ok(()), Err);
+                    return self.exec_error(client, docker_id).await.map_or(Ok(()), Err);
                 }
             }
         }
@@ -59,15 +58,16 @@ impl Shared {
     }
 
     /// Returns the init's exec error, or `None` if it executed the program.
-    async fn exec_error(&self, client: &Docker, id: &AttemptId) -> Option<DockerError> {
+    async fn exec_error(&self, client: &Docker, docker_id: &str) -> Option<DockerError> {
         // The process has exited, but Docker may not have noticed yet.
-        let FinalState::State(state) = self.final_state(id).await else { return None };
+        let FinalState::State(state) = self.final_state_of(client, docker_id).await else { return None };
         state.exit_code.filter(|code| EXEC_FAILURE_CODES.contains(code))?;
-        let name = self.owner.container(id);
+        // The container may hold the output of earlier attempts.
+        let since = i32::try_from(super::state::parse_time(state.started_at.as_ref())? / 1000).ok()?;
         // Docker receives the output shortly after the exit. No output at all means that the program did run.
         for _ in 0..MAX_LOG_READS {
-            let options = LogsOptions { stderr: true, tail: "1".into(), ..LogsOptions::default() };
-            let mut lines = std::pin::pin!(client.logs(&name, Some(options)));
+            let options = LogsOptions { stderr: true, since, tail: "1".into(), ..LogsOptions::default() };
+            let mut lines = std::pin::pin!(client.logs(docker_id, Some(options)));
             if let Some(line) = lines.next().await {
                 return parse_init_error(&line.ok()?.to_string());
             }

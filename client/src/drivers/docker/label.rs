@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
+use bollard::models::{ContainerCreateBody, ContainerInspectResponse};
 use proto::ids::AllocId;
 
 use super::output::OutputTarget;
@@ -14,8 +15,11 @@ pub(super) const OWNER: &str = "minijob.owner";
 pub(super) const EXECUTOR: &str = "minijob.executor";
 const ALLOC: &str = "minijob.alloc";
 const TASK: &str = "minijob.task";
+/// The attempt for which the container was created. See [`super::runs`] for later attempts.
 const ATTEMPT: &str = "minijob.attempt";
-/// The log destination, so that a restarted agent can continue copying output.
+/// The [`fingerprint`] of the request that created the container.
+pub(super) const REQUEST: &str = "minijob.request";
+/// The log destination of the first attempt, so that a restarted agent can continue copying output.
 pub(super) const LOGS: &str = "minijob.logs";
 /// Display name, such as `shop.api.0/web`.
 pub(super) const NAME: &str = "minijob.name";
@@ -28,7 +32,7 @@ pub(super) const STOP_TIMEOUT: &str = "minijob.stop_timeout";
 pub(super) struct Owner {
     /// The agent's data directory.
     pub(super) dir: String,
-    /// Hash of the data directory, used as a name prefix.
+    /// Hash of the data directory, used in names.
     prefix: String,
     /// The data directory and the name of the agent's executor.
     executor: Option<(PathBuf, String)>,
@@ -51,10 +55,20 @@ impl Owner {
         both.is_some_and(|((dir, own), other)| own != other && executor::leftovers::is_in_use(dir, other))
     }
 
-    /// Returns the name of an attempt's container. The name is deterministic, so retries create at most one
-    /// container.
-    pub(super) fn container(&self, id: &AttemptId) -> String {
-        format!("{}-{}-{}", self.network(id.alloc), id.task, id.attempt)
+    /// Returns whether this agent created the container with these labels.
+    pub(super) fn owns(&self, labels: &HashMap<String, String>) -> bool {
+        labels.get(OWNER) == Some(&self.dir) && !self.is_foreign(labels)
+    }
+
+    /// Returns the name of a task's container, unless the job sets one. It starts with the job, the task and the
+    /// slot of the display name. The name is deterministic, so retries create at most one container.
+    pub(super) fn container(&self, id: &AttemptId, display_name: &str) -> String {
+        let slot = display_name.split('/').next().and_then(|alloc| alloc.rsplit('.').next());
+        let mut parts = vec![job(display_name).unwrap_or_default(), &id.task];
+        parts.dedup();
+        parts.extend(slot);
+        parts.retain(|part| !part.is_empty());
+        format!("{}-{}-{}", parts.join("-"), self.prefix, AllocId(id.alloc))
     }
 
     /// Returns the name of an allocation's network.
@@ -62,10 +76,9 @@ impl Owner {
         format!("minijob-{}-{}", self.prefix, AllocId(alloc))
     }
 
-    /// Returns the name of an allocation's sandbox container. Attempt numbers start at 1, so it cannot
-    /// collide with a task.
+    /// Returns the name of an allocation's sandbox container. The underscore distinguishes it from a task's.
     pub(super) fn sandbox(&self, alloc: u64) -> String {
-        format!("{}-net-0", self.network(alloc))
+        format!("{}_sandbox", self.network(alloc))
     }
 
     /// Parses the allocation ID from a network name. Returns `None` if the network is not this agent's.
@@ -100,7 +113,41 @@ pub(super) fn for_attempt(spec: &StartSpec, container: &Container, owner: &Owner
         (LOGS, OutputTarget::from_spec(spec).to_label()),
     ];
     let job_labels = container.settings.labels.clone().into_iter();
+    let job_labels = job_labels.chain(super::network_settings::container_labels(container));
     job_labels.chain(ours.map(|(key, value)| (key.to_owned(), value))).collect()
+}
+
+pub(super) fn of(inspected: &ContainerInspectResponse) -> Option<&HashMap<String, String>> {
+    inspected.config.as_ref()?.labels.as_ref()
+}
+
+/// Returns the name that a task's container has without `docker.name`, also for another agent's container.
+pub(super) fn generated_name(labels: &HashMap<String, String>) -> Option<String> {
+    Some(Owner::new(Path::new(labels.get(OWNER)?)).container(&attempt(labels)?, labels.get(NAME)?))
+}
+
+/// Returns the job of a display name such as `shop.api.0/web`.
+pub(super) fn job(name: &str) -> Option<&str> {
+    name.split('.').next()
+}
+
+/// Returns a create request without the labels whose change requires no new container.
+pub(super) fn without_volatile(body: &ContainerCreateBody) -> ContainerCreateBody {
+    let mut body = body.clone();
+    let is_volatile = |key: &str| [ATTEMPT, EXECUTOR, LOGS, REQUEST].contains(&key);
+    body.labels.get_or_insert_default().retain(|key, _| !is_volatile(key));
+    body
+}
+
+/// Returns a checksum of a request that does not depend on the order of its hash maps.
+pub(super) fn fingerprint(request: &impl serde::Serialize) -> String {
+    let mut value = serde_json::to_value(request).unwrap_or_default();
+    value.sort_all_objects();
+    format!("{:08x}", crc32fast::hash(value.to_string().as_bytes()))
+}
+
+pub(super) fn has_request(inspected: &ContainerInspectResponse, fingerprint: &str) -> bool {
+    of(inspected).and_then(|labels| labels.get(REQUEST)).is_some_and(|label| label == fingerprint)
 }
 
 /// Removes the attempt label, for a container that belongs to the agent but is not a task.
@@ -110,7 +157,7 @@ pub(super) fn remove_attempt(labels: &mut Option<HashMap<String, String>>) {
     }
 }
 
-/// Parses the attempt ID from a container's labels. Returns `None` if the container is not a task.
+/// Parses the ID of the first attempt from a container's labels. Returns `None` if the container is not a task.
 pub(super) fn attempt(labels: &HashMap<String, String>) -> Option<AttemptId> {
     let (task, attempt) = (labels.get(TASK)?.clone(), labels.get(ATTEMPT)?.parse().ok()?);
     Some(AttemptId { alloc: alloc(labels)?, task, attempt })
@@ -144,7 +191,10 @@ mod tests {
     fn different_agents_use_different_names() {
         let id = AttemptId { alloc: 5, task: "web".into(), attempt: 7 };
         let (one, other) = (Owner::new(Path::new("/data/a")), Owner::new(Path::new("/data/b")));
-        assert_ne!(one.container(&id), other.container(&id));
+        for (name, start) in [("shop.api.2/web", "shop-web-2-"), ("web.0/web", "web-0-")] {
+            assert!(one.container(&id, name).starts_with(start), "{name}");
+            assert_ne!(one.container(&id, name), other.container(&id, name));
+        }
         assert_ne!(one.network(5), other.network(5));
         assert_eq!(
             (one.alloc_of_network(&one.network(5)), one.alloc_of_network(&other.network(5))),

@@ -1,4 +1,4 @@
-//! Kills the leaked processes of a removed container.
+//! Kills the leaked processes of a stopped or removed container.
 //!
 //! If Docker dies during a start, it forgets that the container runs and later removes it without stopping
 //! it. The program would then run beside the next attempt (seen with Docker 20.10).
@@ -17,7 +17,7 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(5);
 /// cgroup.
 const MIN_ID_LEN: usize = 12;
 
-/// Kills all processes of a removed container, given its Docker ID, and waits until they are gone. Returns
+/// Kills all processes of a container, given its Docker ID, and waits until they are gone. Returns
 /// `false` if any survive for a second.
 pub(super) async fn kill_all(container: &str) -> bool {
     for scan in 0..MAX_SCANS {
@@ -26,7 +26,7 @@ pub(super) async fn kill_all(container: &str) -> bool {
             return true;
         }
         if scan == 0 {
-            tracing::warn!(container, "killing processes of a removed container that Docker lost track of");
+            tracing::warn!(container, "killing processes of a container that Docker lost track of");
         }
         remaining.into_iter().for_each(|pid| kill(pid, container));
         tokio::time::sleep(SCAN_INTERVAL).await;

@@ -6,6 +6,7 @@
 
 mod body;
 mod config;
+mod containers;
 mod cursor;
 pub mod daemon;
 mod dangling;
@@ -15,12 +16,15 @@ pub mod images;
 mod init;
 mod label;
 mod leaked;
+mod named_networks;
+mod network_settings;
 mod networks;
 mod orphans;
 mod output;
 mod pause;
 mod ports;
 mod pull;
+mod runs;
 mod sandbox;
 mod start;
 mod state;
@@ -28,6 +32,7 @@ mod sweep;
 pub mod unmanaged;
 mod usage;
 mod volume_conflicts;
+mod volumes;
 mod watch;
 
 use std::collections::{HashMap, HashSet};
@@ -37,17 +42,18 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bollard::query_parameters::{KillContainerOptions, RemoveContainerOptions};
+use bollard::query_parameters::KillContainerOptions;
 pub use config::{Config, DEFAULT_SOCKET};
 use daemon::Daemon;
 pub use daemon::Status;
 use executor::leftovers::TaskFacts;
 use images::Images;
+pub use network_settings::difference as network_difference;
 use networks::Networks;
 use proto::ids::AllocId;
 use proto::model::{Auth, ImageName};
 use tokio_util::sync::{CancellationToken, DropGuard};
-pub use volume_conflicts::COMPOSE_PROJECT_LABEL;
+pub use volume_conflicts::COMPOSE_ONE_OFF_LABEL;
 
 use super::exits::{ExitQueue, ExitStream};
 use super::process::ProcessDriver;
@@ -59,6 +65,9 @@ use crate::node::problems::{Conditions, Problem};
 
 /// How long an exited container is kept while its output is being copied.
 const COLLECT_OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the end of an allocation waits for Docker to rename its containers.
+const RENAME_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The Docker driver. Dropping it does not affect any container.
 #[derive(Debug)]
@@ -76,6 +85,7 @@ struct Shared {
     exits: ExitQueue,
     /// Identifies this agent's containers.
     owner: label::Owner,
+    runs: runs::Runs,
     tracked: Mutex<HashMap<AttemptId, TrackedContainer>>,
     /// The attempts in the executor's last listing. This is the only source while Docker is unavailable.
     supervised: Mutex<HashSet<AttemptId>>,
@@ -87,8 +97,11 @@ struct Shared {
     pulling: Mutex<HashMap<AttemptId, tokio::sync::watch::Receiver<images::Progress>>>,
     networks: Networks,
     images: Images,
+    volume_claims: volumes::Claims,
     /// Serializes the creation of sandbox containers.
     sandbox_lock: tokio::sync::Mutex<()>,
+    /// Held for reading while the containers of an allocation are being removed.
+    releases: tokio::sync::RwLock<()>,
     /// Whether the executor may signal container processes. If not, signals go through Docker.
     is_root: bool,
 }
@@ -104,20 +117,13 @@ struct TrackedContainer {
     /// Becomes `true` when all output has been copied.
     flushed: tokio::sync::watch::Receiver<bool>,
     usage: Usage,
-    shared_resources: SharedResources,
+    docker_id: String,
+    /// The container's name when the attempt started.
+    name: String,
     has_health: bool,
+    kept_volumes: Vec<String>,
     /// The container's own IP address, if any.
     address: Option<IpAddr>,
-}
-
-/// Resources that a container shares with the rest of its allocation. They are removed with the last
-/// container.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct SharedResources {
-    /// Whether the container uses the sandbox's network namespace.
-    sandbox: bool,
-    /// Whether the container is on the allocation's network.
-    network: bool,
 }
 
 impl DockerDriver {
@@ -137,6 +143,7 @@ impl DockerDriver {
             executor: processes.externals(),
             exits: ExitQueue::default(),
             owner: label::Owner::new(owner).with_executor(processes.owner.clone()),
+            runs: runs::Runs::new(owner),
             tracked: Mutex::default(),
             supervised: Mutex::default(),
             reattach_lock: tokio::sync::Mutex::default(),
@@ -144,7 +151,9 @@ impl DockerDriver {
             pulling: Mutex::default(),
             networks: Networks::default(),
             images: Images::new(images),
+            volume_claims: Mutex::default(),
             sandbox_lock: tokio::sync::Mutex::default(),
+            releases: tokio::sync::RwLock::default(),
             is_root: nix::unistd::geteuid().is_root(),
         });
         let monitor = {
@@ -157,6 +166,7 @@ impl DockerDriver {
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_orphans()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_dangling()));
         tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().sweep_images()));
+        tokio::spawn(token.clone().run_until_cancelled_owned(shared.clone().maintain_networks()));
         DockerDriver { shared, _background_tasks: token.drop_guard() }
     }
 
@@ -245,6 +255,30 @@ impl Driver for DockerDriver {
         Box::pin(self.shared.clone().collect(id))
     }
 
+    fn free_names(&self, alloc: AllocId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if matches!(*self.status().borrow(), Status::Up { .. }) {
+                // After a failure, the removal frees the names.
+                tokio::time::timeout(RENAME_TIMEOUT, self.shared.free_names(alloc.0)).await.ok();
+            }
+        })
+    }
+
+    fn release(&self, alloc: AllocId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            match self.shared.release(alloc.0).await {
+                Ok(()) | Err(error::DockerError::Unavailable(_)) => {}
+                Err(error) => {
+                    self.shared.report(alloc.0, &format!("cannot remove an exited container: {error}"))
+                }
+            }
+        })
+    }
+
+    fn unreleased(&self) -> BoxFuture<'_, Vec<AllocId>> {
+        Box::pin(self.shared.runs.allocs())
+    }
+
     fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> BoxFuture<'_, Reply<()>> {
         Box::pin(async move {
             let result = self.shared.executor.set_deadline(id.clone(), boot_ms).await?;
@@ -283,6 +317,16 @@ impl Driver for DockerDriver {
         Box::pin(self.shared.clone().measure(id))
     }
 
+    fn kept_volumes(&self, alloc: AllocId, task: &str) -> Vec<String> {
+        let tracked = self.shared.tracked();
+        let attempts = tracked.iter().filter(|(id, _)| id.alloc == alloc.0 && id.task == task);
+        attempts.max_by_key(|(id, _)| id.attempt).map(|(_, it)| it.kept_volumes.clone()).unwrap_or_default()
+    }
+
+    fn remove_volume(&self, name: String) -> BoxFuture<'_, Result<(), proto::error::Error>> {
+        Box::pin(self.shared.remove_volume(name))
+    }
+
     fn has_health(&self, id: &AttemptId) -> bool {
         self.shared.tracked().get(id).is_some_and(|tracked| tracked.has_health)
     }
@@ -292,7 +336,7 @@ impl Driver for DockerDriver {
     }
 
     fn container_name(&self, id: &AttemptId) -> Option<String> {
-        Some(self.shared.owner.container(id))
+        Some(self.shared.tracked().get(id)?.name.clone())
     }
 
     fn containers_of(&self, executor: String) -> BoxFuture<'_, Vec<(TaskFacts, String)>> {
@@ -304,7 +348,7 @@ impl Driver for DockerDriver {
     }
 
     fn shell_hint(&self, id: &AttemptId) -> Option<String> {
-        Some(format!("docker exec -it {} sh", self.shared.owner.container(id)))
+        Some(format!("docker exec -it {} sh", self.container_name(id)?))
     }
 
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {
@@ -322,10 +366,10 @@ impl Shared {
         self.executor.conditions().of(AllocId(alloc)).raise("containers", Problem::one_time(message));
     }
 
-    /// Kills the processes that Docker lost track of when it removed a container.
+    /// Kills the processes of a stopped or removed container that Docker lost track of.
     async fn kill_leaked(&self, alloc: u64, container: &str) {
         if !leaked::kill_all(container).await {
-            self.report(alloc, &format!("cannot kill the processes of the removed container {container}"));
+            self.report(alloc, &format!("cannot kill the processes of the stopped container {container}"));
         }
     }
 
@@ -340,10 +384,22 @@ impl Shared {
     /// Sends a signal through Docker. Does nothing if the container has exited.
     async fn kill(&self, id: &AttemptId, signal: i32) -> Result<(), Unavailable> {
         let client = self.daemon.client().await.map_err(unavailable)?;
+        match self.docker_id(&client, id).await.map_err(unavailable)? {
+            Some(docker_id) => self.signal_container(&client, &docker_id, signal).await.map_err(unavailable),
+            None => Ok(()),
+        }
+    }
+
+    async fn signal_container(
+        &self,
+        client: &bollard::Docker,
+        docker_id: &str,
+        signal: i32,
+    ) -> Result<(), daemon::Unavailable> {
         let options = KillContainerOptions { signal: signal.to_string() };
-        match client.kill_container(&self.owner.container(id), Some(options)).await {
+        match client.kill_container(docker_id, Some(options)).await {
             Ok(()) => Ok(()),
-            Err(error) => self.daemon.classify(error).map(drop).map_err(unavailable),
+            Err(error) => self.daemon.classify(error).map(drop),
         }
     }
 
@@ -363,46 +419,33 @@ impl Shared {
         });
     }
 
-    /// Collects an exited container. It is removed from Docker first, so that the exit is found again if the
-    /// agent crashes in between.
+    /// Collects an exited attempt. Its container is kept for the next attempt.
     async fn collect(self: Arc<Self>, id: AttemptId) -> Reply<()> {
         let client = self.daemon.client().await.map_err(unavailable)?;
         if self.exits.get(&id).is_some() {
             self.wait_for_output(&id, COLLECT_OUTPUT_TIMEOUT).await;
         }
-        let options = RemoveContainerOptions { v: true, force: false, link: false };
-        if let Err(error) = client.remove_container(&self.owner.container(&id), Some(options)).await {
-            let rejection = self.daemon.classify(error).map_err(unavailable)?;
-            // A removal that is already in progress counts as success.
-            if rejection.is_conflict() && !rejection.message.contains("in progress") {
-                return Ok(Err(Refused { kind: "running".into(), message: rejection.message }));
+        if let Some(inspected) = self.inspect(&client, &id).await.map_err(unavailable)? {
+            if containers::is_running(&inspected) && self.exits.get(&id).is_none() {
+                return Ok(Err(Refused {
+                    kind: "running".into(),
+                    message: format!("{id} is still running"),
+                }));
             }
-            if !rejection.is_conflict() && !rejection.is_not_found() {
-                self.report(id.alloc, &format!("cannot remove an exited container: {rejection}"));
+            // If this fails, the exit is reported again, which the runner ignores.
+            if let Err(error) = self.runs.end(&id, inspected.id.as_deref().unwrap_or_default()).await {
+                self.report(id.alloc, &format!("cannot record the exit of a container: {error}"));
             }
         }
         let result = self.executor.collect(id.clone()).await?;
-        let tracked = self.tracked().remove(&id);
+        self.tracked().remove(&id);
         lock(&self.supervised).remove(&id);
         self.exits.remove(&id);
-        let resources = tracked.as_ref().map(|tracked| tracked.shared_resources).unwrap_or_default();
-        if resources != SharedResources::default()
-            && let Some(_guard) = self.networks.block_starts(id.alloc).await
-        {
-            if resources.sandbox {
-                self.remove_unused_sandbox(&client, id.alloc).await;
-            }
-            // Docker rejects this while a container is attached, so it only succeeds for the last container.
-            let _ = client.remove_network(&self.owner.network(id.alloc)).await;
-        }
-        if let Some(tracked) = tracked {
-            cursor::remove(&tracked.logs, &id);
-        }
         Ok(result)
     }
 }
 
-fn unavailable(error: daemon::Unavailable) -> Unavailable {
+fn unavailable(error: impl std::fmt::Display) -> Unavailable {
     Unavailable { message: error.to_string() }
 }
 

@@ -17,6 +17,8 @@ use super::label::{self, Owner};
 pub(super) struct Networks {
     /// Number of starts in progress, by allocation.
     starting: Mutex<HashMap<u64, u32>>,
+    /// Serializes changes to named networks.
+    pub(super) named: Mutex<()>,
 }
 
 /// Blocks new starts while it is held.
@@ -60,10 +62,8 @@ impl Networks {
     ) -> Result<(), DockerError> {
         let _guard = self.starting.lock().await;
         let name = owner.network(alloc);
-        let Err(error) = client.inspect_network(&name, None).await else { return Ok(()) };
-        let rejection = daemon.classify(error)?;
-        if !rejection.is_not_found() {
-            return Err(rejection.into());
+        if daemon.optional(client.inspect_network(&name, None).await)?.is_some() {
+            return Ok(());
         }
         let request = NetworkCreateRequest {
             name,
@@ -71,9 +71,6 @@ impl Networks {
             labels: Some(HashMap::from([(label::OWNER.to_owned(), owner.dir.clone())])),
             ..NetworkCreateRequest::default()
         };
-        match client.create_network(request).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(daemon.classify(error)?.into()),
-        }
+        daemon.check(client.create_network(request).await).map(drop)
     }
 }

@@ -9,20 +9,21 @@ use bollard::query_parameters::{RemoveContainerOptions, StopContainerOptions};
 use executor::leftovers::TaskFacts;
 use proto::ids::AllocId;
 
+use super::containers::listed_name;
 use super::daemon::DOCKER_TIMEOUT;
-use super::{Shared, dangling, label};
+use super::{Shared, label};
 
 impl Shared {
     pub(super) async fn containers_of(&self, executor: String) -> Vec<(TaskFacts, String)> {
         let Ok(client) = self.daemon.client().await else { return Vec::new() };
         let describe = |container: ContainerSummary| {
-            let labels = container.labels.filter(|_| container.state == Some(Phase::RUNNING))?;
-            let id = label::attempt(&labels)?;
-            let job = labels.get(label::NAME).and_then(|name| name.split('.').next()).map(str::to_owned);
+            let labels = container.labels.as_ref().filter(|_| container.state == Some(Phase::RUNNING))?;
+            let id = label::attempt(labels)?;
+            let job = labels.get(label::NAME).and_then(|name| label::job(name)).map(str::to_owned);
             let facts = TaskFacts { alloc: Some(AllocId(id.alloc)), job, task: Some(id.task), stop: None };
-            Some((facts, container.names?.first()?.trim_start_matches('/').to_owned()))
+            Some((facts, listed_name(&container).to_owned()))
         };
-        list(&client, &executor).await.into_iter().filter_map(describe).collect()
+        self.list_of(&client, &executor).await.into_iter().filter_map(describe).collect()
     }
 
     pub(super) async fn remove_containers_of(&self, executor: String) {
@@ -30,17 +31,17 @@ impl Shared {
         let is_task = |it: &ContainerSummary| it.labels.as_ref().and_then(label::attempt).is_some();
         // A sandbox holds the network of its tasks, so it is removed after them.
         let (tasks, sandboxes): (Vec<_>, Vec<_>) =
-            list(&client, &executor).await.into_iter().partition(is_task);
+            self.list_of(&client, &executor).await.into_iter().partition(is_task);
         for containers in [tasks, sandboxes] {
             futures::future::join_all(containers.iter().map(|container| remove(&client, container))).await;
         }
         self.sweep(false).await;
     }
-}
 
-async fn list(client: &Docker, executor: &str) -> Vec<ContainerSummary> {
-    let filter = HashMap::from([("label".to_owned(), vec![format!("{}={executor}", label::EXECUTOR)])]);
-    dangling::list(client, filter).await.unwrap_or_default()
+    async fn list_of(&self, client: &Docker, executor: &str) -> Vec<ContainerSummary> {
+        let filter = HashMap::from([("label".to_owned(), vec![format!("{}={executor}", label::EXECUTOR)])]);
+        self.list_containers(client, filter).await.unwrap_or_default()
+    }
 }
 
 async fn remove(client: &Docker, container: &ContainerSummary) -> Option<()> {

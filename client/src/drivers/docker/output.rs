@@ -61,17 +61,24 @@ impl OutputTarget {
     }
 }
 
-/// Copies the output of an attempt until its container has exited and all output is written, then sets
-/// `done`. If another reader is already active, sets `done` immediately.
+/// One run of a container.
+pub(super) struct Source {
+    pub(super) docker_id: String,
+    /// The PID of the main process, which distinguishes the run from later ones.
+    pub(super) pid: u32,
+}
+
+/// Copies the output of an attempt until it has exited and all output is written, then sets `done`. The
+/// attempts of a container share one cursor, so this first waits for the reader of the previous attempt.
 pub(super) async fn follow(
     daemon: Arc<Daemon>,
     conditions: Conditions,
-    name: String,
+    source: Source,
     id: AttemptId,
     target: OutputTarget,
     done: watch::Sender<bool>,
 ) {
-    if let Err(error) = copy(&daemon, &conditions, &name, &id, target).await {
+    if let Err(error) = copy(&daemon, &conditions, &source, &id, target).await {
         let problem = Problem::one_time(format!("cannot write the output of a container: {error}"));
         conditions.of(AllocId(id.alloc)).raise("task output", problem);
     }
@@ -81,11 +88,11 @@ pub(super) async fn follow(
 async fn copy(
     daemon: &Daemon,
     conditions: &Conditions,
-    name: &str,
+    source: &Source,
     id: &AttemptId,
     target: OutputTarget,
 ) -> io::Result<()> {
-    let Some(cursor) = acquire_cursor(daemon, name, id, &target.dir).await? else { return Ok(()) };
+    let cursor = acquire_cursor(daemon, source, id, &target.dir).await?;
     let mut writer = Writer {
         cursor,
         sinks: Default::default(),
@@ -97,15 +104,17 @@ async fn copy(
     let (mut failures, mut has_exited) = (0, false);
     loop {
         if let Ok(client) = daemon.client().await {
+            // Docker would withhold new output if the clock was set back behind the cursor.
+            let is_past = |since: &i32| i64::from(*since) <= (executor::clock::wall_ms() / 1000) as i64;
             let options = LogsOptions {
                 follow: !has_exited,
                 stdout: true,
                 stderr: true,
                 timestamps: true,
-                since: writer.cursor.resume(),
+                since: Some(writer.cursor.resume()).filter(is_past).unwrap_or(0),
                 ..LogsOptions::default()
             };
-            let mut entries = std::pin::pin!(client.logs(name, Some(options)).fuse());
+            let mut entries = std::pin::pin!(client.logs(&source.docker_id, Some(options)).fuse());
             let mut reached_eof = true;
             while let Some(chunk) = next_batch(&mut entries).await {
                 let (entries, failed) = split_errors(chunk);
@@ -126,7 +135,7 @@ async fn copy(
                 return Ok(());
             }
             // Docker may end a followed stream at the exit, before it has sent everything. Read once more.
-            if !has_exited && !is_running(&client, name).await {
+            if !has_exited && !is_running(&client, source).await {
                 has_exited = true;
                 continue;
             }
@@ -152,30 +161,31 @@ async fn next_batch<S: futures::stream::FusedStream + Unpin>(entries: &mut S) ->
 }
 
 /// Opens the cursor, retrying while the container runs. Docker keeps the output until a full disk has space.
-async fn acquire_cursor(
-    daemon: &Daemon,
-    name: &str,
-    id: &AttemptId,
-    dir: &Path,
-) -> io::Result<Option<Cursor>> {
+async fn acquire_cursor(daemon: &Daemon, source: &Source, id: &AttemptId, dir: &Path) -> io::Result<Cursor> {
     loop {
-        let acquired = Cursor::acquire(dir, id);
-        if acquired.is_ok() {
-            return acquired;
-        }
+        let error = match Cursor::acquire(dir, id) {
+            Ok(Some(cursor)) => return Ok(cursor),
+            Ok(None) => {
+                tokio::time::sleep(DRIVER_RETRY_FIRST).await;
+                continue;
+            }
+            Err(error) => error,
+        };
         if let Ok(client) = daemon.client().await
-            && !is_running(&client, name).await
+            && !is_running(&client, source).await
         {
-            return acquired;
+            return Err(error);
         }
         tokio::time::sleep(DRIVER_RETRY_MAX).await;
     }
 }
 
-/// Returns whether the container is running. Assumes so on a failed request, so that the caller retries.
-async fn is_running(client: &bollard::Docker, name: &str) -> bool {
-    match client.inspect_container(name, None).await {
-        Ok(container) => container.state.and_then(|state| state.running).unwrap_or(false),
+/// Returns whether the run continues. Assumes so on a failed request, so that the caller retries.
+async fn is_running(client: &bollard::Docker, source: &Source) -> bool {
+    match client.inspect_container(&source.docker_id, None).await {
+        Ok(container) => container
+            .state
+            .is_some_and(|state| state.running == Some(true) && state.pid == Some(source.pid.into())),
         Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => false,
         Err(_) => true,
     }

@@ -3,7 +3,7 @@
 
 /// The ELF machine type and the machine code of the sleep loop. `None` on unsupported architectures.
 #[cfg(target_arch = "x86_64")]
-const WAIT: Option<(u16, &[u8])> = Some((
+const SLEEP_CODE: Option<(u16, &[u8])> = Some((
     62,
     // mov eax, pause; syscall; repeat
     &[0xb8, 34, 0, 0, 0, 0x0f, 0x05, 0xeb, 0xf7],
@@ -24,7 +24,7 @@ const SLEEP_CODE: Option<(u16, &[u8])> = None;
 pub(super) fn program() -> Option<Vec<u8>> {
     const BASE: u64 = 0x40_0000;
     const HEADERS: u64 = 64 + 56;
-    let (machine, code) = WAIT?;
+    let (machine, code) = SLEEP_CODE?;
     let size = HEADERS + code.len() as u64;
     let mut file = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let halves =

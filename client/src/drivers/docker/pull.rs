@@ -19,13 +19,17 @@ impl Drop for ShownProgress<'_> {
 }
 
 impl Shared {
-    /// Pulls the image if a start would pull it. Cancel safe.
+    /// Checks what a start will need, and pulls the image if a start would pull it. Cancel safe.
     pub(super) async fn ensure_image(
         &self,
         id: &AttemptId,
         container: &Container,
     ) -> Result<(), DockerError> {
         let client = self.daemon.await_client().await?;
+        // A volume that cannot be provided must fail a replacement while the old allocation still runs.
+        self.create_named_volumes(&client, id.alloc, container).await?;
+        self.check_networks(&client, container).await?;
+        self.check_name(&client, container).await?;
         if container.settings.pull != Pull::Always && self.has_image(&client, container).await? {
             return Ok(());
         }
@@ -34,12 +38,8 @@ impl Shared {
 
     async fn has_image(&self, client: &Docker, container: &Container) -> Result<bool, DockerError> {
         let settings = &container.settings;
-        let image = match client.inspect_image(&settings.reference()).await {
-            Ok(image) => image,
-            Err(error) => match self.daemon.classify(error)? {
-                rejection if rejection.is_not_found() => return Ok(false),
-                rejection => return Err(rejection.into()),
-            },
+        let Some(image) = self.daemon.optional(client.inspect_image(&settings.reference()).await)? else {
+            return Ok(false);
         };
         if let Some(id) = &image.id {
             self.images.mark_used(id).await;

@@ -1,14 +1,16 @@
-//! The sandbox container that holds the network namespace for `network: shared`. It lives as long as any
-//! container that uses it.
+//! The sandbox container that holds the network namespace for `network: shared`. It lives as long as its
+//! allocation.
 
 use std::path::{Path, PathBuf};
 
 use bollard::Docker;
-use bollard::query_parameters::{CreateContainerOptions, ListContainersOptions, RemoveContainerOptions};
+use bollard::models::HealthConfig;
+use bollard::query_parameters::RemoveContainerOptions;
 
 use super::body::create_body;
-use super::daemon::ApiError;
-use super::error::DockerError;
+use super::containers::{is_running, last_start};
+use super::daemon::{ApiError, DOCKER_TIMEOUT};
+use super::error::{DockerError, is_busy};
 use super::{Shared, label, pause};
 use crate::drivers::{AttemptId, Bind, Container, StartSpec};
 
@@ -16,8 +18,8 @@ use crate::drivers::{AttemptId, Bind, Container, StartSpec};
 const PROGRAM: &str = "/minijob/pause";
 
 impl Shared {
-    /// Starts the allocation's sandbox container unless it is running. It uses the image of the task that is
-    /// about to start.
+    /// Starts the allocation's sandbox container unless it is running, and returns its Docker ID. It uses the
+    /// image of the task that is about to start.
     ///
     /// # Errors
     /// If Docker cannot create or start the container.
@@ -26,58 +28,48 @@ impl Shared {
         client: &Docker,
         alloc: u64,
         sandbox: &Container,
-    ) -> Result<(), DockerError> {
-        let program = self.pause_program().await?;
+    ) -> Result<String, DockerError> {
+        // The predecessor's sandbox holds its ports and addresses until it is removed.
+        tokio::time::timeout(DOCKER_TIMEOUT, self.releases.write()).await.ok();
+        // The lock also covers the program's file: a mount fails if a second writer replaces its source.
         let _guard = self.sandbox_lock.lock().await;
+        let program = self.pause_program().await?;
         let id = AttemptId { alloc, task: "net".into(), attempt: 0 };
         let mut spec = StartSpec::new(id, "", &self.owner.dir);
-        spec.binds = vec![Bind { source: program, target: PROGRAM.into(), read_only: true }];
+        spec.binds = vec![Bind { read_only: true, ..Bind::new(program, PROGRAM) }];
         let mut body = create_body(&spec, sandbox, &self.owner);
         label::remove_attempt(&mut body.labels);
+        // The image's health check is meant for the task.
+        body.healthcheck = Some(HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() });
+        // The image and the labels depend on which task starts first, so they are not compared.
+        let request = label::fingerprint(&body.host_config);
+        body.labels.get_or_insert_default().insert(label::REQUEST.to_owned(), request.clone());
         let name = self.owner.sandbox(alloc);
-        // Try twice, because a sandbox that exited with the daemon must be removed first.
-        for _ in 0..2 {
-            let options = CreateContainerOptions { name: Some(name.clone()), platform: String::new() };
-            if let Err(error) = client.create_container(Some(options), body.clone()).await {
-                let rejection = self.daemon.classify(error)?;
-                if !rejection.is_conflict() {
-                    return Err(rejection.into());
-                }
-                let inspected = client.inspect_container(&name, None).await;
-                if inspected
-                    .is_ok_and(|inspected| inspected.state.is_some_and(|state| state.running == Some(true)))
-                {
-                    return Ok(());
-                }
-                self.remove_sandbox(client, alloc).await;
-                continue;
+        if let Some(existing) = self.inspect_container(client, &name).await? {
+            if is_running(&existing) {
+                return Ok(existing.id.unwrap_or_default());
             }
-            return match client.start_container(&name, None).await {
-                Ok(()) => Ok(()),
-                Err(error) => {
-                    let rejection = self.daemon.classify(error)?;
-                    self.remove_sandbox(client, alloc).await;
-                    Err(rejection.into())
+            // A stopped sandbox is started again, so that the containers that refer to it can be reused.
+            if label::has_request(&existing, &request) && last_start(&existing).is_some() {
+                match self.start_sandbox(client, &name).await {
+                    // A new sandbox would find its port in use too.
+                    Err(DockerError::Api(rejection)) if !is_busy(&rejection.message) => {}
+                    started => return started.map(|()| existing.id.unwrap_or_default()),
                 }
-            };
-        }
-        Err(ApiError { status: 500, message: format!("conflicting container {name} cannot be removed") }
-            .into())
-    }
-
-    /// Removes the sandbox if no other container of the allocation remains.
-    pub(super) async fn remove_unused_sandbox(&self, client: &Docker, alloc: u64) {
-        let filters = Some(self.owner.alloc_filter(alloc));
-        let options = ListContainersOptions { all: true, filters, ..ListContainersOptions::default() };
-        let is_sandbox = |labels: Option<&std::collections::HashMap<String, String>>| {
-            labels.is_none_or(|labels| label::attempt(labels).is_none())
-        };
-        let remaining = client.list_containers(Some(options)).await;
-        if remaining
-            .is_ok_and(|remaining| remaining.iter().all(|container| is_sandbox(container.labels.as_ref())))
-        {
+            }
             self.remove_sandbox(client, alloc).await;
         }
+        let docker_id = self.create(client, &name, sandbox, body).await?;
+        let started = self.start_sandbox(client, &name).await;
+        if started.is_err() {
+            self.remove_sandbox(client, alloc).await;
+        }
+        started.map(|()| docker_id)
+    }
+
+    async fn start_sandbox(&self, client: &Docker, name: &str) -> Result<(), DockerError> {
+        self.connect_networks(client, name).await?;
+        self.daemon.check(client.start_container(name, None).await)
     }
 
     /// Removes the sandbox, even if it is running.

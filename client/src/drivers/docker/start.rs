@@ -1,29 +1,33 @@
-//! Creates and starts a container. The name identifies the attempt, which makes the start idempotent.
+//! Starts an attempt, in the container of the previous attempt if its create request is unchanged.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::Docker;
 use bollard::models::ContainerInspectResponse;
-use bollard::query_parameters::{CreateContainerOptions, RemoveContainerOptions};
 use executor::protocol::{ExternalProcess, Start};
 use executor::{clock, start_ticks};
+use proto::ids::AllocId;
 use proto::model::Pull;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::body::{create_body, has_own_network};
+use super::containers::{TaskContainer, is_running, last_start, name_of};
 use super::daemon::ApiError;
 use super::error::DockerError;
 use super::output::OutputTarget;
-use super::{Shared, SharedResources, TrackedContainer, health, lock, output, state};
+use super::{Shared, TrackedContainer, cursor, health, label, lock, output, state};
 use crate::drivers::{
     AttemptId, Container, Driver as _, Health, Reply, StartFailure, StartSpec, Started, Unavailable, Usage,
 };
+use crate::node::problems::Problem;
 
 /// Maximum number of attempts to create a container. Each retry follows a fix, such as pulling the image.
-const MAX_CREATE_ATTEMPTS: u32 = 4;
+const MAX_CREATE_ATTEMPTS: u32 = 5;
+
+/// Time between two attempts to create a container whose name was in use.
+const NAME_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// How long a restart waits for the output of the previous attempt to be copied.
 const RESTART_OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,12 +51,27 @@ impl Shared {
         lock(&self.starting).insert(spec.id.clone(), token.clone());
         let outcome = match self.launch(spec, container, &token).await {
             Ok(inspected) => {
+                self.check_start_interval(spec.id.alloc, container, &inspected);
                 self.track(spec.id.clone(), OutputTarget::from_spec(spec), Some(spec), &inspected).await
             }
             Err(error) => Ok(Err(error.into_start_failure(spec.program.name()))),
         };
         lock(&self.starting).remove(&spec.id);
         outcome
+    }
+
+    /// Warns if Docker has dropped the health check's `start_interval`.
+    fn check_start_interval(&self, alloc: u64, container: &Container, inspected: &ContainerInspectResponse) {
+        let wanted = container.settings.healthcheck.as_ref().and_then(|check| check.start_interval);
+        let stored = inspected.config.as_ref().and_then(|config| config.healthcheck.as_ref()?.start_interval);
+        if wanted.is_some_and(|time| !time.is_zero()) && stored.is_none() {
+            let problem = Problem::one_time(
+                "Docker before version 25 ignores `start_interval` and uses `interval` instead; \
+                 upgrade Docker, or remove `start_interval`",
+            );
+            let name = format!("health check of {}", container.label);
+            self.executor.conditions().of(AllocId(alloc)).raise(&name, problem);
+        }
     }
 
     /// Prepares and starts the container of an attempt, and returns its inspection.
@@ -66,17 +85,9 @@ impl Shared {
             Some(client) => client?,
             None => return Err(DockerError::Canceled),
         };
-        if spec.id.attempt > 1 {
-            // Docker may have started the previous attempt without the agent learning of it. Two attempts
-            // must never run at once.
-            let previous = AttemptId { attempt: spec.id.attempt - 1, ..spec.id.clone() };
-            self.wait_for_output(&previous, RESTART_OUTPUT_TIMEOUT).await;
-            self.remove(&client, &previous).await?;
-        }
         if container.settings.pull == Pull::Always {
             self.pull(&client, &spec.id, container, token).await?;
         }
-        self.check_volumes_unused(&client, container).await?;
         self.networks.enter(spec.id.alloc).await;
         let outcome = self.create_and_start(&client, spec, container, token).await;
         self.networks.leave(spec.id.alloc).await;
@@ -90,108 +101,139 @@ impl Shared {
         container: &Container,
         token: &CancellationToken,
     ) -> Result<ContainerInspectResponse, DockerError> {
-        let name = self.owner.container(&spec.id);
-        let body = create_body(spec, container, &self.owner);
+        let generated = || self.owner.container(&spec.id, &container.label);
+        let name = container.settings.name.clone().unwrap_or_else(generated);
         // The sandbox whose network namespace the container joins, if any.
         let sandbox = container.sandbox.as_deref();
         if has_own_network(sandbox.unwrap_or(container)) {
             self.networks.ensure(&self.daemon, client, spec.id.alloc, &self.owner).await?;
         }
+        let mut removed = None;
         for _ in 0..MAX_CREATE_ATTEMPTS {
+            let found =
+                self.find(client, &spec.id).await?.filter(|it| Some(&it.docker_id) != removed.as_ref());
+            let existing = found.as_ref().map(|found| &found.inspected);
+            if let Some(found) = found.as_ref().filter(|found| found.attempt.as_ref() == Some(&spec.id)) {
+                return Ok(found.inspected.clone());
+            }
+            let (container, _claim) = &self.prepare_volumes(client, spec, container, existing, token).await?;
+            self.check_volumes_unused(client, container).await?;
             let sandbox_result = match sandbox {
-                Some(sandbox) => self.ensure_sandbox(client, spec.id.alloc, sandbox).await,
-                None => Ok(()),
+                Some(sandbox) => self.ensure_sandbox(client, spec.id.alloc, sandbox).await.map(Some),
+                None => Ok(None),
             };
-            match sandbox_result {
+            let sandbox_id = match sandbox_result {
                 Err(DockerError::Api(rejection)) if rejection.is_image_missing() => {
                     self.pull(client, &spec.id, container, token).await?;
                     continue;
                 }
                 result => result?,
+            };
+            let mut body = create_body(spec, container, &self.owner);
+            // Docker ties a container to the ID of its sandbox, so a new sandbox requires a new container.
+            let request = label::fingerprint(&(label::without_volatile(&body), &name, sandbox_id));
+            body.labels.get_or_insert_default().insert(label::REQUEST.to_owned(), request.clone());
+            if let Some(found) = found {
+                if label::has_request(&found.inspected, &request)
+                    && name_of(&found.inspected) == name
+                    && let Some(inspected) = self.restart(client, spec, container, &found, token).await?
+                {
+                    return Ok(inspected);
+                }
+                if let Some(previous) = &found.attempt {
+                    self.wait_for_output(previous, RESTART_OUTPUT_TIMEOUT).await;
+                }
+                self.remove(client, spec.id.alloc, &found.docker_id).await?;
+                // The new container may get another image, with other volumes.
+                removed = Some(found.docker_id);
+                continue;
             }
-            let options = CreateContainerOptions {
-                name: Some(name.clone()),
-                platform: container.settings.platform.clone().unwrap_or_default(),
-            };
-            let rejection = match client.create_container(Some(options), body.clone()).await {
-                Ok(_) if token.is_cancelled() => {
-                    self.remove(client, &spec.id).await?;
-                    return Err(DockerError::Canceled);
+            self.free_name(client, container).await?;
+            match self.create(client, &name, container, body).await {
+                Ok(docker_id) => {
+                    cursor::remove(&spec.log_dir, &spec.id);
+                    let started = self.run(client, &docker_id, container, token).await;
+                    if started.is_err() {
+                        self.remove(client, spec.id.alloc, &docker_id).await?;
+                    }
+                    return started;
                 }
-                Ok(_) => return self.run(client, &spec.id, container.settings.init).await,
-                Err(error) => self.daemon.classify(error)?,
-            };
-            if rejection.is_conflict() {
-                // An interrupted start left this container. Reuse it if it has run, and recreate it
-                // otherwise.
-                match self.inspect(client, &spec.id).await? {
-                    Some(inspected) if has_run(&inspected) => return Ok(inspected),
-                    Some(_) => self.remove(client, &spec.id).await?,
-                    None => {}
+                // The holder of the name is being created or removed.
+                Err(DockerError::Api(it)) if it.is_conflict() => tokio::time::sleep(NAME_RETRY_DELAY).await,
+                Err(DockerError::Api(it)) if it.is_image_missing() => {
+                    self.pull(client, &spec.id, container, token).await?;
                 }
-            } else if rejection.is_image_missing() {
-                self.pull(client, &spec.id, container, token).await?;
-            } else {
-                return Err(rejection.into());
+                Err(error) => return Err(error),
             }
         }
         let message = format!("another client keeps creating and removing container {name}");
         Err(DockerError::Api(ApiError { status: 500, message }))
     }
 
+    /// Starts an attempt in the container of an earlier one. Returns `None` if a new container is needed. After an
+    /// error, the container is kept for the next attempt.
+    async fn restart(
+        &self,
+        client: &Docker,
+        spec: &StartSpec,
+        container: &Container,
+        found: &TaskContainer,
+        token: &CancellationToken,
+    ) -> Result<Option<ContainerInspectResponse>, DockerError> {
+        let (id, TaskContainer { docker_id, inspected, attempt: previous }) = (&spec.id, found);
+        let is_defunct = inspected.state.as_ref().is_some_and(|state| state.dead == Some(true));
+        let Some(earlier_start) = last_start(inspected).filter(|_| !is_defunct) else { return Ok(None) };
+        if is_running(inspected) {
+            if previous.as_ref().is_none_or(|previous| self.exits.get(previous).is_some()) {
+                // An operator has started it again, for example with `docker restart`.
+                self.runs.begin(spec, docker_id, None).await?;
+                return Ok(Some(inspected.clone()));
+            }
+            // Docker started the previous attempt after the agent had given up on it.
+            self.signal_container(client, docker_id, libc::SIGKILL).await?;
+            self.final_state_of(client, docker_id).await;
+        }
+        // Two attempts must never run at once, even if Docker has lost track of one.
+        self.kill_leaked(id.alloc, docker_id).await;
+        if let Some(previous) = previous {
+            self.wait_for_output(previous, RESTART_OUTPUT_TIMEOUT).await;
+        }
+        self.runs.begin(spec, docker_id, Some(earlier_start)).await?;
+        match self.run(client, docker_id, container, token).await {
+            Ok(inspected) => Ok(Some(inspected)),
+            // The container, one of its networks, or the container of `network_of` no longer exists.
+            Err(DockerError::Api(it)) if it.is_not_found() || it.message.contains("No such container") => {
+                Ok(None)
+            }
+            // Docker may still start the attempt, which must then be found.
+            Err(error @ DockerError::Unavailable(_)) => Err(error),
+            Err(error) => {
+                self.runs.end(id, docker_id).await?;
+                Err(error)
+            }
+        }
+    }
+
+    /// Starts a container, and waits until its program runs.
     async fn run(
         &self,
         client: &Docker,
-        id: &AttemptId,
-        has_init: bool,
+        docker_id: &str,
+        container: &Container,
+        token: &CancellationToken,
     ) -> Result<ContainerInspectResponse, DockerError> {
-        if let Err(error) = client.start_container(&self.owner.container(id), None).await {
-            let rejection = self.daemon.classify(error)?;
-            self.remove(client, id).await?;
-            return Err(rejection.into());
+        if token.is_cancelled() {
+            return Err(DockerError::Canceled);
         }
+        self.connect_networks(client, docker_id).await?;
+        self.daemon.check(client.start_container(docker_id, None).await)?;
         let missing = || ApiError { status: 500, message: "the container was removed while starting".into() };
-        let inspected = self.inspect(client, id).await?.ok_or_else(missing)?;
+        let inspected = self.inspect_container(client, docker_id).await?.ok_or_else(missing)?;
         let pid = inspected.state.as_ref().and_then(|state| u32::try_from(state.pid?).ok()).unwrap_or(0);
-        if has_init && let Err(error) = self.wait_for_exec(client, id, pid).await {
-            self.remove(client, id).await?;
-            return Err(error);
+        if container.settings.init {
+            self.wait_for_exec(client, docker_id, pid).await?;
         }
         Ok(inspected)
-    }
-
-    /// Inspects the container of an attempt. Returns `None` if it does not exist.
-    pub(super) async fn inspect(
-        &self,
-        client: &Docker,
-        id: &AttemptId,
-    ) -> Result<Option<ContainerInspectResponse>, DockerError> {
-        match client.inspect_container(&self.owner.container(id), None).await {
-            Ok(inspected) => Ok(Some(inspected)),
-            Err(error) => match self.daemon.classify(error)? {
-                rejection if rejection.is_not_found() => Ok(None),
-                rejection => Err(rejection.into()),
-            },
-        }
-    }
-
-    /// Removes the container of an attempt, even if it is running, and kills any leaked processes.
-    pub(super) async fn remove(&self, client: &Docker, id: &AttemptId) -> Result<(), DockerError> {
-        let inspected = match self.inspect(client, id).await {
-            Ok(None) => return Ok(()),
-            Ok(Some(inspected)) => inspected.id,
-            Err(DockerError::Api(_)) => None,
-            Err(error) => return Err(error),
-        };
-        let options = RemoveContainerOptions { v: true, force: true, link: false };
-        if let Err(error) = client.remove_container(&self.owner.container(id), Some(options)).await {
-            // An API error means that it is already removed or being removed.
-            self.daemon.classify(error)?;
-        }
-        if let Some(container) = inspected {
-            self.kill_leaked(id.alloc, &container).await;
-        }
-        Ok(())
     }
 
     /// Tracks a started container, copies its output, and asks the executor to supervise it.
@@ -208,6 +250,7 @@ impl Shared {
         if let Some(image) = &inspected.image {
             self.images.mark_used(image).await;
         }
+        let docker_id = inspected.id.clone().unwrap_or_default();
         let status = inspected.state.clone().unwrap_or_default();
         let started_at_ms = state::parse_time(status.started_at.as_ref()).unwrap_or_else(clock::wall_ms);
         let pid = status.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
@@ -229,15 +272,9 @@ impl Shared {
                 Ok(_) => is_supervised = true,
                 // The process has already exited.
                 Err(failure) if failure.errno == Some(libc::ESRCH) => {}
-                Err(failure) => return self.abort_start(&id, failure).await,
+                Err(failure) => return self.abort_start(&id, &docker_id, failure).await,
             }
         }
-        let network = inspected.host_config.as_ref().and_then(|host| host.network_mode.as_deref());
-        let resources = SharedResources {
-            sandbox: network.is_some_and(|mode| mode.starts_with("container:")),
-            network: network == Some(&self.owner.network(id.alloc)),
-        };
-        let name = self.owner.container(&id);
         let (done, output_done) = watch::channel(false);
         let tracked = TrackedContainer {
             started,
@@ -245,15 +282,17 @@ impl Shared {
             logs: target.dir.clone(),
             flushed: output_done,
             usage: Usage::default(),
-            shared_resources: resources,
+            docker_id: docker_id.clone(),
+            name: name_of(inspected).to_owned(),
+            kept_volumes: super::volumes::kept(inspected),
             has_health: health::from_inspect(inspected) != Health::None,
-            address: ip_address(inspected),
+            address: self.address_of(inspected).await,
         };
         self.tracked().insert(id.clone(), tracked);
         tokio::spawn(output::follow(
             self.daemon.clone(),
             self.executor.conditions(),
-            name,
+            output::Source { docker_id, pid },
             id.clone(),
             target,
             done,
@@ -265,27 +304,18 @@ impl Shared {
     }
 
     /// Removes a container that the executor cannot supervise, and returns `failure`.
-    async fn abort_start(&self, id: &AttemptId, failure: StartFailure) -> Reply<Started, StartFailure> {
+    async fn abort_start(
+        &self,
+        id: &AttemptId,
+        docker_id: &str,
+        failure: StartFailure,
+    ) -> Reply<Started, StartFailure> {
         let client = self.daemon.client().await.map_err(super::unavailable)?;
-        match self.remove(&client, id).await {
+        match self.remove(&client, id.alloc, docker_id).await {
             Ok(()) => Ok(Err(failure)),
             Err(error) => Err(Unavailable { message: error.to_string() }),
         }
     }
-}
-
-/// Returns the container's IP address on its first network, by name.
-fn ip_address(inspected: &ContainerInspectResponse) -> Option<IpAddr> {
-    let networks = inspected.network_settings.as_ref()?.networks.as_ref()?;
-    let mut addresses: Vec<_> =
-        networks.iter().filter_map(|(name, endpoint)| Some((name, endpoint.ip_address.as_ref()?))).collect();
-    addresses.sort_unstable();
-    addresses.into_iter().find_map(|(_, address)| address.parse().ok())
-}
-
-/// Returns whether the container was ever started.
-fn has_run(inspected: &ContainerInspectResponse) -> bool {
-    inspected.state.as_ref().is_some_and(|state| state::parse_time(state.started_at.as_ref()).is_some())
 }
 
 fn supervise_request(

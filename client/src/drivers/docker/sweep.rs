@@ -10,6 +10,7 @@ use bollard::query_parameters::{ListContainersOptions, ListNetworksOptions, Remo
 use executor::clock;
 
 use super::daemon::Status;
+use super::named_networks::is_used;
 use super::{Shared, label};
 
 /// How often unused images are collected. Collection also runs before a pull if the disk is nearly full.
@@ -68,8 +69,11 @@ impl Shared {
                 tracing::debug!(container = id, %error, "cannot remove container");
             }
         }
+        let _guard = self.networks.named.lock().await;
+        let Ok(containers) = self.list_containers(&client, HashMap::new()).await else { return };
         let options = ListNetworksOptions { filters: labeled() };
-        for network in client.list_networks(Some(options)).await.unwrap_or_default() {
+        let networks = client.list_networks(Some(options)).await.unwrap_or_default();
+        for network in networks.into_iter().filter(|network| !is_used(network, &containers)) {
             let Some(id) = network.id.filter(|_| is_orphaned(network.labels.as_ref())) else { continue };
             // Docker rejects this while a container is attached.
             let _ = client.remove_network(&id).await;

@@ -15,8 +15,8 @@ const RECLAIMABLE_COUNTERS: [&str; 2] = ["inactive_file", "total_inactive_file"]
 impl Shared {
     /// Measures the current usage of an attempt. For an exited attempt, returns the last measurement.
     pub(super) async fn measure(self: Arc<Self>, id: AttemptId) -> Reply<Usage> {
-        let last = self.tracked().get(&id).map(|tracked| tracked.usage);
-        let Some(last) = last else {
+        let last = self.tracked().get(&id).map(|tracked| (tracked.usage, tracked.docker_id.clone()));
+        let Some((last, docker_id)) = last else {
             let message = "unknown container".to_owned();
             return Ok(Err(Refused { kind: "unknown".into(), message }));
         };
@@ -25,8 +25,7 @@ impl Shared {
         }
         let client = self.daemon.client().await.map_err(unavailable)?;
         let options = StatsOptions { stream: false, one_shot: true };
-        let name = self.owner.container(&id);
-        let mut stats = std::pin::pin!(client.stats(&name, Some(options)));
+        let mut stats = std::pin::pin!(client.stats(&docker_id, Some(options)));
         let usage = match stats.next().await {
             Some(Ok(stats)) => to_usage(&stats, last),
             Some(Err(error)) => {

@@ -5,14 +5,15 @@ use std::collections::HashMap;
 
 use bollard::Docker;
 use bollard::models::ContainerSummary;
-use bollard::query_parameters::ListContainersOptions;
 
 use super::Shared;
+use super::containers::listed_name;
 use super::error::DockerError;
 use crate::drivers::Container;
 
-/// The label in which docker-compose stores the project name.
-pub const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
+/// A label that docker-compose sets on all its containers. Jobs that were converted from Compose files have the
+/// project and service labels too, but not this one.
+pub const COMPOSE_ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
 impl Shared {
     /// Fails if a running docker-compose container writes to a volume that `container` needs exclusively.
@@ -23,14 +24,9 @@ impl Shared {
     ) -> Result<(), DockerError> {
         for volume in container.volumes.iter().filter(|volume| !volume.read_only && !volume.shared) {
             let filters =
-                [("volume", &*volume.name), ("label", COMPOSE_PROJECT_LABEL), ("status", "running")];
+                [("volume", &*volume.name), ("label", COMPOSE_ONE_OFF_LABEL), ("status", "running")];
             let filters = filters.map(|(key, value)| (key.to_owned(), vec![value.to_owned()]));
-            let options =
-                ListContainersOptions { filters: Some(HashMap::from(filters)), ..Default::default() };
-            let others = match client.list_containers(Some(options)).await {
-                Ok(others) => others,
-                Err(error) => return Err(self.daemon.classify(error)?.into()),
-            };
+            let others = self.list_containers(client, HashMap::from(filters)).await?;
             let writes = |other: &ContainerSummary| {
                 let mounts = other.mounts.iter().flatten();
                 mounts
@@ -38,8 +34,7 @@ impl Shared {
                     .any(|mount| mount.name.as_ref() == Some(&volume.name) && mount.rw != Some(false))
             };
             if let Some(other) = others.into_iter().find(writes) {
-                let name = other.names.and_then(|names| names.into_iter().next()).unwrap_or_default();
-                let container = name.trim_start_matches('/').to_owned();
+                let container = listed_name(&other).to_owned();
                 return Err(DockerError::VolumeInUse { volume: volume.name.clone(), container });
             }
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bollard::Docker;
 use bollard::models::{
     ContainerState, ContainerStateStatusEnum, ContainerSummary, ContainerSummaryStateEnum as Phase,
 };
@@ -11,6 +12,7 @@ use bollard::query_parameters::{ListContainersOptions, WaitContainerOptions};
 use futures::StreamExt;
 use tokio::time::timeout;
 
+use super::containers::is_running;
 use super::daemon::{DOCKER_POLL_INTERVAL, DOCKER_TIMEOUT, Status};
 use super::output::OutputTarget;
 use super::{Shared, label, lock, output, state};
@@ -74,17 +76,26 @@ impl Shared {
     }
 
     /// Waits until Docker has noticed a container's exit, and returns its final state.
-    pub(super) async fn final_state(&self, id: &AttemptId) -> FinalState {
+    async fn final_state(&self, id: &AttemptId) -> FinalState {
         let Ok(client) = self.daemon.client().await else { return FinalState::Unavailable };
+        match timeout(DOCKER_TIMEOUT, self.docker_id(&client, id)).await {
+            Ok(Ok(Some(docker_id))) => self.final_state_of(&client, &docker_id).await,
+            Ok(Ok(None)) => FinalState::Removed,
+            Ok(Err(_)) | Err(_) => FinalState::Unavailable,
+        }
+    }
+
+    pub(super) async fn final_state_of(&self, client: &Docker, docker_id: &str) -> FinalState {
         // Docker notices the exit at about the same time as the executor.
         let options = WaitContainerOptions { condition: "not-running".into() };
-        let name = self.owner.container(id);
-        let mut ended = std::pin::pin!(client.wait_container(&name, Some(options)));
+        let mut ended = std::pin::pin!(client.wait_container(docker_id, Some(options)));
         let _ = timeout(DOCKER_TIMEOUT, ended.next()).await;
-        match timeout(DOCKER_TIMEOUT, self.inspect(&client, id)).await {
+        match timeout(DOCKER_TIMEOUT, self.inspect_container(client, docker_id)).await {
             // Removing a running container kills it first.
             Ok(Ok(Some(found))) => match found.state.unwrap_or_default() {
                 status if status.status == Some(ContainerStateStatusEnum::REMOVING) => FinalState::Removed,
+                // `docker restart` has started it again, which resets the exit code.
+                status if status.running == Some(true) => FinalState::Unavailable,
                 status => FinalState::State(status),
             },
             Ok(Ok(None)) => FinalState::Removed,
@@ -115,18 +126,12 @@ impl Shared {
             supervised.into_iter().map(|attempt| (attempt.id.clone(), attempt)).collect();
         *lock(&self.supervised) = attempts.keys().cloned().collect();
         let _guard = self.reattach_lock.lock().await;
-        for (id, container) in self.list_owned().await {
-            if lock(&self.starting).contains_key(&id) && !self.tracked().contains_key(&id) {
-                // The start in progress will report this attempt.
-                continue;
-            }
+        for (first, container) in self.list_owned().await {
             // Created by a start that was interrupted or is still in progress.
             if container.state == Some(Phase::CREATED) {
                 continue;
             }
-            if !self.tracked().contains_key(&id) {
-                self.reattach(&id, &container).await?;
-            }
+            let Some(id) = self.reattach(&first, &container).await? else { continue };
             let is_running = matches!(
                 container.state,
                 Some(Phase::RUNNING | Phase::PAUSED | Phase::STOPPING | Phase::RESTARTING)
@@ -139,6 +144,8 @@ impl Shared {
                         let observed = Some(Exited::clone(observed));
                         self.clone().publish_exit(id.clone(), observed).await;
                     }
+                    // Both listings may be older than the start of this attempt.
+                    None if !self.has_exited(&id).await => {}
                     None => self.clone().publish_exit(id.clone(), None).await,
                 }
             }
@@ -158,27 +165,56 @@ impl Shared {
         Ok(attempts.into_values().map(with_exit).collect())
     }
 
-    /// Reattaches to a container that this agent process did not start.
+    async fn has_exited(&self, id: &AttemptId) -> bool {
+        let Ok(client) = self.daemon.client().await else { return false };
+        self.inspect(&client, id).await.is_ok_and(|found| found.is_some_and(|found| !is_running(&found)))
+    }
+
+    /// Returns the uncollected attempt of a container whose labels name the attempt `first`. Reattaches to it if
+    /// this agent process did not start it.
     async fn reattach(
         self: &Arc<Self>,
-        id: &AttemptId,
+        first: &AttemptId,
         container: &ContainerSummary,
-    ) -> Result<(), Unavailable> {
-        let Ok(client) = self.daemon.client().await else { return Ok(()) };
-        let target = container.labels.as_ref().and_then(OutputTarget::from_labels);
-        let (Some(target), Ok(Some(found))) = (target, self.inspect(&client, id).await) else {
-            return Ok(());
+    ) -> Result<Option<AttemptId>, Unavailable> {
+        let docker_id = container.id.clone().unwrap_or_default();
+        let Ok(run) = self.runs.of(first, &docker_id).await else { return Ok(None) };
+        let id = AttemptId { attempt: run.attempt, ..first.clone() };
+        if run.is_over {
+            return Ok(None);
+        }
+        // A start in progress reports its attempt itself. It tracks the attempt before it ends.
+        let is_starting = lock(&self.starting).contains_key(&id);
+        if self.tracked().contains_key(&id) {
+            return Ok(Some(id));
+        }
+        // If the data directory was deleted, the labels name an earlier attempt than the tracked one.
+        let is_stale = self
+            .tracked()
+            .iter()
+            .any(|(other, tracked)| tracked.docker_id == docker_id && other.attempt > id.attempt);
+        if is_starting || is_stale {
+            return Ok(None);
+        }
+        let Ok(client) = self.daemon.client().await else { return Ok(None) };
+        let mut labels = container.labels.clone().unwrap_or_default();
+        labels.extend(run.logs.map(|logs| (label::LOGS.to_owned(), logs)));
+        let target = OutputTarget::from_labels(&labels);
+        let found = self.load(&client, first, docker_id).await.ok().flatten();
+        let Some((target, found)) = target.zip(found.filter(|found| found.attempt.as_ref() == Some(&id)))
+        else {
+            return Ok(None);
         };
-        if let Err(failure) = self.track(id.clone(), target, None, &found).await? {
+        if let Err(failure) = self.track(id.clone(), target, None, &found.inspected).await? {
             self.report(
                 id.alloc,
                 &format!("cannot supervise a container, so it cannot be stopped: {failure}"),
             );
         }
-        Ok(())
+        Ok(Some(id))
     }
 
-    /// Lists this agent's containers. Returns an empty list if Docker is unavailable.
+    /// Lists this agent's containers with their first attempts. Returns an empty list if Docker is unavailable.
     async fn list_owned(&self) -> Vec<(AttemptId, ContainerSummary)> {
         let Ok(client) = self.daemon.client().await else { return Vec::new() };
         let filters = Some(self.owner.filter());
@@ -205,6 +241,6 @@ pub(super) enum FinalState {
     State(ContainerState),
     /// The container was removed externally.
     Removed,
-    /// Docker did not respond.
+    /// Docker did not respond, or no longer knows the exit code.
     Unavailable,
 }

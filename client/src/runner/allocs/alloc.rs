@@ -62,6 +62,7 @@ pub struct Shared {
     /// Statuses waiting to be sent to the servers.
     pub outbox: Arc<Outbox>,
     pub ports: ReservedPorts,
+    pub stopping: super::stop_order::StoppingDependents,
     /// The node ID and desired services for registration. `None` if no registry is configured.
     pub registry: Option<(NodeId, Arc<DesiredServices>)>,
     pub clock: Clock,
@@ -197,8 +198,8 @@ pub(super) struct Alloc {
     pub(super) preparation: Option<DropGuard>,
     /// Whether clients may have used the allocation. An earlier agent process may have seen its checks pass.
     pub(super) may_have_served: bool,
-    /// Signals that a registry has accepted or refused a service.
-    pub(super) registered: Arc<Notify>,
+    /// Signals that a registry has accepted or refused a service, or that a stop is no longer delayed.
+    pub(super) report_due: Arc<Notify>,
 }
 
 /// Spawns the actor of an allocation. It applies `events` first.
@@ -240,7 +241,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         guard: BTreeMap::new(),
         is_reattaching: true,
         preparation: None,
-        registered: Arc::default(),
+        report_due: Arc::default(),
     };
     alloc.reserve_ports();
     // Publish the first status before returning, and include the checks so that running tasks do not appear
@@ -275,7 +276,7 @@ impl Alloc {
                 },
                 Some(outcome) = self.operations.next() => self.handle_outcome(outcome).await,
                 finished = health::next(&mut self.health) => self.handle_check_result(finished).await,
-                () = self.registered.notified() => self.report(),
+                () = self.report_due.notified() => self.report(),
                 // The node's address may have changed.
                 Ok(()) = settings.changed() => { self.publish_services(); }
                 () = sleep_until(shared.clock, wake_at) => self.handle_timers().await,
@@ -381,6 +382,7 @@ impl Alloc {
         }
         self.report();
         self.sync_preparation();
+        self.release_if_ended();
     }
 
     /// Evaluates the lifecycle, updates the allocation's lifecycle state, and returns the resulting task
@@ -404,6 +406,7 @@ impl Alloc {
         let (Some(rules), Some(task)) = (rules, self.record.tasks.get_mut(name)) else { return };
         let (next, effects) = task_machine::step(std::mem::take(task), event, rules, self.shared.now());
         *task = next;
+        self.free_names_if_ended().await;
         self.sync_checks(name);
         self.sync_template_watcher(name);
         for effect in effects {
@@ -413,6 +416,7 @@ impl Alloc {
 
     /// Queues a status for the servers if it has changed, and publishes a new snapshot.
     pub(super) fn report(&mut self) {
+        self.note_kept_volumes();
         let record = &mut self.record;
         record.state = alloc_state(record.state, &self.spec.group, &record.tasks, record.flags);
         let now = self.shared.now();
@@ -425,6 +429,7 @@ impl Alloc {
         let status = AllocStatus { ports, ..AllocStatus::new(record.id, 0, record.state, tasks.collect()) };
         let status = self.with_registrations(status);
         self.watch_stops();
+        self.release_dependencies();
         if self.reported.as_ref().is_none_or(|before| differs(before, &status)) {
             self.seq += 1;
             self.reported = Some(AllocStatus { seq: self.seq, ..status.clone() });

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use client_core::lifecycle::has_ended;
 use client_core::task_machine::{Effect, Phase, TaskEvent};
 use proto::model::{AllocState, ExitReason};
 use proto::time::BootTime;
@@ -155,6 +156,18 @@ impl Alloc {
         }));
     }
 
+    /// Copies the kept volumes from the driver to the record, because the driver forgets a collected attempt.
+    pub(super) fn note_kept_volumes(&mut self) {
+        let is_container =
+            |name: &str| self.spec.group.tasks.get(name).is_some_and(|it| it.container().is_some());
+        for (name, task) in self.record.tasks.iter_mut().filter(|(name, _)| is_container(name)) {
+            let kept = self.shared.tasks.driver.kept_volumes(self.record.id, name);
+            if !kept.is_empty() {
+                task.kept_volumes = kept;
+            }
+        }
+    }
+
     fn begin_collect(&mut self, task: &str, attempt: u32) {
         let id = attempt_id(self.record.id, task, attempt);
         let forget = perform::collect(self.shared.tasks.clone(), id);
@@ -162,6 +175,31 @@ impl Alloc {
             forget.await;
             None
         }));
+    }
+
+    /// Frees the allocation's container names. This precedes the save and the report of its end, so that another
+    /// program can use the names after `stop --wait`.
+    pub(super) async fn free_names_if_ended(&mut self) {
+        let record = &self.record;
+        let has_name =
+            self.spec.group.tasks.values().filter_map(|it| it.container()).any(|it| it.name.is_some());
+        if has_name && has_ended(&record.tasks) && !record.state.is_terminal() && !record.flags.node_shutdown
+        {
+            self.shared.tasks.driver.free_names(record.id).await;
+        }
+    }
+
+    /// Removes the allocation's containers once its end is saved. They are kept across a host shutdown.
+    pub(super) fn release_if_ended(&mut self) {
+        let is_saved = self.retry_save_at.is_none() && !self.record.flags.node_shutdown;
+        let has_containers = self.spec.group.tasks.values().any(|task| task.container().is_some());
+        if is_saved && has_containers && has_ended(&self.record.tasks) && self.record.released_at.is_none() {
+            let (driver, id) = (self.shared.tasks.driver.clone(), self.record.id);
+            self.operations.push(Box::pin(async move {
+                driver.release(id).await;
+                None
+            }));
+        }
     }
 
     fn begin_stop(&mut self, task: &str, attempt: u32) {
@@ -184,10 +222,10 @@ impl Alloc {
         let id = attempt_id(self.record.id, task, attempt);
         let Some(spec) = self.spec.group.tasks.get(task) else { return };
         let stop = perform::stop(self.shared.tasks.clone(), id, spec.stop_signal, spec.stop_timeout);
-        let deregistered = self.deregister(task);
+        let (dependents_exited, deregistered) = (self.dependents_exited(), self.deregister(task));
         let task = task.to_owned();
         self.operations.push(Box::pin(async move {
-            deregistered.await;
+            tokio::join!(dependents_exited, deregistered);
             stop.await.map(|event| (task, event))
         }));
     }

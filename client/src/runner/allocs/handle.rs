@@ -60,6 +60,8 @@ pub(super) struct Sweep {
     /// not reported as lost.
     pub(super) expected: Vec<AttemptId>,
     pub(super) listed: Vec<AttemptInfo>,
+    /// See [`crate::drivers::Driver::unreleased`].
+    pub(super) unreleased: Vec<AllocId>,
 }
 
 /// The allocation state that the agent sends when it registers.

@@ -7,6 +7,7 @@ use client_core::checks::{
     CheckAction, CheckState, CheckStates, TaskCheck, aggregate, carry_over, may_receive_traffic, task_checks,
 };
 use client_core::restart;
+use client_core::spec::Spec;
 use client_core::task_machine::{Phase, TaskEvent};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -14,7 +15,8 @@ use futures::stream::FuturesUnordered;
 use proto::model::CheckStatus;
 use proto::time::BootTime;
 
-use super::alloc::Alloc;
+use super::alloc::{Alloc, Shared};
+use crate::drivers::AttemptId;
 use crate::runner::checks::{Address, CheckOutcome, Target};
 use crate::runner::tasks::dirs::TaskDirs;
 use crate::runner::tasks::environment::TaskEnvironment;
@@ -146,8 +148,9 @@ impl Alloc {
             let checks = task_checks.checks.iter_mut().enumerate();
             for (check, entry) in checks.filter(|(_, entry)| !entry.in_flight && entry.state.next_at <= now) {
                 entry.in_flight = true;
+                let id = &task_checks.target.id;
                 let address =
-                    entry.spec.port.as_ref().and_then(|port| address(&self.shared, &self.spec, port));
+                    entry.spec.port.as_ref().and_then(|port| address(&self.shared, &self.spec, id, port));
                 let (runner, check_spec, target) =
                     (self.shared.check_runner.clone(), entry.spec.clone(), task_checks.target.clone());
                 health.in_flight.push(Box::pin(async move {
@@ -219,8 +222,17 @@ impl Alloc {
 }
 
 /// Returns the address at which clients reach a port, which checks use too.
-fn address(shared: &super::alloc::Shared, spec: &client_core::spec::Spec, port: &str) -> Option<Address> {
+fn address(shared: &Shared, spec: &Spec, id: &AttemptId, port: &str) -> Option<Address> {
     let number = *spec.ports.get(port)?;
+    // Docker publishes no ports of a container that is on internal networks only.
+    let networks =
+        spec.group.tasks.get(&id.task)?.container().map(|it| &it.networks).filter(|it| !it.is_empty());
+    let is_internal = |key| spec.group.networks.get(key).is_some_and(|network| network.internal);
+    if networks.is_some_and(|networks| networks.keys().all(is_internal))
+        && let Some(own) = shared.tasks.driver.address(id)
+    {
+        return Some((own.to_string(), spec.group.ports.get(port)?.to.unwrap_or(number)));
+    }
     let bind_address = spec.group.ports.get(port)?.address;
     let host =
         bind_address.map_or_else(|| shared.tasks.settings.borrow().node.address.clone(), |ip| ip.to_string());

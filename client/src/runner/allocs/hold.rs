@@ -24,9 +24,11 @@ impl Alloc {
             // After a reboot, the allocation may no longer be wanted, and Docker and Consul may still be
             // starting.
             if shared.may_start.clone().wait_for(|may| *may).await.is_ok() {
-                inbox
-                    .send(Message::Prepared(preflight::run(&shared.tasks, &spec, id, is_pulled).await))
-                    .await;
+                let mut result = preflight::run(&shared.tasks, &spec, id, is_pulled).await;
+                if result.is_ok() {
+                    result = super::ports::check_on_hold(&shared, id, &spec.group).await;
+                }
+                inbox.send(Message::Prepared(result)).await;
             }
         };
         let cancel = self.shared.token.child_token();

@@ -113,6 +113,9 @@ pub fn spawn(parts: ManagerConfig, exits: ExitStream) -> Handle {
         restored,
         orphans,
     } = parts;
+    for (record, _) in restored.iter().filter(|(record, _)| record.flags.stop_requested) {
+        shared.stopping.add(record.id, &record.spec);
+    }
     let allocs = restored
         .into_iter()
         .map(|(record, events)| (record.id, alloc::spawn(shared.clone(), record, events)))
@@ -276,6 +279,10 @@ impl Manager {
             self.act(action, position.cluster_epoch).await;
         }
         self.update_position(position).await;
+        self.announce_stops(after.iter().filter_map(|action| match action {
+            Action::Stop(id, _) => Some(*id),
+            _ => None,
+        }));
         for action in after {
             self.act(action, position.cluster_epoch).await;
         }
@@ -422,7 +429,11 @@ impl Manager {
             }
             None => {
                 tracing::warn!(attempt = %id, "task without an allocation record exited");
-                self.spawn_background(perform::collect(self.shared.tasks.clone(), id));
+                let tasks = self.shared.tasks.clone();
+                self.spawn_background(async move {
+                    perform::collect(tasks.clone(), id.clone()).await;
+                    tasks.driver.release(AllocId(id.alloc)).await;
+                });
             }
         }
     }
@@ -438,18 +449,25 @@ impl Manager {
         let driver = self.shared.tasks.driver.clone();
         self.spawn_background(async move {
             if let Ok(listed) = driver.list().await {
-                let _ = own.send(Message::Swept(Sweep { expected, listed })).await;
+                let unreleased = driver.unreleased().await;
+                let _ = own.send(Message::Swept(Sweep { expected, listed, unreleased })).await;
             }
         });
     }
 
     /// Compares the driver's attempts with the expected ones. Lost attempts are passed to their allocation.
-    /// Orphans are stopped.
+    /// Orphans are stopped, and the remaining containers of ended allocations are removed.
     async fn reconcile(&mut self, sweep: Sweep) {
         self.seen_orphans.retain(|id| sweep.listed.iter().any(|info| info.id == *id));
         let attempts =
             reattach::find_orphans(&sweep.listed, |id| self.allocs.contains_key(&AllocId(id.alloc)));
         self.stop_orphans(Orphans { attempts, ..Orphans::default() });
+        for id in sweep.unreleased {
+            if self.allocs.get(&id).is_none_or(|handle| handle.view().released_at.is_some()) {
+                let driver = self.shared.tasks.driver.clone();
+                self.spawn_background(async move { driver.release(id).await });
+            }
+        }
         for id in sweep.expected {
             if !sweep.listed.iter().any(|info| info.id == id) {
                 let lost = TaskEvent::Unknown { attempt: id.attempt };

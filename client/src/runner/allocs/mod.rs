@@ -17,5 +17,6 @@ mod problems;
 pub mod reattach;
 mod services;
 pub mod shutdown;
+mod stop_order;
 mod templates;
 pub mod view;

@@ -3,16 +3,18 @@
 //! Without the check, a health check could reach another program on the port and pass.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use client_core::hold::PrepareFailure;
 use client_core::ports::{self, NoFreePortError};
 use client_core::task_machine::{Effect, Phase, TaskEvent};
 use proto::ids::{AllocId, random_u64};
-use proto::model::{ExitReason, Port};
+use proto::model::{ExitReason, Group, Lifecycle, Port};
 
-use super::alloc::Alloc;
+use super::alloc::{Alloc, Shared};
+use crate::drivers::AttemptState;
 use crate::node::sockets::{self, Holder};
 
 /// How long to wait for Docker to list its containers. The allocation handles no messages meanwhile.
@@ -78,6 +80,42 @@ impl Conflict {
 /// A port is a property of the node, so the failure is not the job's fault.
 fn start_failure(message: String) -> ExitReason {
     ExitReason::StartFailed { step: "port".into(), errno: libc::EADDRINUSE, message, job_fault: false }
+}
+
+/// Returns the address that health checks connect to, unless it is a host name.
+fn node_address(shared: &Shared) -> Option<IpAddr> {
+    shared.tasks.settings.borrow().node.address.trim_matches(['[', ']']).parse().ok()
+}
+
+/// Fails if a program outside the agent's tasks holds a static port of an allocation that is on hold. Stopping the
+/// predecessor would not free that port.
+pub(super) async fn check_on_hold(shared: &Shared, id: AllocId, group: &Group) -> Result<(), PrepareFailure> {
+    let tasks = || group.tasks.iter().filter(|(_, task)| task.lifecycle != Lifecycle::Poststop);
+    for (name, &port) in &group.ports {
+        let Some(number) = port.number.filter(|number| !shared.ports.is_reserved_by_other(id, *number))
+        else {
+            continue;
+        };
+        if !tasks().all(|(task, _)| ports::must_be_free(group, task, &port)) {
+            continue;
+        }
+        let container = group.listener(name).and_then(|task| group.tasks.get(task)?.container());
+        let is_published = container.is_some_and(|container| container.network.publishes());
+        let default = if is_published { Some(Ipv4Addr::UNSPECIFIED.into()) } else { node_address(shared) };
+        let find = move || Some(sockets::listener(port.address.or(default), number, port.protocol)?.holder());
+        let Ok(Some(holder)) = shared.tasks.run_blocking(find).await else { continue };
+        // A task may listen on a port that it does not declare, and `docker-proxy` can outlast an allocation.
+        let driver = &shared.tasks.driver;
+        let attempts = driver.list().await.unwrap_or_default();
+        let mut running = attempts.iter().filter(|it| matches!(it.state, AttemptState::Running { .. }));
+        let is_task = running.any(|it| holder.as_ref().is_some_and(|holder| !holder.is_apart_from(it.pid)));
+        if !is_task && !driver.may_hold_ports(id, vec![number]).await.unwrap_or(false) {
+            let task = tasks().map(|(task, _)| task.clone()).next().unwrap_or_default();
+            let reason = Conflict { name: name.clone(), number, is_static: true, holder }.reason();
+            return Err(PrepareFailure { task, reason });
+        }
+    }
+    Ok(())
 }
 
 impl Alloc {
@@ -163,7 +201,7 @@ impl Alloc {
     /// Checks the ports of a task whose siblings, with these PIDs, are running. They have received the ports, so
     /// none can be replaced. They may also be listening, so only a process outside their cgroups is a conflict.
     async fn check_ports_beside(&mut self, task: &str, siblings: Vec<u32>) -> Result<(), ExitReason> {
-        let (spec, node, task) = (self.spec.clone(), self.node_address(), task.to_owned());
+        let (spec, node, task) = (self.spec.clone(), node_address(&self.shared), task.to_owned());
         let find = move || {
             let mut served =
                 spec.group.ports.iter().filter(|(name, _)| ports::is_served_by(&spec.group, &task, name));
@@ -178,15 +216,10 @@ impl Alloc {
         found.map_or(Ok(()), |conflict| Err(conflict.reason()))
     }
 
-    /// Returns the address that health checks connect to, unless it is a host name.
-    fn node_address(&self) -> Option<IpAddr> {
-        self.shared.tasks.settings.borrow().node.address.trim_matches(['[', ']']).parse().ok()
-    }
-
     async fn find_conflicts(&mut self, task: &str) -> Vec<Conflict> {
         let (shared, spec, id, task) =
             (self.shared.clone(), self.spec.clone(), self.record.id, task.to_owned());
-        let node = self.node_address();
+        let node = node_address(&self.shared);
         let find = move || {
             let conflict = |(name, port): (&String, &Port)| {
                 let (number, is_static) = (*spec.ports.get(name)?, port.number.is_some());

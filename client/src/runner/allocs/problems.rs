@@ -29,7 +29,7 @@ impl Alloc {
         let shutdown_delay = group.shutdown_delay.unwrap_or(record.flags.default_shutdown_delay);
         for (name, task) in &group.tasks {
             let is_stopping = record.tasks.get(name).is_some_and(|task| task.phase == Phase::Stopping);
-            let problem = is_stopping.then(|| {
+            let problem = (is_stopping && !self.awaits_dependents()).then(|| {
                 let message = "the task still runs after its stop timeout; it may be blocked in the kernel, \
                                or Docker or the executor may not be responding";
                 Problem::overdue(message, (shutdown_delay + DEFAULT_DELAY).saturating_add(task.stop_timeout))

@@ -15,7 +15,7 @@ use crate::runner::tasks::perform::attempt_id;
 impl Alloc {
     pub(super) fn watch_registries(&self) {
         if let Some((_, services)) = &self.shared.registry {
-            services.subscribe(self.record.id, &self.registered);
+            services.subscribe(self.record.id, &self.report_due);
         }
     }
 

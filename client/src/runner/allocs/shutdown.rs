@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 
 use super::alloc::Message;
 use super::manager::Manager;
+use super::view::View;
 
 /// The reason for stopping all allocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +22,13 @@ impl Manager {
     /// Blocks new allocations, stops all tasks in lifecycle order, and replies when they have exited.
     pub(super) fn stop_all(&mut self, reason: ShutdownReason, reply: oneshot::Sender<()>) {
         self.shutdown = Some(reason);
+        self.announce_stops(self.allocs.keys().copied());
         let all: Vec<_> = self.allocs.values().cloned().collect();
+        let has_containers =
+            |view: &View| view.spec.group.tasks.values().any(|task| task.container().is_some());
+        let views = all.iter().map(|handle| handle.view()).filter(|view| view.released_at.is_none());
+        let with_containers: Vec<_> = views.filter(has_containers).map(|view| view.status.id).collect();
+        let driver = self.shared.tasks.driver.clone();
         let mut orphans = self.orphans.subscribe();
         self.spawn_background(async move {
             for handle in &all {
@@ -36,6 +43,10 @@ impl Manager {
                     ShutdownReason::Requested => handle.wait_terminal().await,
                     ShutdownReason::HostShutdown => handle.wait_halted().await,
                 }
+            }
+            if reason == ShutdownReason::Requested {
+                // The agent may exit next, which would cancel the removal that each allocation has begun.
+                futures::future::join_all(with_containers.into_iter().map(|id| driver.release(id))).await;
             }
             orphans.wait_for(std::collections::BTreeSet::is_empty).await.ok();
             let _ = reply.send(());

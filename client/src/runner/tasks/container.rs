@@ -1,12 +1,13 @@
 //! Prepares the container-specific parts of a task, such as its mounts.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use client_core::spec::Spec;
-use proto::model::{self, Group, Mount, Network, Task, TaskFile, VolumeSource};
+use proto::model::{self, Endpoint, Group, Mount, Network, Task, TaskFile, VolumeSource};
 
 use super::dirs::TaskDirs;
-use crate::drivers::container::{DockerVolume, Publish};
+use crate::drivers::container::{Attachment, DockerVolume, Publish, Slot};
 use crate::drivers::{Bind, Container};
 
 /// Mount point of the task directory in a container.
@@ -29,15 +30,8 @@ pub struct RootNotAllowed {
 /// # Errors
 /// Names the first key that requests such access.
 pub fn check(settings: &model::Container, allow_root: bool) -> Result<(), RootNotAllowed> {
-    let wants_root = [
-        ("privileged", settings.privileged),
-        ("cap_add", !settings.cap_add.is_empty()),
-        ("devices", !settings.devices.is_empty()),
-        ("pid", settings.pid.is_some()),
-        ("security_opt", settings.security_opt.iter().any(|option| option.contains("unconfined"))),
-    ];
-    match wants_root.into_iter().find(|(_, wants)| *wants && !allow_root) {
-        Some((key, _)) => Err(RootNotAllowed { key }),
+    match settings.root_settings().find(|_| !allow_root) {
+        Some(key) => Err(RootNotAllowed { key }),
         None => Ok(()),
     }
 }
@@ -54,7 +48,14 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
         user: task.user.clone(),
         publish,
         volumes: task.mounts.iter().filter_map(|mount| docker_volume(group, mount)).collect(),
+        slot: (!settings.ephemeral && !group.kind.is_batch()).then(|| Slot {
+            job: proto::ids::JobKey::new(&spec.namespace, &spec.job),
+            group: spec.group_name.clone(),
+            index: (!group.kind.is_per_node()).then_some(spec.index),
+        }),
         has_siblings: has_siblings(group),
+        job: format!("{}/{}", spec.namespace, spec.job),
+        networks: if is_shared { Vec::new() } else { attachments(group, [task_name]) },
         sandbox: is_shared.then(|| Box::new(sandbox(spec, settings, label.clone()))),
         label,
     }
@@ -64,10 +65,34 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
 /// resolution.
 fn has_siblings(group: &Group) -> bool {
     let on = |network: Network| {
-        let is_on = move |task: &Task| task.container().is_some_and(|container| container.network == network);
+        let is_on = move |task: &Task| {
+            task.container().is_some_and(|it| it.network == network && it.networks.is_empty())
+        };
         group.tasks.values().filter(|task| is_on(task)).count()
     };
     on(Network::Bridge) + on(Network::Shared).min(1) > 1
+}
+
+/// Returns the named networks of tasks that share a network namespace. On each network, all their names resolve.
+fn attachments<'g>(group: &'g Group, tasks: impl IntoIterator<Item = &'g str>) -> Vec<Attachment> {
+    let (mut names, mut endpoints) = (Vec::new(), BTreeMap::<&String, Endpoint>::new());
+    for task in tasks {
+        let Some(container) = group.tasks[task].container() else { continue };
+        names.extend(std::iter::once(task.to_owned()).chain(container.aliases.clone()));
+        // Docker resolves a container's own name, but not the names of those that share its network.
+        names.extend(container.name.clone().filter(|_| container.network == Network::Shared));
+        for (key, own) in &container.networks {
+            let all = endpoints.entry(key).or_default();
+            all.aliases.extend(own.aliases.clone());
+            all.ipv4_address = all.ipv4_address.or(own.ipv4_address);
+            all.ipv6_address = all.ipv6_address.or(own.ipv6_address);
+        }
+    }
+    let attach = |(key, mut endpoint): (&String, Endpoint)| {
+        endpoint.aliases.extend(names.clone());
+        Some(Attachment { network: group.networks.get(key)?.clone(), endpoint })
+    };
+    endpoints.into_iter().filter_map(attach).collect()
 }
 
 fn publish(spec: &Spec, task: &str) -> Vec<Publish> {
@@ -90,22 +115,29 @@ fn sandbox(spec: &Spec, base: &model::Container, label: String) -> Container {
     settings.digest.clone_from(&base.digest);
     settings.entrypoint = Some(vec!["/minijob/pause".into()]);
     settings.init = false;
-    settings.hostname = base.hostname.clone().or_else(|| Some(spec.group_name.clone()));
+    let networks = attachments(group, names().map(String::as_str));
+    // The host name must not depend on which task starts first.
+    let hostname = names().find_map(|name| group.tasks[name].container()?.hostname.clone());
+    settings.hostname = hostname.or(networks.is_empty().then(|| spec.group_name.clone()));
     settings.aliases = names().cloned().collect();
     for member in group.tasks.values().filter(|task| is_shared(task)).filter_map(|task| task.container()) {
         let lists = [
             (&mut settings.aliases, &member.aliases),
             (&mut settings.extra_hosts, &member.extra_hosts),
+            (&mut settings.expose, &member.expose),
             (&mut settings.dns, &member.dns),
             (&mut settings.dns_search, &member.dns_search),
             (&mut settings.dns_options, &member.dns_options),
         ];
         lists.into_iter().for_each(|(all, own)| all.extend(own.iter().cloned()));
         settings.sysctls.extend(member.sysctls.clone());
+        settings.domainname = settings.domainname.take().or_else(|| member.domainname.clone());
     }
     Container {
         publish: names().flat_map(|name| publish(spec, name)).collect(),
         has_siblings: has_siblings(group),
+        job: format!("{}/{}", spec.namespace, spec.job),
+        networks,
         label,
         ..Container::from_settings(settings)
     }
@@ -119,6 +151,8 @@ fn docker_volume(group: &Group, mount: &Mount) -> Option<DockerVolume> {
         target: PathBuf::from(&mount.to),
         read_only: volume.read_only || mount.read_only,
         shared: volume.shared,
+        options: mount.options.clone(),
+        settings: volume.docker.clone(),
     })
 }
 
@@ -136,11 +170,7 @@ pub fn split_files(files: &[TaskFile]) -> (Vec<TaskFile>, Vec<TaskFile>) {
 /// Returns the bind mounts for the task directory, the shared directory and the files with absolute paths.
 #[must_use]
 pub fn binds(dirs: &TaskDirs, absolute: &[TaskFile]) -> Vec<Bind> {
-    let bind = |source: &Path, target: &str| Bind {
-        source: source.to_owned(),
-        target: PathBuf::from(target),
-        read_only: false,
-    };
+    let bind = |source: &Path, target: &str| Bind::new(source, target);
     let own = [bind(&dirs.task, TASK_DIR), bind(&dirs.shared, ALLOC_DIR)];
     let files = absolute.iter().map(|file| bind(&dirs.files.join(&file.to), &format!("/{}", file.to)));
     own.into_iter().chain(files).collect()
@@ -164,7 +194,7 @@ mod tests {
         spec.group.ports.insert("http".into(), Port { to: Some(80), ..Port::DYNAMIC });
         let volume = Volume::new(VolumeSource::Docker("pg".into()));
         spec.group.volumes.insert("data".into(), volume);
-        let mount = Mount { volume: "data".into(), to: "/data".into(), read_only: true };
+        let mount = Mount { volume: "data".into(), to: "/data".into(), read_only: true, options: Vec::new() };
         spec.group.tasks.get_mut("db").unwrap().mounts.push(mount);
         let build = |name: &str| {
             let settings = spec.group.tasks[name].container().unwrap().clone();

@@ -172,7 +172,7 @@ mod tests {
         let check = |target: &str| {
             let mut start = StartSpec::new(attempt_id(AllocId(1), "web", 0), "/bin/sh", "/logs");
             start.dirs.push("/alloc/web".into());
-            start.binds.push(Bind { source: "/etc".into(), target: target.into(), read_only: false });
+            start.binds.push(Bind::new("/etc", target));
             TaskPaths { start: &start, created: Vec::new() }.check_process()
         };
         assert_eq!(check("/no-such-dir"), Err(failed("mount", "/no-such-dir", Errno::ENOENT)));

@@ -166,7 +166,7 @@ pub fn prepare(
     Ok(start)
 }
 
-/// Returns the start request for the driver without writing to the disk.
+/// Returns the start request for the driver without writing to the allocation's directory.
 pub(super) fn resolve(
     alloc: AllocId,
     spec: &Spec,
@@ -175,8 +175,9 @@ pub(super) fn resolve(
     node_settings: &NodeSettings,
     alloc_root: &Path,
 ) -> Result<StartSpec, PrepareError> {
+    let NodeSettings { volumes: policy, users, .. } = node_settings;
     let host_volumes =
-        volumes::resolve(&spec.group.volumes, &node_settings.volumes).map_err(PrepareError::HostVolume)?;
+        volumes::resolve(&spec.group.volumes, policy, users.allow_root).map_err(PrepareError::HostVolume)?;
     let dirs = TaskDirs::new(alloc_root, task_name);
     with_task_context(alloc, spec, task_name, node_settings, alloc_root, |context| {
         build_start_spec(context, attempt, &host_volumes, dirs)
@@ -350,7 +351,8 @@ mod tests {
         let mut spec = spec(JobType::Service, &["web"]);
         let data = Volume { read_only: true, ..Volume::new(VolumeSource::Host("pg".into())) };
         spec.group.volumes.insert("data".into(), data);
-        let mount = Mount { volume: "data".into(), to: "/srv/data".into(), read_only: false };
+        let mount =
+            Mount { volume: "data".into(), to: "/srv/data".into(), read_only: false, options: Vec::new() };
         spec.group.tasks.get_mut("web").expect("task exists").mounts.push(mount);
         let policy = VolumePolicy { named: [("pg".into(), dir.path().into())].into(), ..Default::default() };
         let start = prepare(AllocId(5), &spec, "web", 1, &node_settings(policy), dir.path(), &[])

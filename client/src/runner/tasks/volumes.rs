@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use proto::model::{ExitReason, Volume, VolumeSource};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 
 /// The host paths that the node offers to jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,6 +47,14 @@ pub enum VolumeError {
         /// The path after resolving symbolic links.
         path: PathBuf,
     },
+    /// The driver options would mount a device.
+    #[error(
+        "volume `{volume}`: its options mount a device, which requires root access; add `allow_root: true` to this node's agent.yml"
+    )]
+    DeviceNotAllowed {
+        /// The volume's name in the group.
+        volume: String,
+    },
     /// The path is relative or contains `..`.
     #[error("volume `{volume}`: {} must be absolute and must not contain `..`", path.display())]
     InvalidPath {
@@ -70,26 +80,35 @@ impl VolumeError {
     pub fn reason(&self) -> ExitReason {
         let (errno, job_fault) = match self {
             Self::Unreachable { source, .. } => (source.raw_os_error().unwrap_or(0), false),
-            Self::Undeclared { .. } | Self::NotAllowed { .. } | Self::InvalidPath { .. } => (0, true),
+            _ => (0, true),
         };
         ExitReason::StartFailed { step: "volume".into(), errno, message: self.to_string(), job_fault }
     }
 }
 
-/// Resolves a group's volumes to host paths, keyed by their names in the group. Docker volumes are skipped.
-/// Only reads from the disk.
+/// Resolves a group's volumes to host paths, keyed by their names in the group. Docker volumes are only
+/// checked against the policy. Creates the missing directories of volumes with `create`.
 ///
 /// # Errors
 /// Returns the [`VolumeError`] of the first failing volume in name order.
 pub fn resolve(
     volumes: &BTreeMap<String, Volume>,
     policy: &VolumePolicy,
+    allow_root: bool,
 ) -> Result<BTreeMap<String, HostVolume>, VolumeError> {
     let resolve_one = |(name, volume): (&String, &Volume)| {
         let path = match &volume.source {
             VolumeSource::Host(host) => declared(name, host, policy)?,
-            VolumeSource::Path(path) => allowed(name, Path::new(path), policy)?,
-            VolumeSource::Docker(_) => return Ok(None),
+            VolumeSource::Path(path) => allowed(name, Path::new(path), volume.create, policy)?,
+            VolumeSource::Docker(_) if volume.docker.mounts_device() && !allow_root => {
+                return Err(VolumeError::DeviceNotAllowed { volume: name.clone() });
+            }
+            VolumeSource::Docker(_) => {
+                if let Some(path) = volume.docker.bind_path() {
+                    allowed(name, Path::new(path), false, policy)?;
+                }
+                return Ok(None);
+            }
         };
         Ok(Some((name.clone(), HostVolume { path, read_only: volume.read_only })))
     };
@@ -103,7 +122,7 @@ fn declared(volume: &str, name: &str, policy: &VolumePolicy) -> Result<PathBuf, 
     canonical_path(volume, policy.named.get(name).ok_or_else(undeclared)?)
 }
 
-fn allowed(volume: &str, path: &Path, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
+fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
     let volume_name = || volume.to_owned();
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(VolumeError::InvalidPath { volume: volume_name(), path: path.to_owned() });
@@ -113,13 +132,48 @@ fn allowed(volume: &str, path: &Path, policy: &VolumePolicy) -> Result<PathBuf, 
     if !policy.allowed.iter().any(|allowed| below(path, allowed)) {
         return Err(VolumeError::NotAllowed { volume: volume_name(), path: path.to_owned() });
     }
-    let found = canonical_path(volume, path)?;
-    let real_roots = policy.allowed.iter().filter_map(|allowed| std::fs::canonicalize(allowed).ok());
-    if real_roots.into_iter().any(|allowed| below(&found, &allowed)) {
-        Ok(found)
-    } else {
-        Err(VolumeError::NotAllowed { volume: volume_name(), path: found })
+    let unreachable =
+        |source| VolumeError::Unreachable { volume: volume_name(), path: path.to_owned(), source };
+    let found =
+        if create { resolve_links(path) } else { std::fs::canonicalize(path) }.map_err(unreachable)?;
+    let mut real_roots = policy.allowed.iter().filter_map(|allowed| resolve_links(allowed).ok());
+    if !real_roots.any(|allowed| below(&found, &allowed)) {
+        return Err(VolumeError::NotAllowed { volume: volume_name(), path: found });
     }
+    if create && !found.symlink_metadata().is_ok_and(|meta| !meta.is_symlink()) {
+        create_dirs(&found).map_err(|errno| unreachable(errno.into()))?;
+    }
+    Ok(found)
+}
+
+/// Resolves the symbolic links in the part of an absolute path that exists.
+fn resolve_links(path: &Path) -> std::io::Result<PathBuf> {
+    match (std::fs::canonicalize(path), path.parent().zip(path.file_name())) {
+        (Err(error), Some((parent, name))) if error.kind() == std::io::ErrorKind::NotFound => {
+            Ok(resolve_links(parent)?.join(name))
+        }
+        (result, _) => result,
+    }
+}
+
+/// Creates a directory and its parents with mode 0755. Fails at any symbolic link, so that a task cannot
+/// redirect the creation after the path was checked.
+fn create_dirs(path: &Path) -> Result<(), Errno> {
+    let (flags, mode) = (OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::from_raw_mode(0o755));
+    let mut dir = rustix::fs::open("/", flags | OFlags::PATH, Mode::empty())?;
+    for name in path.iter().skip(1) {
+        dir = match rustix::fs::mkdirat(&dir, name, mode) {
+            Ok(()) => {
+                let created = rustix::fs::openat(&dir, name, flags, Mode::empty())?;
+                // The umask must not lock out the container's user.
+                rustix::fs::fchmod(&created, mode)?;
+                created
+            }
+            Err(Errno::EXIST) => rustix::fs::openat(&dir, name, flags | OFlags::PATH, Mode::empty())?,
+            Err(errno) => return Err(errno),
+        };
+    }
+    Ok(())
 }
 
 fn canonical_path(volume: &str, path: &Path) -> Result<PathBuf, VolumeError> {
@@ -135,7 +189,7 @@ mod tests {
     fn resolve_source(source: VolumeSource, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
         let volumes =
             BTreeMap::from([("data".to_owned(), Volume { read_only: true, ..Volume::new(source) })]);
-        let found = resolve(&volumes, policy)?;
+        let found = resolve(&volumes, policy, false)?;
         assert!(found["data"].read_only);
         Ok(found["data"].path.clone())
     }
@@ -190,6 +244,47 @@ mod tests {
             is_job_fault(&resolve_source(path(&inside), &VolumePolicy::default()).unwrap_err()),
             "no path is allowed by default"
         );
+    }
+
+    #[test]
+    fn missing_directory_is_created_only_within_allowed_paths() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        let policy = VolumePolicy { allowed: vec![dir.join("srv")], ..<_>::default() };
+        let create = |name: &str| {
+            let volume = Volume { create: true, ..Volume::new(path(&dir.join(name))) };
+            resolve(&[("data".to_owned(), volume)].into(), &policy, false).is_ok()
+        };
+        assert!(
+            create("srv/a/b") && dir.join("srv/a/b").is_dir(),
+            "the allowed directory may be missing too"
+        );
+        std::fs::write(dir.join("srv/file"), "").unwrap();
+        assert!(create("srv/file") && dir.join("srv/file").is_file());
+        std::os::unix::fs::symlink(&dir, dir.join("srv/out")).unwrap();
+        std::os::unix::fs::symlink(dir.join("new"), dir.join("srv/dangling")).unwrap();
+        for name in ["new", "srv/out/new", "srv/dangling", "srv/dangling/a"] {
+            assert!(!create(name) && !dir.join("new").exists(), "{name}");
+        }
+    }
+
+    #[test]
+    fn driver_options_cannot_bypass_the_policy() {
+        let policy = VolumePolicy { allowed: vec!["/usr".into()], ..<_>::default() };
+        for (kind, flags, device, allow_root, expected) in [
+            ("none", "bind", "/usr", false, true),
+            ("none", "bind", "/etc", true, false),
+            ("tmpfs", "ro,rbind", "/etc", false, false),
+            ("nfs", "addr=10.0.0.1", ":/export", false, true),
+            ("ext4", "rw", "/dev/sda1", false, false),
+            ("ext4", "rw", "/dev/sda1", true, true),
+        ] {
+            let mut volume = Volume::new(VolumeSource::Docker("data".into()));
+            let options = [("type", kind), ("o", flags), ("device", device)];
+            volume.docker.options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            let result = resolve(&[("data".to_owned(), volume)].into(), &policy, allow_root);
+            assert_eq!(result.is_ok(), expected, "{kind} {flags} {device}: {result:?}");
+        }
     }
 
     #[test]

@@ -1,0 +1,326 @@
+//! Creates the Docker volumes of a container, and deletes a volume on a user's request.
+//!
+//! Docker ties an anonymous volume, such as an image's `VOLUME`, to one container. The agent mounts a named
+//! volume in its place, called a *kept volume*, which every later container of the slot finds by its name.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bollard::Docker;
+use bollard::models::{ContainerInspectResponse, ContainerSummary, Volume, VolumeCreateRequest};
+use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions};
+use proto::error::{Error, Kind};
+use proto::ids::AllocId;
+use proto::model::{DockerVolumeOptions, VOLUME_ALIAS_LABEL, anonymous_volume_name, clean_container_path};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use super::containers::listed_name;
+use super::error::DockerError;
+use super::{Shared, label, lock};
+use crate::drivers::container::{DockerVolume, Slot};
+use crate::drivers::{AttemptId, Container, Driver as _, StartSpec};
+use crate::node::problems::Problem;
+
+/// The container label that lists the container's kept volumes, separated by commas.
+const KEPT_LABEL: &str = "minijob.kept_volumes";
+/// Where alias volumes are mounted. `docker volume prune` would delete an alias that no container mounts.
+const ALIAS_DIR: &str = "/minijob/volume-aliases";
+/// How long a start waits for another container to let go of a kept volume. Docker notices an exit later than
+/// the executor does.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The kept volumes of the containers that are being started, which Docker does not list as running yet.
+pub(super) type Claims = Mutex<HashSet<String>>;
+
+/// Reserves kept volumes for one start until it is dropped.
+pub(super) struct Claim<'a>(&'a Claims, Vec<String>);
+
+impl<'a> Claim<'a> {
+    fn try_new(claims: &'a Claims, names: &[String]) -> Option<Self> {
+        let mut claimed = lock(claims);
+        if names.iter().any(|name| claimed.contains(name)) {
+            return None;
+        }
+        claimed.extend(names.iter().cloned());
+        Some(Self(claims, names.to_vec()))
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        lock(self.0).retain(|name| !self.1.contains(name));
+    }
+}
+
+impl Shared {
+    /// Creates the missing volumes, and returns the container with its anonymous volumes added. The caller
+    /// must hold the claim until the container has started. `existing` is the container of an earlier attempt.
+    pub(super) async fn prepare_volumes(
+        &self,
+        client: &Docker,
+        spec: &StartSpec,
+        container: &Container,
+        existing: Option<&ContainerInspectResponse>,
+        token: &CancellationToken,
+    ) -> Result<(Container, Claim<'_>), DockerError> {
+        let declared = match existing.and_then(|existing| existing.config.as_ref()) {
+            // A restart must not depend on the image's tag, which may have been moved or removed.
+            Some(config) => config.volumes.clone().unwrap_or_default(),
+            None => self.image_volumes(client, &spec.id, container, token).await?,
+        };
+        self.create_named_volumes(client, spec.id.alloc, container).await?;
+        let (mut prepared, mut kept) = (container.clone(), Vec::new());
+        for path in uncovered_paths(declared, spec, container) {
+            let mut name = String::new();
+            if let Some(slot) = &container.slot {
+                let own = anonymous_volume_name(&slot.job, &slot.group, slot.index, &spec.id.task, &path);
+                name = self.ensure_kept_volume(client, &own, slot, &path).await?;
+                if name != own {
+                    let target = format!("{ALIAS_DIR}/{own}");
+                    prepared.volumes.push(DockerVolume { read_only: true, ..DockerVolume::new(own, target) });
+                }
+                kept.push(name.clone());
+            }
+            prepared.volumes.push(DockerVolume::new(name, path));
+        }
+        // Set even if empty, because an image from `docker commit` has the label too.
+        prepared.settings.labels.insert(KEPT_LABEL.to_owned(), kept.join(","));
+        let claim = token.run_until_cancelled(self.claim(client, &spec.id, &kept)).await;
+        Ok((prepared, claim.ok_or(DockerError::Canceled)??))
+    }
+
+    /// Returns the `VOLUME` paths of the image, which is pulled if it is missing.
+    async fn image_volumes(
+        &self,
+        client: &Docker,
+        id: &AttemptId,
+        container: &Container,
+        token: &CancellationToken,
+    ) -> Result<Vec<String>, DockerError> {
+        let reference = container.settings.reference();
+        let image = match self.daemon.optional(client.inspect_image(&reference).await)? {
+            Some(image) => image,
+            None => {
+                self.pull(client, id, container, token).await?;
+                self.daemon.check(client.inspect_image(&reference).await)?
+            }
+        };
+        Ok(image.config.and_then(|config| config.volumes).unwrap_or_default())
+    }
+
+    /// Creates the named volumes that are missing. An existing volume is never changed.
+    pub(super) async fn create_named_volumes(
+        &self,
+        client: &Docker,
+        alloc: u64,
+        container: &Container,
+    ) -> Result<(), DockerError> {
+        for DockerVolume { name, settings, .. } in &container.volumes {
+            match self.daemon.optional(client.inspect_volume(name).await)? {
+                None if settings.external => {
+                    let message = format!(
+                        "external volume {name} does not exist on this node; create it with `docker volume create {name}`"
+                    );
+                    return Err(DockerError::Volume { message, job_fault: true });
+                }
+                None => self.create_volume(client, name, settings).await?,
+                Some(found) if !settings.external && !has_settings(&found, settings) => {
+                    // The messages omit the options, which may contain passwords.
+                    if !settings.options.is_empty()
+                        || (settings.driver.is_some() && !has_driver(&found, settings))
+                    {
+                        let message = format!(
+                            "volume {name} exists with another driver or other options, which Docker cannot change; \
+                             give the volume a new name, or stop the job and delete the volume with \
+                             `minijob volume rm {name}`, or keep it as it is with `external: true`"
+                        );
+                        return Err(DockerError::Volume { message, job_fault: true });
+                    }
+                    let problem = Problem::one_time(
+                        "the existing volume is used, although it has a driver or options that the job does not set; \
+                         set `external: true` to accept that, or delete the volume and its data with `minijob volume rm`",
+                    );
+                    self.executor.conditions().of(AllocId(alloc)).raise(&format!("volume {name}"), problem);
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the volume to mount for the kept volume `name`: the volume itself, or the one it is an alias of.
+    async fn ensure_kept_volume(
+        &self,
+        client: &Docker,
+        name: &str,
+        slot: &Slot,
+        path: &str,
+    ) -> Result<String, DockerError> {
+        let Some(mut found) = self.daemon.optional(client.inspect_volume(name).await)? else {
+            let labels =
+                [("job", slot.job.to_string()), ("group", slot.group.clone()), ("path", path.to_owned())];
+            let labels = labels.map(|(key, value)| (format!("minijob.{key}"), value)).into();
+            self.create_volume(client, name, &DockerVolumeOptions { labels, ..Default::default() }).await?;
+            return Ok(name.to_owned());
+        };
+        let Some(other) = found.labels.remove(VOLUME_ALIAS_LABEL) else { return Ok(name.to_owned()) };
+        if self.daemon.optional(client.inspect_volume(&other).await)?.is_none() {
+            let message = format!(
+                "volume {other}, which holds the data of {path}, no longer exists; restore it, or start with an empty volume after `docker volume rm {name}`"
+            );
+            return Err(DockerError::Volume { message, job_fault: false });
+        }
+        Ok(other)
+    }
+
+    async fn create_volume(
+        &self,
+        client: &Docker,
+        name: &str,
+        settings: &DockerVolumeOptions,
+    ) -> Result<(), DockerError> {
+        let request = VolumeCreateRequest {
+            name: Some(name.to_owned()),
+            driver: settings.driver.clone(),
+            driver_opts: Some(settings.options.clone().into_iter().collect()),
+            labels: Some(settings.labels.clone().into_iter().collect()),
+            ..VolumeCreateRequest::default()
+        };
+        let Err(error) = client.create_volume(request).await else { return Ok(()) };
+        let rejection = self.daemon.classify(error)?;
+        let message = format!("cannot create volume {name}: {}", rejection.message);
+        Err(DockerError::Volume { message, job_fault: rejection.status == 400 })
+    }
+
+    /// Waits until no other container runs or starts on the kept volumes, and reserves them.
+    async fn claim(
+        &self,
+        client: &Docker,
+        id: &AttemptId,
+        kept: &[String],
+    ) -> Result<Claim<'_>, DockerError> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            let other = match Claim::try_new(&self.volume_claims, kept) {
+                Some(claim) => match self.other_user(client, id, kept).await? {
+                    Some(name) => format!("container {name}"),
+                    None => return Ok(claim),
+                },
+                None => "a container that is starting".to_owned(),
+            };
+            if Instant::now() >= deadline {
+                let message = format!(
+                    "volume {} is in use by {other}, and two copies would corrupt its data; set `docker.ephemeral: true` if the data is disposable",
+                    kept.join(" or ")
+                );
+                return Err(DockerError::Volume { message, job_fault: false });
+            }
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the name of a running container of another allocation that has one of the kept volumes. Foreign
+    /// containers, such as a backup tool, do not count.
+    async fn other_user(
+        &self,
+        client: &Docker,
+        id: &AttemptId,
+        kept: &[String],
+    ) -> Result<Option<String>, DockerError> {
+        if kept.is_empty() {
+            return Ok(None);
+        }
+        let filters = Some(HashMap::from([("label".to_owned(), vec![KEPT_LABEL.to_owned()])]));
+        let running =
+            client.list_containers(Some(ListContainersOptions { filters, ..Default::default() })).await;
+        let is_other = |it: &ContainerSummary| {
+            it.labels.as_ref().is_some_and(|labels| {
+                let is_own = label::alloc(labels) == Some(id.alloc) && self.owner.owns(labels);
+                !is_own && kept_in(labels).any(|name| kept.contains(&name))
+            })
+        };
+        let other = self.daemon.check(running)?.into_iter().find(is_other);
+        Ok(other.map(|it| listed_name(&it).to_owned()))
+    }
+
+    /// Deletes a volume and its aliases. Docker refuses while any container, even a stopped one, mounts it.
+    pub(super) async fn remove_volume(&self, name: String) -> Result<(), Error> {
+        // The name becomes part of a URL.
+        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+        {
+            return Err(Error::new(Kind::Invalid, format!("`{name}` is not a valid volume name")));
+        }
+        let error = |kind, why: String| Error::new(kind, format!("cannot delete volume {name}: {why}"));
+        let client = self.daemon.client().await.map_err(|why| error(Kind::Refused, why.to_string()))?;
+        let failed = |cause| match self.daemon.classify(cause) {
+            Ok(it) if it.is_not_found() => {
+                error(Kind::NotFound, it.message).hint("list the node's volumes with `docker volume ls`")
+            }
+            Ok(it) if it.is_conflict() => error(Kind::Refused, it.message)
+                .hint(format!("list its containers with `docker ps --all --filter volume={name}`")),
+            Ok(it) => error(Kind::Refused, it.message),
+            Err(why) => error(Kind::Refused, why.to_string()),
+        };
+        client.remove_volume(&name, None::<RemoveVolumeOptions>).await.map_err(failed)?;
+        let filters =
+            Some(HashMap::from([("label".to_owned(), vec![format!("{VOLUME_ALIAS_LABEL}={name}")])]));
+        let aliases = client.list_volumes(Some(ListVolumesOptions { filters })).await.map_err(failed)?;
+        for alias in aliases.volumes.unwrap_or_default() {
+            client.remove_volume(&alias.name, None::<RemoveVolumeOptions>).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the kept volumes that a container mounts.
+pub(super) fn kept(inspected: &ContainerInspectResponse) -> Vec<String> {
+    label::of(inspected).into_iter().flat_map(kept_in).collect()
+}
+
+fn kept_in(labels: &HashMap<String, String>) -> impl Iterator<Item = String> {
+    labels.get(KEPT_LABEL).into_iter().flat_map(|names| names.split_terminator(',')).map(str::to_owned)
+}
+
+/// Returns the paths of the image's and the job's anonymous volumes at which nothing else is mounted.
+fn uncovered_paths(declared: Vec<String>, spec: &StartSpec, container: &Container) -> BTreeSet<String> {
+    let settings = &container.settings;
+    let targets = spec.binds.iter().map(|it| &it.target).chain(container.volumes.iter().map(|it| &it.target));
+    let tmpfs = settings.tmpfs.iter().filter_map(|text| text.split(':').next());
+    let covered = targets.filter_map(|path| path.to_str()).chain(tmpfs).map(clean_container_path).collect();
+    let all = declared.iter().chain(&settings.anonymous_volumes).map(|path| clean_container_path(path));
+    &all.collect::<BTreeSet<_>>() - &covered
+}
+
+fn has_driver(found: &Volume, settings: &DockerVolumeOptions) -> bool {
+    let driver = settings.driver.as_deref().unwrap_or("local");
+    found.driver.trim_end_matches(":latest") == driver.trim_end_matches(":latest")
+}
+
+fn has_settings(found: &Volume, settings: &DockerVolumeOptions) -> bool {
+    has_driver(found, settings)
+        && found.options.clone().into_iter().collect::<BTreeMap<_, _>>() == settings.options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::drivers::Bind;
+
+    #[test]
+    fn only_a_mount_at_the_same_path_replaces_an_anonymous_volume() {
+        let mut spec = StartSpec::new(AttemptId { alloc: 1, task: "db".into(), attempt: 1 }, "", "/logs");
+        spec.binds = vec![Bind::new("/srv", "/bind/")];
+        let mut container = Container::new("db");
+        container.volumes = vec![DockerVolume::new("data", "/named")];
+        container.settings.tmpfs = vec!["/tmp:size=1m".into()];
+        container.settings.anonymous_volumes = vec!["/cache".into(), "/data".into()];
+        let declared = ["/bind", "/named/", "/named/inner", "/tmp", "data/"].map(String::from).to_vec();
+        assert_eq!(
+            Vec::from_iter(uncovered_paths(declared, &spec, &container)),
+            ["/cache", "/data", "/named/inner"]
+        );
+    }
+}
