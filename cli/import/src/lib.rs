@@ -44,6 +44,8 @@ pub struct Note {
     pub line: u32,
     /// A description of the setting and of how it is handled.
     pub text: String,
+    /// Whether the workload behaves differently than under its original tool.
+    pub differs: bool,
     /// Whether the note applies only to a cluster and not to standalone mode.
     pub in_cluster_only: bool,
     /// The file, if it differs from the one being converted.
@@ -55,10 +57,10 @@ pub struct Note {
 }
 
 impl Note {
-    /// Creates a note that applies to both clusters and standalone mode.
+    /// Creates a note on a difference that applies to both clusters and standalone mode.
     #[must_use]
     pub fn new(line: u32, text: impl Into<String>) -> Self {
-        Self { line, text: text.into(), in_cluster_only: false, file: None, needs: None }
+        Self { line, text: text.into(), differs: true, in_cluster_only: false, file: None, needs: None }
     }
 }
 

@@ -108,7 +108,11 @@ fn every_yaml_snippet_in_docs_is_a_valid_job() {
             let variables = [("replicas".to_owned(), "3".to_owned())].into();
             let given =
                 Inputs { base: Some(Path::new("/srv/shop")), variables: &variables, files: Some(&AnyFile) };
-            if let Err(found) = jobspec::jobfile::read(&name, &snippet, &given).jobs {
+            let jobs = match document.path.ends_with("docker-compose.md") {
+                true => import::read(&name, &snippet, &given, &Default::default()).jobs,
+                false => jobspec::jobfile::read(&name, &snippet, &given).jobs,
+            };
+            if let Err(found) = jobs {
                 errors.push(found.to_string());
             }
         }

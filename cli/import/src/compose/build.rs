@@ -107,7 +107,7 @@ fn check_unsupported_keys(project: &mut Project<'_>, node: &Node, image: &str) {
                 hint,
             );
         } else if IGNORED_KEYS.contains(&name) || name == "ulimits" {
-            project.note(key.at, format!("`{name}` of `build` is ignored: it does not affect the image"));
+            project.inform(key.at, format!("`{name}` of `build` is ignored: it does not affect the image"));
         }
     }
 }
@@ -194,9 +194,10 @@ mod tests {
             "services:\n  Web:\n    build: .\n  api:\n    image: api:1\n    build:\n      context: ./api\n      dockerfile: ../Dockerfile\n      args: [A=1, TOKEN, NONE]\n      target: run\n  worker: {image: api:1, build: {context: api, dockerfile: ../Dockerfile, args: {A: 1, TOKEN: }, target: run}}\n",
         );
         let jobs = converted.jobs.expect("is right");
-        let images: Vec<&str> = jobs[0].groups["shop"]
-            .tasks
+        let images: Vec<&str> = jobs[0]
+            .groups
             .values()
+            .flat_map(|group| group.tasks.values())
             .filter_map(|task| match &task.program {
                 Program::Container(container) => Some(container.image.as_str()),
                 Program::Command(_) => None,

@@ -1,4 +1,4 @@
-//! Converts `configs` and `secrets` to task files.
+//! Converts `configs` and `secrets` to bind mounts or to files in the job.
 
 use bytes::Bytes;
 use jobspec::validate::EMBEDDED_FILE_BYTES;
@@ -8,6 +8,7 @@ use proto::model::TaskFile;
 use super::project::Project;
 use super::service::ServiceContext;
 use super::value::{Node, Value};
+use super::volumes::{ResolvedMount, Source, bind, has_other_writer};
 
 /// The differences between configs and secrets.
 struct Kind {
@@ -23,13 +24,15 @@ const KINDS: [Kind; 2] = [
     Kind { key: "secrets", singular: "secret", default_dir: "/run/secrets/" },
 ];
 
-/// Returns the task files for a service's configs and secrets.
-pub(super) fn files(
+/// Returns the mounts for a service's configs and secrets. As in Compose, a `file` is bind-mounted, unless
+/// `embeds` is set.
+pub(super) fn mounts(
     project: &mut Project<'_>,
     service: &Node,
     context: &ServiceContext<'_>,
-) -> Vec<TaskFile> {
-    let mut files: Vec<TaskFile> = Vec::new();
+    embeds: bool,
+) -> Vec<ResolvedMount> {
+    let mut files: Vec<ResolvedMount> = Vec::new();
     for kind in &KINDS {
         let Some(references) = service.get(kind.key) else { continue };
         let Value::List(items) = &references.value else {
@@ -37,7 +40,7 @@ pub(super) fn files(
             continue;
         };
         for item in items {
-            let Some(file) = file(project, item, kind, context) else { continue };
+            let Some(file) = file(project, item, kind, context, embeds) else { continue };
             files.retain(|other| other.to != file.to);
             files.push(file);
         }
@@ -50,7 +53,8 @@ fn file(
     item: &Node,
     kind: &Kind,
     context: &ServiceContext<'_>,
-) -> Option<TaskFile> {
+    embeds: bool,
+) -> Option<ResolvedMount> {
     project.check_keys(item, kind.key, &["source", "target", "uid", "gid", "mode"]);
     let source = item.get("source").unwrap_or(item);
     let name = project.text(source, kind.key)?.to_owned();
@@ -64,6 +68,21 @@ fn file(
         project.error(source.at, format!("{} {} is not declared", kind.singular, quote(&name)), hint);
         return None;
     };
+    let target = project.optional_text(item, "target").unwrap_or(&name);
+    let to =
+        if target.starts_with('/') { target.to_owned() } else { format!("{}{target}", kind.default_dir) };
+    let mount =
+        |source| ResolvedMount { at: item.at, to: to.clone(), read_only: true, options: Vec::new(), source };
+    if let Some(file) = definition.get("file") {
+        let path = project.text(file, "file")?;
+        if !embeds || has_other_writer(project, file.at, path, true) {
+            return bind(project, file.at, path, false).map(mount);
+        }
+        project.note(
+            file.at,
+            format!("{} is copied into the job and changes only with `minijob run`", quote(path)),
+        );
+    }
     let content = content(project, definition, &name, kind, context)?;
     if !project.count_embedded(source.at, content.len()) {
         return None;
@@ -84,9 +103,6 @@ fn file(
             ),
         );
     }
-    let target = project.optional_text(item, "target").unwrap_or(&name);
-    let to =
-        if target.starts_with('/') { target.to_owned() } else { format!("{}{target}", kind.default_dir) };
     let mode = project
         .optional_text(item, "mode")
         .map(|text| (text, u32::from_str_radix(text.trim_start_matches("0o"), 8)));
@@ -97,7 +113,7 @@ fn file(
             project.expected(item.get("mode")?, "mode", "permission bits such as `0440`", "")?
         }
     };
-    Some(TaskFile { to, content, mode })
+    Some(mount(Source::Files(vec![TaskFile { to: to.clone(), content, mode }])))
 }
 
 fn content(

@@ -17,30 +17,44 @@ pub(super) fn read_container_settings(project: &mut Project<'_>, node: &Node, co
     for (key, flag) in container.flags_mut() {
         *flag = node.get(key).and_then(|node| project.flag(node, key)).unwrap_or(*flag);
     }
-    let mut list = |key| node.get(key).map(|node| project.texts(node, key)).unwrap_or_default();
+    container.devices = devices(project, node);
+    // An entry is empty if it consists of an unset variable.
+    let mut list = |key| {
+        let texts = node.get(key).map(|node| project.texts(node, key)).unwrap_or_default();
+        texts.into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>()
+    };
     container.dns = list("dns");
     container.dns_search = list("dns_search");
     container.dns_options = list("dns_opt");
-    container.devices = list("devices");
+    container.device_cgroup_rules = list("device_cgroup_rules");
+    // Compose ignores the host port of an entry such as `8080:80`.
+    container.expose =
+        list("expose").iter().filter_map(|port| Some(port.rsplit(':').next()?.into())).collect();
     container.group_add = list("group_add");
     container.security_opt = list("security_opt");
     container.tmpfs = list("tmpfs");
-    // Compose accepts `host=ip`, but the Docker API expects `host:ip`.
-    container.extra_hosts = list("extra_hosts").iter().map(|host| host.replacen('=', ":", 1)).collect();
+    container.extra_hosts = list("extra_hosts").iter().flat_map(|entry| host_entries(entry)).collect();
     container.cap_add = capabilities(project, node, "cap_add");
     container.cap_drop = capabilities(project, node, "cap_drop");
     let mut text = |key| project.optional_text(node, key).filter(|text| !text.is_empty()).map(str::to_owned);
     (container.hostname, container.cpuset) = (text("hostname"), text("cpuset"));
     (container.platform, container.runtime) = (text("platform"), text("runtime"));
-    if let (Some(host), Some(domain)) = (&mut container.hostname, text("domainname")) {
-        *host = format!("{host}.{domain}");
-    }
+    (container.domainname, container.uts) = (text("domainname"), text("uts"));
+    (container.cgroup, container.cgroup_parent) = (text("cgroup"), text("cgroup_parent"));
+    (container.pid, container.ipc, container.userns_mode) = (text("pid"), text("ipc"), text("userns_mode"));
+    container.cpu_shares = text("cpu_shares").filter(|shares| shares != "0");
+    container.memswap_limit = node.get("memswap_limit").and_then(|limit| match limit.text() {
+        Some("-1") => Some("unlimited".to_owned()),
+        _ => project.size(limit, "memswap_limit").filter(|bytes| *bytes > 0).map(proto::units::show_size),
+    });
+    super::deploy::gpus(project, node, container);
+    check_security_options(project, node, container);
     container.shm_bytes = node.get("shm_size").and_then(|node| project.size(node, "shm_size"));
     container.entrypoint = node.get("entrypoint").map(|node| command_words(project, node, "entrypoint"));
     container.pull = pull(project, node);
     container.network = network(project, node);
-    (container.pid, container.ipc) =
-        (namespace_mode(project, node, "pid"), namespace_mode(project, node, "ipc"));
+    let mode = node.get("network_mode").and_then(Node::text).unwrap_or_default();
+    container.network_of = mode.strip_prefix("container:").map(str::to_owned);
     container.sysctls = project.string_map(node, "sysctls");
     container.labels = labels(project, node);
     if let Some(limits) = node.get("ulimits") {
@@ -81,15 +95,102 @@ pub(super) fn read_task_settings(project: &mut Project<'_>, node: &Node, task: &
     task.confinement.oom_score_adj = score.map(|score| score as i16);
 }
 
-/// Reads a command, given as a list or as a string that is split by shell rules.
+/// Reads a command, given as a list or as a string.
 fn command_words(project: &mut Project<'_>, node: &Node, key: &str) -> Vec<String> {
     let Some(text) = node.text() else { return project.texts(node, key) };
-    match shlex::split(text) {
-        Some(words) => words,
-        None => {
-            let hint = "close the quote, or write a list: `[sh, -c, \"...\"]`";
-            project.error(node.at, format!("`{key}` has an unclosed quote"), hint);
-            Vec::new()
+    let hint = "write a list: `[sh, -c, \"...\"]`";
+    let Some((words, operator)) = split_words(text) else {
+        project.error(node.at, format!("`{key}` has an unclosed quote or an unquoted parenthesis"), hint);
+        return Vec::new();
+    };
+    if let Some(operator) = operator {
+        project
+            .inform(node.at, format!("`{key}` ends at `{operator}`, as in Compose; to use a shell, {hint}"));
+    }
+    words
+}
+
+/// Splits a command as Compose does. There are no comments, `\n` and `\t` are escapes, and an unquoted shell
+/// operator ends the command. Also returns that operator.
+fn split_words(text: &str) -> Option<(Vec<String>, Option<char>)> {
+    let (mut words, mut word) = (Vec::new(), None::<String>);
+    // The character that closes the open quote. Backticks and `$(...)` remain in the word as written.
+    let (mut quote, mut operator) = (None, None);
+    let mut chars = text.chars();
+    while let Some(mut c) = chars.next() {
+        let is_bare = quote.is_none();
+        match c {
+            '\\' if matches!(quote, Some('`' | ')')) => {
+                word.get_or_insert_default().push(c);
+                c = chars.next()?;
+            }
+            '\\' if quote != Some('\'') => {
+                c = match chars.next()? {
+                    'n' => '\n',
+                    't' => '\t',
+                    other => other,
+                }
+            }
+            ' ' | '\t' | '\r' | '\n' if is_bare => {
+                words.extend(word.take());
+                continue;
+            }
+            '"' | '\'' if quote.is_none_or(|open| open == c) => {
+                quote = quote.xor(Some(c));
+                word.get_or_insert_default();
+                continue;
+            }
+            '`' if quote.is_none_or(|open| open == c) => quote = quote.xor(Some(c)),
+            '(' if is_bare && word.as_ref().is_some_and(|word| word.ends_with('$')) => quote = Some(')'),
+            ')' if quote == Some(')') => quote = None,
+            '(' | ')' if is_bare || quote == Some(')') => return None,
+            ';' | '&' | '|' | '<' | '>' if is_bare => {
+                // The word before `>` may be a file descriptor.
+                word.take_if(|word| {
+                    c == '>' && !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit())
+                });
+                operator = Some(c);
+                break;
+            }
+            _ => {}
+        }
+        word.get_or_insert_default().push(c);
+    }
+    words.extend(word);
+    quote.is_none().then_some((words, operator))
+}
+
+/// Converts `NAME=ADDRESS,ADDRESS` or `NAME:ADDRESS` to Docker's `NAME:ADDRESS`.
+fn host_entries(entry: &str) -> Vec<String> {
+    let (name, addresses) = entry.split_once('=').or_else(|| entry.split_once(':')).unwrap_or((entry, ""));
+    addresses.split(',').map(|address| format!("{name}:{}", address.trim_matches(['[', ']']))).collect()
+}
+
+/// Reads `devices`. A later entry replaces an earlier one with the same path in the container.
+fn devices(project: &mut Project<'_>, service: &Node) -> Vec<String> {
+    let Some(node) = service.get("devices") else { return Vec::new() };
+    let Value::List(items) = &node.value else { return project.texts(node, "devices") };
+    let mut devices: Vec<String> = Vec::new();
+    for item in items {
+        const KEYS: [&str; 3] = ["source", "target", "permissions"];
+        project.check_keys(item, "a device", &KEYS);
+        let long = || KEYS.iter().filter_map(|key| item.get(key)?.text()).collect::<Vec<_>>().join(":");
+        let device = item.text().map_or_else(long, str::to_owned);
+        let target = |device: &str| device.split(':').rfind(|part| part.starts_with('/')).map(str::to_owned);
+        devices.retain(|other| target(other) != target(&device));
+        devices.push(device);
+    }
+    devices
+}
+
+/// Rejects the security options that Compose translates before it passes them to Docker.
+fn check_security_options(project: &mut Project<'_>, service: &Node, container: &Container) {
+    for option in &container.security_opt {
+        let (name, value) = option.split_once(['=', ':']).unwrap_or_default();
+        if name == "systempaths" || (name == "seccomp" && !matches!(value, "unconfined" | "builtin")) {
+            let at = service.get("security_opt").unwrap_or(service).at;
+            let hint = "remove it to use Docker's default";
+            project.error(at, format!("{} in `security_opt` is not supported", quote(option)), hint);
         }
     }
 }
@@ -149,34 +250,26 @@ fn network(project: &mut Project<'_>, node: &Node) -> Network {
         "host" => Network::Host,
         "none" => Network::None,
         text if text.starts_with("service:") => Network::Shared,
+        text if text.starts_with("container:") => {
+            let note = format!("`network_mode: {text}` requires that container to run on the same node");
+            project.needs(mode.at, format!("the container `{}`", &text["container:".len()..]), note);
+            Network::None
+        }
         _ => {
-            let hint = "sharing the network of a container outside this project is not supported";
-            let expected = "`host`, `none`, `bridge` or `service:NAME`";
+            let expected = "`host`, `none`, `bridge`, `service:NAME` or `container:NAME`";
+            let hint = "to join a network by name, list it under `networks`";
             project.expected(mode, "network_mode", expected, hint).unwrap_or_default()
         }
     }
 }
 
-/// Reads `pid` or `ipc`.
-fn namespace_mode(project: &mut Project<'_>, service: &Node, key: &str) -> Option<String> {
-    let node = service.get(key)?;
-    let text = project.text(node, key)?;
-    let is_known = text == "host" || (key == "ipc" && matches!(text, "private" | "shareable" | "none"));
-    if is_known {
-        return Some(text.to_owned());
-    }
-    project.expected(node, key, "`host`", "sharing this namespace between containers is not supported")
-}
-
-/// Reads `labels` and `deploy.labels`. Traefik uses the latter in Swarm mode.
+/// Reads `label_file` and `labels`. Compose does not use `deploy.labels`, but a Swarm stack keeps its Traefik
+/// routes there.
 fn labels(project: &mut Project<'_>, node: &Node) -> std::collections::BTreeMap<String, String> {
-    let mut labels = project.string_map(node, "labels");
-    if let Some(deploy) = node.get("deploy") {
+    let mut labels = super::variables::read_env_files(project, node, "label_file", &Default::default());
+    labels.extend(project.string_map(node, "labels"));
+    if let Some(deploy) = node.get("deploy").filter(|_| project.options.traefik_consul) {
         labels.extend(project.string_map(deploy, "labels"));
-    }
-    if let Some((key, _)) = node.entry("label_file") {
-        let hint = "move its contents to `labels`";
-        project.error(key.at, "`label_file` is not supported", hint);
     }
     labels
 }
@@ -234,31 +327,24 @@ fn healthcheck(project: &mut Project<'_>, node: &Node) -> Healthcheck {
             None => project.texts(test, "test"),
         },
     };
-    if let Some((key, _)) = node.entry("start_interval") {
-        project.note(
-            key.at,
-            "`start_interval` is ignored: the health check runs every `interval` from the start",
-        );
-    }
     // A zero duration means the image's default.
     let mut time =
         |key| node.get(key).and_then(|node| project.duration(node, key)).filter(|time| !time.is_zero());
     let (interval, timeout, start_period) = (time("interval"), time("timeout"), time("start_period"));
+    let start_interval = time("start_interval");
     let retries = node.get("retries").and_then(|node| project.integer(node, "retries", 0, 1_000_000));
     let retries = retries.and_then(|retries| u32::try_from(retries).ok()).filter(|retries| *retries > 0);
-    Healthcheck { test, interval, timeout, start_period, retries }
+    Healthcheck { test, interval, timeout, start_period, start_interval, retries }
 }
 
 fn logging(project: &mut Project<'_>, node: &Node) -> Option<Logging> {
     project.check_keys(node, "`logging`", &["driver", "options"]);
-    let driver = project.optional_text(node, "driver").unwrap_or("json-file").to_owned();
+    let driver = project.optional_text(node, "driver").filter(|driver| !driver.is_empty());
+    let driver = driver.unwrap_or("json-file").to_owned();
     let options = project.string_map(node, "options");
-    // minijob's own `logs` setting replaces Docker's built-in log drivers.
-    let is_builtin = matches!(driver.as_str(), "json-file" | "local" | "none" | "");
-    if is_builtin {
-        if !options.is_empty() || driver == "none" {
-            project.note(node.at, "`logging` is ignored: each task keeps ten log files of 10MiB; change this with `logs` in a job file");
-        }
+    if driver == "none" {
+        let text = "`logging` is ignored: each task keeps ten log files of 10MiB; change this with `logs` in a job file";
+        project.note(node.at, text);
         return None;
     }
     Some(Logging { driver, options })

@@ -11,7 +11,7 @@ use super::*;
 /// The expected results. `MJ_GOLDEN=write` regenerates the file.
 const GOLDEN_FILE: &str = "src/compose/corpus.txt";
 
-struct Disk;
+pub(super) struct Disk;
 
 impl FileSource for Disk {
     fn read(&self, path: &Path, _: usize) -> Result<Option<Vec<u8>>, String> {
@@ -37,7 +37,12 @@ impl FileSource for Disk {
     }
 }
 
-fn projects(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn corpus() -> PathBuf {
+    let corpus = std::env::var_os("MJ_COMPOSE_CORPUS").expect("MJ_COMPOSE_CORPUS is set");
+    Path::new(&corpus).canonicalize().expect("the corpus directory exists")
+}
+
+pub(super) fn projects(dir: &Path) -> Vec<PathBuf> {
     let (mut open, mut found) = (vec![dir.to_owned()], Vec::new());
     while let Some(dir) = open.pop() {
         for entry in std::fs::read_dir(&dir).expect("can be read").flatten() {
@@ -94,8 +99,7 @@ fn summarize(path: &Path, corpus: &Path) -> String {
 #[ignore = "needs the corpus: set MJ_COMPOSE_CORPUS to its directory"]
 fn compose_corpus_matches_recorded_results() {
     let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let corpus = std::env::var_os("MJ_COMPOSE_CORPUS").expect("MJ_COMPOSE_CORPUS is set");
-    let corpus = Path::new(&corpus).canonicalize().expect("the corpus directory exists");
+    let corpus = corpus();
     let files = projects(&corpus);
     assert!(files.len() > 100, "only {} files", files.len());
     let all: Vec<String> = files.iter().map(|path| summarize(path, &corpus)).collect();

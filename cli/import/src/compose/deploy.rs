@@ -1,7 +1,7 @@
 //! Converts `deploy` and the equivalent older keys: replicas, placement and resources.
 
 use jobspec::validate::{ALLOCATIONS_PER_GROUP, rules};
-use proto::model::{Placement, Task};
+use proto::model::{Container, Placement, Task};
 
 use super::project::Project;
 use super::value::Node;
@@ -53,16 +53,10 @@ fn resources(project: &mut Project<'_>, service: &Node, deploy: &Node, task: &mu
         (resources.get("limits").unwrap_or(&none), resources.get("reservations").unwrap_or(&none));
     project.check_keys(limits, "`limits`", &["cpus", "memory", "pids"]);
     project.check_keys(reserved, "`reservations`", &["cpus", "memory", "devices", "generic_resources"]);
-    for key in ["devices", "generic_resources"] {
-        if let Some((key, _)) = reserved.entry(key) {
-            project.error(
-                key.at,
-                format!("`{}` is not supported: containers cannot use GPUs yet", key.text),
-                "remove the key to run without a GPU",
-            );
-        }
+    if let Some((key, _)) = reserved.entry("generic_resources") {
+        project.error(key.at, "`generic_resources` is not supported", "request GPUs with `gpus: all`");
     }
-    let cpus = limits.get("cpus").or_else(|| service.get("cpus")).or_else(|| service.get("cpu_count"));
+    let cpus = limits.get("cpus").or_else(|| service.get("cpus"));
     let cpus = cpus.and_then(|node| project.cpus(node, "cpus")).or_else(|| quota(project, service));
     task.limits.cpu_millis = cpus.filter(|millis| *millis > 0).map(u64::from);
     let memory = limits.get("memory").or_else(|| service.get("mem_limit"));
@@ -80,6 +74,36 @@ fn resources(project: &mut Project<'_>, service: &Node, deploy: &Node, task: &mu
     let cpus = cpus.map(u64::from).filter(|millis| *millis > 0);
     task.resources.cpu_millis = cpus.unwrap_or_else(|| capped(default.cpu_millis, cpu_limit));
     task.resources.memory_bytes = memory.unwrap_or_else(|| capped(default.memory_bytes, memory_limit));
+}
+
+/// Reads `gpus` and `deploy.resources.reservations.devices`.
+pub(super) fn gpus(project: &mut Project<'_>, service: &Node, container: &mut Container) {
+    let path = ["deploy", "resources", "reservations", "devices"];
+    let reserved = path.iter().try_fold(service, |node, key| node.get(key));
+    let requests = [service.get("gpus"), reserved].into_iter().flatten().flat_map(|node| match &node.value {
+        super::value::Value::List(items) => items.as_slice(),
+        _ => std::slice::from_ref(node),
+    });
+    for request in requests {
+        project.check_keys(request, "a GPU request", &["driver", "count", "device_ids", "capabilities"]);
+        let mut list = |key| request.get(key).map(|node| project.texts(node, key)).unwrap_or_default();
+        let (ids, mut capabilities) = (list("device_ids"), list("capabilities"));
+        if container.gpus.is_some()
+            || project.optional_text(request, "driver").is_some_and(|name| name != "nvidia")
+        {
+            let message = "`gpus` and reserved `devices` support only one request, for the driver `nvidia`";
+            project.error(request.at, message, "list other devices under the service's `devices`");
+        }
+        let count = request.get("count").unwrap_or(request).text().filter(|count| *count != "-1");
+        container.gpus = Some(if ids.is_empty() {
+            count.unwrap_or("all").to_owned()
+        } else {
+            format!("device={}", ids.join(","))
+        });
+        capabilities.retain(|name| name != "gpu");
+        container.gpu_capabilities = capabilities;
+        project.needs_installed(request.at, "the NVIDIA Container Toolkit");
+    }
 }
 
 /// Reads a memory limit. Zero means unlimited.

@@ -1,22 +1,20 @@
-//! Combines services into a group, merging their ports, volumes and policies.
+//! Builds the group of a service, or of several services that share a network namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jobspec::validate::PORTS_PER_GROUP;
+use jobspec::yaml::quote;
 use proto::model;
 use proto::model::{
-    Container, Dependency, Group, JobType, Network, OnExhausted, Placement, Port, Program, Protocol, Restart,
-    Task,
+    Container, Dependency, Group, JobType, Network, Placement, Port, Program, Protocol, Task,
 };
 
 use super::job::{Services, unique_name};
 use super::ports::PublishedPort;
 use super::project::Project;
-use super::registration::{ServicePorts, add_services};
+use super::registration::{ServicePorts, add_services, uses_registrator};
 use super::service::{DependsOn, Service};
-use super::storage::Storage;
-use super::update;
 use super::value::Span;
+use super::{storage, update};
 
 /// The services of a group, keyed by task name.
 #[derive(Default)]
@@ -29,11 +27,12 @@ impl Members {
     }
 
     fn kind(&self) -> JobType {
-        match self.0.values().next() {
-            Some(Service { replicas: None, is_batch: true, .. }) => JobType::SysBatch,
-            Some(Service { replicas: None, .. }) => JobType::System,
-            Some(Service { is_batch: true, .. }) => JobType::Batch,
-            _ => JobType::Service,
+        let is_global = self.0.values().any(|service| service.replicas.is_none());
+        match (is_global, self.0.values().all(|service| service.is_batch)) {
+            (true, true) => JobType::SysBatch,
+            (true, false) => JobType::System,
+            (false, true) => JobType::Batch,
+            (false, false) => JobType::Service,
         }
     }
 
@@ -44,66 +43,58 @@ impl Members {
 }
 
 /// Builds a group. `owners` maps each service name to its group.
-pub(super) fn group(project: &mut Project<'_>, members: Members, owners: &BTreeMap<String, String>) -> Group {
+pub(super) fn group(
+    project: &mut Project<'_>,
+    group_name: &str,
+    members: Members,
+    owners: &BTreeMap<String, String>,
+) -> Group {
     let kind = members.kind();
-    let count = members.0.values().next().and_then(|service| service.replicas).unwrap_or(1);
+    let mut group = Group { rerun: kind == JobType::Batch, ..Group::new(kind, BTreeMap::new()) };
+    if let Some(service) = members.0.get(group_name) {
+        (group.count, group.restart) = (service.replicas.unwrap_or(1), service.restart);
+    }
     let by_name: BTreeMap<String, String> =
         members.0.iter().map(|(task, service)| (service.name.clone(), task.clone())).collect();
-    let group_restart = most_common_restart(&members);
-    let mut group = Group { count, restart: group_restart, ..Group::new(kind, BTreeMap::new()) };
-    let is_alone = members.0.len() == 1;
-    let (mut storage, mut dependency_spans) = (Storage::default(), BTreeMap::new());
+    let (at, is_alone, mut updates) = (members.at(), members.0.len() == 1, Vec::new());
     for (name, mut service) in members.0 {
         let ports = ports(project, &mut group, &name, &mut service, is_alone);
         let service_ports = ServicePorts { at: service.at, name: &service.name, task: &name, ports: &ports };
         add_services(project, &mut group, service_ports, &service.task);
-        if let Some(policy) = service.update {
-            update::apply(project, &mut group, policy, is_alone);
-        }
-        drop_unused_host_names(project, &mut service);
-        storage.mount(project, &mut group, &mut service);
+        updates.extend(service.update);
+        drop_unused_host_names(&mut service);
         merge_placement(&mut group.placement, std::mem::take(&mut service.placement));
-        dependency_spans.extend(service.after.first().map(|after| (name.clone(), after.at)));
+        storage::mount(project, group_name, &mut group, &mut service);
+        group.networks.append(&mut service.networks);
         for after in &service.after {
             add_dependency(&mut group, &mut service.task, after, &by_name, owners);
         }
-        let fails_alone = !is_alone && service.restart.on_exhausted == OnExhausted::Fail;
-        service.task.restart =
-            Some(service.restart).filter(|restart| fails_alone || *restart != group_restart);
+        service.task.restart = Some(service.restart).filter(|_| !is_alone);
         group.tasks.insert(name, Box::new(service.task));
-    }
-    if let Some((name, message, hint)) = model::after::validate(&group.tasks).into_iter().next() {
-        project.error(dependency_spans.get(&name).copied().unwrap_or(Project::start()), message, hint);
     }
     if kind.is_per_node() {
         // A system group runs on every node, so these settings do not apply.
         (group.placement.spread, group.placement.distinct) = (Vec::new(), None);
     }
-    storage.finish(project, &mut group);
+    let needs_own_node =
+        group.placement.distinct.is_some() || group.ports.values().any(|port| port.number.is_some());
+    if group.count > 1 && needs_own_node && !project.options.spread {
+        let message = format!(
+            "the replicas of {} cannot share a node, because of a host port or `max_replicas_per_node`",
+            quote(group_name)
+        );
+        project.error(at, message, "remove that setting, or pass `--spread` to use several nodes");
+    }
+    update::apply(project, &mut group, updates);
     group
 }
 
 /// Removes the host names that a container cannot have in its network mode.
-fn drop_unused_host_names(project: &mut Project<'_>, service: &mut Service) {
+fn drop_unused_host_names(service: &mut Service) {
     let Program::Container(container) = &mut service.task.program else { return };
     if !container.network.publishes() {
         container.aliases.clear();
     }
-    if container.network == Network::Host && container.hostname.take().is_some() {
-        project
-            .note(service.at, "`hostname` is ignored: the container uses the node's network and host name");
-    }
-}
-
-/// Returns the most common restart policy, which becomes the group's. With several services, policies that
-/// fail the task are set only on the task itself.
-fn most_common_restart(members: &Members) -> Restart {
-    let mut all: Vec<Restart> = members.0.values().map(|service| service.restart).collect();
-    if all.len() > 1 {
-        all.retain(|restart| restart.on_exhausted != OnExhausted::Fail);
-    }
-    let frequency = |restart: &&Restart| all.iter().filter(|other| other == restart).count();
-    all.iter().rev().max_by_key(frequency).copied().unwrap_or(Restart::SERVICE)
 }
 
 /// Adds a service's published ports and Traefik ports to the group. Returns the name and container port of
@@ -116,44 +107,31 @@ fn ports(
     is_alone: bool,
 ) -> Vec<(String, u16)> {
     let mut named = Vec::new();
+    let is_registered = project.options.traefik_consul || uses_registrator(&service.task);
     let Program::Container(container) = &mut service.task.program else { return named };
     let mut published = std::mem::take(&mut service.ports);
-    published.extend(traefik_ports(service.at, container, &published));
-    if container.network == Network::None {
-        if let Some(port) = published.first() {
-            project.note(port.at, "`ports` is ignored: the container has no network");
-        }
+    if project.options.traefik_consul {
+        published.extend(traefik_ports(service.at, container, &published));
+    }
+    let is_host = container.network == Network::Host;
+    // Docker also discards the ports in these modes. A registration needs a port of the group.
+    if !(container.network.publishes() || (is_host && is_registered)) {
         return named;
     }
     for port in published {
         let preferred = port.name.clone().unwrap_or_else(|| format!("{task}-{}", port.target));
         let name = unique_name(&preferred, |name| group.ports.contains_key(name));
-        let number = if container.network == Network::Host { Some(port.target) } else { port.host };
-        let holder = group.ports.iter().find(|(_, other)| number.is_some() && other.number == number);
-        if let Some((other, _)) = holder {
-            let message = format!("host port {} is already used by `{other}`", number.unwrap_or(0));
-            project.error(port.at, message, "each host port can be published only once");
-            continue;
-        }
-        named.push((name.clone(), port.target));
-        let to = Some(port.target).filter(|target| Some(*target) != number);
-        let port = match container.network {
-            // With host networking, the container listens directly on the node.
-            Network::Host => Port { protocol: Protocol::Tcp, ..Port::fixed(port.target) },
-            _ => Port { number, to, protocol: port.protocol, address: port.address },
+        let to = Some(port.target).filter(|target| Some(*target) != port.host);
+        let converted = match is_host {
+            true if named.iter().any(|(_, target)| *target == port.target) => continue,
+            true => Port::fixed(port.target),
+            false => Port { number: port.host, to, protocol: port.protocol, address: port.address },
         };
-        group.ports.insert(name.clone(), port);
+        named.push((name.clone(), port.target));
+        group.ports.insert(name.clone(), converted);
         if !is_alone {
             container.ports.push(name);
         }
-    }
-    if group.ports.len() > PORTS_PER_GROUP {
-        let message = format!("the services have more than {} ports in total", PORTS_PER_GROUP);
-        project.error(
-            service.at,
-            message,
-            "use `network_mode: host` to expose all ports without listing them",
-        );
     }
     named
 }
@@ -200,9 +178,14 @@ fn add_dependency(
         return;
     }
     let Some(other) = owners.get(&after.service) else { return };
-    // A `completed` condition on a service group is reported and fixed later, once all groups exist.
-    let dependency = Dependency { job: None, group: Some(other.clone()), condition: after.condition };
-    if !group.depends_on.contains(&dependency) {
-        group.depends_on.push(dependency);
+    match group.depends_on.iter_mut().find(|known| known.group.as_ref() == Some(other)) {
+        Some(known) => known.condition = known.condition.max(after.condition),
+        None => {
+            group.depends_on.push(Dependency {
+                job: None,
+                group: Some(other.clone()),
+                condition: after.condition,
+            });
+        }
     }
 }

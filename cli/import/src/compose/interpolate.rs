@@ -27,7 +27,7 @@ pub(super) struct Scope<'v> {
 
 /// Interpolates a string:
 ///
-/// - `$$` is a literal `$`.
+/// - `$$` is a literal `$`, and so is a `$` that neither a name nor `{` follows.
 /// - `${X:-y}` is `y` if `X` is unset or empty, and `${X-y}` only if it is unset.
 /// - `${X:?why}` and `${X?why}` are errors under the same conditions.
 /// - `${X:+y}` and `${X+y}` are `y` under the opposite conditions, and otherwise empty.
@@ -59,10 +59,10 @@ fn interpolate_nested(text: &str, names: &mut Scope<'_>, depth: usize) -> Result
             rest = &inner[end + 1..];
         } else {
             let length = name_length(after);
-            if length == 0 {
-                return Err(error(from, "no name follows the `$`", "write `$$` for a `$`"));
+            match length {
+                0 => out.push('$'),
+                _ => out.push_str(&value(&after[..length], names).unwrap_or_default()),
             }
-            out.push_str(&value(&after[..length], names).unwrap_or_default());
             rest = &after[length..];
         }
     }
@@ -80,19 +80,20 @@ fn error(part: &str, message: &str, hint: &str) -> InterpolationError {
     }
 }
 
-/// Returns the index of the `}` that closes the `${` just before `text`.
+/// Returns the index of the `}` that closes the `${` just before `text`. As in Compose, it is on the same line,
+/// the character after a `{` is not examined, and unbalanced braces end at the last `}`.
 fn find_closing_brace(text: &str) -> Option<usize> {
+    let mut bytes = text.bytes().take_while(|byte| *byte != b'\n').enumerate();
     let mut open = 0usize;
-    let bytes = text.as_bytes();
-    for (at, byte) in bytes.iter().enumerate() {
+    while let Some((at, byte)) = bytes.next() {
         match byte {
-            b'{' if at > 0 && bytes[at - 1] == b'$' => open += 1,
+            b'{' => (open, _) = (open + 1, bytes.next()),
             b'}' if open == 0 => return Some(at),
             b'}' => open -= 1,
             _ => {}
         }
     }
-    None
+    text.lines().next()?.rfind('}')
 }
 
 /// Returns the length in bytes of the variable name at the start of `text`.
@@ -185,7 +186,8 @@ mod tests {
             ("${X:-${Y:-${A}}/x}", "a/x"),
             ("${X:-http://h:80/{p}}", "http://h:80/{p}"),
             ("${A?no}${A:?no}", "aa"),
-            ("100%", "100%"),
+            ("^a+$ $5 ${X:-$2a$.}", "^a+$ $5 $2a$."),
+            ("${A:-{p}}", "a"),
         ] {
             let (filled, unset) = run(text);
             assert_eq!((filled.as_deref(), unset.len()), (Ok(expected), 0), "{text}");
@@ -196,7 +198,6 @@ mod tests {
     #[test]
     fn error_quotes_the_offending_part() {
         for (text, part, message) in [
-            ("cost: $5", "$5", "no name follows"),
             ("a ${X", "${X", "`}` is missing"),
             ("${X:?say which}", "${X", "`X` is not set: say which"),
             ("${EMPTY:?}", "${EMPTY", "it is required"),

@@ -24,12 +24,7 @@ pub(super) fn load(project: &mut Project<'_>, name: &str, text: &str, env: &Envi
     let main_path = Path::new(name).file_name().zip(base.as_deref()).map(|(name, base)| base.join(name));
     let chain: Vec<PathBuf> = main_path.into_iter().collect();
     let mut root = load_file(project, name, text, base.clone(), env, &chain)?;
-    let overrides = if project.options.skip_default_override {
-        project.options.overrides.clone()
-    } else {
-        default_overrides(project, name, env)
-    };
-    for path in &overrides {
+    for path in &overrides(project, name, env) {
         let origin = Node::new(Project::start(), Value::Null);
         let Some(text) = read_text(project, &origin, path) else { continue };
         let name = project.display_path(path);
@@ -38,12 +33,68 @@ pub(super) fn load(project: &mut Project<'_>, name: &str, text: &str, env: &Envi
         let at = root.at;
         root = merge(root, overlay, "").unwrap_or_else(|| Node::new(at, Value::Map(Vec::new())));
     }
-    apply_resets(root)
+    let mut root = apply_resets(root)?;
+    resolve_container_networks(&mut root);
+    Some(root)
 }
 
-/// Returns the override file that `docker compose up` merges by default, if it exists.
-fn default_overrides(project: &mut Project<'_>, name: &str, env: &Environment) -> Vec<PathBuf> {
+/// Turns `network_mode: container:NAME` into `service:NAME` if the container belongs to this project, so that
+/// both are started and replaced together.
+fn resolve_container_networks(root: &mut Node) {
+    let Some(services) = root_entries(root, "services") else { return };
+    let mode_of = |(key, node): &(Key, Node)| {
+        let name = node.get("container_name")?.text()?;
+        Some((format!("container:{name}"), format!("service:{}", key.text)))
+    };
+    let modes: BTreeMap<String, String> = services.iter().filter_map(mode_of).collect();
+    for (_, service) in services {
+        let Value::Map(entries) = &mut service.value else { continue };
+        for (_, mode) in entries.iter_mut().filter(|(key, _)| key.text == "network_mode") {
+            if let Some(own) = mode.text().and_then(|text| modes.get(text)) {
+                mode.value = Value::Text(own.clone());
+            }
+        }
+    }
+}
+
+/// Sets the project's name, and returns `env` with that name as `COMPOSE_PROJECT_NAME`. The name is needed
+/// before the files are interpolated. Errors in the files are reported when they are loaded.
+pub(super) fn name_project(
+    project: &mut Project<'_>,
+    file: &str,
+    text: &str,
+    env: &Environment,
+) -> Environment {
+    const VARIABLE: &str = "COMPOSE_PROJECT_NAME";
+    let name_in = |text: &str| {
+        let read = yaml::read_tagged(file, text, &TAGS, |_, root| {
+            Some(from_yaml(root?, 0, &mut |_, _, _| {}).get("name")?.text()?.to_owned())
+        });
+        let mut names =
+            Scope { lookup: &|name| env.get(name), used: BTreeSet::new(), unset: BTreeSet::new() };
+        interpolate(&read.ok()??, &mut names).ok()
+    };
+    let from_overrides = overrides(project, file, env)
+        .iter()
+        .rev()
+        .find_map(|path| name_in(std::str::from_utf8(&project.read(path, JOB_FILE_BYTES).ok()??).ok()?));
+    let lossy = |name: &std::ffi::OsStr| name.to_string_lossy().into_owned();
+    let dir = project.given.base.and_then(Path::file_name).or_else(|| Path::new(file).file_stem()).map(lossy);
+    let names = [project.options.project.clone(), env.get(VARIABLE), from_overrides, name_in(text), dir];
+    let name = names.into_iter().flatten().find(|name| !name.is_empty()).unwrap_or_default();
+    let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    let plain: String = name.to_lowercase().chars().filter(is_allowed).collect();
+    let plain = plain.trim_start_matches(['_', '-']);
+    project.name = if plain.is_empty() { "compose" } else { plain }.to_owned();
+    env.with_override(VARIABLE, &project.name)
+}
+
+/// Returns the files to merge over the main file: the given ones, or the one that `docker compose up` finds.
+fn overrides(project: &mut Project<'_>, name: &str, env: &Environment) -> Vec<PathBuf> {
     const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+    if project.options.skip_default_override {
+        return project.options.overrides.clone();
+    }
     let file = Path::new(name).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let (Some(base), Some(files)) = (project.given.base, project.given.files) else { return Vec::new() };
     if let Some(several) = env.get("COMPOSE_FILE").filter(|files| files.contains([':', ','])) {
@@ -53,16 +104,17 @@ fn default_overrides(project: &mut Project<'_>, name: &str, env: &Environment) -
         );
         project.note(Project::start(), text);
     }
-    let Some((stem, _)) = file.split_once('.').filter(|_| NAMES.contains(&file)) else { return Vec::new() };
-    let paths = ["yml", "yaml"].map(|end| base.join(format!("{stem}.override.{end}")));
-    let found = paths.into_iter().find(|path| matches!(files.stat(path), PathKind::File { .. }));
+    let stems = ["compose", "docker-compose"].into_iter().filter(|_| NAMES.contains(&file));
+    let mut paths =
+        stems.flat_map(|stem| ["yml", "yaml"].map(|end| base.join(format!("{stem}.override.{end}"))));
+    let found = paths.find(|path| matches!(files.stat(path), PathKind::File { .. }));
     if let Some(path) = &found {
         let shown = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let text = format!(
             "{} is merged into this file, as with `docker compose up`; use `-f {file}` to skip it",
             quote(&shown)
         );
-        project.note(Project::start(), text);
+        project.inform(Project::start(), text);
     }
     found.into_iter().collect()
 }
@@ -151,8 +203,9 @@ fn parse_file(
         entries.retain(|(key, _)| !key.text.starts_with("x-"));
         entries.iter_mut().for_each(|(_, node)| interpolator.apply(project, node));
     }
-    let services = root_entries(&mut root, "services");
-    services.into_iter().flatten().for_each(|(_, service)| normalize(service));
+    for section in ["services", "volumes", "networks"] {
+        root_entries(&mut root, section).into_iter().flatten().for_each(|(_, entry)| normalize(entry));
+    }
     Some(root)
 }
 
@@ -164,7 +217,7 @@ fn upgrade_v1(project: &mut Project<'_>, root: &mut Node) {
         return;
     }
     project
-        .note(root.at, "the file uses Compose format version 1; its top-level keys are read as `services`");
+        .inform(root.at, "the file uses Compose format version 1; its top-level keys are read as `services`");
     let services = std::mem::replace(&mut root.value, Value::Null);
     let key = Key { text: "services".into(), at: root.at };
     root.value = Value::Map(vec![(key, Node::new(root.at, services))]);
@@ -202,7 +255,7 @@ impl Interpolator<'_> {
                         let text = format!(
                             "`{name}` is not set and defaults to an empty string: set it with `--var {name}=...` or in `.env`"
                         );
-                        project.note(node.at, text);
+                        project.inform(node.at, text);
                     }
                 }
                 match filled {

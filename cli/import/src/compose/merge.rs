@@ -20,6 +20,10 @@ pub(super) fn normalize(service: &mut Node) {
     for (key, node) in entries {
         let name = key.text.as_str();
         if name == "deploy" || name == "build" {
+            if name == "build" && node.text().is_some() {
+                let context = Key { text: "context".into(), at: node.at };
+                node.value = Value::Map(vec![(context, Node::new(node.at, node.value.clone()))]);
+            }
             normalize(node);
             continue;
         }
@@ -92,10 +96,16 @@ pub(super) fn merge(base: Node, overlay: Node, key: &str) -> Option<Node> {
     }
     let driver = |node: &Node| node.get("driver").and_then(Node::text).map(str::to_owned);
     // The options of one logging driver do not apply to another.
-    let changes_driver = key == "logging" && driver(&overlay).is_some() && driver(&base) != driver(&overlay);
+    let changes_driver = key == "logging" && driver(&base).zip(driver(&overlay)).is_some_and(|(a, b)| a != b);
     let value = match (base.value, overlay.value) {
-        (value @ (Value::Map(_) | Value::List(_)), Value::Null) => return Some(Node { value, ..base }),
-        (Value::Map(lower), Value::Map(upper)) if !changes_driver => Value::Map(merge_entries(lower, upper)),
+        (value, Value::Null) if !REPLACED_LISTS.contains(&key) => return Some(Node { value, ..base }),
+        (Value::Map(mut lower), Value::Map(upper)) if !changes_driver => {
+            if KEY_VALUE_LISTS.contains(&key) {
+                // In these mappings, a name without a value also replaces the earlier value.
+                lower.retain(|(old, _)| upper.iter().all(|(new, _)| new.text != old.text));
+            }
+            Value::Map(merge_entries(lower, upper))
+        }
         (Value::List(lower), Value::List(upper)) if !REPLACED_LISTS.contains(&key) => {
             Value::List(merge_items(lower, upper))
         }
@@ -212,7 +222,7 @@ mod tests {
                 "{healthcheck: {test: b}}",
                 "{healthcheck:{test:b interval:5s}}",
             ),
-            ("{ports: [1], restart: always}", "{ports: !reset [], restart: }", "{restart:~}"),
+            ("{ports: [1], restart: always}", "{ports: !reset [], restart: }", "{restart:always}"),
             ("{ports: [1]}", "{ports: !override [2]}", "{ports:[2]}"),
             ("{volumes: [a]}", "{volumes: }", "{volumes:[a]}"),
         ] {

@@ -1,7 +1,7 @@
 //! Converts a Docker Compose project to one job.
 //!
-//! Services become the tasks of one group, so that they still reach each other by name. A service with several replicas gets its
-//! own group. Compose's defaults are kept: no restart, a stop timeout of 10 s, no init process.
+//! Each service becomes a group, and the groups run on one node, where they reach each other through the project's Docker networks.
+//! Compose's defaults are kept: no restart, a stop timeout of 10 s, no init process.
 //!
 //! The format is read with our own YAML reader. Existing crates provide neither source positions nor variables, `extends`,
 //! `include` and override files.
@@ -18,9 +18,11 @@ mod keys;
 mod load;
 mod merge;
 mod networks;
+mod permissions;
 mod placement;
 mod ports;
 mod project;
+mod references;
 mod registration;
 mod restart;
 mod scalars;
@@ -55,11 +57,15 @@ pub struct Options {
     pub profiles: Vec<String>,
     /// Overrides the project name in the file.
     pub project: Option<String>,
-    /// Whether each service gets a separate group.
+    /// Whether the services may run on different nodes.
     pub spread: bool,
-    /// Whether the command pins the job to a node.
-    pub has_node: bool,
-    /// The name of this host, on which bind-mounted directories are located.
+    /// Whether small files are copied into the job instead of being bind-mounted.
+    pub embed_files: bool,
+    /// The project's directory on the node, if it differs from the directory of the file.
+    pub project_directory: Option<PathBuf>,
+    /// Whether services with Traefik labels are published and registered for Traefik's Consul provider.
+    pub traefik_consul: bool,
+    /// The host to which groups with local paths are pinned. `None` if the caller chooses the node.
     pub hostname: Option<String>,
     /// Whether `build` sections are built before the job runs. Otherwise the images must be in a registry.
     pub builds: bool,
@@ -74,6 +80,31 @@ pub struct ProjectInfo {
     pub builds: Vec<Build>,
     /// The variables that the project's files use.
     pub variables: BTreeSet<String>,
+    /// The mounted paths that exist on only one host.
+    pub local_paths: Vec<LocalPath>,
+    /// The container paths of the directories that are copied into the job.
+    pub copied_directories: BTreeSet<String>,
+    /// The group names of the services whose profiles are not enabled.
+    pub skipped_services: BTreeSet<String>,
+}
+
+/// A mounted path that exists on only one host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalPath {
+    /// The group that mounts the path.
+    pub group: String,
+    /// The path as written in the file, which may be relative to the project's directory.
+    pub written: String,
+    /// The absolute path on the node.
+    pub path: PathBuf,
+}
+
+impl LocalPath {
+    /// Returns whether the path depends on where the project's directory or the user's home is.
+    #[must_use]
+    pub fn is_relative(&self) -> bool {
+        !self.written.starts_with('/')
+    }
 }
 
 /// Returns the key that identifies a Compose file and its position, or `None` for other formats.
@@ -110,6 +141,7 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
         Some(base) => load::dotenv(&mut project, Project::start(), &base.join(".env"), &env, false),
         None => env,
     };
+    let env = load::name_project(&mut project, file, text, &env);
     let root = load::load(&mut project, file, text, &env);
     if root.is_none() && !project.has_errors() {
         project.error(
@@ -119,7 +151,7 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
         );
     }
     project.is_complete = !project.has_errors();
-    let converted = root.and_then(|root| job::job(&mut project, file, &root, &env));
+    let converted = root.and_then(|root| job::job(&mut project, &root, &env));
     if let Some((job, spans)) = converted.as_ref().filter(|_| !project.has_errors()) {
         for error in round_trip::check(job) {
             let at = error.group.and_then(|name| spans.get(&name)).copied().unwrap_or(Project::start());
@@ -130,6 +162,9 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
         name: std::mem::take(&mut project.name),
         builds: std::mem::take(&mut project.builds),
         variables: std::mem::take(&mut project.variables),
+        local_paths: std::mem::take(&mut project.local_paths),
+        skipped_services: std::mem::take(&mut project.skipped_services),
+        copied_directories: std::mem::take(&mut project.copied_directories),
     };
     let (errors, notes) = project.finish();
     let jobs = match errors {
@@ -141,6 +176,10 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
 
 #[cfg(test)]
 mod corpus;
+#[cfg(test)]
+mod differential;
+#[cfg(test)]
+mod layout_tests;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

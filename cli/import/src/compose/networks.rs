@@ -1,79 +1,172 @@
-//! Validates Compose networks. All services of a group share one network, regardless of the networks in the
-//! file.
+//! Converts the networks that a service joins.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::str::FromStr;
 
 use jobspec::yaml::{did_you_mean, nearest, quote};
+use proto::model::{Container, Endpoint, NamedNetwork, Subnet};
 
+use super::job::unique_name;
 use super::project::Project;
-use super::value::Node;
+use super::value::{Key, Node, Value};
 
-/// Reports undeclared networks, and adds notes on network settings that are ignored.
-pub(super) fn check(project: &mut Project<'_>, root: &Node, services: &[(String, &Node)]) {
-    let section = root.get("networks").map(Node::entries).unwrap_or_default();
-    let mut used: Vec<(&str, BTreeSet<&str>)> = Vec::new();
-    for (name, service) in services {
-        if service.get("network_mode").is_some() {
-            continue;
+/// Connects a container to the networks of its service, and returns their definitions for the group.
+pub(super) fn join(
+    project: &mut Project<'_>,
+    service: &Node,
+    root: &Node,
+    container: &mut Container,
+) -> BTreeMap<String, NamedNetwork> {
+    let mut networks = BTreeMap::new();
+    let requested = service.get("networks").map(Node::entries).unwrap_or_default();
+    if let Some(mode) = service.get("network_mode").filter(|mode| mode.text() != Some("")) {
+        if !requested.is_empty() {
+            project.error(mode.at, "`network_mode` and `networks` exclude each other", "remove one of them");
         }
-        let requested = service.get("networks").map(Node::entries).unwrap_or_default();
-        for (key, _) in requested.iter().filter(|(key, _)| key.text != "default") {
-            if section.iter().all(|(known, _)| known.text != key.text) {
-                let near =
-                    nearest(&key.text, section.iter().map(|(key, _)| key.text.as_str())).map(did_you_mean);
-                let hint = near.unwrap_or_else(|| {
-                    format!("declare it at the top level: `networks: {{{}: }}`", key.text)
-                });
-                project.error(key.at, format!("network {} is not declared", quote(&key.text)), hint);
-            }
-        }
-        let names: BTreeSet<&str> = requested.iter().map(|(key, _)| key.text.as_str()).collect();
-        used.push((name, if names.is_empty() { BTreeSet::from(["default"]) } else { names }));
+        return networks;
     }
-    for (key, network) in section {
-        let is_used = used.iter().any(|(_, names)| names.contains(key.text.as_str()));
-        if is_used {
-            note_ignored_settings(project, &key.text, network, key.at);
+    let none = Node::new(service.at, Value::Null);
+    let default = [(Key { text: "default".to_owned(), at: service.at }, none.clone())];
+    let declared = root.get("networks").map(Node::entries).unwrap_or_default();
+    for (key, settings) in if requested.is_empty() { &default[..] } else { requested } {
+        let definition = declared.iter().find(|(known, _)| known.text == key.text).map(|(_, node)| node);
+        if definition.is_none() && key.text != "default" {
+            let near = nearest(&key.text, declared.iter().map(|(key, _)| key.text.as_str()));
+            let declare = || format!("declare it at the top level: `networks: {{{}: }}`", key.text);
+            let hint = near.map_or_else(declare, did_you_mean);
+            project.missing(key.at, format!("network {} is not declared", quote(&key.text)), hint);
         }
+        let name = unique_name(&key.text, |name| networks.contains_key(name));
+        container.networks.insert(name.clone(), endpoint(project, settings));
+        networks.insert(name, network(project, &key.text, definition.unwrap_or(&none)));
     }
-    let isolated = used.iter().enumerate().find_map(|(at, (name, nets))| {
-        let (other, _) = used[at + 1..].iter().find(|(_, others)| nets.is_disjoint(others))?;
-        Some((*name, *other))
-    });
-    if let (Some((one, other)), Some((key, _))) = (isolated, root.entry("networks")) {
-        let text = format!(
-            "{} and {} are on separate networks in this file, but services in one group can always reach each other",
-            quote(one),
-            quote(other)
-        );
-        project.note(key.at, text);
+    networks
+}
+
+fn endpoint(project: &mut Project<'_>, node: &Node) -> Endpoint {
+    const IGNORED: [&str; 6] =
+        ["driver_opts", "gw_priority", "interface_name", "link_local_ips", "mac_address", "priority"];
+    project.check_keys(
+        node,
+        "a network",
+        &[&IGNORED[..], &["aliases", "ipv4_address", "ipv6_address"]].concat(),
+    );
+    note_ignored(project, node, &IGNORED);
+    Endpoint {
+        aliases: node.get("aliases").map(|node| project.texts(node, "aliases")).unwrap_or_default(),
+        ipv4_address: address(project, node, "ipv4_address"),
+        ipv6_address: address(project, node, "ipv6_address"),
     }
 }
 
-fn note_ignored_settings(project: &mut Project<'_>, name: &str, network: &Node, at: super::value::Span) {
-    let is_on = |key: &str| network.get(key).is_some_and(|node| node.text() != Some("false"));
-    if is_on("external") {
-        let text = format!(
-            "the external network {} is ignored: containers of other projects are not reachable by name; set their addresses in `environment`",
-            quote(name)
-        );
-        project.needs(at, format!("addresses of the containers on network {name}"), text);
+fn address<T: FromStr>(project: &mut Project<'_>, node: &Node, key: &str) -> Option<T> {
+    let node = node.get(key)?;
+    let text = project.text(node, key).filter(|text| !text.is_empty())?;
+    text.parse().ok().or_else(|| project.expected(node, key, "an IP address", ""))
+}
+
+fn network(project: &mut Project<'_>, key: &str, node: &Node) -> NamedNetwork {
+    const KEYS: [&str; 10] = [
+        "name",
+        "external",
+        "internal",
+        "attachable",
+        "enable_ipv4",
+        "enable_ipv6",
+        "driver",
+        "driver_opts",
+        "ipam",
+        "labels",
+    ];
+    project.check_keys(node, "a network", &KEYS);
+    let (name, external) = project.docker_name(key, node);
+    if external {
+        let text = format!("the external network {} must exist on the node", quote(&name));
+        project.needs(node.at, format!("the network {name}"), text);
+        return NamedNetwork { name, external, ..NamedNetwork::default() };
     }
-    if is_on("internal") {
-        project.note(
-            at,
-            format!("`internal` of {} is ignored: its services can reach external networks", quote(name)),
-        );
+    let mut flag = |key| node.get(key).and_then(|node| project.flag(node, key));
+    let (internal, ipv6, ipv4) = (flag("internal"), flag("enable_ipv6"), flag("enable_ipv4"));
+    if ipv4 == Some(false) {
+        note_ignored(project, node, &["enable_ipv4"]);
     }
-    if let Some((key, driver)) =
-        network.entry("driver").filter(|(_, driver)| !matches!(driver.text(), Some("bridge" | "overlay")))
-    {
-        project.note(
-            key.at,
-            format!(
-                "`driver: {}` is ignored: containers use their group's bridge network",
-                driver.text().unwrap_or_default()
-            ),
-        );
+    let driver = project.optional_text(node, "driver").filter(|driver| !matches!(*driver, "" | "bridge"));
+    if driver == Some("overlay") {
+        let text =
+            format!("the overlay network {} becomes a bridge network, which does not span nodes", quote(key));
+        project.note(node.at, text);
+    } else if let Some(driver) = driver.filter(|driver| !matches!(*driver, "macvlan" | "ipvlan")) {
+        project.needs_installed(node.at, &format!("the network plugin {}", quote(driver)));
+    }
+    NamedNetwork {
+        name,
+        external,
+        internal: internal == Some(true),
+        ipv6: ipv6 == Some(true),
+        driver: driver.filter(|driver| *driver != "overlay").map(str::to_owned),
+        options: project.string_map(node, "driver_opts"),
+        subnets: node.get("ipam").map(|ipam| subnets(project, ipam)).unwrap_or_default(),
+        labels: project.object_labels("network", key, node),
+    }
+}
+
+fn subnets(project: &mut Project<'_>, ipam: &Node) -> Vec<Subnet> {
+    project.check_keys(ipam, "`ipam`", &["driver", "config", "options"]);
+    if ipam.get("driver").is_some_and(|driver| driver.text() != Some("default")) {
+        note_ignored(project, ipam, &["driver"]);
+    }
+    note_ignored(project, ipam, &["options"]);
+    let Some(config) = ipam.get("config") else { return Vec::new() };
+    let Value::List(items) = &config.value else {
+        return project
+            .expected(config, "config", "a list", "write `config: [{subnet: 172.29.0.0/24}]`")
+            .unwrap_or_default();
+    };
+    let subnet = |item: &Node| {
+        project.check_keys(item, "a subnet", &["subnet", "gateway", "ip_range", "aux_addresses"]);
+        let mut text = |key| project.optional_text(item, key).filter(|it| !it.is_empty()).map(str::to_owned);
+        let (subnet, gateway, ip_range) =
+            (text("subnet").unwrap_or_default(), text("gateway"), text("ip_range"));
+        Subnet { subnet, gateway, ip_range, aux_addresses: project.string_map(item, "aux_addresses") }
+    };
+    items.iter().map(subnet).filter(|subnet| *subnet != Subnet::default()).collect()
+}
+
+fn note_ignored(project: &mut Project<'_>, node: &Node, keys: &[&str]) {
+    for (key, _) in keys.iter().filter_map(|key| node.entry(key)) {
+        project.note(key.at, format!("`{}` of a network is ignored: Docker's default applies", key.text));
+    }
+}
+
+impl Project<'_> {
+    /// Returns the Docker name of a top-level network or volume, and whether it is external.
+    pub fn docker_name(&mut self, key: &str, node: &Node) -> (String, bool) {
+        let external = node.get("external");
+        let is_external =
+            external.is_some_and(|it| it.text().is_none() || self.flag(it, "external") == Some(true));
+        let explicit = self.optional_text(node, "name").or_else(|| external?.get("name")?.text());
+        let name = match explicit.filter(|name| !name.is_empty()) {
+            Some(name) => name.to_owned(),
+            None if is_external => key.to_owned(),
+            None => format!("{}_{key}", self.name),
+        };
+        (name, is_external)
+    }
+
+    /// Returns the labels of a `network` or `volume`, including those by which Compose recognizes it.
+    pub fn object_labels(&mut self, kind: &str, key: &str, node: &Node) -> BTreeMap<String, String> {
+        let mut node = node.clone();
+        super::merge::normalize(&mut node);
+        let mut labels = self.string_map(&node, "labels");
+        labels.insert("com.docker.compose.project".to_owned(), self.name.clone());
+        labels.insert(format!("com.docker.compose.{kind}"), key.to_owned());
+        labels
+    }
+
+    /// Reads a Boolean from the `x-minijob` extension, whose only valid key here is `key`.
+    pub fn extension_flag(&mut self, node: &Node, key: &'static str) -> bool {
+        let Some(extension) = node.get("x-minijob") else { return false };
+        self.check_keys(extension, "`x-minijob`", &[key]);
+        extension.get(key).and_then(|node| self.flag(node, key)) == Some(true)
     }
 }

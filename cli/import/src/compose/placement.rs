@@ -80,7 +80,7 @@ fn constraint(project: &mut Project<'_>, node: &Node) -> Option<String> {
         Some(attribute) => Some(format!("{attribute} {operator} {}", string_literal(value))),
         None => {
             let hint = "use `node.hostname`, `node.platform.os` or `node.labels.NAME`";
-            project.error(node.at, format!("unknown node attribute {}", quote(name)), hint);
+            project.note(node.at, format!("the unknown node attribute {} is ignored: {hint}", quote(name)));
             None
         }
     }
@@ -89,9 +89,13 @@ fn constraint(project: &mut Project<'_>, node: &Node) -> Option<String> {
 fn spread(project: &mut Project<'_>, node: &Node) -> Option<Spread> {
     let key = node.get("spread")?;
     let name = project.text(key, "spread")?;
+    if !project.options.spread {
+        project.note(key.at, "`spread` is ignored: the project runs on one node unless you pass `--spread`");
+        return None;
+    }
     let Some(attribute) = node_attribute(project, key, name) else {
         let hint = "use `node.labels.NAME`";
-        project.error(key.at, format!("unknown node attribute {}", quote(name)), hint);
+        project.note(key.at, format!("the unknown node attribute {} is ignored: {hint}", quote(name)));
         return None;
     };
     Some(Spread { over: attribute, weight: DEFAULT_WEIGHT, targets: Default::default() })
@@ -99,7 +103,8 @@ fn spread(project: &mut Project<'_>, node: &Node) -> Option<Spread> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::{converted, error_text, task};
+    use super::super::Options;
+    use super::super::testing::{convert_with, converted, error_text, task};
 
     fn convert_placement(placement: &str) -> proto::model::Placement {
         task(&format!("services: {{web: {{image: nginx, deploy: {{placement: {placement}}}}}}}")).0.placement
@@ -115,10 +120,16 @@ mod tests {
             placement.constraints,
             ["node.hostname == \"vm7\"", "meta.zone != \"a\\\"b\"", "meta[\"my-disk\"] == \"ssd\""]
         );
-        assert_eq!(
-            (placement.spread[0].over.as_str(), placement.distinct.as_deref()),
-            ("meta.rack", Some("node"))
-        );
+        assert_eq!((placement.spread.len(), placement.distinct.as_deref()), (0, Some("node")));
+    }
+
+    #[test]
+    fn preferences_need_the_spread_option() {
+        let text =
+            "services: {web: {image: x, deploy: {placement: {preferences: [{spread: node.labels.rack}]}}}}";
+        assert!(converted(text).notes.iter().any(|note| note.differs && note.text.contains("`--spread`")));
+        let jobs = convert_with(text, &[], &Options { spread: true, ..Options::default() }).jobs;
+        assert_eq!(jobs.expect("valid")[0].groups["web"].placement.spread[0].over, "meta.rack");
     }
 
     #[test]
@@ -127,12 +138,8 @@ mod tests {
             "services: {web: {image: nginx, deploy: {placement: {constraints: [node.labels.zone == a]}}}}";
         let needs: Vec<_> = converted(text).notes.into_iter().filter_map(|note| note.needs).collect();
         assert_eq!(needs, ["nodes with `meta` zone"]);
-        let message = error_text(
-            "services: {web: {image: nginx, deploy: {placement: {constraints: [colour == red, x]}}}}",
-        );
-        assert!(
-            message.contains("unknown node attribute `colour`") && message.contains("expected a condition"),
-            "{message}"
-        );
+        let text = "services: {web: {image: nginx, deploy: {placement: {constraints: [colour == red, x]}}}}";
+        assert!(converted(text).notes[0].text.contains("unknown node attribute `colour`"));
+        assert!(error_text(text).contains("expected a condition"));
     }
 }

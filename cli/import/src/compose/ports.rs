@@ -123,7 +123,7 @@ fn parse_long(project: &mut Project<'_>, node: &Node) -> Option<PortEntry> {
 
 fn protocol(project: &mut Project<'_>, node: &Node, text: &str) -> Option<Protocol> {
     match text.to_ascii_lowercase().as_str() {
-        "tcp" => Some(Protocol::Tcp),
+        "tcp" | "" => Some(Protocol::Tcp),
         "udp" => Some(Protocol::Udp),
         _ => {
             project.expected(node, "ports", "a port for `tcp` or `udp`", "other protocols are not supported")
@@ -139,13 +139,12 @@ fn range(text: &str) -> Option<(u16, u16)> {
     (first <= last).then_some((first, last))
 }
 
-/// Parses a host IP address. Returns `None` for an empty or wildcard address.
+/// Parses a host IP address. `0.0.0.0` is kept, because unlike an empty address it excludes IPv6.
 fn parse_host_ip(text: &str) -> Result<Option<IpAddr>, ()> {
     if text.is_empty() {
         return Ok(None);
     }
-    let address: IpAddr = text.parse().map_err(|_| ())?;
-    Ok(Some(address).filter(|address| !address.is_unspecified()))
+    text.parse().map(Some).map_err(|_| ())
 }
 
 /// Expands the ranges of an entry to individual ports.
@@ -163,7 +162,7 @@ fn expand(project: &mut Project<'_>, node: &Node, raw: PortEntry) -> Vec<Publish
         }
         Some(host) if length(target) == 1 => {
             let text = format!(
-                "port {} gets a dynamic host port instead of one in {}-{}: specify a single host port to fix its number",
+                "port {} in `ports` gets a dynamic host port instead of one in {}-{}: specify a single host port to fix its number",
                 target.0, host.0, host.1
             );
             project.note(node.at, text);

@@ -8,7 +8,7 @@ use jobspec::yaml::{Diagnostic, Diagnostics, ERRORS_PER_FILE, Inputs, Mark, Sour
 use proto::units::show_size;
 
 use super::value::{Node, Span};
-use super::{Build, Note, Options};
+use super::{Build, LocalPath, Note, Options};
 
 /// A file that was read.
 struct File {
@@ -27,6 +27,13 @@ pub(super) struct Project<'g> {
     pub name: String,
     /// The images to build.
     pub builds: Vec<Build>,
+    pub local_paths: Vec<LocalPath>,
+    /// The container paths of the directories that are copied into the job.
+    pub copied_directories: BTreeSet<String>,
+    /// See [`super::ProjectInfo::skipped_services`].
+    pub skipped_services: BTreeSet<String>,
+    /// The path on the node of each writable mount, except for system paths.
+    pub writable_paths: Vec<PathBuf>,
     /// Whether all files were loaded. If not, an undefined name may be defined in an unreadable file.
     pub is_complete: bool,
     files: Vec<File>,
@@ -46,6 +53,10 @@ impl<'g> Project<'g> {
             variables: BTreeSet::new(),
             name: String::new(),
             builds: Vec::new(),
+            local_paths: Vec::new(),
+            copied_directories: BTreeSet::new(),
+            skipped_services: BTreeSet::new(),
+            writable_paths: Vec::new(),
             is_complete: true,
             files: Vec::new(),
             errors: BTreeSet::new(),
@@ -111,27 +122,41 @@ impl<'g> Project<'g> {
         !self.errors.is_empty() || !self.syntax_errors.is_empty()
     }
 
-    /// Records a note on how a setting is handled.
+    /// Records that the project behaves differently than under Compose.
     pub fn note(&mut self, at: Span, text: impl Into<String>) {
         self.add_note(at, Note::new(at.mark.line, text));
     }
 
-    /// Records a note that applies only to clusters.
+    /// Records information that is not a difference, such as a warning that Compose prints too.
+    pub fn inform(&mut self, at: Span, text: impl Into<String>) {
+        self.add_note(at, Note { differs: false, ..Note::new(at.mark.line, text) });
+    }
+
+    /// Like [`Self::inform`], but applies only to clusters.
     pub fn cluster_note(&mut self, at: Span, text: impl Into<String>) {
-        self.add_note(at, Note { in_cluster_only: true, ..Note::new(at.mark.line, text) });
+        self.add_note(at, Note { differs: false, in_cluster_only: true, ..Note::new(at.mark.line, text) });
     }
 
     /// Records an action that is required before the job runs as the project did. `summary` is a short form
     /// of `text`.
     pub fn needs(&mut self, at: Span, summary: impl Into<String>, text: impl Into<String>) {
-        self.add_note(at, Note { needs: Some(summary.into()), ..Note::new(at.mark.line, text) });
+        self.add_note(
+            at,
+            Note { differs: false, needs: Some(summary.into()), ..Note::new(at.mark.line, text) },
+        );
     }
 
-    /// Records a permission that the agent's configuration must grant. `minijob dev` and `minijob supervise`
-    /// grant it implicitly.
-    pub fn needs_permission(&mut self, at: Span, summary: impl Into<String>, text: impl Into<String>) {
-        let needs = Some(summary.into());
-        self.add_note(at, Note { needs, in_cluster_only: true, ..Note::new(at.mark.line, text) });
+    /// Records a Docker extension that the node must have.
+    pub fn needs_installed(&mut self, at: Span, name: &str) {
+        self.needs(at, name, format!("{name} must be installed on the node"));
+    }
+
+    /// Records a line that the agent's configuration must have. `minijob dev` and `minijob supervise` grant
+    /// all permissions.
+    pub fn needs_permission(&mut self, key: &str, value: &str) {
+        let text = format!("the node's agent.yml needs this line: {key}: {value}");
+        let (note, needs) = (Note::new(Mark::START.line, text), Some(format!("`{key}`")));
+        self.add_note(Self::start(), Note { differs: false, needs, in_cluster_only: true, ..note });
     }
 
     fn add_note(&mut self, at: Span, note: Note) {
@@ -162,6 +187,17 @@ impl<'g> Project<'g> {
             }
         }
         Some(path)
+    }
+
+    /// Translates a path from the project's directory on this host to its directory on the node.
+    pub fn path_on_node(&self, path: &Path) -> PathBuf {
+        let (Some(base), Some(dir)) = (self.given.base, &self.options.project_directory) else {
+            return path.to_owned();
+        };
+        let dirs = dir.ancestors().chain(std::iter::repeat(Path::new("/")));
+        let moved =
+            base.ancestors().zip(dirs).find_map(|(base, dir)| Some(dir.join(path.strip_prefix(base).ok()?)));
+        moved.map_or_else(|| path.to_owned(), |moved| moved.components().collect())
     }
 
     /// Reads a referenced file. Returns `None` if it does not exist.

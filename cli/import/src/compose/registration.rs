@@ -34,9 +34,8 @@ pub(super) fn add_services(
     task: &Task,
 ) {
     let Some(container) = task.container() else { return };
-    let routed = traefik_route(container, service.ports);
-    let has_prefix = |key: &String| key.starts_with(PREFIX);
-    let uses_registrator = task.env.keys().any(has_prefix) || container.labels.keys().any(has_prefix);
+    let routed = traefik_route(container, service.ports).filter(|_| project.options.traefik_consul);
+    let uses_registrator = uses_registrator(task);
     for (port, target) in service.ports {
         let is_routed = routed.as_ref().is_some_and(|(routed, _)| routed == target);
         if !uses_registrator && !is_routed {
@@ -79,6 +78,11 @@ pub(super) fn add_services(
             ..Service::new(service.task)
         });
     }
+}
+
+pub(super) fn uses_registrator(task: &Task) -> bool {
+    let labels = task.container().into_iter().flat_map(|container| container.labels.keys());
+    task.env.keys().chain(labels).any(|key| key.starts_with(PREFIX))
 }
 
 /// Returns a valid service name, and adds a note if it differs from `name`.

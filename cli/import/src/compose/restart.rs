@@ -48,9 +48,9 @@ const fn limited(attempts: u32, on: RestartOn) -> Restart {
 fn from_restart_policy(project: &mut Project<'_>, policy: &Node) -> Restart {
     project.check_keys(policy, "`restart_policy`", &["condition", "delay", "max_attempts", "window"]);
     let on = match project.optional_text(policy, "condition") {
-        None | Some("any") => RestartOn::Any,
+        None | Some("any" | "always" | "unless-stopped") => RestartOn::Any,
         Some("on-failure") => RestartOn::Failure,
-        Some("none") => return never(),
+        Some("none" | "no") => return never(),
         Some(_) => {
             let node = policy.get("condition").unwrap_or(policy);
             return project

@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jobspec::validate::{Step, docker};
 use jobspec::yaml::quote;
-use proto::model::{Condition, Container, ImageName, Placement, Program, Restart, Task, Update};
+use proto::model::{
+    Condition, Container, ImageName, NamedNetwork, Placement, Program, Restart, Task, Update,
+};
 
 use super::environment::Environment;
 use super::ports::{PublishedPort, ports};
 use super::project::Project;
 use super::value::{Node, Span, Value};
-use super::volumes::{DeclaredVolumes, ResolvedMount, volumes};
-use super::{build, configs, container, deploy, keys, restart, update, variables};
+use super::volumes::{MountContext, ResolvedMount, volumes};
+use super::{build, configs, container, deploy, keys, networks, restart, update, variables};
 
 /// A converted service that has not been assigned to a group yet.
 pub(super) struct Service {
@@ -22,6 +24,8 @@ pub(super) struct Service {
     pub restart: Restart,
     pub ports: Vec<PublishedPort>,
     pub volumes: Vec<ResolvedMount>,
+    /// The definitions of the networks that the container joins.
+    pub networks: BTreeMap<String, NamedNetwork>,
     pub placement: Placement,
     /// The number of replicas, or `None` for one per node.
     pub replicas: Option<u32>,
@@ -46,12 +50,13 @@ pub(super) struct DependsOn {
     pub condition: Condition,
     /// Whether it is an error if the service does not exist.
     pub is_required: bool,
+    /// Whether the dependent service is replaced when this service changes.
+    pub restarts: bool,
 }
 
 /// Project-wide data needed to convert a service.
 pub(super) struct ServiceContext<'n> {
     pub env: &'n Environment,
-    pub volumes: DeclaredVolumes<'n>,
     pub root: &'n Node,
 }
 
@@ -68,19 +73,32 @@ pub(super) fn service(
     }
     keys::check_service(project, node);
     let mut task = Task::from_container(Container::new(image(project, name, node, context.env)));
-    let volumes =
-        node.get("volumes").map(|node| volumes(project, node, name, &context.volumes)).unwrap_or_default();
     task.env = variables::variables(project, node, context.env);
     let (network_of, links) = (network_of(project, node), links(project, node));
+    let mut networks = BTreeMap::new();
     if let Program::Container(container) = &mut task.program {
         container::read_container_settings(project, node, container);
-        set_aliases(project, name, node, container);
+        set_names(project, name, node, container);
+        networks = networks::join(project, node, context.root, container);
+        container.ephemeral = project.extension_flag(node, "ephemeral");
         check(project, node, container);
+        if let Some(runtime) = container.runtime.as_ref().filter(|it| *it != "runc") {
+            let at = node.get("runtime").map_or(node.at, |node| node.at);
+            project.needs_installed(at, &format!("the Docker runtime {}", quote(runtime)));
+        }
     }
     container::read_task_settings(project, node, &mut task);
-    task.files = configs::files(project, node, context);
     let ports = node.get("ports").map(|node| ports(project, node)).unwrap_or_default();
     let deploy_settings = deploy::deploy(project, node, &mut task);
+    // A global service also runs on nodes that do not have the project's directory.
+    let is_global = deploy_settings.replicas.is_none();
+    let embeds = project.options.embed_files || (is_global && project.options.project_directory.is_none());
+    let mounts = MountContext { declared: context.root.get("volumes"), embeds };
+    let mut volumes = node.get("volumes").map(|node| volumes(project, node, mounts)).unwrap_or_default();
+    for mount in configs::mounts(project, node, context, embeds) {
+        volumes.retain(|other| other.to != mount.to);
+        volumes.push(mount);
+    }
     Service {
         name: name.to_owned(),
         at: node.at,
@@ -88,6 +106,7 @@ pub(super) fn service(
         task,
         ports,
         volumes,
+        networks,
         placement: deploy_settings.placement,
         replicas: deploy_settings.replicas,
         is_batch: deploy_settings.is_batch,
@@ -144,48 +163,40 @@ fn default_image_name(project: &str, service: &str) -> String {
     format!("{}-{}", project.trim_end_matches(['-', '_']), proto::names::suggest_name(service))
 }
 
-/// Reports settings that Docker would reject or that need the agent's permission.
+/// Reports settings that Docker would reject.
 fn check(project: &mut Project<'_>, node: &Node, container: &Container) {
     if let Err(reason) = ImageName::parse(&container.image) {
         let at = node.get("image").map_or(node.at, |node| node.at);
         let hint = "for example `nginx:1.27` or `registry.local:5000/shop:1.4`";
         project.error(at, format!("`image` is {}, which is {reason}", quote(&container.image)), hint);
     }
-    for key in ["privileged", "cap_add", "devices", "pid"] {
-        if let Some((key, _)) = node.entry(key).filter(|(_, value)| value.text() != Some("false")) {
-            let text = format!("`{}` requires an agent with `allow_root: true`", key.text);
-            project.needs_permission(key.at, "`allow_root`", text);
-        }
-    }
     for violation in docker::violations(container) {
         // Errors in `image` are reported above.
         let [_, Step::Key(key), ..] = violation.path.as_slice() else { continue };
-        let compose_key = if key == "dns_options" { "dns_opt" } else { key };
+        let compose_key = match key.as_str() {
+            "dns_options" => "dns_opt",
+            "name" => "container_name",
+            key => key,
+        };
         let at = node.get(compose_key).map_or(node.at, |node| node.at);
         let reason = violation.expected.map_or(violation.message, |expected| format!("expected {expected}"));
         project.error(at, format!("invalid `{compose_key}`: {reason}"), violation.hint);
     }
 }
 
-/// Sets the network aliases by which other services can reach this one, in addition to its task name.
-fn set_aliases(project: &mut Project<'_>, name: &str, node: &Node, container: &mut Container) {
-    let mut names = BTreeSet::new();
-    names.extend(project.optional_text(node, "container_name").map(str::to_owned));
+/// Sets the container's name, the labels by which other tools recognize it, and its network aliases.
+fn set_names(project: &mut Project<'_>, name: &str, node: &Node, container: &mut Container) {
+    container.name =
+        project.optional_text(node, "container_name").filter(|it| !it.is_empty()).map(str::to_owned);
+    // With these labels, Compose would treat the container as its own.
+    container
+        .labels
+        .retain(|key, _| !matches!(key.strip_prefix("com.docker.compose."), Some("config-hash" | "oneoff")));
+    container.labels.insert("com.docker.compose.project".to_owned(), project.name.clone());
+    container.labels.insert("com.docker.compose.service".to_owned(), name.to_owned());
+    let compose_name = container.name.clone().unwrap_or_else(|| format!("{}-{name}-1", project.name));
+    let mut names = BTreeSet::from([compose_name]);
     names.extend(container.hostname.clone());
-    for (_, network) in node.get("networks").map(Node::entries).unwrap_or_default() {
-        if let Some(aliases) = network.get("aliases") {
-            names.extend(project.texts(aliases, "aliases"));
-        }
-        for key in ["ipv4_address", "ipv6_address"] {
-            if let Some((key, _)) = network.entry(key) {
-                let text = format!(
-                    "`{}` is ignored: containers get their address at startup and are reached by name",
-                    key.text
-                );
-                project.note(key.at, text);
-            }
-        }
-    }
     // Keep the Compose name as an alias if it differs from the task name.
     names.insert(name.to_owned());
     names.remove(&proto::names::suggest_name(name));
@@ -251,18 +262,24 @@ fn depends_on(project: &mut Project<'_>, node: &Node) -> Vec<DependsOn> {
         };
         let is_required =
             value.get("required").and_then(|node| project.flag(node, "required")).unwrap_or(true);
-        if value.get("restart").and_then(|node| project.flag(node, "restart")) == Some(true) {
-            project.note(
-                value.at,
-                format!(
-                    "`restart` is ignored: the service is not restarted when {} restarts",
-                    quote(&key.text)
-                ),
+        if !is_required && condition != Condition::Started {
+            let text = format!(
+                "despite `required: false`, the service does not start if {} fails",
+                quote(&key.text)
             );
+            project.note(value.at, text);
+        }
+        let restarts = value.get("restart").and_then(|node| project.flag(node, "restart")) == Some(true);
+        if restarts {
+            let text = format!(
+                "`restart` replaces the service when the container settings of {} change, but not after `minijob restart`, a change of ports or mounts, or a new image with the same tag",
+                quote(&key.text)
+            );
+            project.note(value.at, text);
         }
         after.insert(
             key.text.clone(),
-            DependsOn { service: key.text.clone(), at: key.at, condition, is_required },
+            DependsOn { service: key.text.clone(), at: key.at, condition, is_required, restarts },
         );
     }
     after.into_values().collect()

@@ -2,61 +2,13 @@
 
 use std::time::Duration;
 
-use jobspec::jobfile;
-use proto::model::{
-    Condition, Healthcheck, JobType, Network, Port, Protocol, Pull, RestartOn, Rlimit, Task, VolumeSource,
-};
+use proto::model::{Healthcheck, Port, Protocol, Pull, RestartOn, Rlimit, Task};
 
 use super::testing::{convert_with, converted, error_text, job, task};
 use super::*;
 
-const SHOP: &str = "
-services:
-  web:
-    image: registry.local/shop:1.4
-    ports: ['8080:80']
-    environment: {DB_HOST: db, MOTTO: '$${HOME}'}
-    depends_on:
-      db: {condition: service_healthy}
-      migrate: {condition: service_completed_successfully}
-    restart: unless-stopped
-  db:
-    image: postgres:16
-    volumes: ['data:/var/lib/postgresql/data']
-    healthcheck: {test: pg_isready, interval: 5s, retries: 5}
-    restart: unless-stopped
-  migrate:
-    image: registry.local/shop:1.4
-    command: shop migrate --all
-    depends_on: [db]
-volumes:
-  data:
-";
-
 fn texts(notes: &[crate::Note]) -> Vec<String> {
     notes.iter().map(ToString::to_string).collect()
-}
-
-#[test]
-fn a_project_is_one_group_whose_tasks_keep_their_names() {
-    let job = job(SHOP);
-    assert_eq!((job.key.to_string().as_str(), job.groups.len()), ("shop", 1));
-    let group = &job.groups["shop"];
-    let names: Vec<&str> = group.tasks.keys().map(String::as_str).collect();
-    assert_eq!(names, ["db", "migrate", "web"]);
-    assert_eq!(group.ports["web-80"], Port { to: Some(80), ..Port::fixed(8080) });
-    assert_eq!(group.volumes["data"].source, VolumeSource::Docker("shop_data".into()));
-    let web = &group.tasks["web"];
-    assert_eq!(web.env["MOTTO"], "$${HOME}", "minijob does not interpolate the value");
-    assert_eq!(web.container().expect("a container").ports, ["web-80"]);
-    let waits: Vec<_> = web.after.iter().map(|after| (after.task.as_str(), after.condition)).collect();
-    assert_eq!(waits, [("db", Condition::Healthy), ("migrate", Condition::Completed)]);
-    assert_eq!((group.restart.attempts, group.restart.on), (None, RestartOn::Any));
-    let migrate = &group.tasks["migrate"];
-    assert_eq!(migrate.restart.map(|restart| restart.on), Some(RestartOn::Never));
-    assert_eq!(migrate.args, ["shop", "migrate", "--all"]);
-    let read = jobfile::parse("x.yml", &jobfile::brief(&job)).expect("a job file");
-    assert_eq!(read, [job]);
 }
 
 #[test]
@@ -98,8 +50,11 @@ fn all_container_settings_are_converted() {
     );
     let container = task.container().expect("a container").clone();
     assert_eq!((container.entrypoint.as_deref(), task.args.len()), (Some(&["/init".to_owned()][..]), 2));
-    assert_eq!(container.hostname.as_deref(), Some("all.example.com"));
-    assert_eq!(container.aliases, ["all.example.com", "my_all"]);
+    assert_eq!(
+        (container.hostname.as_deref(), container.domainname.as_deref()),
+        (Some("all"), Some("example.com"))
+    );
+    assert_eq!(container.name.as_deref(), Some("my_all"));
     assert_eq!(container.extra_hosts, ["db:10.0.0.7", "me:host-gateway"]);
     assert_eq!(
         (container.cap_add, container.cap_drop),
@@ -168,143 +123,14 @@ fn ports_are_read_in_all_forms() {
         assert!(message.starts_with("compose.yml:1:"), "{invalid}: {message}");
     }
     let message = error_text("services: {a: {image: x, ports: ['80:80']}, b: {image: x, ports: ['80:81']}}");
-    assert!(message.contains("host port 80 is already used"), "{message}");
-}
-
-#[test]
-fn small_files_are_embedded_and_data_pins_the_group() {
-    let text = "services:
-  web:
-    image: nginx
-    volumes:
-      - ./nginx.conf:/etc/nginx/nginx.conf:ro
-      - ./conf.d:/etc/nginx/conf.d:ro
-      - ./start.sh:/start.sh
-      - ./data:/data
-      - /var/run/docker.sock:/var/run/docker.sock
-";
-    let files = [
-        ("nginx.conf", "a"),
-        ("conf.d/x.conf", "x"),
-        ("conf.d/y/z.conf", "z"),
-        ("start.sh", "#!"),
-        ("data/db", ""),
-    ];
-    let options = Options { hostname: Some("vm1".into()), ..Options::default() };
-    let converted = convert_with(text, &files, &options);
-    let job = &converted.jobs.expect("right")[0];
-    let group = &job.groups["shop"];
-    let task = &group.tasks["web"];
-    let embedded: Vec<_> = task.files.iter().map(|file| (file.to.as_str(), file.mode)).collect();
-    assert_eq!(
-        embedded,
-        [
-            ("/etc/nginx/nginx.conf", 0o644),
-            ("/etc/nginx/conf.d/x.conf", 0o644),
-            ("/etc/nginx/conf.d/y/z.conf", 0o644),
-            ("/start.sh", 0o755)
-        ]
-    );
-    assert_eq!(group.volumes["data"].source, VolumeSource::Path("/srv/shop/data".into()));
-    assert_eq!(group.placement.constraints, ["node.hostname == \"vm1\""]);
-    let needs: Vec<_> = converted.notes.iter().filter_map(|note| note.needs.as_deref()).collect();
-    assert_eq!(
-        needs,
-        ["the node that has ./data, with `allow_paths`", "`allow_paths` with /var/run/docker.sock"]
-    );
-    assert!(
-        texts(&converted.notes)[0].contains("line 7: `./start.sh` is embedded in the job"),
-        "{:?}",
-        converted.notes
-    );
-    let named = convert_with(text, &files, &Options { has_node: true, ..options });
-    assert!(named.jobs.expect("right")[0].groups["shop"].placement.constraints.is_empty());
-    let system = convert_with(
-        "services: {a: {image: x, volumes: ['/etc/localtime:/etc/localtime:ro']}}",
-        &[],
-        &Options::default(),
-    );
-    assert_eq!(system.notes[0].needs.as_deref(), Some("`allow_paths` with /etc/localtime"));
-    assert!(
-        system.jobs.expect("right")[0].groups["shop"].placement.constraints.is_empty(),
-        "every host has this path"
-    );
-}
-
-#[test]
-fn docker_volume_names_are_preserved() {
-    let text = "name: my_shop
-services:
-  db:
-    image: postgres
-    volumes: ['data:/data', 'other:/other', /anonymous, 'here:/here', {type: volume, source: data, target: /again, read_only: true}]
-volumes:
-  data: {name: exact}
-  other: {external: true}
-  here: {driver_opts: {type: none, o: bind, device: /srv/here}}
-";
-    let job = job(text);
-    let group = &job.groups["my-shop"];
-    let sources: Vec<_> =
-        group.volumes.iter().map(|(name, volume)| (name.as_str(), volume.source.clone())).collect();
-    let docker = |name: &str| VolumeSource::Docker(name.into());
-    assert_eq!(
-        sources,
-        [
-            ("data", docker("exact")),
-            ("here", VolumeSource::Path("/srv/here".into())),
-            ("my-shop-db-anonymous", docker("my_shop_db_anonymous")),
-            ("other", docker("other"))
-        ]
-    );
-    let message = error_text("services: {db: {image: x, volumes: ['data:/data']}}\nvolumes: {date: {}}");
-    assert!(
-        message.contains("volume `data` is not declared") && message.contains("did you mean `date`?"),
-        "{message}"
-    );
-    let message =
-        error_text("services: {db: {image: x, volumes: ['data:/data']}}\nvolumes: {data: {driver: nfs}}");
-    assert!(message.contains("uses a driver or driver options"), "{message}");
-}
-
-#[test]
-fn replicated_and_spread_services_get_separate_groups() {
-    let text = "services:
-  web: {image: x, deploy: {replicas: 3}, depends_on: [db]}
-  db: {image: x, depends_on: {agent: {condition: service_started}}}
-  agent: {image: x, deploy: {mode: global}}
-  proxy: {image: x, depends_on: [web]}
-";
-    let converted = converted(text);
-    let job = &converted.jobs.expect("right")[0];
-    let groups: Vec<_> =
-        job.groups.iter().map(|(name, group)| (name.as_str(), group.kind, group.count)).collect();
-    assert_eq!(
-        groups,
-        [("agent", JobType::System, 1), ("shop", JobType::Service, 1), ("web", JobType::Service, 3)]
-    );
-    let needs = converted.notes.iter().filter(|note| note.needs.is_some()).count();
-    assert_eq!(needs, 2, "{:?}", converted.notes);
-    assert!(
-        texts(&converted.notes).iter().any(|note| note.contains("does not wait for group")),
-        "{:?}",
-        converted.notes
-    );
-    let spread = convert_with(
-        "services: {a: {image: x}, b: {image: x}}",
-        &[],
-        &Options { spread: true, ..Options::default() },
-    );
-    assert_eq!(spread.jobs.expect("right")[0].groups.keys().collect::<Vec<_>>(), ["a", "b"]);
+    assert!(message.contains("both use static port 80"), "{message}");
 }
 
 #[test]
 fn renamed_services_keep_their_names_as_aliases() {
-    let (_, task) =
-        task("services: {My_Web: {image: x, links: ['My_Web:site'], networks: {default: {aliases: [www]}}}}");
-    assert_eq!(task.container().expect("a container").aliases, ["My_Web", "www", "site"]);
-    let (group, _) = super::testing::task("name: shop\nservices: {a_b: {image: x}}");
-    assert_eq!(group.tasks.keys().collect::<Vec<_>>(), ["a-b"]);
+    let job = job("services: {My_Web: {image: x}, b: {image: x, links: ['My_Web:site']}}");
+    let container = job.groups["my-web"].tasks["my-web"].container().expect("a container");
+    assert_eq!(container.aliases, ["My_Web", "shop-My_Web-1", "site"]);
 }
 
 #[test]
@@ -315,7 +141,7 @@ fn variables_come_from_the_environment_and_dotenv() {
     let converted =
         convert_with(text, &[(".env", "TAG=2\nA=file\n"), ("web.env", "E=$TAG\nD=file\n")], &options);
     let job = &converted.jobs.expect("right")[0];
-    let task = &job.groups["shop"].tasks["web"];
+    let task = &job.groups["web"].tasks["web"];
     let env: Vec<_> = task.env.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     assert_eq!(env, [("A", "env"), ("B", "b"), ("C", ""), ("D", "d"), ("E", "2")]);
     assert_eq!(task.container().expect("a container").image, "x:2");
@@ -342,10 +168,7 @@ fn extends_and_override_files_are_merged() {
         &Options::default(),
     );
     assert_eq!(
-        own.jobs.expect("right")[0].groups["shop"].tasks["a"]
-            .container()
-            .map(|it| it.image.clone())
-            .as_deref(),
+        own.jobs.expect("right")[0].groups["a"].tasks["a"].container().map(|it| it.image.clone()).as_deref(),
         Some("own")
     );
     let text = "services: {web: {extends: {file: common/base.yml, service: base}, ports: ['80:80']}, two: {extends: web, image: two}}";
@@ -365,14 +188,14 @@ fn extends_and_override_files_are_merged() {
     let overridden = convert_with(text, &files, &options);
     assert!(overridden.notes.is_empty(), "{:?}", overridden.notes);
     let job = &overridden.jobs.expect("right")[0];
-    let tasks = &job.groups["shop"].tasks;
+    let tasks: BTreeMap<_, _> = job.groups.values().flat_map(|group| group.tasks.clone()).collect();
     let image = |name: &str| tasks[name].container().map(|container| container.image.clone());
     assert_eq!(
         (image("web").as_deref(), image("two").as_deref(), tasks.len()),
         (Some("prod"), Some("two"), 3)
     );
     assert_eq!(tasks["web"].env["A"], "1", "`env_file` is relative to the base file");
-    assert!(tasks["web"].container().expect("a container").ports.is_empty());
+    assert!(job.groups["web"].ports.is_empty());
     for (invalid, expected) in [
         ("services: {a: {extends: b}, b: {extends: a}}", "extends itself"),
         ("services: {a: {extends: c, image: x}}", "no service `c` to extend"),
@@ -401,7 +224,7 @@ fn included_files_use_their_own_directory_and_dotenv() {
         "include: [db/compose.yml]\nservices: {web: {image: x, depends_on: [db], volumes: ['data:/x']}}",
     )
     .expect("right")[0];
-    let db = &job.groups["shop"].tasks["db"];
+    let db = &job.groups["db"].tasks["db"];
     assert_eq!((db.container().expect("a container").image.as_str(), db.env["A"].as_str()), ("pg:16", "1"));
     let error_of = |text: &str| read(text).expect_err("wrong").to_string();
     assert!(
@@ -416,9 +239,9 @@ fn profiles_choose_services() {
     let text = "services: {web: {image: x}, debug: {image: x, profiles: [dev]}}";
     let converted = converted(text);
     assert!(converted.notes[0].text.contains("enable it with `--profile dev`"), "{:?}", converted.notes);
-    assert_eq!(converted.jobs.expect("right")[0].groups["shop"].tasks.len(), 1);
+    assert_eq!(converted.jobs.expect("right")[0].groups.len(), 1);
     let options = Options { profiles: vec!["dev".into()], ..Options::default() };
-    assert_eq!(convert_with(text, &[], &options).jobs.expect("right")[0].groups["shop"].tasks.len(), 2);
+    assert_eq!(convert_with(text, &[], &options).jobs.expect("right")[0].groups.len(), 2);
     let message =
         error_text("services: {web: {image: x, depends_on: [debug]}, debug: {image: x, profiles: [dev]}}");
     assert!(message.contains("skipped because of its profile"), "{message}");
@@ -435,7 +258,7 @@ secrets: {key: {environment: KEY}}
         Options { environment: BTreeMap::from([("KEY".into(), "geheim".into())]), ..Options::default() };
     let converted = convert_with(text, &[], &options);
     let job = &converted.jobs.expect("right")[0];
-    let files: Vec<_> = job.groups["shop"].tasks["web"]
+    let files: Vec<_> = job.groups["web"].tasks["web"]
         .files
         .iter()
         .map(|file| (&file.to[..], &file.content[..], file.mode))
@@ -447,30 +270,16 @@ secrets: {key: {environment: KEY}}
 }
 
 #[test]
-fn services_can_share_a_network() {
-    let job = job(
-        "services: {vpn: {image: x, ports: ['80:80']}, app: {image: x, network_mode: 'service:vpn'}, own: {image: x, network_mode: host, ports: ['90:90']}}",
-    );
-    let tasks = &job.groups["shop"].tasks;
-    let network = |name: &str| tasks[name].container().map(|container| container.network);
-    assert_eq!(
-        (network("vpn"), network("app"), network("own")),
-        (Some(Network::Shared), Some(Network::Shared), Some(Network::Host))
-    );
-    assert_eq!(job.groups["shop"].ports["own-90"], Port::fixed(90));
-}
-
-#[test]
-fn traefik_port_is_published_and_registered() {
-    let converted = converted(
-        "services: {web: {image: x, labels: {traefik.enable: 'true', traefik.http.services.web.loadbalancer.server.port: 8080}}}",
-    );
-    let job = &converted.jobs.expect("right")[0];
-    assert_eq!(job.groups["shop"].ports["web-8080"], Port { to: Some(8080), ..Port::DYNAMIC });
-    let service = &job.groups["shop"].services[0];
+fn traefik_port_is_published_and_registered_only_on_request() {
+    let text = "services: {web: {image: x, labels: {traefik.enable: 'true', traefik.http.services.web.loadbalancer.server.port: 8080}}}";
+    let plain = task(text).0;
+    assert!(plain.ports.is_empty() && plain.services.is_empty(), "{plain:?}");
+    let converted = convert_with(text, &[], &Options { traefik_consul: true, ..Options::default() });
+    let group = &converted.jobs.expect("right")[0].groups["web"];
+    assert_eq!(group.ports["web-8080"], Port { to: Some(8080), ..Port::DYNAMIC });
+    let service = &group.services[0];
     assert_eq!((service.name.as_deref(), service.port.as_deref()), (Some("web"), Some("web-8080")));
     assert_eq!(service.tags, ["traefik.enable=true"], "Consul provides the host port");
-    assert_eq!(converted.notes, []);
 }
 
 #[test]
@@ -479,7 +288,7 @@ fn registrator_variables_become_service_registrations() {
         "services: {web: {image: 'shop/my_api:3', ports: ['80', '8443:443', '9:9/udp'], environment: {SERVICE_80_NAME: shop, SERVICE_TAGS: 'a,b', SERVICE_443_IGNORE: 1, \
          SERVICE_REGION: us2, SERVICE_80_CHECK_HTTP: /health, SERVICE_CHECK_INTERVAL: 15s}}}",
     );
-    let services = &converted.jobs.expect("right")[0].groups["shop"].services;
+    let services = &converted.jobs.expect("right")[0].groups["web"].services;
     let registered: Vec<_> =
         services.iter().map(|it| (it.name.as_deref().unwrap_or(""), it.checks.len())).collect();
     assert_eq!(registered, [("shop", 1), ("my_api-9", 0)], "the names match Registrator's");
@@ -492,16 +301,16 @@ fn registrator_variables_become_service_registrations() {
 
 #[test]
 fn unsupported_keys_produce_notes_or_errors() {
-    let text = "services:\n  web:\n    image: x\n    mac_address: aa\n    blkio_config: {weight: 5}\n    deploy:\n      rollback_config: {parallelism: 2}\n";
+    let text = "services:\n  web:\n    image: x\n    annotations: [a=b]\n    blkio_config: {weight: 5}\n    deploy:\n      rollback_config: {parallelism: 2}\n";
     let notes = texts(&converted(text).notes);
     assert!(
-        notes[0].starts_with("line 4: `mac_address` is ignored")
+        notes[0].starts_with("line 4: `annotations` is ignored")
             && notes[2].starts_with("line 7: `rollback_config`"),
         "{notes:?}"
     );
-    let message = error_text("services:\n  web:\n    image: x\n    gpus: all\n    imagee: y\n");
+    let message = error_text("services:\n  web:\n    image: x\n    models: [a]\n    imagee: y\n");
     assert!(
-        message.contains("compose.yml:4:5: `gpus` is not supported")
+        message.contains("compose.yml:4:5: `models` is not supported")
             && message.contains("did you mean `image`?"),
         "{message}"
     );
@@ -529,7 +338,7 @@ fn invalid_dependencies_are_rejected() {
 #[test]
 fn version_1_format_is_supported() {
     let converted = converted("web:\n  image: x\n  links: [db]\ndb:\n  image: y\n");
-    assert_eq!(converted.jobs.expect("right")[0].groups["shop"].tasks.len(), 2);
+    assert_eq!(converted.jobs.expect("right")[0].groups.len(), 2);
     assert!(converted.notes[0].text.contains("format version 1"), "{:?}", converted.notes);
 }
 
@@ -550,29 +359,16 @@ fn limits_and_reservations_are_converted_separately() {
         (Some(500), 20 << 20),
         "never more than the limit"
     );
-    let message = error_text(
-        "services: {web: {image: x, deploy: {resources: {reservations: {devices: [{capabilities: [gpu]}]}}}}}",
-    );
-    assert!(message.contains("cannot use GPUs"), "{message}");
-}
-
-#[test]
-fn ignored_network_settings_produce_notes() {
-    let text = "services:
-  web: {image: x, networks: [front]}
-  db: {image: x, networks: [back]}
-networks:
-  front: {external: true}
-  back: {internal: true}
-";
-    let notes = texts(&converted(text).notes);
-    assert!(notes[0].contains("`db` are on separate networks in this file"), "{notes:?}");
-    assert!(
-        notes[1].contains("the external network `front` is ignored")
-            && notes[2].contains("`internal` of `back`"),
-        "{notes:?}"
-    );
-    assert!(error_text("services: {a: {image: x, networks: [b]}}").contains("network `b` is not declared"));
+    for (written, expected) in [
+        ("gpus: all", "all"),
+        ("gpus: [{count: 2}]", "2"),
+        (
+            "deploy: {resources: {reservations: {devices: [{capabilities: [gpu], device_ids: [0, 3]}]}}}",
+            "device=0,3",
+        ),
+    ] {
+        assert_eq!(task_with(written).container().and_then(|it| it.gpus.as_deref()), Some(expected));
+    }
 }
 
 #[test]
@@ -584,7 +380,8 @@ fn invalid_settings_are_reported_at_their_line() {
         ("stop_signal: SIGNONE", "expected a signal"),
         ("command: 'a \"b'", "an unclosed quote"),
         ("pull_policy: often", "expected `missing`, `always` or `never`"),
-        ("network_mode: 'container:x'", "`host`, `none`, `bridge` or `service:NAME`"),
+        ("network_mode: front", "`service:NAME` or `container:NAME`"),
+        ("security_opt: ['seccomp=p.json']", "`seccomp=p.json` in `security_opt` is not supported"),
         ("healthcheck: {test: [curl]}", "invalid `healthcheck`"),
     ] {
         let message = error_text(&format!("services:\n  web:\n    image: x\n    {written}\n"));

@@ -1,16 +1,23 @@
 //! Converts `deploy.update_config` to the `update` policy of a group.
 
-use proto::model::{Group, Order, Update};
+use std::time::Duration;
+
+use proto::model::{Group, Healthcheck, OnCrash, Order, Update};
 
 use super::keys;
 use super::project::Project;
 use super::value::{Node, Span};
 
-/// Reads `update_config`, and returns it with its position. Omitted keys keep minijob's defaults.
+/// Returns the policy that is closest to `docker compose up`.
+fn defaults() -> Update {
+    Update { order: Some(Order::StopFirst), on_crash: OnCrash::Restart, ..Update::default() }
+}
+
+/// Reads `update_config`, and returns it with its position.
 pub(super) fn update_config(project: &mut Project<'_>, deploy: &Node) -> Option<(Update, Span)> {
     let (at, config) = (deploy.entry("update_config")?.0.at, deploy.get("update_config")?);
     keys::check_update_config(project, config);
-    let mut update = Update::default();
+    let mut update = defaults();
     let max = jobspec::validate::ALLOCATIONS_PER_GROUP;
     if let Some(number) =
         config.get("parallelism").and_then(|node| project.integer(node, "parallelism", 0, max.into()))
@@ -20,17 +27,13 @@ pub(super) fn update_config(project: &mut Project<'_>, deploy: &Node) -> Option<
     }
     if let Some(monitor) = config.get("monitor").and_then(|node| project.duration(node, "monitor")) {
         update.min_healthy_time = monitor;
-        // Compose has no deadlines, and minijob's must exceed `min_healthy_time`.
-        if monitor >= update.healthy_deadline {
-            update.healthy_deadline += monitor;
-            update.progress_deadline += monitor;
-        }
     }
-    update.order = config.get("order").and_then(|node| match project.text(node, "order")? {
+    let order = config.get("order").and_then(|node| match project.text(node, "order")? {
         "start-first" => Some(Order::StartFirst),
         "stop-first" => Some(Order::StopFirst),
         _ => project.expected(node, "order", "`start-first` or `stop-first`", ""),
     });
+    update.order = order.or(update.order);
     update.auto_revert =
         config.get("failure_action").and_then(|node| match project.text(node, "failure_action")? {
             "rollback" => Some(true),
@@ -47,35 +50,52 @@ pub(super) fn update_config(project: &mut Project<'_>, deploy: &Node) -> Option<
     Some((update, at))
 }
 
-/// Applies the policy of a service to its group, whose ports are known.
-pub(super) fn apply(
-    project: &mut Project<'_>,
-    group: &mut Group,
-    (update, at): (Update, Span),
-    is_alone: bool,
-) {
-    if group.kind.is_batch() {
-        return project.note(at, "`update_config` is ignored: the service runs to completion");
+/// Sets the policy of a complete group. `configs` holds the `update_config` of each service that has one.
+pub(super) fn apply(project: &mut Project<'_>, group: &mut Group, configs: Vec<(Update, Span)>) {
+    let mut update = defaults();
+    let containers = || group.tasks.values().filter_map(|task| task.container());
+    let is_unique = group.ports.values().any(|port| port.number.is_some())
+        || containers().any(|it| {
+            let mut endpoints = it.networks.values();
+            it.name.is_some() || endpoints.any(|it| it.ipv4_address.is_some() || it.ipv6_address.is_some())
+        });
+    for (config, at) in configs {
+        if group.kind.is_batch() {
+            project.note(at, "`update_config` is ignored: the service runs to completion");
+        } else if group.tasks.len() > 1 {
+            project
+                .note(at, "`update_config` is ignored: services that share a network are updated together");
+        } else if is_unique && config.order == Some(Order::StartFirst) {
+            project.note(at, "`order: start-first` is ignored: two containers cannot share a host port, a name or an address");
+            update = Update { order: update.order, ..config };
+        } else {
+            update = config;
+        }
     }
-    // A policy such as `start-first` could be unsafe for the other services, for example for a database.
-    if !is_alone {
-        return project.note(
-            at,
-            "`update_config` is ignored: the service is updated together with the others in its group",
-        );
+    if group.kind.is_batch() {
+        return;
+    }
+    // Compose has no deadlines, so they must not expire before Docker reports a result.
+    let checks: Duration = containers().filter_map(|it| it.healthcheck.as_ref()).map(time_to_unhealthy).sum();
+    let needed = checks + update.min_healthy_time;
+    if needed >= update.healthy_deadline {
+        update.healthy_deadline += needed;
+        update.progress_deadline += needed;
     }
     group.update = update;
-    // Swarm's routing mesh lets two replicas on a node share a published port.
-    let has_static_port = group.ports.values().any(|port| port.number.is_some());
-    if group.update.order.take_if(|order| *order == Order::StartFirst && has_static_port).is_some() {
-        project.note(at, "`order: start-first` is ignored: two replicas cannot share a host port, so minijob selects the order");
-    }
+}
+
+/// Returns how long Docker may take to report a container as unhealthy, up to one year.
+fn time_to_unhealthy(check: &Healthcheck) -> Duration {
+    // Docker's default interval and timeout.
+    const DEFAULT: Duration = Duration::from_secs(30);
+    let attempt = check.interval.unwrap_or(DEFAULT) + check.timeout.unwrap_or(DEFAULT);
+    let total = check.start_period.unwrap_or_default() + attempt * (check.retries.unwrap_or(3) + 1);
+    total.min(Duration::from_secs(365 * 86_400))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::testing::{converted, error_text, task};
     use super::*;
 
@@ -91,11 +111,13 @@ mod tests {
             max_parallel: 2,
             min_healthy_time: Duration::from_secs(30),
             auto_revert: Some(false),
-            ..Update::default()
+            ..defaults()
         };
         assert_eq!(task(&service(&format!("deploy: {{update_config: {config}}}"))).0.update, expected);
         let slow = task(&service("deploy: {replicas: 3, update_config: {parallelism: 0, monitor: 1h}}")).0;
         assert!(slow.update.max_parallel >= slow.count);
+        let patient = task(&service("healthcheck: {start_period: 10m, interval: 1m, retries: 20}")).0;
+        assert!(patient.update.healthy_deadline > Duration::from_secs(30 * 60), "{:?}", patient.update);
         let invalid = error_text(&service("deploy: {update_config: {order: first}}"));
         assert!(invalid.contains("expected `start-first` or `stop-first`"), "{invalid}");
     }
@@ -107,16 +129,21 @@ mod tests {
             (service("deploy: {update_config: {delay: 5s}}"), "`delay` is ignored"),
             (service("deploy: {update_config: {failure_action: continue}}"), "continue` is ignored"),
             (service(&format!("ports: ['80:80'], deploy: {{mode: global, {start_first}}}")), "a host port"),
+            (service(&format!("container_name: web, deploy: {{{start_first}}}")), "a name"),
             (service(&format!("deploy: {{mode: replicated-job, {start_first}}}")), "runs to completion"),
             (
-                service(&format!("deploy: {{{start_first}}}")) + "  db: {image: y}\n",
-                "together with the others",
+                service(&format!("deploy: {{{start_first}}}"))
+                    + "  db: {image: y, network_mode: 'service:web'}\n",
+                "updated together",
             ),
         ] {
             let converted = converted(&text);
             assert!(converted.notes.iter().any(|note| note.text.contains(expected)), "{:?}", converted.notes);
             let jobs = converted.jobs.expect("valid");
-            assert!(jobs[0].groups.values().all(|group| group.update == Update::default()), "{text}");
+            assert!(
+                jobs[0].groups.values().all(|group| group.kind.is_batch() || group.update == defaults()),
+                "{text}"
+            );
         }
     }
 }

@@ -30,7 +30,7 @@ pub(super) enum MergeMode {
     Reset,
 }
 
-/// The contents of a node. Scalars keep their source text and are not converted to YAML types.
+/// The contents of a node. Scalars keep their source text, except in [`TYPED_MAPS`].
 #[derive(Clone, Debug)]
 pub(super) enum Value {
     Null,
@@ -99,13 +99,28 @@ pub(super) fn from_yaml(
     file: usize,
     on_error: &mut impl FnMut(Mark, String, &str),
 ) -> Node {
+    convert(node, file, false, on_error)
+}
+
+/// Mappings whose unquoted values Compose reads as YAML numbers, booleans or dates and then prints again.
+const TYPED_MAPS: [&str; 4] = ["environment", "labels", "sysctls", "args"];
+
+fn convert(
+    node: &yaml::Node,
+    file: usize,
+    is_typed: bool,
+    on_error: &mut impl FnMut(Mark, String, &str),
+) -> Node {
     let value = match &node.value {
         yaml::Value::Null => Value::Null,
+        yaml::Value::Text { text, quoted: false } if is_typed => {
+            Value::Text(super::scalars::reformat(text).unwrap_or_else(|| text.clone()))
+        }
         yaml::Value::Text { text, .. } => Value::Text(text.clone()),
         yaml::Value::List(items) => {
-            Value::List(items.iter().map(|item| from_yaml(item, file, on_error)).collect())
+            Value::List(items.iter().map(|item| convert(item, file, is_typed, on_error)).collect())
         }
-        yaml::Value::Map(pairs) => Value::Map(convert_map(pairs, file, on_error)),
+        yaml::Value::Map(pairs) => Value::Map(convert_map(pairs, file, is_typed, on_error)),
     };
     let merge_mode = match node.tag {
         Some("!reset") => MergeMode::Reset,
@@ -120,6 +135,7 @@ type Pairs = [(std::rc::Rc<yaml::Node>, std::rc::Rc<yaml::Node>)];
 fn convert_map(
     pairs: &Pairs,
     file: usize,
+    is_typed: bool,
     on_error: &mut impl FnMut(Mark, String, &str),
 ) -> Vec<(Key, Node)> {
     let mut entries: Vec<(Key, Node)> = Vec::with_capacity(pairs.len());
@@ -133,7 +149,9 @@ fn convert_map(
             );
             continue;
         };
-        let value = from_yaml(value, file, on_error);
+        let is_scalar = matches!(value.value, yaml::Value::Text { .. });
+        let is_typed = if is_scalar || text == "<<" { is_typed } else { TYPED_MAPS.contains(&text.as_str()) };
+        let value = convert(value, file, is_typed, on_error);
         if text == "<<" {
             let parts = match value.value {
                 Value::List(parts) => parts,

@@ -17,31 +17,32 @@ pub(super) fn variables(
     service: &Node,
     env: &Environment,
 ) -> BTreeMap<String, String> {
-    let mut variables = BTreeMap::new();
-    if let Some(files) = service.get("env_file") {
-        let Value::List(items) = &files.value else {
-            return project.expected(files, "env_file", "a file, or a list of files", "").unwrap_or_default();
-        };
-        for item in items {
-            variables.extend(read_env_file(project, item, env));
+    let mut inline = BTreeMap::new();
+    if let Some(node) = service.get("environment") {
+        if !matches!(node.value, Value::Map(_)) {
+            project.expected::<()>(node, "environment", "a mapping, or a list of `KEY=VALUE`", "");
         }
-    }
-    if let Some(inline) = service.get("environment") {
-        if !matches!(inline.value, Value::Map(_)) {
-            project.expected::<()>(inline, "environment", "a mapping, or a list of `KEY=VALUE`", "");
-        }
-        for (key, value) in inline.entries() {
+        for (key, value) in node.entries() {
             let text = match &value.value {
                 // A name without a value takes the value from the CLI's environment, or stays unset.
                 Value::Null => env.get(&key.text),
                 _ => project.text(value, &key.text).map(str::to_owned),
             };
-            match check_name(&key.text) {
-                Ok(()) => variables.extend(text.map(|text| (key.text.clone(), text))),
-                Err(reason) => project.note(key.at, format!("{} {reason} and is ignored", quote(&key.text))),
-            }
+            inline.insert(key.text.clone(), text);
         }
     }
+    let set = inline.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?)));
+    let set: BTreeMap<String, String> = set.collect();
+    let mut variables = read_env_files(project, service, "env_file", &env.with_fallback(set.clone()));
+    variables.retain(|name, _| !inline.contains_key(name));
+    variables.extend(set);
+    variables.retain(|name, _| {
+        let Err(reason) = check_name(name) else { return true };
+        let key = service.get("environment").and_then(|node| node.entry(name));
+        let at = key.map_or(service.at, |(key, _)| key.at);
+        project.note(at, format!("{} in `environment` {reason} and is ignored", quote(name)));
+        false
+    });
     if variables.len() > ENV_PER_TASK {
         let message = format!("{} variables, at most {}", variables.len(), ENV_PER_TASK);
         project.error(service.at, message, "");
@@ -49,13 +50,41 @@ pub(super) fn variables(
     variables.into_iter().map(|(name, value)| (name, escape_interpolation(&value))).collect()
 }
 
-fn read_env_file(project: &mut Project<'_>, item: &Node, env: &Environment) -> BTreeMap<String, String> {
+/// Reads the files of `env_file` or `label_file`. A file can use the variables of earlier files.
+pub(super) fn read_env_files(
+    project: &mut Project<'_>,
+    service: &Node,
+    key: &str,
+    env: &Environment,
+) -> BTreeMap<String, String> {
+    let mut variables = BTreeMap::new();
+    let Some(files) = service.get(key) else { return variables };
+    let Value::List(items) = &files.value else {
+        return project.expected(files, key, "a file, or a list of files", "").unwrap_or_default();
+    };
+    for item in items {
+        let env = env.with_fallback(variables.clone());
+        variables.extend(read_env_file(project, item, key, &env));
+    }
+    variables
+}
+
+fn read_env_file(
+    project: &mut Project<'_>,
+    item: &Node,
+    key: &str,
+    env: &Environment,
+) -> BTreeMap<String, String> {
     project.check_keys(item, "`env_file`", &["path", "required", "format"]);
     let node = item.get("path").unwrap_or(item);
-    let Some(name) = project.text(node, "env_file").map(str::to_owned) else { return BTreeMap::new() };
+    let Some(name) = project.text(node, key).map(str::to_owned) else { return BTreeMap::new() };
     let is_required = item.get("required").and_then(|node| project.flag(node, "required")).unwrap_or(true);
-    let is_raw = item.get("format").and_then(Node::text) == Some("raw");
-    let Some(path) = project.path(node.at, "env_file", &name) else { return BTreeMap::new() };
+    let parse = match item.get("format") {
+        None => environment::parse_env_file,
+        Some(format) if format.text() == Some("raw") => environment::parse_raw_env_file,
+        Some(format) => return project.expected(format, "format", "`raw`", "").unwrap_or_default(),
+    };
+    let Some(path) = project.path(node.at, key, &name) else { return BTreeMap::new() };
     let read = match project.read(&path, EMBEDDED_FILE_BYTES) {
         Ok(None) if !is_required => return BTreeMap::new(),
         Ok(None) => {
@@ -70,26 +99,10 @@ fn read_env_file(project: &mut Project<'_>, item: &Node, env: &Environment) -> B
         Ok(Some(bytes)) => String::from_utf8(bytes).map_err(|_| "not valid UTF-8".to_owned()),
         Err(reason) => Err(reason),
     };
-    match read.and_then(|text| {
-        if is_raw { environment::parse_raw_env_file(&text) } else { environment::parse_env_file(&text, env) }
-    }) {
-        Ok(mut variables) => {
-            let invalid_names: Vec<String> =
-                variables.keys().filter(|name| check_name(name).is_err()).cloned().collect();
-            for variable in invalid_names {
-                variables.remove(&variable);
-                project.note(
-                    node.at,
-                    format!("{}: {} is set by minijob itself and is ignored", quote(&name), quote(&variable)),
-                );
-            }
-            variables
-        }
-        Err(reason) => {
-            project.error(node.at, format!("{}: {reason}", quote(&name)), "");
-            BTreeMap::new()
-        }
-    }
+    read.and_then(|text| parse(&text, env)).unwrap_or_else(|reason| {
+        project.error(node.at, format!("{}: {reason}", quote(&name)), "");
+        BTreeMap::new()
+    })
 }
 
 fn check_name(name: &str) -> Result<(), &'static str> {

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use jobspec::validate::{EMBEDDED_FILE_BYTES, FILES_PER_TASK, JOB_STORED_BYTES, docker};
 use jobspec::yaml::{PathKind, did_you_mean, nearest, quote};
-use proto::model::TaskFile;
+use proto::model::{DockerVolumeOptions, TaskFile, Volume, VolumeSource, clean_container_path};
 
+use super::permissions::host_path;
 use super::project::Project;
 use super::value::{Node, Span, Value};
 
@@ -17,16 +18,23 @@ pub(super) struct ResolvedMount {
     pub at: Span,
     pub to: String,
     pub read_only: bool,
+    /// Docker's mount options, such as `z` or `rslave`.
+    pub options: Vec<String>,
     pub source: Source,
 }
 
 /// The source of a mount.
 #[derive(Clone, Debug)]
 pub(super) enum Source {
-    /// A Docker volume: its name in Docker and its name in the Compose file.
-    DockerVolume(String, String),
-    /// A path on the node. For host-specific data, the second field is the path as written in the file.
-    HostPath(PathBuf, Option<String>),
+    /// A Docker volume or a path on the node.
+    Volume {
+        /// The preferred name in the group.
+        name: String,
+        volume: Box<Volume>,
+        /// The path as written in the file, if it exists on only one host.
+        local_path: Option<String>,
+    },
+    Anonymous,
     /// Files that are embedded in the job.
     Files(Vec<TaskFile>),
     /// A tmpfs, with its mount options.
@@ -53,23 +61,23 @@ const SYSTEM_PATHS: [&str; 16] = [
     "/var/run",
 ];
 
-/// Time zone files, which should be the same on every host. They are embedded in the job, so that they need
-/// no `allow_paths` entry.
+/// The only absolute paths that are embedded in a job, so that they need no `allow_paths` entry.
 const TIMEZONE_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
 
-/// The top-level `volumes` section.
-pub(super) struct DeclaredVolumes<'n> {
-    /// The prefix of the project's volume names, such as `shop_`.
-    pub prefix: String,
-    pub section: Option<&'n Node>,
+/// The settings that apply to all mounts of a service.
+#[derive(Clone, Copy)]
+pub(super) struct MountContext<'n> {
+    /// The top-level `volumes` section.
+    pub declared: Option<&'n Node>,
+    /// Whether small files are copied into the job.
+    pub embeds: bool,
 }
 
 /// Reads the `volumes` of a service. If two entries have the same target, the later one wins.
 pub(super) fn volumes(
     project: &mut Project<'_>,
     node: &Node,
-    service: &str,
-    declared: &DeclaredVolumes<'_>,
+    context: MountContext<'_>,
 ) -> Vec<ResolvedMount> {
     let Value::List(items) = &node.value else {
         return project
@@ -82,13 +90,31 @@ pub(super) fn volumes(
             Value::Map(_) => parse_long(project, item),
             _ => parse_short(project, item),
         };
-        let Some(one) = entry.and_then(|entry| resolve(project, item, entry, service, declared)) else {
+        let Some(one) = entry.and_then(|entry| resolve(project, item, entry, context)) else {
             continue;
         };
-        mounted.retain(|other| other.to.trim_end_matches('/') != one.to.trim_end_matches('/'));
+        mounted.retain(|other| other.to != one.to);
         mounted.push(one);
     }
     mounted
+}
+
+/// Records the local paths that a service mounts writable. Call it for all services before converting any.
+pub(super) fn record_writable_paths(project: &mut Project<'_>, service: &Node, root: &Node) {
+    let Some(node) = service.get("volumes") else { return };
+    for mount in volumes(project, node, MountContext { declared: root.get("volumes"), embeds: false }) {
+        if let (false, Source::Volume { volume, local_path: Some(_), .. }) = (mount.read_only, &mount.source)
+        {
+            project.writable_paths.extend(host_path(volume).map(PathBuf::from));
+        }
+    }
+}
+
+/// Returns whether another mount can write to a path or below it. A copy would not show those changes.
+pub(super) fn has_other_writer(project: &mut Project<'_>, at: Span, written: &str, read_only: bool) -> bool {
+    let Some(path) = node_path(project, at, written) else { return false };
+    let overlaps = |other: &&PathBuf| other.starts_with(&path) || path.starts_with(other);
+    project.writable_paths.iter().filter(overlaps).count() > usize::from(!read_only)
 }
 
 /// An entry of `volumes` before its source is resolved.
@@ -98,8 +124,9 @@ struct VolumeEntry {
     read_only: bool,
     /// The `type` from the long syntax. If it is missing, the form of the source determines it.
     kind: Option<Kind>,
-    /// Mount options for a tmpfs.
-    options: String,
+    options: Vec<String>,
+    /// Whether a missing host path is created.
+    create: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -119,18 +146,14 @@ fn parse_short(project: &mut Project<'_>, node: &Node) -> Option<VolumeEntry> {
         [source, to, mode] => (*source, *to, *mode),
         _ => return project.expected(node, "volumes", EXPECTED, ""),
     };
-    let mut read_only = false;
+    let (mut read_only, mut options) = (false, Vec::new());
     for option in mode.split(',').filter(|option| !option.is_empty()) {
         match option {
             "ro" => read_only = true,
             // These options are defaults or apply only to other platforms.
-            "rw" | "cached" | "delegated" | "consistent" | "nocopy" | "private" | "rprivate" => {}
-            "z" | "Z" => {
-                project.note(node.at, format!("`{option}` is ignored: SELinux relabeling is not supported"))
-            }
-            "shared" | "rshared" | "slave" | "rslave" => {
-                let text = format!("`{option}` is ignored: mount propagation is not supported");
-                project.note(node.at, text);
+            "rw" | "cached" | "delegated" | "consistent" | "rprivate" => {}
+            "z" | "Z" | "nocopy" | "private" | "shared" | "rshared" | "slave" | "rslave" => {
+                options.push(option.to_owned());
             }
             _ => {
                 return project.expected(
@@ -147,7 +170,8 @@ fn parse_short(project: &mut Project<'_>, node: &Node) -> Option<VolumeEntry> {
         to: to.to_owned(),
         read_only,
         kind: None,
-        options: String::new(),
+        options,
+        create: true,
     })
 }
 
@@ -202,18 +226,37 @@ fn parse_long(project: &mut Project<'_>, node: &Node) -> Option<VolumeEntry> {
     let size = memory.and_then(|memory| memory.get("size")).and_then(|node| project.size(node, "size"));
     let mode =
         memory.and_then(|memory| project.optional_text(memory, "mode")).map(|mode| format!("mode={mode}"));
-    let options: Vec<String> = size.map(|size| format!("size={size}")).into_iter().chain(mode).collect();
-    Some(VolumeEntry { source, to, read_only, kind: Some(kind), options: options.join(",") })
+    let mut options: Vec<String> = size.map(|size| format!("size={size}")).into_iter().chain(mode).collect();
+    let create = long_options(project, node, &mut options);
+    Some(VolumeEntry { source, to, read_only, kind: Some(kind), options, create })
+}
+
+/// Adds the mount options from the `bind` and `volume` sections. Returns whether a missing path is created.
+fn long_options(project: &mut Project<'_>, node: &Node, options: &mut Vec<String>) -> bool {
+    let nocopy = node.get("volume").and_then(|volume| volume.get("nocopy"));
+    if nocopy.and_then(|node| project.flag(node, "nocopy")) == Some(true) {
+        options.push("nocopy".to_owned());
+    }
+    for (section, key) in [("bind", "recursive"), ("volume", "labels")] {
+        if let Some(ignored) = node.get(section).and_then(|section| section.get(key)) {
+            project.note(ignored.at, format!("`{section}.{key}` is ignored: Docker's default applies"));
+        }
+    }
+    let Some(bind) = node.get("bind") else { return true };
+    project.check_keys(bind, "`bind`", &["propagation", "selinux", "create_host_path", "recursive"]);
+    for key in ["propagation", "selinux"] {
+        options.extend(project.optional_text(bind, key).map(str::to_owned));
+    }
+    bind.get("create_host_path").and_then(|node| project.flag(node, "create_host_path")) != Some(false)
 }
 
 fn resolve(
     project: &mut Project<'_>,
     node: &Node,
     entry: VolumeEntry,
-    service: &str,
-    declared: &DeclaredVolumes<'_>,
+    context: MountContext<'_>,
 ) -> Option<ResolvedMount> {
-    let VolumeEntry { source, to, read_only, kind, options } = entry;
+    let VolumeEntry { source, to, read_only, kind, mut options, create } = entry;
     if is_windows(&source) || is_windows(&to) {
         let path = if is_windows(&source) { &source } else { &to };
         project.error(node.at, format!("{} is a Windows path", quote(path)), "tasks run on Linux");
@@ -222,36 +265,31 @@ fn resolve(
     if !to.starts_with('/') {
         return project.expected(node, "volumes", "an absolute path in the container", "");
     }
+    let to = clean_container_path(&to);
     let is_path = source.starts_with(['.', '/', '~']);
-    let kind = kind.unwrap_or(if is_path { Kind::Bind } else { Kind::Volume });
-    let source = match kind {
-        Kind::Tmpfs => Source::Tmpfs(options),
-        Kind::Volume if source.is_empty() => {
-            let name = name_anonymous_volume(project, node, service, &to, declared);
-            Source::DockerVolume(name.clone(), name)
+    let source = match kind.unwrap_or(if is_path { Kind::Bind } else { Kind::Volume }) {
+        Kind::Tmpfs => {
+            options.extend(read_only.then(|| "ro".to_owned()));
+            Source::Tmpfs(options.join(","))
         }
-        Kind::Volume => resolve_named(project, node, &source, declared)?,
+        Kind::Volume if source.is_empty() => {
+            if read_only || !options.is_empty() {
+                project.note(node.at, "the options of an anonymous volume are ignored: give it a name");
+            }
+            Source::Anonymous
+        }
+        Kind::Volume => {
+            // Compose also passes only the options that apply to the type of the mount.
+            options.retain(|option| matches!(option.as_str(), "nocopy" | "z" | "Z"));
+            resolve_named(project, node, &source, read_only, context.declared)?
+        }
         Kind::Bind => {
-            let is_relative = !source.starts_with(['/', '~']);
-            let path = project.path(node.at, "volumes", &source)?;
-            resolve_bind(project, node.at, (&path, &source), &to, read_only, is_relative)?
+            options.retain(|option| option != "nocopy");
+            let embedded = context.embeds.then(|| embed(project, node.at, &source, &to, read_only)).flatten();
+            embedded.or_else(|| bind(project, node.at, &source, create))?
         }
     };
-    Some(ResolvedMount { at: node.at, to, read_only, source })
-}
-
-/// Generates a name for an anonymous volume, whose data would otherwise be lost with the container.
-fn name_anonymous_volume(
-    project: &mut Project<'_>,
-    node: &Node,
-    service: &str,
-    to: &str,
-    declared: &DeclaredVolumes<'_>,
-) -> String {
-    let part = |text: &str| text.trim_matches('/').replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-    let name = format!("{}{}_{}", declared.prefix, part(service), part(to));
-    project.note(node.at, format!("the anonymous volume at {} is named `{name}`", quote(to)));
-    name
+    Some(ResolvedMount { at: node.at, to, read_only, options, source })
 }
 
 /// Resolves a named volume through its top-level declaration.
@@ -259,10 +297,11 @@ fn resolve_named(
     project: &mut Project<'_>,
     node: &Node,
     name: &str,
-    declared: &DeclaredVolumes<'_>,
+    read_only: bool,
+    declared: Option<&Node>,
 ) -> Option<Source> {
-    let known = declared.section.map(Node::entries).unwrap_or_default();
-    let Some((key, volume)) = known.iter().find(|(key, _)| key.text == name) else {
+    let known = declared.map(Node::entries).unwrap_or_default();
+    let Some((key, definition)) = known.iter().find(|(key, _)| key.text == name) else {
         let hint = match nearest(name, known.iter().map(|(key, _)| key.text.as_str())) {
             Some(near) => did_you_mean(near),
             None => format!(
@@ -272,107 +311,111 @@ fn resolve_named(
         project.error(node.at, format!("volume {} is not declared", quote(name)), hint);
         return None;
     };
-    project.check_keys(volume, "a volume", &["name", "driver", "driver_opts", "external", "labels"]);
-    let external = volume.get("external");
-    let is_external = external.is_some_and(|node| node.text().is_none_or(|text| text != "false"));
-    let explicit_name =
-        project.optional_text(volume, "name").or_else(|| external?.get("name")?.text()).map(str::to_owned);
-    let full = explicit_name
-        .unwrap_or_else(|| if is_external { name.to_owned() } else { format!("{}{name}", declared.prefix) });
-    let options = volume.get("driver_opts");
-    let option = |key: &str| options.and_then(|options| options.get(key)).and_then(Node::text);
-    let is_local = volume.get("driver").and_then(Node::text).is_none_or(|driver| driver == "local");
-    if is_local
-        && option("o").is_some_and(|o| o.split(',').any(|o| o == "bind"))
-        && option("device").is_some()
-    {
-        let device = option("device").unwrap_or_default().to_owned();
-        let at = options.map_or(key.at, |options| options.at);
-        return Some(Source::HostPath(project.path(at, "device", &device)?, Some(device)));
-    }
-    let is_supported =
-        is_external || (is_local && options.is_none_or(|options| options.entries().is_empty()));
-    if !is_supported {
-        let hint = format!(
-            "create it on the node (`docker volume create ... {full}`) and declare it as `{name}: {{external: true, name: {full}}}`"
-        );
-        project.error(
-            key.at,
-            format!("volume {} uses a driver or driver options, which are not supported", quote(name)),
-            hint,
-        );
-        return None;
-    }
+    project.check_keys(definition, "a volume", &["name", "driver", "driver_opts", "external", "labels"]);
+    let (full, external) = project.docker_name(name, definition);
     if !docker::is_volume_name(&full) {
-        project.error(
-            key.at,
-            format!("{} is not a valid volume name", quote(&full)),
-            "use only letters, digits, `_`, `-` and `.`",
-        );
+        let hint = "use only letters, digits, `_`, `-` and `.`";
+        project.error(key.at, format!("{} is not a valid volume name", quote(&full)), hint);
         return None;
     }
-    Some(Source::DockerVolume(full, name.to_owned()))
+    let docker = if external {
+        let text = format!("the external volume {} must exist on the node", quote(&full));
+        project.needs(key.at, format!("the volume {full}"), text);
+        DockerVolumeOptions { external, ..DockerVolumeOptions::default() }
+    } else {
+        let driver = project.optional_text(definition, "driver").filter(|it| !matches!(*it, "" | "local"));
+        if let Some(driver) = driver {
+            project.needs_installed(key.at, &format!("the volume plugin {}", quote(driver)));
+        }
+        DockerVolumeOptions {
+            external,
+            driver: driver.map(str::to_owned),
+            options: project.string_map(definition, "driver_opts"),
+            labels: project.object_labels("volume", name, definition),
+        }
+    };
+    let mut volume = Box::new(Volume { docker, ..Volume::new(VolumeSource::Docker(full)) });
+    let is_share = volume
+        .docker
+        .options
+        .get("type")
+        .is_some_and(|kind| matches!(kind.as_str(), "nfs" | "nfs4" | "cifs"));
+    volume.shared = project.extension_flag(definition, "shared") || (read_only && is_share);
+    let device = host_path(&volume).map(str::to_owned);
+    if let Some(device) = &device {
+        let path = node_path(project, key.at, device)?;
+        volume.docker.options.insert("device".to_owned(), path.display().to_string());
+    }
+    let local_path = device.filter(|_| !volume.shared);
+    Some(Source::Volume { name: name.to_owned(), volume, local_path })
 }
 
-/// Resolves a bind mount. Small files and read-only directories with a relative path are embedded in the job.
-/// Everything else stays a path on the node.
-fn resolve_bind(
-    project: &mut Project<'_>,
-    at: Span,
-    (path, quoted): (&Path, &str),
-    to: &str,
-    read_only: bool,
-    is_relative: bool,
-) -> Option<Source> {
-    let on_node = |is_data: bool| Some(Source::HostPath(path.to_owned(), is_data.then(|| quoted.to_owned())));
-    let stat = |path: &Path| project.given.files.map_or(PathKind::Missing, |files| files.stat(path));
-    let is_timezone = TIMEZONE_FILES.iter().any(|clock| path == Path::new(clock))
-        && matches!(stat(path), PathKind::File { .. });
-    if path == Path::new("/") {
-        let hint = "mount only the paths that the service needs, such as `/proc` and `/sys`";
-        project.error(at, "the whole file system of a node cannot be mounted", hint);
+/// Returns the absolute path on the node for a path in the file.
+fn node_path(project: &mut Project<'_>, at: Span, written: &str) -> Option<PathBuf> {
+    let path = project.path(at, "volumes", written)?;
+    Some(if written.starts_with(['/', '~']) { path } else { project.path_on_node(&path) })
+}
+
+/// Resolves a bind mount of a path on the node.
+pub(super) fn bind(project: &mut Project<'_>, at: Span, written: &str, create: bool) -> Option<Source> {
+    let path = node_path(project, at, written)?;
+    let is_system = written.starts_with('/')
+        && (path == Path::new("/") || SYSTEM_PATHS.iter().any(|known| path.starts_with(known)));
+    let is_here = !project.options.embed_files && project.options.project_directory.is_none();
+    let is_missing = || project.given.files.is_some_and(|it| matches!(it.stat(&path), PathKind::Missing));
+    if !create && is_here && is_missing() {
+        let shown = quote(written);
+        let text = format!("{shown} does not exist: create it on the node before the job starts");
+        project.needs(at, format!("{shown}, which does not exist"), text);
+    }
+    let name = path.file_name().map_or_else(|| "root".to_owned(), |name| name.to_string_lossy().into_owned());
+    let source = VolumeSource::Path(path.display().to_string());
+    let volume = Box::new(Volume { shared: is_system, create, ..Volume::new(source) });
+    Some(Source::Volume { name, volume, local_path: (!is_system).then(|| written.to_owned()) })
+}
+
+/// Copies a small file or a read-only directory of the project into the job. Returns `None` if the path must
+/// stay a bind mount.
+fn embed(project: &mut Project<'_>, at: Span, written: &str, to: &str, read_only: bool) -> Option<Source> {
+    let is_timezone = TIMEZONE_FILES.contains(&written);
+    // A writable file stays on the node if its place there is known.
+    let is_data = !read_only && project.options.project_directory.is_some();
+    let is_data = is_data || has_other_writer(project, at, written, read_only);
+    if !is_timezone && (written.starts_with(['/', '~']) || is_data) {
         return None;
     }
-    if !is_relative && !is_timezone {
-        let is_system = SYSTEM_PATHS.iter().any(|known| path.starts_with(known));
-        return on_node(!is_system);
-    }
-    let paths = match stat(path) {
-        PathKind::File { .. } => vec![(path.to_owned(), to.to_owned())],
-        // A writable directory holds data, so only read-only directories are embedded.
-        PathKind::Directory(_) if read_only => match list_files(path, to, &stat) {
-            Some(paths) => paths,
-            None => return on_node(true),
-        },
-        PathKind::Missing if project.given.files.is_some() && !project.options.has_node => {
-            let quoted = quote(quoted);
-            let text = format!("{quoted} does not exist: create the file or directory before the job starts");
-            project.needs(at, format!("{quoted}, which does not exist"), text);
-            return on_node(true);
-        }
-        _ => return on_node(true),
+    let path = project.path(at, "volumes", written)?;
+    let stat = |path: &Path| project.given.files.map_or(PathKind::Missing, |files| files.stat(path));
+    let (paths, is_directory) = match stat(&path) {
+        PathKind::File { .. } => (vec![(path, to.to_owned())], false),
+        PathKind::Directory(_) if read_only => (list_files(&path, to, &stat)?, true),
+        _ => return None,
     };
     let mut files = Vec::new();
     for (path, to) in paths {
-        let PathKind::File { mode } = stat(&path) else { return on_node(true) };
-        let Ok(Some(content)) = project.read(&path, EMBEDDED_FILE_BYTES) else {
-            return on_node(true);
-        };
+        let PathKind::File { mode } = stat(&path) else { return None };
+        let content = project.read(&path, EMBEDDED_FILE_BYTES).ok()??;
         files.push(TaskFile { to, content: Bytes::from(content), mode: mode & 0o777 });
     }
     let size: usize = files.iter().map(|file| file.content.len()).sum();
-    // A directory that is too large to embed is treated as data, even if it is read-only.
     if files.len() != 1 && size > JOB_STORED_BYTES / 2 {
-        return on_node(true);
+        return None;
     }
-    if !read_only && !is_timezone && files.len() == 1 {
-        let text = format!(
-            "{} is embedded in the job: changes that the container makes to it are not kept",
-            quote(quoted)
-        );
-        project.note(at, text);
-    }
-    project.count_embedded(at, size).then_some(Source::Files(files))
+    let detail = if is_directory {
+        project.copied_directories.insert(to.to_owned());
+        "; its files are added to the image's directory instead of hiding it, and that directory is writable"
+    } else if read_only || is_timezone {
+        ""
+    } else {
+        "; the container's own changes are not kept"
+    };
+    let text = format!(
+        "{} is copied into the job: the copy belongs to root and changes only with `minijob run`{detail}",
+        quote(written)
+    );
+    project.note(at, text);
+    project.count_embedded(at, size);
+    Some(Source::Files(files))
 }
 
 /// Lists the files below a directory together with their paths in the container. Returns `None` if there are
@@ -393,9 +436,4 @@ fn list_files(path: &Path, to: &str, stat: &impl Fn(&Path) -> PathKind) -> Optio
         }
     }
     Some(files)
-}
-
-/// Returns the last component of a path.
-pub(super) fn base_name(path: &Path) -> String {
-    path.file_name().map_or_else(|| path.display().to_string(), |name| name.to_string_lossy().into_owned())
 }

@@ -9,18 +9,26 @@ use std::time::Duration;
 use bollard::models::{
     ContainerInspectResponse, ContainerUpdateBody, RestartPolicy, RestartPolicyNameEnum, VolumeCreateRequest,
 };
-use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions};
-use client::drivers::docker::COMPOSE_PROJECT_LABEL;
+use bollard::query_parameters::{
+    ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions, RenameContainerOptions,
+};
 use client::drivers::docker::daemon::{DOCKER_POLL_INTERVAL, DOCKER_RESTART_TIMEOUT, DOCKER_TIMEOUT};
+use client::drivers::docker::{COMPOSE_ONE_OFF_LABEL, network_difference};
 use proto::error::{Error, Kind};
+use proto::model::{Job, VOLUME_ALIAS_LABEL};
 use proto::time::now;
 use tokio::time::{Instant, sleep};
 
 use super::LocalDocker;
-use crate::take_over::{ContainerState, OldContainer, SavedStates, merge_states, states_to_save};
+use crate::take_over::{
+    ContainerState, MountSource, ProjectContainer, SavedStates, merge_states, states_to_save,
+};
 
 const SERVICE_LABEL: &str = "com.docker.compose.service";
-const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+const PROJECT_LABEL: &str = "com.docker.compose.project";
+const NUMBER_LABEL: &str = "com.docker.compose.container-number";
+/// The label that all containers of agents have.
+const AGENT_LABEL: &str = "minijob.owner";
 
 /// The volume label that names the project whose state is saved.
 const STATE_PROJECT_LABEL: &str = "minijob.take-over";
@@ -30,23 +38,41 @@ const STATE_TIME_LABEL: &str = "minijob.take-over.at";
 const STATE_LABEL: &str = "minijob.take-over.before";
 
 impl LocalDocker {
-    /// Returns all containers of a project, including stopped ones, sorted by name.
+    /// Returns the containers that docker-compose created for a project, including stopped ones, sorted by name.
     ///
     /// # Errors
     /// [`Kind::Refused`] if a Docker request fails.
-    pub async fn containers(&self, project: &str) -> Result<Vec<OldContainer>, Error> {
+    pub async fn containers(&self, project: &str) -> Result<Vec<ProjectContainer>, Error> {
+        let labels = self.containers_with_label(COMPOSE_ONE_OFF_LABEL).await?;
+        self.inspect_all(labels, |of| of.is_some_and(|of| of == project)).await
+    }
+
+    /// Returns the containers that agents created for a project. The result includes the sandbox containers of
+    /// shared networks, which belong to no service.
+    ///
+    /// # Errors
+    /// [`Kind::Refused`] if a Docker request fails.
+    pub async fn job_containers(&self, project: &str) -> Result<Vec<ProjectContainer>, Error> {
+        let labels = self.containers_with_label(AGENT_LABEL).await?;
+        self.inspect_all(labels, |of| of.is_none_or(|of| of == project)).await
+    }
+
+    async fn inspect_all(
+        &self,
+        labels: BTreeMap<String, HashMap<String, String>>,
+        has_project: impl Fn(Option<&String>) -> bool,
+    ) -> Result<Vec<ProjectContainer>, Error> {
         let client = self.client().await?;
         let mut all = Vec::new();
-        for id in self.containers_with_label(&format!("{COMPOSE_PROJECT_LABEL}={project}")).await?.into_keys()
-        {
+        for (id, _) in labels.into_iter().filter(|(_, labels)| has_project(labels.get(PROJECT_LABEL))) {
             match client.inspect_container(&id, None).await {
-                Ok(found) => all.push(to_old_container(id, found)),
+                Ok(found) => all.push(to_container(id, found)),
                 // The container was removed after it was listed.
                 Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. }) => {}
                 Err(error) => return Err(self.to_error(error)),
             }
         }
-        all.sort_by(|one, other| one.name.cmp(&other.name));
+        all.sort_by(|one, other| one.state.name.cmp(&other.state.name));
         Ok(all)
     }
 
@@ -55,8 +81,8 @@ impl LocalDocker {
     /// # Errors
     /// [`Kind::Refused`] if a Docker request fails.
     pub async fn projects(&self) -> Result<BTreeSet<String>, Error> {
-        let labels = self.containers_with_label(COMPOSE_PROJECT_LABEL).await?.into_values();
-        Ok(labels.filter_map(|mut labels| labels.remove(COMPOSE_PROJECT_LABEL)).collect())
+        let labels = self.containers_with_label(COMPOSE_ONE_OFF_LABEL).await?.into_values();
+        Ok(labels.filter_map(|mut labels| labels.remove(PROJECT_LABEL)).collect())
     }
 
     /// Returns the labels of all containers that match a label filter, keyed by container ID.
@@ -69,6 +95,26 @@ impl LocalDocker {
         let found = self.client().await?.list_containers(Some(options)).await;
         let found = found.map_err(|error| self.to_error(error))?;
         Ok(found.into_iter().filter_map(|one| Some((one.id?, one.labels.unwrap_or_default()))).collect())
+    }
+
+    /// Returns a message for each network of the job that is missing or has other settings. The agent cannot
+    /// recreate a network while the project's stopped containers are on it.
+    ///
+    /// # Errors
+    /// [`Kind::Refused`] if a Docker request fails.
+    pub async fn network_blockers(&self, job: &Job) -> Result<BTreeSet<String>, Error> {
+        let existing =
+            self.client().await?.list_networks(None).await.map_err(|error| self.to_error(error))?;
+        let networks = job.groups.values().flat_map(|group| group.networks.values());
+        let messages = networks.filter_map(|wanted| {
+            let name = &wanted.name;
+            let Some(found) = existing.iter().find(|it| it.name.as_ref() == Some(name)) else {
+                return wanted.external.then(|| format!("the external network {name} does not exist"));
+            };
+            let difference = network_difference("", wanted, found)?;
+            Some(format!("the network {name} exists with {difference}: apply the file with `docker compose up -d` first"))
+        });
+        Ok(messages.collect())
     }
 
     /// Returns the saved original states of a project's containers. The result is empty if no takeover is in
@@ -101,7 +147,7 @@ impl LocalDocker {
     ///
     /// # Errors
     /// [`Kind::Refused`] if a Docker request fails.
-    pub async fn save_states(&self, project: &str, all: &[OldContainer]) -> Result<SavedStates, Error> {
+    pub async fn save_states(&self, project: &str, all: &[ProjectContainer]) -> Result<SavedStates, Error> {
         let unsaved = states_to_save(&self.saved_states(project).await?, all);
         if !unsaved.is_empty() {
             let labels = [
@@ -132,12 +178,61 @@ impl LocalDocker {
         Ok(())
     }
 
+    /// Makes the agent mount `volume` where it would create the volume `name`. Docker cannot rename a volume, so
+    /// `name` becomes an empty volume whose label refers to `volume`.
+    ///
+    /// # Errors
+    /// [`Kind::Refused`] if `name` exists with data of its own, or if a Docker request fails.
+    pub async fn add_alias(&self, name: &str, volume: &str) -> Result<(), Error> {
+        self.remove_alias(name).await?;
+        let labels = Some(HashMap::from([(VOLUME_ALIAS_LABEL.to_owned(), volume.to_owned())]));
+        let request = VolumeCreateRequest { name: Some(name.to_owned()), labels, ..Default::default() };
+        let found =
+            self.client().await?.create_volume(request).await.map_err(|error| self.to_error(error))?;
+        if found.labels.contains_key(VOLUME_ALIAS_LABEL) {
+            return Ok(());
+        }
+        let message =
+            format!("the volume {name} has data from an earlier run of the job, which would hide {volume}");
+        let hint = format!("if you no longer need that data, delete it with `minijob volume rm {name}`");
+        Err(Error::new(Kind::Refused, message).hint(hint))
+    }
+
+    /// Removes the volume `name` if it is an alias. Any other volume is kept.
+    ///
+    /// # Errors
+    /// [`Kind::Refused`] if a Docker request fails.
+    pub async fn remove_alias(&self, name: &str) -> Result<(), Error> {
+        let client = self.client().await?;
+        if client.inspect_volume(name).await.is_ok_and(|it| it.labels.contains_key(VOLUME_ALIAS_LABEL)) {
+            client
+                .remove_volume(name, None::<RemoveVolumeOptions>)
+                .await
+                .map_err(|error| self.to_error(error))?;
+        }
+        Ok(())
+    }
+
+    /// Renames a container, unless it already has the name.
+    ///
+    /// # Errors
+    /// [`Kind::Refused`] with Docker's error message.
+    pub async fn rename(&self, id: &str, name: &str) -> Result<(), Error> {
+        let client = self.client().await?;
+        let found = client.inspect_container(id, None).await.map_err(|error| self.to_error(error))?;
+        if found.name.is_some_and(|own| own.trim_start_matches('/') == name) {
+            return Ok(());
+        }
+        let renamed = client.rename_container(id, RenameContainerOptions { name: name.to_owned() }).await;
+        renamed.map_err(|error| self.to_error(error))
+    }
+
     /// Stops a container gracefully and waits for it to exit. The restart policy is changed first, so that
     /// the container stays stopped if the Docker daemon or the host restarts.
     ///
     /// # Errors
     /// [`Kind::Refused`] with Docker's error message.
-    pub async fn stop(&self, old: &OldContainer) -> Result<(), Error> {
+    pub async fn stop(&self, old: &ProjectContainer) -> Result<(), Error> {
         if !matches!(old.state.restart.as_str(), "" | "no" | "unless-stopped") {
             self.set_restart_policy(&old.id, "unless-stopped", 0).await?;
         }
@@ -152,7 +247,7 @@ impl LocalDocker {
     ///
     /// # Errors
     /// [`Kind::Refused`] with Docker's error message.
-    pub async fn restore(&self, old: &OldContainer, state: &ContainerState) -> Result<(), Error> {
+    pub async fn restore(&self, old: &ProjectContainer, state: &ContainerState) -> Result<(), Error> {
         let deadline = Instant::now() + DOCKER_RESTART_TIMEOUT;
         loop {
             match self.try_restore(old, state).await {
@@ -162,7 +257,8 @@ impl LocalDocker {
         }
     }
 
-    async fn try_restore(&self, old: &OldContainer, state: &ContainerState) -> Result<(), Error> {
+    async fn try_restore(&self, old: &ProjectContainer, state: &ContainerState) -> Result<(), Error> {
+        self.rename(&old.id, &state.name).await?;
         if state.running {
             let started = self.client().await?.start_container(&old.id, None).await;
             started.map_err(|error| self.to_error(error))?;
@@ -180,24 +276,32 @@ impl LocalDocker {
     }
 }
 
-fn to_old_container(id: String, found: ContainerInspectResponse) -> OldContainer {
+fn to_container(id: String, found: ContainerInspectResponse) -> ProjectContainer {
     let (state, config) = (found.state.unwrap_or_default(), found.config.unwrap_or_default());
     let policy = found.host_config.and_then(|host| host.restart_policy).unwrap_or_default();
     let labels = config.labels.unwrap_or_default();
-    let mounts = found.mounts.unwrap_or_default().into_iter();
-    OldContainer {
+    let mounts = found.mounts.unwrap_or_default().into_iter().filter_map(|mount| {
+        // Only a volume has a name, and a tmpfs has no source either.
+        let volume = mount.name.filter(|name| !name.is_empty()).map(MountSource::Volume);
+        let source = volume.or(mount.source.filter(|path| !path.is_empty()).map(MountSource::Path))?;
+        Some((mount.destination?.trim_end_matches('/').to_owned(), source))
+    });
+    let networks = found.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
+    ProjectContainer {
         id,
-        name: found.name.unwrap_or_default().trim_start_matches('/').to_owned(),
+        number: labels.get(NUMBER_LABEL).and_then(|number| number.parse().ok()).unwrap_or(1),
         service: labels.get(SERVICE_LABEL).cloned().unwrap_or_default(),
-        is_one_off: labels.get(ONE_OFF_LABEL).is_some_and(|is| is.eq_ignore_ascii_case("true")),
+        is_one_off: labels.get(COMPOSE_ONE_OFF_LABEL).is_some_and(|is| is.eq_ignore_ascii_case("true")),
         state: ContainerState {
+            name: found.name.unwrap_or_default().trim_start_matches('/').to_owned(),
             running: state.running == Some(true) || state.restarting == Some(true),
             restart: policy.name.map(|name| name.to_string()).unwrap_or_default(),
             retries: policy.maximum_retry_count.unwrap_or(0),
         },
-        // Among mounts, only volumes have a name.
-        volumes: mounts
-            .filter_map(|mount| Some((mount.destination?, mount.name.filter(|name| !name.is_empty())?)))
+        mounts: mounts.collect(),
+        networks: networks
+            .into_keys()
+            .filter(|name| !["bridge", "host", "none"].contains(&&**name))
             .collect(),
         grace_secs: config.stop_timeout.and_then(|secs| u64::try_from(secs).ok()).unwrap_or(10),
     }
