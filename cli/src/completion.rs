@@ -44,6 +44,7 @@ fn with_name_completion(command: Command) -> Command {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NameKinds {
     job: bool,
+    service: bool,
     alloc: bool,
     node: bool,
 }
@@ -53,8 +54,12 @@ impl NameKinds {
         let placeholder = arg.get_value_names()?.join(" ");
         let contains_word =
             |word| placeholder.split(|letter: char| !letter.is_alphabetic()).any(|it| it == word);
-        let kinds =
-            Self { job: contains_word("JOB"), alloc: contains_word("ALLOC"), node: contains_word("NODE") };
+        let kinds = Self {
+            job: contains_word("JOB"),
+            service: contains_word("SERVICE"),
+            alloc: contains_word("ALLOC"),
+            node: contains_word("NODE"),
+        };
         (kinds.job || kinds.alloc || kinds.node).then_some(kinds)
     }
 
@@ -99,6 +104,13 @@ impl NameKinds {
                 names.extend(live.map(|alloc| display_name(&alloc.namespace, &alloc.name)));
             }
         }
+        if let Some((typed_job, _)) = typed.rsplit_once('/').filter(|_| self.service || !self.job) {
+            let key = global.key(typed_job);
+            if jobs.iter().any(|job| (&job.namespace, &job.name) == (&key.namespace, &key.name)) {
+                let status = read::job_status(&servers, &key.namespace, &key.name, None).await?.view;
+                names.extend(status.groups.keys().map(|group| format!("{typed_job}/{group}")));
+            }
+        }
         if self.job {
             names.extend(jobs.iter().map(|job| display_name(&job.namespace, &job.name)));
         }
@@ -134,7 +146,8 @@ mod tests {
             let arg = command.get_arguments().find(|arg| arg.get_id() == last);
             NameKinds::from_arg(arg.unwrap_or_else(|| panic!("no argument {last}")))
         };
-        let some = |job, alloc, node| Some(NameKinds { job, alloc, node });
+        let some = |job, alloc, node| Some(NameKinds { job, service: false, alloc, node });
+        assert!(kinds(&["logs", "target"]).is_some_and(|kinds| kinds.service));
         assert_eq!(kinds(&["stop", "jobs"]), some(true, false, false));
         assert_eq!(kinds(&["history", "job"]), some(true, false, false));
         for command in ["list", "status", "promote", "pause", "resume", "fail"] {

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
+use super::target::{self, TaskName};
 use crate::api_client::{self, Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -48,7 +49,7 @@ pub struct Args {
     /// Run as this user [default: the task's user]
     #[arg(short, long, value_name = "USER")]
     pub user: Option<String>,
-    /// Allocation (web.0, shop.api.0 or ID prefix), or a job with one allocation
+    /// Allocation (web.0, shop.api.0 or ID prefix), or a job or service (shop/api) with one allocation
     #[arg(value_name = "ALLOC")]
     pub alloc: String,
     /// Task name [default: the only task]
@@ -68,11 +69,11 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let error = Error::new(Kind::Invalid, "cannot use -it: standard input is not a terminal");
         return Err(error.hint("remove -t").into());
     }
-    let start = start(args, global);
     let has_input = args.interactive;
     runtime::single_threaded(async move {
         let servers = Servers::new(global)?;
-        let (input, mut output) = open(&servers, start).await?;
+        let task = target::find_task(&servers, global, &args.alloc, args.task.as_deref()).await?;
+        let (input, mut output) = open(&servers, start(args, task)).await?;
         // From here on, every exit path must drop `raw` to restore the terminal.
         let raw = (args.tty && has_input).then(RawMode::enter).transpose().map_err(raw_mode_error)?;
         if has_input {
@@ -88,8 +89,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     })
 }
 
-fn start(args: &Args, global: &Global) -> v1::ExecStart {
-    let (namespace, alloc) = global.qualify(&args.alloc);
+fn start(args: &Args, TaskName { namespace, alloc, task }: TaskName) -> v1::ExecStart {
     let terminal = args.tty.then(|| v1::Terminal {
         term: std::env::var("TERM").unwrap_or_default(),
         window: terminal::size().map(|(rows, columns)| v1::Window { rows, columns }),
@@ -100,12 +100,7 @@ fn start(args: &Args, global: &Global) -> v1::ExecStart {
         stdin: args.interactive,
         terminal,
     };
-    v1::ExecStart {
-        namespace: namespace.to_owned(),
-        alloc: alloc.to_owned(),
-        task: args.task.clone().unwrap_or_default(),
-        command: Some(command),
-    }
+    v1::ExecStart { namespace, alloc, task, command: Some(command) }
 }
 
 type Input = mpsc::Sender<v1::ExecRequest>;

@@ -1,7 +1,7 @@
 //! `minijob logs`: prints task output unmodified.
 
 use proto::error::{Error, Kind};
-use proto::ids::AllocId;
+use proto::ids::{AllocId, JobKey};
 use proto::model::ExitReason;
 use proto::time::{Timestamp, now};
 use proto::view::{AllocView, JobStatus, TaskView};
@@ -20,6 +20,7 @@ use crate::runtime;
 const EXAMPLES: &str = "\
 Examples:
   minijob logs -f web                 Follow all allocations of a job
+  minijob logs shop/api               Show one service of job shop
   minijob logs web.api.0 -n 100       Show the last 100 lines of an allocation
   minijob logs -t web                 Show timestamps
   minijob logs web --since 10m        Show the last ten minutes
@@ -35,8 +36,8 @@ document per line.";
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job or allocation (web.0, shop.api.0 or ID prefix)
-    #[arg(value_name = "JOB or ALLOC")]
+    /// Job, service (shop/api) or allocation (web.0, shop.api.0 or ID prefix)
+    #[arg(value_name = "JOB[/SERVICE] or ALLOC")]
     pub target: String,
     /// Only show this task
     pub task: Option<String>,
@@ -81,11 +82,20 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     let (read, found) = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        let found = target::find(&servers, global, &args.target).await?;
+        let (mut found, service) = target::find_with_service(&servers, global, &args.target).await?;
+        if let (Target::Job(job), Some(service)) = (&mut found, &service) {
+            job.view.allocs.retain(|alloc| alloc.group == service.group);
+        }
+        let suffix = service.as_ref().map(|service| format!("/{}", service.group)).unwrap_or_default();
         let (job, namespace, target, sources) = match &found {
             Target::Job(job) => {
                 let summary = &job.view.summary;
-                (&summary.name, &summary.namespace, summary.name.clone(), count_sources(&job.view))
+                (
+                    &summary.name,
+                    &summary.namespace,
+                    format!("{}{suffix}", summary.name),
+                    count_sources(&job.view),
+                )
             }
             Target::Alloc(alloc) => {
                 (&alloc.view.job, &alloc.view.namespace, alloc.view.id.to_string(), alloc.view.tasks.len())
@@ -94,7 +104,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let request = v1::LogsRequest {
             namespace: namespace.clone(),
             target,
-            task: args.task.clone().unwrap_or_default(),
+            task: args.task.clone().or(service.and_then(|service| service.task)).unwrap_or_default(),
             follow: args.follow,
             tail: args.tail,
             stdout: false,
@@ -129,11 +139,15 @@ fn empty_notice(args: &Args, found: &Target) -> String {
         None => task.started_at.is_some(),
     };
     let subject = &args.target;
+    let explained = match found {
+        Target::Job(job) => JobKey::new(&job.view.summary.namespace, &job.view.summary.name).to_string(),
+        Target::Alloc(_) => subject.clone(),
+    };
     if !tasks().any(has_run) {
         let reason = tasks().find_map(|task| task.last_exit.as_ref()).map(|end| end.reason.to_string());
         return match reason {
             Some(reason) => format!("{subject} has never run: {reason}"),
-            None => format!("{subject} has never run; run `minijob why {subject}` for details"),
+            None => format!("{subject} has never run; run `minijob why {explained}` for details"),
         };
     }
     let is_filtered = args.task.is_some() || args.tail.is_some() || args.since.is_some() || args.stderr;

@@ -153,7 +153,7 @@ pub enum Command {
     Alloc(alloc::Args),
     /// List, inspect, cordon and drain nodes
     Node(node::Args),
-    /// Move or release node-local volumes
+    /// List, move, release or delete node-local volumes
     Volume(volume::Args),
     /// Manage the cluster: settings, backups, Raft peers, keys
     Operator(operator::Args),

@@ -1,29 +1,49 @@
 //! Describes where a write placed the allocations of a group.
 
 use proto::ids::JobKey;
-use proto::view::GroupPlacement;
+use proto::view::{GroupPlacement, Placement};
 
-use crate::follow::format_waiting;
+use crate::follow::{format_waiting, waiting_tone};
 use crate::output::{Line, Tone};
+
+/// Describes the placement of each group. If the job has several, the unchanged ones share one line.
+pub(super) fn job_placement_lines(job: &JobKey, placement: &Placement) -> Vec<Line> {
+    let is_unchanged = |group: &GroupPlacement| {
+        let is_running = group.desired > 0 && group.unchanged == group.desired;
+        placement.groups.len() > 1 && is_running && group.stopped == 0
+    };
+    let (unchanged, others): (Vec<_>, Vec<_>) = placement.groups.iter().partition(|(_, it)| is_unchanged(it));
+    let names: Vec<&str> = unchanged.iter().map(|(name, _)| name.as_str()).collect();
+    let first = (!names.is_empty())
+        .then(|| Line::new(Tone::Plain, format!("{job}: unchanged: {}", names.join(", "))));
+    first
+        .into_iter()
+        .chain(others.iter().flat_map(|(name, group)| placement_lines(job, name, group)))
+        .collect()
+}
 
 /// Describes a group's placement, such as `web: 3 placed on n1 (2), n2 (1)`. Also reports stopped allocations
 /// and why any are waiting. Jobs outside the default namespace are shown as `dmz/web`.
-pub(super) fn placement_lines(job: &JobKey, group: &str, placement: &GroupPlacement) -> Vec<Line> {
+fn placement_lines(job: &JobKey, group: &str, placement: &GroupPlacement) -> Vec<Line> {
     let subject = proto::names::group_name(&job.to_string(), group);
     let mut lines = Vec::new();
-    let parts: Vec<String> = stopping_text(placement).into_iter().chain(placed_text(placement)).collect();
+    let again = placement.started_again.then(|| "starting again".to_owned());
+    let parts: Vec<String> =
+        [again, stopping_text(placement), placed_text(placement)].into_iter().flatten().collect();
     if !parts.is_empty() {
         lines.push(Line::new(Tone::Plain, format!("{subject}: {}", parts.join(", "))));
     }
     if let Some(waiting) = &placement.waiting {
         let text = format_waiting(waiting, &format!("{} of {}", waiting.count, placement.desired));
-        lines.push(Line::new(Tone::Warn, format!("{subject}: {text}")));
+        lines.push(Line::new(waiting_tone(waiting), format!("{subject}: {text}")));
     }
     lines
 }
 
 fn stopping_text(placement: &GroupPlacement) -> Option<String> {
     match placement.stopped {
+        0 if placement.removed => Some("removed".to_owned()),
+        _ if placement.removed => Some("removed, stopping".to_owned()),
         0 => None,
         stops => Some(format!("stopping {stops}")),
     }

@@ -1,4 +1,4 @@
-//! `minijob restart`: restarts a job, optionally with newer images, or one allocation in place.
+//! `minijob restart`: restarts a job or one of its services, optionally with newer images, or one allocation in place.
 
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobKey};
@@ -6,7 +6,7 @@ use proto::view::WriteResult;
 use proto::wire::v1;
 
 use super::run::{FollowArgs, Submitted};
-use super::target::{self, Target};
+use super::target::{self, Service, Target};
 use super::write_result;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
@@ -19,6 +19,7 @@ Examples:
   minijob restart web            Restart one by one, waiting for health checks
   minijob restart web --at-once  Restart all allocations at once
   minijob restart web --pull     Update to newer images, if there are any
+  minijob restart shop/api       Restart one service of job shop
   minijob restart web.api.0      Restart one allocation, even a failed one
   minijob restart backup         Run a completed batch job again
 
@@ -28,8 +29,8 @@ returns at once. To undo an image update, run `minijob revert`.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job or allocation (web.0, shop.api.0 or ID prefix)
-    #[arg(value_name = "JOB or ALLOC")]
+    /// Job, service (shop/api) or allocation (web.0, shop.api.0 or ID prefix)
+    #[arg(value_name = "JOB[/SERVICE] or ALLOC")]
     pub target: String,
     /// Restart all allocations at once instead of one by one
     #[arg(long)]
@@ -45,18 +46,23 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        match target::find(&servers, global, &args.target).await? {
+        let (target, service) = target::find_with_service(&servers, global, &args.target).await?;
+        match target {
             Target::Job(job) => {
                 let summary = &job.view.summary;
                 let key = JobKey::new(&summary.namespace, &summary.name);
-                let written = restart_job(&servers, &key, args).await?;
+                let written = restart_job(&servers, &key, service.as_ref(), args).await?;
                 if !written.changed {
                     let summary = format!("{key}: not restarted, images are up to date");
                     return write_result::show(&mut out, &written, None, &summary);
                 }
                 let pace = if args.at_once { "all at once" } else { "one by one" };
                 let action = if args.pull { "restarting with newer images" } else { "restarting" };
-                let summary = format!("{key}: {action} {pace}, version {}", written.version);
+                let what = service.map_or_else(String::new, |service| match service.task {
+                    Some(_) => format!(" all tasks of group {}", service.group),
+                    None => format!(" {}", service.group),
+                });
+                let summary = format!("{key}: {action}{what} {pace}, version {}", written.version);
                 args.follow.follow_write(&servers, Submitted { key, written }, &summary, global).await
             }
             Target::Alloc(alloc) if args.pull => {
@@ -79,13 +85,19 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     })
 }
 
-async fn restart_job(servers: &Servers, job: &JobKey, args: &Args) -> Result<WriteResult, Failure> {
+async fn restart_job(
+    servers: &Servers,
+    job: &JobKey,
+    service: Option<&Service>,
+    args: &Args,
+) -> Result<WriteResult, Failure> {
     let request = v1::RestartJobRequest {
         request_id: write_result::request_id(),
         namespace: job.namespace.clone(),
         name: job.name.clone(),
         at_once: args.at_once,
         pull: args.pull,
+        group: service.map(|service| service.group.clone()),
     };
     let call = |mut client: Client| {
         let request = request.clone();

@@ -22,8 +22,8 @@ count to the value in the file.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job name, and the group if the job has more than one
-    #[arg(value_name = "JOB[/GROUP]")]
+    /// Job name, and the service (group) if the job has more than one
+    #[arg(value_name = "JOB[/SERVICE]")]
     pub target: String,
     /// Desired number of allocations
     #[arg(value_name = "N")]

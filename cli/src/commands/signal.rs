@@ -5,6 +5,7 @@ use proto::ids::AllocId;
 use proto::view::SignalResult;
 use proto::wire::v1;
 
+use super::target::{self, TaskName};
 use super::write_result;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
@@ -20,7 +21,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Allocation (web.0, shop.api.0 or ID prefix), or a job with one allocation
+    /// Allocation (web.0, shop.api.0 or ID prefix), or a job or service (shop/api) with one allocation
     #[arg(value_name = "ALLOC")]
     pub alloc: String,
     /// Task name [default: the only task]
@@ -37,16 +38,14 @@ fn parse_signal(text: &str) -> Result<i32, String> {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (namespace, alloc) = global.qualify(&args.alloc);
     let mut out = Out::new(global);
-    let request = v1::SignalRequest {
-        request_id: write_result::request_id(),
-        namespace: namespace.to_owned(),
-        alloc: alloc.to_owned(),
-        task: args.task.clone().unwrap_or_default(),
-        signal: args.signal.to_string(),
-    };
-    let sent = runtime::single_threaded(async { Ok(send(&Servers::new(global)?, &request).await?) })?;
+    let sent = runtime::single_threaded(async {
+        let servers = Servers::new(global)?;
+        let TaskName { namespace, alloc, task } =
+            target::find_task(&servers, global, &args.alloc, args.task.as_deref()).await?;
+        let (request_id, signal) = (write_result::request_id(), args.signal.to_string());
+        Ok(send(&servers, &v1::SignalRequest { request_id, namespace, alloc, task, signal }).await?)
+    })?;
     if out.json {
         out.write_json(&sent)?;
     } else {

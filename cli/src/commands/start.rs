@@ -2,7 +2,7 @@
 
 use proto::wire::v1;
 
-use super::write_result;
+use super::{target, write_result};
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -34,7 +34,13 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         async move { client.start_job(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
+    let reply = runtime::single_threaded(async {
+        let servers = Servers::new(global)?;
+        match servers.call(call).await {
+            Ok(reply) => Ok(reply),
+            Err(error) => Err(target::suggest_scale(&servers, global, &args.job, 1, error).await.into()),
+        }
+    })?;
     let result = write_result::parse_reply(&reply)?;
     let summary = match result.changed {
         true => format!("{key}: starting, version {}", result.version),

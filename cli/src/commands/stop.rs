@@ -2,11 +2,11 @@
 
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion, Revision};
-use proto::view::WriteResult;
+use proto::view::{Health, WriteResult};
 use proto::wire::v1;
 
-use super::write_result;
-use crate::api_client::{Client, Servers};
+use super::{target, write_result};
+use crate::api_client::{Client, Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -32,6 +32,9 @@ pub struct Args {
     /// Do not fail if a job does not exist
     #[arg(long)]
     pub if_exists: bool,
+    /// Wait until each job's tasks have exited, except on nodes that are down
+    #[arg(long)]
+    pub wait: bool,
 }
 
 /// Stops the jobs in order and reports each one. Returns at the first error, leaving the earlier jobs
@@ -40,13 +43,24 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        for key in args.jobs.iter().map(|job| global.key(job)) {
-            let written = match stop(&servers, &key.namespace, &key.name, args.purge).await {
+        for job in &args.jobs {
+            let key = global.key(job);
+            let result = match stop(&servers, &key.namespace, &key.name, args.purge).await {
+                Err(error) => Err(target::suggest_scale(&servers, global, job, 0, error).await),
+                result => result,
+            };
+            let written = match result {
                 Err(error) if error.kind == Kind::NotFound && args.if_exists => None,
                 result => Some(result?),
             };
+            let waits = args.wait && written.is_some();
+            if waits {
+                wait_until_ended(&servers, &key).await?;
+            }
             if out.json {
                 out.write_json(&written.unwrap_or_default())?;
+            } else if waits {
+                out.line(&format!("{key}: stopped"))?;
             } else {
                 out.line(&stop_message(&key, args.purge, written.as_ref()))?;
             }
@@ -73,6 +87,23 @@ pub async fn stop(servers: &Servers, namespace: &str, name: &str, purge: bool) -
     let reply = servers.call(call).await?;
     let (version, revision) = (JobVersion(reply.version), Revision(reply.revision));
     Ok(WriteResult { changed: reply.changed, version, revision, ..WriteResult::default() })
+}
+
+async fn wait_until_ended(servers: &Servers, job: &JobKey) -> Result<(), Error> {
+    let mut after = None;
+    loop {
+        let status = match read::job_status(servers, &job.namespace, &job.name, after).await {
+            Err(error) if error.kind == Kind::NotFound => return Ok(()),
+            result => result?.view,
+        };
+        if status.summary.health != Health::Stopped {
+            return Err(Error::new(Kind::Refused, format!("{job}: the job was started again")));
+        }
+        if status.allocs.iter().all(|alloc| alloc.state.is_terminal() || alloc.lost) {
+            return Ok(());
+        }
+        after = Some(status.revision);
+    }
 }
 
 fn stop_message(job: &JobKey, purge: bool, written: Option<&WriteResult>) -> String {

@@ -1,8 +1,8 @@
-//! Resolves a command-line argument to a job or an allocation.
+//! Resolves a command-line argument to a job, a service of a job, or an allocation.
 
 use proto::error::{Error, Kind};
-use proto::ids::ID_LEN;
-use proto::view::{AllocView, JobStatus};
+use proto::ids::{ID_LEN, JobKey};
+use proto::view::{AllocRole, AllocView, JobStatus};
 
 use crate::api_client::Servers;
 use crate::api_client::read::{self, Document};
@@ -36,6 +36,148 @@ pub async fn find(servers: &Servers, global: &Global, text: &str) -> Result<Targ
         Ok(alloc) => Ok(Target::Alloc(Box::new(alloc))),
         Err(error) if error.kind == Kind::NotFound => Err(missing),
         Err(error) => Err(error),
+    }
+}
+
+/// The part of a job that `JOB/SERVICE` names.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Service {
+    pub group: String,
+    /// Set if the name is that of one of several tasks in the group.
+    pub task: Option<String>,
+}
+
+/// Like [`find`], but also resolves `JOB/SERVICE` and `NAMESPACE/JOB/SERVICE`, for which it returns the job and
+/// the service. `A/B` is a service only if namespace `A` has no job `B`.
+///
+/// # Errors
+/// As for [`find`], or [`Kind::NotFound`] if the job has no such service.
+pub async fn find_with_service(
+    servers: &Servers,
+    global: &Global,
+    text: &str,
+) -> Result<(Target, Option<Service>), Error> {
+    let Some((job, name)) = text.rsplit_once('/') else {
+        return Ok((find(servers, global, text).await?, None));
+    };
+    let mut missing = None;
+    if !job.contains('/') {
+        match find(servers, global, text).await {
+            Err(error) if matches!(error.kind, Kind::NotFound | Kind::Forbidden) => missing = Some(error),
+            found => return Ok((found?, None)),
+        }
+    }
+    let (namespace, job) = global.qualify(job);
+    let job =
+        read::job_status(servers, namespace, job, None).await.map_err(|error| missing.unwrap_or(error))?;
+    let service = service_of(&job.view, name)?;
+    Ok((Target::Job(Box::new(job)), Some(service)))
+}
+
+/// Returns the job and the service if the request for `text` failed with `error` because `text` is `JOB/SERVICE`.
+pub async fn as_service(
+    servers: &Servers,
+    global: &Global,
+    text: &str,
+    error: &Error,
+) -> Option<(JobKey, Service)> {
+    if !text.contains('/') || !matches!(error.kind, Kind::NotFound | Kind::Forbidden | Kind::Invalid) {
+        return None;
+    }
+    let (Target::Job(job), service) = find_with_service(servers, global, text).await.ok()? else {
+        return None;
+    };
+    Some((JobKey::new(&job.view.summary.namespace, &job.view.summary.name), service?))
+}
+
+/// Replaces the error of a command for whole jobs if `text` is `JOB/SERVICE`, and suggests scaling to `count`.
+pub async fn suggest_scale(
+    servers: &Servers,
+    global: &Global,
+    text: &str,
+    count: u32,
+    error: Error,
+) -> Error {
+    let Some((key, service)) = as_service(servers, global, text, &error).await else { return error };
+    Error::new(Kind::Invalid, format!("`{text}` is a service, and this command applies to whole jobs"))
+        .hint(format!("run `minijob scale {key}/{} {count}`", service.group))
+}
+
+/// Resolves `name` as a group, or else as a task. It may be spelled as in a compose file.
+fn service_of(job: &JobStatus, name: &str) -> Result<Service, Error> {
+    let converted = proto::names::suggest_name(name);
+    let is_group = job.groups.contains_key(&converted);
+    let owners = job.allocs.iter().filter(|alloc| {
+        let is_candidate =
+            if is_group { alloc.group == converted } else { job.groups.contains_key(&alloc.group) };
+        is_candidate && alloc.tasks.iter().any(|task| task.name == converted)
+    });
+    let owners: Vec<&AllocView> = owners.collect();
+    match owners.first().filter(|first| owners.iter().all(|other| other.group == first.group)) {
+        Some(alloc) => {
+            Ok(Service { group: alloc.group.clone(), task: (alloc.tasks.len() > 1).then_some(converted) })
+        }
+        None if is_group => Ok(Service { group: converted, task: None }),
+        None => {
+            let groups: Vec<&str> = job.groups.keys().map(String::as_str).collect();
+            let error =
+                Error::new(Kind::NotFound, format!("job `{}` has no service `{name}`", job.summary.name));
+            Err(error.hint(format!("available groups: {}", groups.join(", "))))
+        }
+    }
+}
+
+/// The arguments of a request for one task. The servers resolve `alloc`, and an empty `task`.
+pub struct TaskName {
+    pub namespace: String,
+    pub alloc: String,
+    pub task: String,
+}
+
+/// Resolves `JOB/SERVICE` to the service's only allocation, and passes any other name on unchanged.
+///
+/// # Errors
+/// As for [`find_with_service`], or if the service has several allocations or none.
+pub async fn find_task(
+    servers: &Servers,
+    global: &Global,
+    text: &str,
+    task: Option<&str>,
+) -> Result<TaskName, Error> {
+    let found = if text.contains('/') { Some(find_with_service(servers, global, text).await) } else { None };
+    let (job, service) = match found {
+        Some(Ok((Target::Job(job), Some(service)))) => (job.view, service),
+        // A token may allow the request itself, but no reads.
+        Some(Err(error)) if error.kind != Kind::Forbidden => return Err(error),
+        _ => {
+            let (namespace, alloc) = global.qualify(text);
+            return Ok(TaskName {
+                namespace: namespace.into(),
+                alloc: alloc.into(),
+                task: task.unwrap_or("").into(),
+            });
+        }
+    };
+    let is_live = |alloc: &&AllocView| {
+        alloc.group == service.group
+            && alloc.role == AllocRole::Occupant
+            && !alloc.state.is_terminal()
+            && !alloc.lost
+    };
+    match job.allocs.iter().filter(is_live).collect::<Vec<_>>().as_slice() {
+        [only] => {
+            let task = task.or(service.task.as_deref()).unwrap_or("").to_owned();
+            Ok(TaskName { namespace: only.namespace.clone(), alloc: only.id.to_string(), task })
+        }
+        [] => {
+            let error = Error::new(Kind::Refused, format!("`{text}` has no running allocations"));
+            Err(error.hint(format!("run `minijob status {}` to see why", job.summary.name)))
+        }
+        several => {
+            let error =
+                Error::new(Kind::Invalid, format!("`{text}` has {} allocations: name one", several.len()));
+            Err(error.details(several.iter().map(|it| format!("{} on {}", it.name, it.node_name)).collect()))
+        }
     }
 }
 

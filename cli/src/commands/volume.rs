@@ -18,8 +18,9 @@ Examples:
   minijob volume release db       Let job db start elsewhere without its data
   minijob volume release db.0     Release the volumes of one allocation
   minijob volume move db n2       Start db on n2 after copying its data there
+  minijob volume rm shop_data     Delete a Docker volume and its data
 
-These commands never copy or delete data, and do not affect running allocations.";
+Only `rm` deletes data. No command copies data or affects running allocations.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -46,11 +47,20 @@ pub enum VolumeCommand {
         /// Node that the data was copied to
         node: String,
     },
+    /// Delete a Docker volume and its data, unless it is in use
+    Rm {
+        /// Name of the Docker volume
+        name: String,
+        /// Node that has the volume, if `volume list` does not show exactly one
+        #[arg(long)]
+        node: Option<String>,
+    },
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (target, node) = match &args.command {
         VolumeCommand::List => return list(global),
+        VolumeCommand::Rm { name, node } => return remove(global, name, node.as_deref()),
         VolumeCommand::Release { target } => (target, None),
         VolumeCommand::Move { target, node } => (target, Some(node)),
     };
@@ -101,6 +111,25 @@ fn list(global: &Global) -> Result<Exit, Failure> {
         ]);
     }
     out.line(&table.render()).map(|()| Exit::SUCCESS)
+}
+
+fn remove(global: &Global, name: &str, node: Option<&str>) -> Result<Exit, Failure> {
+    let request = v1::RemoveVolumeRequest {
+        request_id: write_result::request_id(),
+        name: name.to_owned(),
+        node: node.unwrap_or_default().to_owned(),
+    };
+    let call = |mut client: Client| {
+        let request = request.clone();
+        async move { client.remove_volume(request).await }
+    };
+    let node = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?.node_name;
+    let mut out = Out::new(global);
+    let line = match out.json {
+        true => serde_json::json!({ "name": name, "node_name": node }).to_string(),
+        false => format!("volume {name} deleted from {node}"),
+    };
+    out.line(&line).map(|()| Exit::SUCCESS)
 }
 
 async fn release(servers: &Servers, namespace: &str, target: &str) -> Result<WriteResult, Failure> {

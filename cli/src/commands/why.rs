@@ -1,10 +1,12 @@
 //! `minijob why`: explains the history and state of a job, an allocation or a node.
 
+use proto::error::Error;
 use proto::time::{Timestamp, now};
 use proto::view::{Explanation, ExplanationLine};
 use proto::wire::v1;
 
-use crate::api_client::read::parse_document;
+use super::target;
+use crate::api_client::read::{Document, parse_document};
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -26,17 +28,27 @@ pub struct Args {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (namespace, target) = global.qualify(&args.target);
+    let mut out = Out::new(global);
+    let explanation = runtime::single_threaded(async {
+        let (servers, (namespace, name)) = (Servers::new(global)?, global.qualify(&args.target));
+        let error = match explain(&servers, namespace, name).await {
+            Ok(explanation) => return Ok(explanation),
+            Err(error) => error,
+        };
+        let (key, _) = target::as_service(&servers, global, &args.target, &error).await.ok_or(error)?;
+        Ok(explain(&servers, &key.namespace, &key.name).await?)
+    })?;
+    if out.json { out.write_raw_json(&explanation.raw) } else { show(&mut out, &explanation.view, now()) }?;
+    Ok(Exit::SUCCESS)
+}
+
+async fn explain(servers: &Servers, namespace: &str, target: &str) -> Result<Document<Explanation>, Error> {
     let request = v1::WhyRequest { namespace: namespace.to_owned(), target: target.to_owned() };
     let call = |mut client: Client| {
         let request = request.clone();
         async move { client.why(request).await }
     };
-    let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let explanation = parse_document::<Explanation>(document)?;
-    if out.json { out.write_raw_json(&explanation.raw) } else { show(&mut out, &explanation.view, now()) }?;
-    Ok(Exit::SUCCESS)
+    parse_document(servers.call(call).await?)
 }
 
 fn show(out: &mut Out, explanation: &Explanation, now: Timestamp) -> Result<(), Failure> {

@@ -6,7 +6,7 @@ use proto::ids::{JobKey, JobVersion, Revision, random_request_id};
 use proto::view::WriteResult;
 use proto::wire::v1;
 
-use super::placement::placement_lines;
+use super::placement::job_placement_lines;
 use crate::exit::{Exit, Failure};
 use crate::output::Out;
 
@@ -40,9 +40,8 @@ pub(super) fn show(
         return Ok(Exit::SUCCESS);
     }
     out.line(summary)?;
-    let groups = written.placement.iter().filter(|_| written.changed).flat_map(|placement| &placement.groups);
-    for (job, (group, placement)) in groups.filter_map(|placed| Some((job?, placed))) {
-        for line in placement_lines(job, group, placement) {
+    if let Some((job, placement)) = job.zip(written.placement.as_ref()).filter(|_| written.changed) {
+        for line in job_placement_lines(job, placement) {
             out.toned(line.tone, &line.text)?;
         }
     }

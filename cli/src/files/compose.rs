@@ -1,4 +1,4 @@
-//! Command-line options for Compose files: override files, profiles, project name and grouping.
+//! Command-line options for Compose files: override files, profiles, project name and bind mounts.
 
 use std::path::{Path, PathBuf};
 
@@ -20,9 +20,18 @@ pub struct ComposeArgs {
     /// Project name [default: COMPOSE_PROJECT_NAME, else the name in the file, else the directory name]
     #[arg(long, value_name = "NAME")]
     pub project_name: Option<String>,
-    /// Put each service in its own group, so that services can run on different nodes
+    /// The project's directory on the node, for relative bind mounts [default: the directory of the file]
+    #[arg(long, value_name = "DIR")]
+    pub project_directory: Option<PathBuf>,
+    /// Copy small files into the job instead of bind-mounting them, so that the job can run on any node
+    #[arg(long)]
+    pub embed_files: bool,
+    /// Let the services run on different nodes, where they cannot reach each other by name
     #[arg(long)]
     pub spread: bool,
+    /// Publish the ports that Traefik labels name, and register them for Traefik's Consul provider
+    #[arg(long)]
+    pub traefik_consul: bool,
     /// Whether images are built before the job runs.
     #[arg(skip)]
     pub builds: bool,
@@ -55,19 +64,19 @@ impl ComposeArgs {
     pub(super) fn to_options(&self, overrides: &[PathBuf], has_node: bool) -> Options {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         Options {
             environment: variables.collect(),
-            overrides: overrides
-                .iter()
-                .map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()))
-                .collect(),
+            overrides: overrides.iter().map(|path| absolute(path)).collect(),
             skip_default_override: !self.files.is_empty(),
             profiles: self.profile.clone(),
             project: self.project_name.clone(),
             spread: self.spread,
-            has_node: has_node || self.has_node,
+            embed_files: self.embed_files,
+            project_directory: self.project_directory.as_deref().map(absolute),
+            traefik_consul: self.traefik_consul,
             builds: self.builds,
-            hostname: nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok()),
+            hostname: (!has_node && !self.has_node).then(crate::host::host_name),
         }
     }
 }

@@ -89,6 +89,7 @@ pub fn print_notes(checked: &[CheckedFile], stderr: Stderr) {
 }
 
 /// Formats a note as `file:line: text`.
-fn format_note(file: &str, note: &Note) -> String {
+#[must_use]
+pub fn format_note(file: &str, note: &Note) -> String {
     format!("{}:{}: {}", note.file.as_deref().unwrap_or(file), note.line, note.text)
 }

@@ -21,7 +21,7 @@ use proto::model::{DEFAULT_NAMESPACE, Job};
 use crate::output::shell_quote;
 pub use compose::ComposeArgs;
 use disk::{Disk, io_message};
-pub use loaded::{Loaded, print_notes};
+pub use loaded::{Loaded, format_note, print_notes};
 pub use notifications::load_notifications;
 pub use options::{Format, ReadOptions};
 pub use variables::Variables;
@@ -41,6 +41,8 @@ pub struct CheckedFile {
     pub notes: Vec<Note>,
     /// Project information, if this is a Compose file.
     pub project: Option<import::compose::ProjectInfo>,
+    /// The result with `--embed-files`, for a Compose project whose node the command has yet to choose.
+    pub embedded: Option<Box<CheckedFile>>,
     /// The variables that the file's jobs declare.
     variables: BTreeSet<String>,
 }
@@ -48,7 +50,15 @@ pub struct CheckedFile {
 impl CheckedFile {
     fn failed(name: String, error: FileError) -> Self {
         let (format, notes) = (import::Format::Job, Vec::new());
-        Self { name, result: Err(error), format, notes, project: None, variables: BTreeSet::new() }
+        Self {
+            name,
+            result: Err(error),
+            format,
+            notes,
+            project: None,
+            embedded: None,
+            variables: BTreeSet::new(),
+        }
     }
 }
 
@@ -127,7 +137,14 @@ pub fn check_separately(
 /// # Errors
 /// [`Kind::Invalid`] with every error of every file, or if the files define no jobs.
 pub fn load(paths: &[PathBuf], options: &ReadOptions, namespace: Option<&str>) -> Result<Loaded, Error> {
-    let checked = check(paths, options, namespace);
+    collect(check(paths, options, namespace))
+}
+
+/// Like [`load`], for files that were already read.
+///
+/// # Errors
+/// See [`load`].
+pub fn collect(checked: Vec<CheckedFile>) -> Result<Loaded, Error> {
     if let Some(error) = combined_error(&checked) {
         return Err(error);
     }
@@ -242,16 +259,25 @@ fn check_one(path: &Path, context: ReadContext<'_>, origin: Option<&str>) -> Che
     };
     let base = base_dir(path);
     let given = Inputs { base: base.as_deref(), variables: context.values, files: Some(&Disk) };
-    let import::Imported { format, jobs, notes, project, variables } =
-        import::read(&name, &text, &given, context.import_options);
-    let result = jobs.map_err(|errors| FileError::Diagnostics(errors.0));
     let finish_job = |mut job: Job| {
         job.origin = origin.map(str::to_owned);
         context.options.pin(&mut job);
         with_namespace(job, context.namespace)
     };
-    let result = result.map(|jobs| jobs.into_iter().map(finish_job).collect());
-    CheckedFile { name, result, format, notes, project, variables }
+    let read = |options: &import::Options| {
+        let import::Imported { format, jobs, notes, project, variables } =
+            import::read(&name, &text, &given, options);
+        let result = jobs.map_err(|errors| FileError::Diagnostics(errors.0));
+        let result = result.map(|jobs| jobs.into_iter().map(finish_job).collect());
+        CheckedFile { name: name.clone(), result, format, notes, project, embedded: None, variables }
+    };
+    let mut file = read(context.import_options);
+    if file.project.is_some() && context.options.compose.has_node {
+        let mut options = context.import_options.clone();
+        options.compose.embed_files = true;
+        file.embedded = Some(Box::new(read(&options)));
+    }
+    file
 }
 
 /// Returns the directory against which relative paths in a file are resolved. Standard input has none.
@@ -291,206 +317,4 @@ fn display_name(path: &Path) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use jobspec::yaml::JOB_FILE_BYTES;
-
-    use super::*;
-
-    const GOOD: &str = "name: web\ncommand: /bin/true\n";
-
-    fn directory(files: &[(&str, &str)]) -> tempfile::TempDir {
-        let directory = tempfile::tempdir().expect("a directory");
-        for (name, text) in files {
-            fs::write(directory.path().join(name), text).expect("written");
-        }
-        directory
-    }
-
-    #[test]
-    fn directory_expands_to_sorted_yaml_files() {
-        let other = GOOD.replace("web", "api");
-        let directory = directory(&[("b.yml", GOOD), ("a.yaml", &other), ("readme.txt", "no")]);
-        let jobs = load(&[directory.path().to_owned()], &ReadOptions::default(), None).expect("valid").jobs;
-        let names: Vec<&str> = jobs.iter().map(|job| job.key.name.as_str()).collect();
-        assert_eq!(names, ["api", "web"]);
-    }
-
-    #[test]
-    fn errors_of_all_files_are_reported() {
-        let directory = directory(&[("a.yml", "name: web\ncomand: /bin/true\n"), ("b.yml", GOOD)]);
-        let paths = ["a.yml", "missing.yml", "b.yml"].map(|name| directory.path().join(name));
-        let error = load(&paths, &ReadOptions::default(), None).expect_err("two files are invalid");
-        assert_eq!(error.kind, Kind::Invalid);
-        assert!(error.details.iter().any(|text| text.contains("a.yml:2:1")), "{error:?}");
-        assert!(
-            error
-                .details
-                .iter()
-                .any(|text| text.ends_with("missing.yml: cannot read it: No such file or directory")),
-            "{error:?}"
-        );
-    }
-
-    #[test]
-    fn one_job_in_two_files_is_refused() {
-        let directory = directory(&[("a.yml", GOOD), ("b.yml", GOOD)]);
-        let error = load(&[directory.path().to_owned()], &ReadOptions::default(), None).expect_err("twice");
-        assert!(error.details[0].contains("the job `web` is also in"), "{error:?}");
-    }
-
-    #[test]
-    fn namespace_applies_only_to_jobs_without_one() {
-        let own = format!("{}namespace: prod\n", GOOD.replace("web", "api"));
-        let directory = directory(&[("a.yml", GOOD), ("b.yml", &own)]);
-        let jobs =
-            load(&[directory.path().to_owned()], &ReadOptions::default(), Some("dmz")).expect("valid").jobs;
-        let keys: Vec<String> = jobs.iter().map(|job| job.key.to_string()).collect();
-        assert_eq!(keys, ["dmz/web", "prod/api"]);
-    }
-
-    #[test]
-    fn oversized_or_binary_file_is_rejected() {
-        let large = "#".repeat(JOB_FILE_BYTES + 1);
-        let directory = directory(&[("large.yml", &large)]);
-        let path = directory.path().join("large.yml");
-        let error = load(std::slice::from_ref(&path), &ReadOptions::default(), None).expect_err("too large");
-        assert!(error.details[0].contains("exceeds the size limit for job files (1MiB)"), "{error:?}");
-        fs::write(&path, b"name: \xff").expect("written");
-        let error = load(&[path], &ReadOptions::default(), None).expect_err("no text");
-        assert!(error.details[0].contains("byte 7 is not UTF-8"), "{error:?}");
-    }
-
-    const WITH_VARIABLE: &str = "name: web\nvariables: {tag: {required: true}}\ncommand: /bin/${var.tag}\n";
-
-    fn with_variables(var: &[(&str, &str)], var_file: &[PathBuf]) -> ReadOptions {
-        let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        let variables = Variables { var: var.iter().map(owned).collect(), var_file: var_file.to_vec() };
-        ReadOptions { variables, ..ReadOptions::default() }
-    }
-
-    #[test]
-    fn only_jobs_from_a_directory_have_an_origin() {
-        let directory = directory(&[("a.yml", GOOD), (".hidden.yml", "name: [\n")]);
-        let none = ReadOptions::default();
-        let jobs = load(&[directory.path().join("sub/..")], &none, None);
-        assert!(jobs.is_err(), "there is no such directory");
-        let jobs = load(&[directory.path().to_owned()], &none, None).expect("valid").jobs;
-        let origin = jobs[0].origin.as_deref().expect("has one");
-        let dir = directory.path().canonicalize().expect("is there");
-        assert!(origin.ends_with(&format!(":{}", dir.display())) && !origin.starts_with(':'), "{origin}");
-        let jobs = load(&[directory.path().join("a.yml")], &none, None).expect("valid").jobs;
-        assert_eq!(jobs[0].origin, None);
-    }
-
-    #[test]
-    fn var_flags_and_later_var_files_take_precedence() {
-        let directory =
-            directory(&[("a.yml", WITH_VARIABLE), ("one.vars", "tag: one\n"), ("two.vars", "tag: two\n")]);
-        let path = |name: &str| directory.path().join(name);
-        let command = |variables: &ReadOptions| {
-            let jobs = load(&[path("a.yml")], variables, None).expect("valid").jobs;
-            jobs[0].groups["web"].tasks["web"].command().map(str::to_owned)
-        };
-        let files = [path("one.vars"), path("two.vars")];
-        assert_eq!(command(&with_variables(&[], &files)).as_deref(), Some("/bin/two"));
-        assert_eq!(
-            command(&with_variables(&[("tag", "a"), ("tag", "b")], &files)).as_deref(),
-            Some("/bin/b")
-        );
-    }
-
-    #[test]
-    fn undeclared_variable_is_rejected_with_its_position() {
-        let other = GOOD.replace("web", "api");
-        let directory =
-            directory(&[("a.yml", WITH_VARIABLE), ("b.yml", &other), ("x.vars", "tag: x\nreplica: 3\n")]);
-        let path = |name: &str| directory.path().join(name);
-        let load_error = |variables: &ReadOptions| {
-            load(&[path("a.yml"), path("b.yml")], variables, None).expect_err("refused")
-        };
-        let error = load_error(&with_variables(&[("tga", "x"), ("tag", "x")], &[]));
-        assert_eq!(error.details, ["--var tga: no job declares the variable `tga`; did you mean `tag`?"]);
-        let error = load_error(&with_variables(&[], &[path("x.vars")]));
-        assert!(error.details[0].contains("x.vars:2:1: no job declares the variable `replica`"), "{error:?}");
-        let error = load_error(&with_variables(&[], &[]));
-        assert!(error.details[0].contains("a.yml:2:13: the required variable `tag` is not set"), "{error:?}");
-        let error = load_error(&with_variables(&[("tag", "x")], &[path("none.vars")]));
-        assert!(
-            error.details[0].ends_with("none.vars: cannot read it: No such file or directory"),
-            "{error:?}"
-        );
-    }
-
-    #[test]
-    fn referenced_files_are_relative_to_the_job_file() {
-        let text = format!("{GOOD}files: [{{to: local/x, from: x.conf}}]\nenv_files: [x.env]\n");
-        let directory = directory(&[("a.yml", &text), ("x.conf", "hello"), ("x.env", "A=1\nB\n")]);
-        let path = directory.path().join("a.yml");
-        let error = load(std::slice::from_ref(&path), &ReadOptions::default(), None).expect_err("a bad line");
-        assert!(error.details[0].contains("a.yml:4:13: `x.env`, line 2: missing `=`"), "{error:?}");
-        fs::write(directory.path().join("x.env"), "A=1\n").expect("written");
-        let jobs = load(&[path], &ReadOptions::default(), None).expect("valid").jobs;
-        let task = &jobs[0].groups["web"].tasks["web"];
-        assert_eq!((&task.files[0].content[..], task.env["A"].as_str()), (&b"hello"[..], "1"));
-    }
-
-    const SHOP: &str = "services:\n  - command: ./api\n    envFiles: [a.env, b.env]\n  - {command: ./worker, restart: 1}\nconsul: {}\n\
-                        critical: [worker]\n";
-
-    #[test]
-    fn monexec_file_is_converted_with_positioned_notes() {
-        let directory = directory(&[("shop.yaml", SHOP), ("web.yml", GOOD), ("a.env", "A=1\n")]);
-        let checked = check(&[directory.path().to_owned()], &ReadOptions::default(), Some("dmz"));
-        let formats: Vec<import::Format> = checked.iter().map(|file| file.format).collect();
-        assert_eq!(formats, [import::Format::Monexec, import::Format::Job]);
-        let loaded = Loaded::from_checked(checked);
-        let dir = directory.path().canonicalize().expect("is there");
-        let job = &loaded.jobs[0];
-        assert_eq!((job.key.to_string().as_str(), job.origin.is_some()), ("dmz/shop", true));
-        let task = &job.groups["api"].tasks["api"];
-        assert_eq!((task.env["A"].as_str(), task.command()), ("1", dir.join("api").to_str()));
-        let notes = |in_cluster| {
-            let name = format!("{}/", directory.path().display());
-            loaded.note_lines(in_cluster).map(|text| text.replace(&name, "")).collect::<Vec<_>>()
-        };
-        assert_eq!(
-            notes(false),
-            [
-                "shop.yaml: read as a monexec file",
-                "shop.yaml:3: file `b.env` does not exist and is ignored",
-                "shop.yaml:5: `consul` is ignored: register services with `services` in a job file and `registries` in agent.yml",
-            ]
-        );
-        assert!(
-            notes(true)[3].starts_with("shop.yaml:6: when `worker` exhausts its restart attempts"),
-            "{:?}",
-            notes(true)
-        );
-        assert!(loaded.is_any(import::Format::Monexec) && !loaded.is_all(import::Format::Monexec));
-    }
-
-    #[test]
-    fn format_flag_overrides_detection() {
-        let directory = directory(&[("a.yml", GOOD), ("b.yml", SHOP)]);
-        let errors = |name: &str, format| {
-            let options = ReadOptions { format: Some(format), ..ReadOptions::default() };
-            load(&[directory.path().join(name)], &options, None).expect_err("of the other format").details
-        };
-        let of_job = errors("a.yml", Format::Monexec);
-        assert!(of_job[0].contains("a.yml:1:1: the file has no `services`"), "{of_job:?}");
-        let of_monexec = errors("b.yml", Format::Job);
-        assert!(
-            of_monexec.iter().any(|error| error.contains("b.yml:2:5: `command` belongs to a task")),
-            "{of_monexec:?}"
-        );
-    }
-
-    #[test]
-    fn files_without_jobs_are_rejected() {
-        let directory = directory(&[("a.yml", "telegram: {token: x}\n")]);
-        let error = load(&[directory.path().to_owned()], &ReadOptions::default(), None).expect_err("nothing");
-        assert_eq!(error.kind, Kind::Invalid);
-        assert!(error.message.contains("nothing to run"), "{error:?}");
-        assert!(load(&[], &ReadOptions::default(), None).expect("none were named").jobs.is_empty());
-    }
-}
+mod tests;

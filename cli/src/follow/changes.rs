@@ -8,7 +8,7 @@ use proto::names::group_name;
 use proto::time::Timestamp;
 use proto::view::{AllocRole, AllocView, JobStatus, TaskView, Waiting};
 
-use super::{alloc_failure, failed_exit, format_next_attempt, format_waiting};
+use super::{alloc_failure, failed_exit, format_next_attempt, format_waiting, waiting_tone};
 use crate::output::{ATTEMPT_TAIL_LINES, FAILURE_TAIL_LINES, Line, Tone, format_duration};
 
 /// More lines than this about the same change in one group are summarized in one line.
@@ -167,11 +167,15 @@ pub(super) fn waiting_changes(known: &BTreeMap<String, Waiting>, after: &JobStat
         let old = known.get(name);
         let subject = group_name(&after.summary.name, name);
         match (&group.waiting, old) {
+            // The lines of the other groups show the progress.
+            (Some(waiting), Some(old)) if waiting.is_for_own_group() && old.is_for_own_group() => {}
             (Some(waiting), old) if !old.is_some_and(|old| old.eq_ignoring_advice(waiting)) => {
                 let text = format_waiting(waiting, &format!("{} of {}", waiting.count, group.desired));
-                lines.push(Line::new(Tone::Warn, format!("{subject}: {text}")));
+                lines.push(Line::new(waiting_tone(waiting), format!("{subject}: {text}")));
             }
-            (None, Some(_)) => lines.push(Line::new(Tone::Plain, format!("{subject}: no longer waiting"))),
+            (None, Some(old)) if !old.is_for_own_group() => {
+                lines.push(Line::new(Tone::Plain, format!("{subject}: no longer waiting")));
+            }
             _ => {}
         }
     }

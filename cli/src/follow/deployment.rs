@@ -34,12 +34,14 @@ pub(super) fn evaluate(goal: &Goal, status: &JobStatus) -> FollowState {
     let deployment = &status.deployment;
     let failed = rolled_back(status, goal.version);
     let is_running = deployment.status == DeploymentStatus::Running;
+    let may_recover = status.groups.values().all(|group| group.failed == 0);
     let outcome = match (failed, deployment.status) {
         (None, _) if deployment.version > goal.version => Outcome::Superseded(deployment.version),
         _ if status.summary.health == Health::Stopped => Outcome::Stopped,
         // A rollback that is not health-gated ends like a first deployment, when the job is healthy.
         (Some(_), _)
-            if is_running && (deployment.health_gated || status.summary.health != Health::Healthy) =>
+            if is_running
+                && (deployment.health_gated || (status.summary.health != Health::Healthy && may_recover)) =>
         {
             return FollowState::InProgress;
         }
@@ -48,6 +50,9 @@ pub(super) fn evaluate(goal: &Goal, status: &JobStatus) -> FollowState {
         }
         (None, DeploymentStatus::Successful) => Outcome::Healthy,
         (None, DeploymentStatus::Running) if deployment.awaiting_promotion => Outcome::AwaitingPromotion,
+        (None, DeploymentStatus::Running) if goal.skip_min_healthy_time && deployment.serving => {
+            Outcome::Healthy
+        }
         (None, DeploymentStatus::Running) => return FollowState::InProgress,
         // The job was stopped and started again between two statuses.
         (None, DeploymentStatus::Superseded) => Outcome::Stopped,

@@ -6,9 +6,10 @@ mod deployment;
 mod outcome;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use proto::ids::{AllocId, JobVersion, Revision};
-use proto::model::{DeploymentStatus, TaskExit};
+use proto::model::{AllocState, DeploymentStatus, TaskExit};
 use proto::names::group_name;
 use proto::time::Timestamp;
 use proto::view::{AllocView, GroupStatus, ImagePull, JobStatus, Placement, TaskView, Waiting};
@@ -28,6 +29,8 @@ pub struct Goal {
     pub changed: bool,
     /// Whether to wait until a batch job finishes.
     pub wait_for_completion: bool,
+    /// Whether to finish as soon as the new allocations are healthy, while the deployment still observes them.
+    pub skip_min_healthy_time: bool,
 }
 
 /// Tracks the progress of one job.
@@ -43,6 +46,9 @@ pub struct Follower {
     failure_unconfirmed: bool,
     /// Whether the deployment decides the outcome, and not the job's health.
     follows_deployment: bool,
+    /// When each started allocation with `on_crash: restart` must be healthy, if no deployment has a deadline for
+    /// it. These are times of the local clock.
+    deadlines: BTreeMap<AllocId, Timestamp>,
 }
 
 /// The result of processing one status.
@@ -64,6 +70,7 @@ impl Follower {
             waiting: BTreeMap::new(),
             failure_unconfirmed: false,
             follows_deployment: false,
+            deadlines: BTreeMap::new(),
         }
     }
 
@@ -93,7 +100,7 @@ impl Follower {
             true => deployment::evaluate(&self.goal, &status),
             false => outcome::evaluate(&self.goal, &self.preexisting, self.last.is_none(), &status),
         };
-        let outcome = match evaluated {
+        let outcome = match self.consider_other_groups(evaluated, &status, now) {
             FollowState::Unconfirmed(outcome) if self.failure_unconfirmed => FollowState::Finished(outcome),
             other => other,
         };
@@ -120,8 +127,59 @@ impl Follower {
         FollowUpdate { lines, outcome }
     }
 
+    /// Adds what neither the deployment nor the job's health decides: the groups outside the deployment must not
+    /// fail permanently or miss their deadline, and the steps must complete.
+    fn consider_other_groups(
+        &mut self,
+        state: FollowState,
+        status: &JobStatus,
+        now: Timestamp,
+    ) -> FollowState {
+        let is_open = matches!(state, FollowState::InProgress | FollowState::Finished(Outcome::Healthy));
+        if !is_open || status.summary.version != self.goal.version || status.summary.kind.is_batch() {
+            self.deadlines.clear();
+            return state;
+        }
+        let has_failed = |alloc: &&AllocView| {
+            let is_final = status.groups.get(&alloc.group).is_some_and(|group| group.failed > 0);
+            is_final && alloc.state == AllocState::Failed && !self.preexisting.contains(&alloc.id)
+        };
+        if let Some(alloc) = status.allocs.iter().filter(has_failed).max_by_key(|alloc| alloc.ended_at) {
+            return FollowState::Finished(Outcome::Failed(Box::new(alloc_failure(alloc))));
+        }
+        let is_timed = |alloc: &&AllocView| {
+            let is_deployed = is_deploying(status) && status.deployment.groups.contains_key(&alloc.group);
+            !is_deployed && alloc.state == AllocState::Running && alloc.desired == "run" && !alloc.lost
+        };
+        let known = std::mem::take(&mut self.deadlines);
+        for alloc in status.allocs.iter().filter(is_timed) {
+            let Some(group) = status.groups.get(&alloc.group) else { continue };
+            let Some(tolerance) = group.crash_tolerance_ms.map(Duration::from_millis) else { continue };
+            let deadline = known.get(&alloc.id).copied().unwrap_or(now.plus(tolerance));
+            if let Some(failure) = outcome::overdue(alloc, group.step).filter(|_| deadline <= now) {
+                return FollowState::Finished(Outcome::Failed(Box::new(failure)));
+            }
+            self.deadlines.insert(alloc.id, deadline);
+        }
+        let is_unfinished = |group: &GroupStatus| group.step && group.complete + group.failed < group.desired;
+        // With `--wait`, a first version that may crash must also last for `min_healthy_time`.
+        let is_observed = |group: &GroupStatus| {
+            let is_running = status.deployment.status == DeploymentStatus::Running;
+            self.goal.wait_for_completion
+                && is_running
+                && group.desired > 0
+                && group.crash_tolerance_ms.is_some()
+        };
+        if status.groups.values().any(|group| is_unfinished(group) || is_observed(group)) {
+            FollowState::InProgress
+        } else {
+            state
+        }
+    }
+
     /// Returns the allocations whose changes are not reported: preexisting terminal ones, those whose failure
-    /// is reported in full elsewhere and, for the first status only, those of older versions.
+    /// is reported in full elsewhere and, for the first status only, those of older versions and the healthy
+    /// ones of a job with several groups.
     fn ignored_allocs(&self, status: &JobStatus, final_failure: Option<&str>) -> BTreeSet<AllocId> {
         let failed_version = deployment::newly_failed(&self.goal, self.last.as_ref(), status)
             .filter(|_| self.follows_deployment);
@@ -129,6 +187,7 @@ impl Follower {
             let has_exited = alloc.tasks.iter().any(|task| task.last_exit.is_some());
             let skips_older = self.last.is_none() && (self.goal.changed || self.follows_deployment);
             (skips_older && alloc.version < self.goal.version)
+                || (self.last.is_none() && alloc.healthy && status.groups.len() > 1)
                 || (has_exited && failed_version == Some(alloc.version))
                 || final_failure == Some(&alloc.name)
         };
@@ -140,6 +199,12 @@ impl Follower {
     #[must_use]
     pub fn has_server_deadline(&self) -> bool {
         self.follows_deployment && self.last.as_ref().is_some_and(is_deploying)
+    }
+
+    /// Returns the next `healthy_deadline` that the follower watches itself. It needs a status at that time.
+    #[must_use]
+    pub fn next_deadline(&self, now: Timestamp) -> Option<Timestamp> {
+        self.deadlines.values().copied().filter(|at| *at > now).min()
     }
 
     /// Returns a line for each group that had no healthy allocation for a time during the followed deployment.
@@ -216,7 +281,7 @@ fn group_detail(
     now: Timestamp,
 ) -> Option<(Tone, String)> {
     if let Some(waiting) = &group.waiting {
-        return Some((Tone::Warn, format_waiting(waiting, &waiting.count.to_string())));
+        return Some((waiting_tone(waiting), format_waiting(waiting, &waiting.count.to_string())));
     }
     let of_group = || status.allocs.iter().filter(|alloc| alloc.group == name && !alloc.state.is_terminal());
     let in_backoff = of_group().flat_map(|alloc| &alloc.tasks).find(|task| task.phase == "backoff");
@@ -270,7 +335,16 @@ fn format_next_attempt(task: &TaskView, now: Timestamp) -> String {
 /// Formats a waiting reason as `2 of 3 not placed: no node is up`.
 #[must_use]
 pub fn format_waiting(waiting: &Waiting, counted: &str) -> String {
-    format!("{counted} not placed: {}", waiting.message())
+    match waiting.is_for_own_group() {
+        true => waiting.message.clone(),
+        false => format!("{counted} not placed: {}", waiting.message()),
+    }
+}
+
+/// Returns the tone of a waiting reason. Waiting for another group of the job is no cause for a warning.
+#[must_use]
+pub fn waiting_tone(waiting: &Waiting) -> Tone {
+    if waiting.is_for_own_group() { Tone::Plain } else { Tone::Warn }
 }
 
 /// Returns the task's last exit if it was a failure.

@@ -7,7 +7,7 @@ use proto::model::{AllocState, ExitReason, TaskExit};
 use proto::time::Timestamp;
 use proto::view::{AllocView, DeploymentView, Health, JobStatus, TaskView};
 
-use super::{Goal, failed_exit, format_attempt};
+use super::{Goal, failed_exit, format_attempt, is_slot_restarted};
 
 /// Number of starts after which a task with unlimited restarts counts as a crash loop. Equal to the limit of
 /// the default restart policy.
@@ -104,7 +104,11 @@ pub(super) fn evaluate(
         return FollowState::Finished(Outcome::Failed(Box::new(crash_loop_failure(alloc, task))));
     }
     // If an unchanged job is already failing, report that now instead of waiting for it to recover.
-    let known = failed.max_by_key(|alloc| alloc.ended_at);
+    let is_started_again = |alloc: &AllocView| {
+        let waits = status.groups.get(&alloc.group).is_some_and(|group| group.waiting.is_some());
+        is_slot_restarted(alloc, status) || (waits && alloc.next.is_empty())
+    };
+    let known = failed.filter(|alloc| !is_started_again(alloc)).max_by_key(|alloc| alloc.ended_at);
     match known.filter(|_| first && !goal.changed && summary.health == Health::Failing) {
         Some(alloc) => FollowState::Finished(Outcome::Failed(Box::new(alloc_failure(alloc)))),
         None => FollowState::InProgress,
@@ -145,13 +149,26 @@ fn find_failed_start<'s>(goal: &Goal, status: &'s JobStatus) -> Option<(&'s Allo
 }
 
 /// Finds a task in backoff that has reached its attempt limit, or `CRASH_LOOP_STARTS` if attempts are
-/// unlimited.
+/// unlimited. A group with `on_crash: restart` has a deadline instead.
 fn find_crash_loop(status: &JobStatus) -> Option<(&AllocView, &TaskView)> {
     let exhausted = |task: &TaskView| match task.max_attempts {
         Some(all) => task.restart_attempt >= all,
         None => task.attempt >= CRASH_LOOP_STARTS,
     };
-    in_backoff(status).find(|(_, task)| exhausted(task))
+    let is_strict = |group: &str| status.groups.get(group).is_none_or(|it| it.crash_tolerance_ms.is_none());
+    in_backoff(status).find(|(alloc, task)| exhausted(task) && is_strict(&alloc.group))
+}
+
+/// Explains why an allocation has missed its deadline, or returns `None` if it is healthy. A step only has to
+/// stop crashing.
+pub(super) fn overdue(alloc: &AllocView, is_step: bool) -> Option<AllocFailure> {
+    if let Some(task) = alloc.tasks.iter().find(|task| task.phase == "backoff") {
+        return Some(crash_loop_failure(alloc, task));
+    }
+    let mut checks = alloc.tasks.iter().filter_map(|task| task.health.as_ref());
+    let check = checks.find(|check| !check.is_passing() && !is_step)?;
+    let message = format!("not healthy within `healthy_deadline`: {}", check.message);
+    Some(AllocFailure { message, reason: None, ..alloc_failure(alloc) })
 }
 
 fn crash_loop_failure(alloc: &AllocView, task: &TaskView) -> AllocFailure {

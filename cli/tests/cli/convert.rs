@@ -195,7 +195,7 @@ const COMPOSE: &str = "services:
     image: nginx:${TAG:-1}
     ports: ['8080:80']
     volumes: ['./site:/site', './nginx.conf:/etc/nginx.conf:ro']
-    mac_address: x
+    annotations: [a=b]
 ";
 
 fn compose_projects() -> Sandbox {
@@ -209,16 +209,18 @@ fn compose_projects() -> Sandbox {
     sandbox.file("one/prod.yml", "services: {web: {image: nginx:prod}}\n");
     sandbox.file("two/docker-compose.yml", "services: {db: {image: postgres}}\n");
     sandbox.file("three/compose.yaml", "services: {app: {build: .}}\n");
-    sandbox.file("four/compose.yaml", "services: {app: {image: x, gpus: all}}\n");
+    sandbox.file("four/compose.yaml", "services: {app: {image: x, post_start: []}}\n");
     sandbox
 }
 
 #[test]
 fn compose_project_converts_with_files_and_notes() {
     let sandbox = compose_projects();
-    let output = sandbox.run(&["convert", "compose", "--node", "vm7", "one"]);
-    let note = "minijob: one/compose.yml:5: `./site` is a host path, so the agent must list it in `allow_paths`\n\
-                minijob: one/compose.yml:6: `mac_address` is ignored: Docker chooses the MAC address\n";
+    let flags = ["--node", "vm7", "--embed-files", "--project-directory", "/srv"];
+    let output = sandbox.run(&[&["convert", "compose", "one"][..], &flags].concat());
+    let note = "minijob: one/compose.yml:1: the node's agent.yml needs this line: allow_paths: [/srv/site]\n\
+                minijob: one/compose.yml:5: `./nginx.conf` is copied into the job: the copy belongs to root and changes only with `minijob run`\n\
+                minijob: one/compose.yml:6: `annotations` is ignored: tasks have no annotations\n";
     assert_eq!((output.code, output.stderr.as_str()), (Some(0), note), "{output:?}");
     for part in [
         "name: one\n",
@@ -260,14 +262,14 @@ fn convert_check_reports_compatibility_per_project() {
     assert_eq!((output.code, output.stderr.as_str()), (Some(1), ""), "{output:?}");
     let lines: Vec<&str> = output.stdout.lines().collect();
     assert!(
-        lines[0].starts_with("FILE")
-            && lines[1].contains("needs    the node that has ./site, with `allow_paths`"),
+        lines[0].starts_with("FILE") && lines[1].contains("differs  1 difference; needs `allow_paths`"),
         "{output:?}"
     );
     assert!(lines[2].starts_with("two/docker-compose.yml") && lines[2].contains("runs"), "{output:?}");
     assert!(lines[3].ends_with("needs    `run --build`"), "{output:?}");
-    assert!(lines[4].contains("refused  line 1: `gpus` is not supported"), "{output:?}");
-    assert_eq!(lines[5], "4 files: 1 run unchanged, 2 have prerequisites, 1 refused");
+    assert!(lines[4].contains("refused  line 1: `post_start` is not supported"), "{output:?}");
+    assert!(lines[5].contains("allow_paths: [") && lines[6].contains(":6: `annotations`"), "{output:?}");
+    assert_eq!(lines[8], "4 files: 1 run unchanged, 1 differ, 1 have prerequisites, 1 refused");
     let all = sandbox.run(&[
         "convert",
         "compose",
@@ -279,7 +281,7 @@ fn convert_check_reports_compatibility_per_project() {
     ]);
     assert!(
         all.stdout.ends_with(
-            "2 files: 1 run unchanged, 1 have prerequisites, 0 refused; skipped 2 in other formats\n"
+            "2 files: 1 run unchanged, 1 differ, 0 have prerequisites, 0 refused; skipped 2 in other formats\n"
         ),
         "{all:?}"
     );
@@ -297,7 +299,7 @@ fn convert_check_reports_compatibility_per_project() {
 
 #[test]
 fn run_accepts_a_compose_file() {
-    let server = Server::start(Script::default());
+    let server = server_without_nodes();
     let sandbox = compose_projects();
     let output = sandbox.run_against(&server.url(), &["run", "--detach", "two/docker-compose.yml"]);
     assert_eq!(output.code, Some(0), "{output:?}");
@@ -305,4 +307,27 @@ fn run_accepts_a_compose_file() {
     let job =
         proto::wire::job::from_wire(server.script().puts[0].job.clone().expect("a job")).expect("valid");
     assert_eq!((job.key.name.as_str(), job.groups.len()), ("two", 1));
+}
+
+fn server_without_nodes() -> Server {
+    let nodes = serde_json::json!({"items": [], "revision": 1});
+    Server::start(Script { documents: [("list_nodes", nodes)].into(), ..Script::default() })
+}
+
+#[test]
+fn run_from_another_host_embeds_files_and_needs_the_place_of_data() {
+    let (server, sandbox) = (server_without_nodes(), compose_projects());
+    let run = |flags: &[&str]| {
+        sandbox.run_against(&server.url(), &[&["run", "--detach", "one/compose.yml"], flags].concat())
+    };
+    for (flags, reason) in [(&[][..], "this host is not a node"), (&["--node", "vm7"], "another host")] {
+        let refused = run(flags);
+        assert!(refused.code == Some(2) && refused.stderr.contains(reason), "{refused:?}");
+    }
+    let output = run(&["--node", "vm7", "--project-directory", "/srv/one", "--embed-files"]);
+    assert!(output.code == Some(0) && output.stderr.contains("is copied into the job"), "{output:?}");
+    let job =
+        proto::wire::job::from_wire(server.script().puts[0].job.clone().expect("a job")).expect("valid");
+    let web = &job.groups["web"];
+    assert_eq!((web.host_volumes().collect(), web.tasks["web"].files.len()), (vec!["/srv/one/site"], 1));
 }

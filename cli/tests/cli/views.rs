@@ -42,8 +42,7 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
         running: allocs.iter().filter(|alloc| alloc.state == AllocState::Running).count() as u32,
         healthy: summary.healthy,
         complete: allocs.iter().filter(|alloc| alloc.state == AllocState::Complete).count() as u32,
-        waiting: None,
-        next_at: None,
+        ..GroupStatus::default()
     };
     JobStatus {
         summary,
@@ -53,6 +52,8 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
         images: BTreeMap::new(),
         deployment: deployment(name),
         rolled_back: None,
+        colocation: None,
+        volume_note: None,
         warnings: Vec::new(),
         groups: BTreeMap::from([(name.to_owned(), group)]),
         allocs,
@@ -75,6 +76,7 @@ pub fn deployment(job: &str) -> DeploymentView {
         failure: None,
         notes: Vec::new(),
         awaiting_promotion: false,
+        serving: false,
         groups: BTreeMap::new(),
     }
 }

@@ -17,8 +17,10 @@ use crate::output::{Cell, Out, Table, Tone, count};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Compatibility {
-    /// The file runs unchanged.
+    /// The workload behaves as it did under its original tool.
     Runs,
+    /// The workload runs, but its notes describe differences. It may also have prerequisites.
+    Differs,
     /// The file runs once the listed prerequisites are met.
     Needs,
     /// The file cannot run.
@@ -75,12 +77,17 @@ pub(super) fn main(paths: &[PathBuf], reading: &ReadOptions, global: &Global) ->
         table.row(vec![file.file.into(), outcome, reason.into()]);
     }
     out.line(&table.render())?;
-    let needs = found.iter().filter(|file| file.verdict == Compatibility::Needs).count();
-    let runs = found.len() - needs - refused;
+    for file in checked.iter().filter(|file| file.result.is_ok()) {
+        for note in file.notes.iter().filter(|note| note.differs || note.needs.is_some()) {
+            out.line(&files::format_note(&file.name, note))?;
+        }
+    }
+    let [runs, differs, needs] = [Compatibility::Runs, Compatibility::Differs, Compatibility::Needs]
+        .map(|verdict| found.iter().filter(|file| file.verdict == verdict).count());
     let skipped = if others == 0 { String::new() } else { format!("; skipped {others} in other formats") };
     let all = count(found.len(), "file");
     out.line(&format!(
-        "{all}: {runs} run unchanged, {needs} have prerequisites, {refused} refused{skipped}"
+        "{all}: {runs} run unchanged, {differs} differ, {needs} have prerequisites, {refused} refused{skipped}"
     ))?;
     Ok(exit(refused))
 }
@@ -121,8 +128,12 @@ const fn exit(refused: usize) -> Exit {
 
 fn table_cells(file: &FileReport<'_>) -> (Cell, String) {
     match file.verdict {
-        Compatibility::Runs if file.notes.is_empty() => (Cell::toned(Tone::Good, "runs"), String::new()),
-        Compatibility::Runs => (Cell::toned(Tone::Good, "runs"), count(file.notes.len(), "note")),
+        Compatibility::Runs => (Cell::toned(Tone::Good, "runs"), String::new()),
+        Compatibility::Differs => {
+            let differences = count(file.notes.iter().filter(|note| note.differs).count(), "difference");
+            let needs = if file.needs.is_empty() { "" } else { "; needs " };
+            (Cell::toned(Tone::Warn, "differs"), format!("{differences}{needs}{}", file.needs.join("; ")))
+        }
         Compatibility::Needs => (Cell::toned(Tone::Warn, "needs"), file.needs.join("; ")),
         Compatibility::Refused => {
             let first = file.errors.first().cloned().unwrap_or_default();
@@ -146,6 +157,7 @@ fn file_report(checked: &CheckedFile) -> FileReport<'_> {
     };
     let verdict = match (checked.result.is_err(), needs.is_empty()) {
         (true, _) => Compatibility::Refused,
+        _ if checked.notes.iter().any(|note| note.differs) => Compatibility::Differs,
         (false, false) => Compatibility::Needs,
         (false, true) => Compatibility::Runs,
     };

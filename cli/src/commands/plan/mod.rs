@@ -55,7 +55,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let jobs = if args.paths.is_empty() && args.reading.compose.files.is_empty() {
         Vec::new()
     } else {
-        let loaded = files::load(&args.paths, &args.reading, global.namespace())?;
+        let loaded = super::run::target::load(&args.paths, args.reading.clone(), false, global)??;
         loaded.print_notes(Stderr::new(global), true);
         loaded.jobs
     };

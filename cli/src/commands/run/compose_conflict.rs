@@ -22,7 +22,7 @@ pub(super) async fn check(
     for project in projects {
         let all = local.containers(&project.name).await.unwrap_or_default();
         let running = all.iter().filter(|old| old.state.running && !old.is_one_off);
-        let names: Vec<&str> = running.map(|old| old.name.as_str()).collect();
+        let names: Vec<&str> = running.map(|old| old.state.name.as_str()).collect();
         if !names.is_empty() && local_node::may_run_locally(servers, jobs).await? {
             let message = format!(
                 "docker-compose is already running {} on this host: {}",

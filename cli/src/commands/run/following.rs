@@ -8,7 +8,7 @@ use super::report;
 use super::submit::Submitted;
 use super::watch::{FollowOptions, Timeout, watch};
 use crate::api_client::Servers;
-use crate::commands::placement::placement_lines;
+use crate::commands::placement::job_placement_lines;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Progress, Stderr};
@@ -45,8 +45,8 @@ impl FollowArgs {
     ) -> Result<Exit, Failure> {
         let mut progress = Progress::new(global);
         progress.text(summary);
-        for (group, placement) in submission.written.placement.iter().flat_map(|placed| &placed.groups) {
-            placement_lines(&submission.key, group, placement).iter().for_each(|line| progress.line(line));
+        if let Some(placement) = &submission.written.placement {
+            job_placement_lines(&submission.key, placement).iter().for_each(|line| progress.line(line));
         }
         self.follow(servers, &[submission], self.options(), &mut progress, Stderr::new(global)).await
     }

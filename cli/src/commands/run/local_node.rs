@@ -32,13 +32,17 @@ pub(super) async fn pin(servers: &Servers, job: &mut Job, reason: &str) -> Resul
 /// Returns whether any of the jobs may be placed on this host.
 pub(super) async fn may_run_locally(servers: &Servers, jobs: &[Job]) -> Result<bool, Error> {
     let mut nodes = read::nodes(servers, None).await?.view.items;
-    let host = host_name();
-    nodes.retain(|node| node.attributes.get("hostname") == Some(&host) && is_local_address(&node.address));
+    nodes.retain(is_this_host);
     let is_local_node =
         |requested: &str| nodes.iter().any(|node| node.name == requested || node.id.to_string() == requested);
     let mut requested_nodes =
         jobs.iter().flat_map(|job| job.groups.values()).map(|group| &group.placement.node);
     Ok(requested_nodes.any(|requested| requested.as_deref().map_or(!nodes.is_empty(), is_local_node)))
+}
+
+/// Returns whether a node runs on this host. Cloned hosts share a host name, so the address must match too.
+pub(super) fn is_this_host(node: &NodeView) -> bool {
+    node.attributes.get("hostname") == Some(&host_name()) && is_local_address(&node.address)
 }
 
 fn host_name() -> String {

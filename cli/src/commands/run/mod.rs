@@ -2,6 +2,7 @@
 
 pub mod command;
 pub mod docker;
+pub mod target;
 
 mod build;
 mod compose_conflict;
@@ -65,7 +66,7 @@ pub struct Args {
     /// Message to record in the job's history
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub message: String,
-    /// Wait until a batch job finishes, with no default timeout
+    /// Wait until a batch job finishes, or until the deployment of a compose project can no longer be rolled back
     #[arg(long, conflicts_with = "detach")]
     pub wait: bool,
     /// Stop jobs from the same directory that are no longer defined in it
@@ -132,7 +133,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         if !stderr.is_json() && needs_alerting {
             alert::print_warnings(&servers, &jobs, stderr).await;
         }
-        args.follow.follow(&servers, &submitted, args.follow_options(&jobs), &mut progress, stderr).await
+        args.follow
+            .follow(&servers, &submitted, args.follow_options(&jobs, &projects), &mut progress, stderr)
+            .await
     })
 }
 
@@ -158,7 +161,7 @@ async fn run_docker_steps(
         job,
         node: &node,
         message: &args.message,
-        follow: args.follow_options(&[]),
+        follow: args.follow.options(),
         stderr,
     };
     takeover.run(progress).await.map(Some)
@@ -166,21 +169,25 @@ async fn run_docker_steps(
 
 impl Args {
     /// Returns the follow options for these jobs.
-    fn follow_options(&self, jobs: &[Job]) -> FollowOptions {
+    fn follow_options(&self, jobs: &[Job], projects: &[ProjectInfo]) -> FollowOptions {
         let is_batch = jobs.iter().any(Job::is_batch);
         let timeout = match self.follow.options().timeout {
             Timeout::Default if self.wait && is_batch => Timeout::Never,
             timeout => timeout,
         };
-        FollowOptions { timeout, wait_for_completion: self.wait, pass_exit_code: self.exit_code && is_batch }
+        FollowOptions {
+            timeout,
+            wait_for_completion: self.wait,
+            skip_min_healthy_time: projects.len() == jobs.len() && !self.wait,
+            pass_exit_code: self.exit_code && is_batch,
+        }
     }
 }
 
 fn read_files(args: &Args, global: &Global) -> Result<Loaded, Failure> {
     let mut reading = args.reading.clone();
     reading.compose.builds = args.docker.build;
-    reading.compose.has_node = args.docker.pins_to_local_node();
-    let loaded = files::load(&args.paths, &reading, global.namespace())
+    let loaded = target::load(&args.paths, reading, args.docker.pins_to_local_node(), global)?
         .map_err(|error| files::with_command_hint(error, &args.paths, "run"))
         .map_err(|error| files::with_default_hint(error, "nothing was submitted"))?;
     loaded.print_notes(Stderr::new(global), true);
@@ -202,7 +209,7 @@ fn validate_flags(args: &Args, loaded: &Loaded) -> Result<(), Error> {
     if args.prune {
         prune::origins(jobs)?;
     }
-    if args.wait { require_batch_job(jobs) } else { Ok(()) }
+    if args.wait && projects.is_empty() { require_batch_job(jobs) } else { Ok(()) }
 }
 
 /// Rejects `--wait` if none of the jobs is a batch job. Services submitted alongside one are followed until

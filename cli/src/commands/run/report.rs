@@ -4,7 +4,7 @@ use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::{DeploymentStatus, ExitReason};
 use proto::time::{Timestamp, now};
-use proto::view::{DeploymentView, JobStatus, WriteResult};
+use proto::view::{DeploymentView, Health, JobStatus, WriteResult};
 use serde::Serialize;
 
 use super::submit::Submitted;
@@ -70,7 +70,19 @@ impl Report {
     #[must_use]
     pub fn success_line(&self) -> Option<Line> {
         let (key, version) = (&self.key, self.written.version);
+        let is_observed = self.last.as_ref().is_some_and(|status| {
+            status.deployment.health_gated && status.deployment.status == DeploymentStatus::Running
+        });
+        if let Some(health) = self.remaining_problem() {
+            let word = if health == Health::Failing { "failing" } else { "waiting" };
+            let text =
+                format!("{key}: v{version} was deployed, but the job is {word}{}", self.status_suffix());
+            return Some(Line::new(Tone::Warn, text));
+        }
         let text = match self.result {
+            FollowResult::Finished(Outcome::Healthy) if is_observed => format!(
+                "{key}: healthy; v{version} can still fail if it crashes in the next few seconds (--wait waits for that)"
+            ),
             FollowResult::Finished(Outcome::Healthy) => format!("{key}: healthy"),
             FollowResult::Finished(Outcome::Complete) => format!("{key}: complete"),
             FollowResult::Finished(Outcome::AwaitingPromotion) => format!(
@@ -79,6 +91,13 @@ impl Report {
             _ => return None,
         };
         Some(Line::new(Tone::Good, text))
+    }
+
+    /// Returns the job's health if a deployment has succeeded while other groups fail or cannot be placed.
+    fn remaining_problem(&self) -> Option<Health> {
+        let health = self.last.as_ref()?.summary.health;
+        let is_deployed = self.result == FollowResult::Finished(Outcome::Healthy);
+        (is_deployed && health.is_down()).then_some(health)
     }
 
     fn is_batch(&self) -> bool {
@@ -131,7 +150,10 @@ impl Report {
 
     fn to_json(&self) -> JsonOutput<'_> {
         let (outcome, reason, tail) = match &self.result {
-            FollowResult::Finished(Outcome::Healthy) => ("healthy", String::new(), ""),
+            FollowResult::Finished(Outcome::Healthy) => {
+                let last = self.last.as_ref().filter(|_| self.remaining_problem().is_some());
+                ("healthy", last.map_or_else(String::new, |last| last.summary.message.clone()), "")
+            }
             FollowResult::Finished(Outcome::Complete) => ("complete", String::new(), ""),
             FollowResult::Finished(Outcome::Failed(failure)) => {
                 ("failed", format!("{}: {}", failure.alloc, failure.message), failure.tail.as_str())

@@ -9,7 +9,7 @@ use proto::view::{Health, Placement, Plan, WriteResult};
 use proto::wire::v1;
 
 use crate::api_client::{Servers, read};
-use crate::commands::placement::placement_lines;
+use crate::commands::placement::job_placement_lines;
 use crate::commands::write_result;
 use crate::output::{Line, Progress, Tone};
 
@@ -36,7 +36,7 @@ pub enum OnExisting {
 ///
 /// # Errors
 /// Stops at the first rejection and lists the jobs submitted before it. Retrying is safe, because
-/// resubmitting an unchanged job has no effect.
+/// resubmitting an unchanged job touches no running allocation.
 pub async fn submit(
     servers: &Servers,
     jobs: &[Job],
@@ -141,7 +141,8 @@ fn with_job_context(mut error: Error, job: &Job, before: &[Submitted], total: us
 /// Returns whether an unchanged batch job has already completed, so that nothing will run. Returns false if
 /// the status cannot be read.
 async fn is_already_complete(servers: &Servers, submission: &Submitted) -> bool {
-    if submission.written.changed {
+    let mut groups = submission.written.placement.iter().flat_map(|placement| placement.groups.values());
+    if submission.written.changed || groups.any(|group| group.started_again) {
         return false;
     }
     let status = read::job_status(servers, &submission.key.namespace, &submission.key.name, None).await;
@@ -160,10 +161,8 @@ fn print_submission(submission: &Submitted, note: &str, progress: &mut Progress)
     let action = if written.changed { "submitted" } else { "nothing changed" };
     progress.text(&format!("{key}: {action}, version {}{note}", written.version));
     unpinned_line(key, &written.unpinned_images).iter().for_each(|line| progress.line(line));
-    for (group, placement) in written.placement.iter().flat_map(|placement| &placement.groups) {
-        for line in placement_lines(&submission.key, group, placement) {
-            progress.line(&line);
-        }
+    if let Some(placement) = &written.placement {
+        job_placement_lines(key, placement).iter().for_each(|line| progress.line(line));
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use import::docker::LocalDocker;
-use import::take_over::{OldContainer, blockers, stop_order};
+use import::take_over::{ProjectContainer, adoptions, blockers, differences, holds_name, stop_order};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::{Job, Program};
@@ -109,12 +109,16 @@ impl Takeover<'_> {
         let prepared = interrupted.run_until_cancelled(self.prepare(is_resumed, progress)).await;
         let all = prepared.ok_or(Abort::Interrupted)??;
         self.local.save_states(self.project, &all).await?;
+        for (name, volume) in adoptions(&all, self.job) {
+            self.local.add_alias(&name, &volume).await?;
+            progress.text(&format!("keeping the anonymous volume {} as {name}", &volume[..12]));
+        }
         for step in stop_order(&all, self.job) {
             if interrupted.is_cancelled() {
                 return Err(Abort::Interrupted);
             }
             let running: Vec<&str> =
-                step.iter().filter(|old| old.state.running).map(|old| old.name.as_str()).collect();
+                step.iter().filter(|old| old.state.running).map(|old| old.state.name.as_str()).collect();
             if !running.is_empty() {
                 progress.text(&format!("stopping {}", running.join(", ")));
             }
@@ -124,30 +128,48 @@ impl Takeover<'_> {
         if interrupted.is_cancelled() {
             return Err(Abort::Interrupted);
         }
+        for old in all.iter().filter(|old| holds_name(old, self.job)) {
+            self.local.rename(&old.id, &format!("{}-before-minijob", old.state.name)).await?;
+        }
         let jobs = [self.pin_local_images().await?];
         let submitted = submit(self.servers, &jobs, OnExisting::Update, self.message, progress).await?;
         let watched = watch(self.servers, &submitted, self.follow, progress, self.stderr);
         let mut reports = interrupted.run_until_cancelled(watched).await.ok_or(Abort::Interrupted)??;
-        match reports.iter().position(|report| !report.is_success()) {
-            Some(bad) => Err(Abort::Unhealthy(Box::new(reports.swap_remove(bad)))),
-            None => Ok(reports),
+        if let Some(bad) = reports.iter().position(|report| !report.is_success()) {
+            return Err(Abort::Unhealthy(Box::new(reports.swap_remove(bad))));
         }
+        let changed = differences(&all, &self.local.job_containers(self.project).await?, self.job);
+        if !changed.is_empty() {
+            let message = format!("the new containers of {} differ from the original ones", self.project);
+            return Err(Error::new(Kind::Refused, message).details(changed).into());
+        }
+        progress.text("the new containers have the same volumes, mounts and networks as the original ones");
+        Ok(reports)
     }
 
     /// Checks that the job can take over and pulls its images, without touching the containers. Returns the
     /// project's containers.
-    async fn prepare(&self, is_resumed: bool, progress: &mut Progress) -> Result<Vec<OldContainer>, Failure> {
+    async fn prepare(
+        &self,
+        is_resumed: bool,
+        progress: &mut Progress,
+    ) -> Result<Vec<ProjectContainer>, Failure> {
         let all = self.local.containers(self.project).await?;
         if !is_resumed {
             self.check_preconditions(&all).await?;
         }
-        let objections = blockers(&all, self.job);
+        let mut objections = blockers(&all, self.job);
+        objections.extend(self.local.network_blockers(self.job).await?);
         if !objections.is_empty() {
             let message = format!("cannot take over {}", self.project);
             return Err(Error::new(Kind::Refused, message).details(objections).into());
         }
         let plan = plan::fetch_plan(self.servers, self.job).await?;
-        if let Some(waiting) = plan.groups.values().find_map(|group| group.waiting.as_ref()) {
+        // The other groups wait for their dependencies.
+        let is_first =
+            |name: &String| self.job.groups.get(name).is_some_and(|group| group.depends_on.is_empty());
+        let mut first = plan.groups.iter().filter(|(name, _)| is_first(name));
+        if let Some(waiting) = first.find_map(|(_, group)| group.waiting.as_ref()) {
             let message = format!("cannot place {} on {}: {}", self.job.key, self.node, waiting.message);
             return Err(Error::new(Kind::Refused, message).hint(waiting.advice.clone()).into());
         }
@@ -173,15 +195,20 @@ impl Takeover<'_> {
     }
 
     /// Fails unless the project has running containers and no active job has the same name.
-    async fn check_preconditions(&self, all: &[OldContainer]) -> Result<(), Error> {
+    async fn check_preconditions(&self, all: &[ProjectContainer]) -> Result<(), Error> {
         let JobKey { namespace, name } = &self.job.key;
         let runs = all.iter().any(|old| old.state.running);
-        let is_job = match read::job_status(self.servers, namespace, name, None).await {
-            Ok(status) => status.view.summary.health != Health::Stopped,
-            Err(error) if error.kind == Kind::NotFound => false,
-            Err(error) => return Err(error),
+        let status = match read::job_status(self.servers, namespace, name, None).await {
+            Err(error) if error.kind == Kind::NotFound => None,
+            result => Some(result?.view).filter(|status| status.summary.health != Health::Stopped),
         };
-        let (message, hint) = match (is_job, runs) {
+        let mut allocs = status.iter().flat_map(|status| &status.allocs);
+        if let Some(other) = allocs.find(|it| runs && !it.state.is_terminal() && it.node_name != self.node) {
+            let message = format!("job `{}` already exists and runs on {}", self.job.key, other.node_name);
+            let hint = "take over this host's project as a separate job with `--namespace NAME`";
+            return Err(Error::new(Kind::Refused, message).hint(hint));
+        }
+        let (message, hint) = match (status.is_some(), runs) {
             (false, true) => return Ok(()),
             (true, true) => (
                 format!("job `{}` already exists in addition to the containers on this host", self.job.key),
@@ -236,6 +263,9 @@ impl Takeover<'_> {
             let known = step.into_iter().filter_map(|old| Some((old, before.get(&old.id)?)));
             wait_for_all(known.map(|(old, was)| self.local.restore(old, was))).await?;
         }
+        for name in adoptions(&all, self.job).keys() {
+            self.local.remove_alias(name).await?;
+        }
         self.local.delete_saved_states(self.project).await?;
         Ok(true)
     }
@@ -275,23 +305,23 @@ impl Takeover<'_> {
     fn rollback_failed(&self, error: Error) -> Failure {
         let message = format!("cannot restart the containers of {} yet: {}", self.project, error.message);
         let hint = format!(
-            "run the same command again to resume, or roll back manually with `minijob stop {}` and then `docker compose -p {} start`",
-            self.job.key, self.project
+            "run the same command again to resume, or roll back manually with `minijob stop --wait {}` and then `docker compose up -d --force-recreate`",
+            self.job.key
         );
         Error::new(error.kind, message).hint(hint).into()
     }
 
     async fn print_next_steps(&self, progress: &mut Progress) -> Result<(), Failure> {
         let all = self.local.containers(self.project).await?;
-        let names: Vec<&str> = all.iter().map(|old| old.name.as_str()).collect();
+        let names: Vec<&str> = all.iter().map(|old| old.state.name.as_str()).collect();
         progress.text(&format!(
             "the original containers are stopped but kept; when you no longer need them, run: docker rm {}",
             names.join(" ")
         ));
-        progress.text(&format!(
-            "to update the job, run the same command with `--node {}` instead of `--take-over`",
-            self.node
-        ));
+        if !adoptions(&all, self.job).is_empty() {
+            progress.text("keep them if you may return to docker-compose, which finds its anonymous volumes only through them");
+        }
+        progress.text("to update the job, run the same command without `--take-over`");
         Ok(())
     }
 }

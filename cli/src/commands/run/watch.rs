@@ -15,7 +15,7 @@ use crate::api_client::read::{self, Document};
 use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers};
 use crate::exit::Failure;
 use crate::follow::{FollowState, Follower, Goal, is_starting, live_lines};
-use crate::output::{Progress, REDRAW_INTERVAL, Stderr};
+use crate::output::{Line, Progress, REDRAW_INTERVAL, Stderr, Tone};
 
 /// Default time for which `run` follows a job.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(300);
@@ -48,6 +48,7 @@ pub async fn watch(
             revision: submission.written.revision,
             changed: submission.written.changed,
             wait_for_completion: follow.wait_for_completion,
+            skip_min_healthy_time: follow.skip_min_healthy_time,
         };
         let (started_at, follower) =
             (boottime(), Follower::new(goal).with_placement(submission.written.placement.as_ref()));
@@ -79,7 +80,7 @@ struct Watch<'a, 'b> {
 enum WaitResult {
     Status(Box<JobStatus>),
     Unavailable(Error),
-    /// It is time to poll for image pull progress, which does not wake blocking reads.
+    /// It is time to poll for image pull progress or at a deadline. Neither wakes blocking reads.
     Poll,
     NotVisibleYet,
     TimedOut,
@@ -125,6 +126,13 @@ impl Watch<'_, '_> {
         };
         self.progress.borrow_mut().live(&self.submission.key.to_string(), &[]);
         self.follower.downtime().iter().for_each(|line| self.progress.borrow_mut().line(line));
+        if let Some(note) = self.follower.last().and_then(|status| status.volume_note.as_ref()) {
+            self.progress.borrow_mut().text(&format!("note: {note}"));
+        }
+        for warning in self.follower.last().into_iter().flat_map(|status| &status.warnings) {
+            let text = format!("{}: warning: {warning}", self.submission.key);
+            self.progress.borrow_mut().line(&Line::new(Tone::Warn, text));
+        }
         Ok(self.report(result))
     }
 
@@ -134,8 +142,9 @@ impl Watch<'_, '_> {
         let request =
             read::job_status(self.servers, &self.submission.key.namespace, &self.submission.key.name, after);
         tokio::pin!(request);
-        let poll_at = self.follower.last().filter(|status| after.is_some() && is_starting(status));
-        let poll_at = poll_at.map(|_| boottime().plus(PULL_POLL_INTERVAL));
+        let pull = self.follower.last().filter(|status| is_starting(status)).map(|_| PULL_POLL_INTERVAL);
+        let delay = pull.or_else(|| self.follower.next_deadline(now()).map(|at| at.since(now())));
+        let poll_at = delay.filter(|_| after.is_some()).map(|delay| boottime().plus(delay));
         loop {
             if poll_at.is_some_and(|at| at <= boottime()) {
                 return Ok(WaitResult::Poll);
@@ -175,6 +184,9 @@ impl Watch<'_, '_> {
         if self.timeout == Timeout::Default && self.follower.has_server_deadline() {
             self.deadline = self.timeout.deadline();
         }
+        if let Some(at) = self.follower.next_deadline(now()).filter(|_| self.timeout == Timeout::Default) {
+            self.deadline = self.deadline.max(Some(boottime().plus(at.since(now()) + FOLLOW_TIMEOUT)));
+        }
         let mut progress = self.progress.borrow_mut();
         for line in &update.lines {
             progress.line(line);
@@ -211,6 +223,8 @@ pub struct FollowOptions {
     pub timeout: Timeout,
     /// Whether to wait until batch jobs finish.
     pub wait_for_completion: bool,
+    /// See [`Goal::skip_min_healthy_time`].
+    pub skip_min_healthy_time: bool,
     /// Whether the command exits with the exit code of a failed task.
     pub pass_exit_code: bool,
 }

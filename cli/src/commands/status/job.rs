@@ -10,7 +10,7 @@ use proto::view::{AllocRole, AllocView, Health, JobStatus, TaskView};
 use super::list;
 use crate::commands::deployment::show::{details, latest_failure};
 use crate::exit::Failure;
-use crate::follow::format_attempt;
+use crate::follow::{format_attempt, format_waiting, waiting_tone};
 use crate::output::{
     Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, format_duration, last_lines, until, with_due_time,
 };
@@ -80,6 +80,12 @@ fn show_head(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Failu
     if let Some(failed) = job.rolled_back.as_ref().filter(|failed| failed.message != summary.message) {
         out.toned(Tone::Warn, &failed.message)?;
     }
+    if let Some(note) = &job.volume_note {
+        out.line(&format!("note: {note}"))?;
+    }
+    if let Some(colocation) = &job.colocation {
+        out.line(colocation)?;
+    }
     for warning in &job.warnings {
         out.toned(Tone::Warn, &format!("warning: {warning}"))?;
     }
@@ -109,7 +115,11 @@ fn show_groups(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Fai
         if batch {
             row.push(group.complete.to_string().into());
         }
-        let next = group.next_at.map_or_else(String::new, |at| format!("rescheduling {}", until(now, at)));
+        let next = match group.next_at {
+            Some(at) => format!("rescheduling {}", until(now, at)),
+            None if group.failed > 0 => format!("{} failed, not retried", group.failed),
+            None => String::new(),
+        };
         row.push(next.into());
         table.row(row);
     }
@@ -117,9 +127,8 @@ fn show_groups(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Fai
     out.line(&table.render())?;
     for (name, group) in &job.groups {
         if let Some(waiting) = &group.waiting {
-            let text =
-                format!("{name}: {} of {} not placed: {}", waiting.count, group.desired, waiting.message());
-            out.toned(Tone::Warn, &text)?;
+            let text = format_waiting(waiting, &format!("{} of {}", waiting.count, group.desired));
+            out.toned(waiting_tone(waiting), &format!("{name}: {text}"))?;
         }
     }
     Ok(())

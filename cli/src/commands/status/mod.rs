@@ -61,11 +61,11 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 (true, true) => out.write_json(&list::failing_json(&jobs)?),
             };
         };
-        let target = match target::find(&servers, global, text).await {
+        let target = match target::find_with_service(&servers, global, text).await {
             Err(error) if error.kind == Kind::NotFound => {
                 return monitored::show_named(&mut out, &servers, text, now()).await?.ok_or(error.into());
             }
-            target => target?,
+            target => target?.0,
         };
         match target {
             Target::Job(job) if out.json => out.write_raw_json(&job.raw),

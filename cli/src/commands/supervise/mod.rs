@@ -110,15 +110,18 @@ fn warn_ignored_settings(loaded: &Loaded, stderr: Stderr) {
     for job in loaded.jobs.iter().filter(has_placement) {
         stderr.notice(&format!("{}: placement rules are ignored; the job runs on this host", job.key.name));
     }
-    let has_dependencies = |job: &&Job| job.groups.values().any(|group| !group.depends_on.is_empty());
-    for job in loaded.jobs.iter().filter(has_dependencies) {
-        stderr.notice(&format!(
-            "{}: `depends_on` is ignored; without servers, all groups start at once",
-            job.key.name
-        ));
+    for job in &loaded.jobs {
+        let others = job.groups.values().flat_map(|group| &group.depends_on).filter_map(|it| it.job.as_ref());
+        for other in others.filter(|name| !loaded.jobs.iter().any(|job| job.key.name == **name)) {
+            stderr.notice(&format!(
+                "{}: the dependency on job {other} is ignored; it is not loaded",
+                job.key.name
+            ));
+        }
     }
+    // The Compose converter gives every service an update policy, which the user did not write.
     let has_update = |job: &&Job| job.groups.values().any(|group| group.update != Default::default());
-    for job in loaded.jobs.iter().filter(has_update) {
+    for job in loaded.jobs.iter().filter(has_update).filter(|_| !loaded.is_all(Format::Compose)) {
         stderr.notice(&format!(
             "{}: `update` is ignored; without servers, there are no deployments",
             job.key.name

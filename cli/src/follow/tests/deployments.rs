@@ -199,3 +199,19 @@ fn newer_version_or_stop_ends_following_a_deployment() {
     (status.summary.version, status.deployment.version) = (JobVersion(3), JobVersion(3));
     assert_eq!(outcome(&follower.observe(status, NOW)), &Outcome::Superseded(JobVersion(3)));
 }
+
+#[test]
+fn wait_follows_a_first_version_that_may_crash_until_it_is_stable() {
+    for (wait, status, is_finished) in [
+        (false, DeploymentStatus::Running, true),
+        (true, DeploymentStatus::Running, false),
+        (true, DeploymentStatus::Successful, true),
+    ] {
+        let mut job =
+            job(Health::Healthy, 1, vec![AllocView { healthy: true, ..alloc(0, AllocState::Running) }]);
+        job.groups.values_mut().for_each(|group| group.crash_tolerance_ms = Some(300_000));
+        job.deployment.status = status;
+        let outcome = Follower::new(Goal { wait_for_completion: wait, ..goal() }).observe(job, NOW).outcome;
+        assert_eq!(outcome == FollowState::Finished(Outcome::Healthy), is_finished, "{wait} {status:?}");
+    }
+}

@@ -12,14 +12,20 @@ use super::*;
 const NOW: Timestamp = Timestamp(1_000_000);
 
 fn goal() -> Goal {
-    Goal { version: JobVersion(2), revision: Revision(10), changed: true, wait_for_completion: false }
+    Goal {
+        version: JobVersion(2),
+        revision: Revision(10),
+        changed: true,
+        wait_for_completion: false,
+        skip_min_healthy_time: false,
+    }
 }
 
 /// Builds the status of job `web` with a single group, at revision 10.
 fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
     let running = allocs.iter().filter(|alloc| alloc.state == AllocState::Running).count() as u32;
     let healthy = allocs.iter().filter(|alloc| alloc.healthy).count() as u32;
-    let group = GroupStatus { desired, running, healthy, complete: 0, waiting: None, next_at: None };
+    let group = GroupStatus { desired, running, healthy, ..GroupStatus::default() };
     JobStatus {
         summary: JobSummary {
             next_at: None,
@@ -41,6 +47,8 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
         images: BTreeMap::new(),
         deployment: deployment(),
         rolled_back: None,
+        colocation: None,
+        volume_note: None,
         warnings: Vec::new(),
         groups: BTreeMap::from([("web".to_owned(), group)]),
         allocs,
@@ -63,6 +71,7 @@ fn deployment() -> DeploymentView {
         failure: None,
         notes: Vec::new(),
         awaiting_promotion: false,
+        serving: false,
         groups: BTreeMap::new(),
     }
 }

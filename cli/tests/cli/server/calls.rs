@@ -224,6 +224,13 @@ impl Control for Fake {
         self.handle_write("move_volume", &recorded).await
     }
 
+    async fn remove_volume(
+        &self,
+        _: Request<v1::RemoveVolumeRequest>,
+    ) -> Result<Response<v1::RemoveVolumeReply>, Status> {
+        Err(Status::unimplemented("covered by the end-to-end tests"))
+    }
+
     async fn set_eligibility(
         &self,
         request: Request<v1::SetEligibilityRequest>,
