@@ -9,7 +9,7 @@ use client::drivers::docker::{self, DockerDriver};
 use client::drivers::process::ProcessDriver;
 use client::drivers::testing::conformance::{self, Behavior, Subject};
 use client::drivers::{
-    AttemptId, AttemptInfo, AttemptState, BoxFuture, Container, Driver, Program, StartSpec,
+    AttemptId, AttemptInfo, AttemptState, BoxFuture, Container, Driver, ExitCause, Program, StartSpec,
 };
 use executor::{CgroupMode, Connector};
 use libtest_mimic::{Arguments, Trial};
@@ -85,9 +85,43 @@ fn run() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.expect("a runtime");
     runtime.block_on(conformance::all(&host));
+    runtime.block_on(restarts(&host));
     runtime.block_on(interrupted_starts(&host, docker));
     let host = Host { config: docker::Config::at(crashing_docker.socket()), ..host };
     runtime.block_on(forgotten_start(&host, &crashing_docker));
+}
+
+/// Attempts share a container and its files until the settings change or the allocation is released. Each attempt
+/// has a new driver, as after an agent restart.
+async fn restarts(host: &Host) {
+    // The environment, whether the allocation is released first, and the expected number of runs in the container.
+    let cases = [("a", false, 1), ("a", false, 2), ("a", false, 3), ("b", false, 1), ("b", true, 1)];
+    for (attempt, (value, is_released, runs)) in (1..).zip(cases) {
+        let id = AttemptId { alloc: 9400, task: "kept".into(), attempt };
+        let mut spec = StartSpec::new(id.clone(), "", host.log_dir());
+        host.configure(&mut spec, Behavior::Forever);
+        spec.args[2] = "echo >> /tmp/runs; runs=$(wc -l < /tmp/runs); echo $runs; exit $runs".into();
+        spec.env = vec![("VALUE".into(), value.into())];
+        let driver = host.driver();
+        if is_released {
+            assert!(driver.unreleased().await.contains(&AllocId(id.alloc)));
+            driver.release(AllocId(id.alloc)).await;
+            assert!(!driver.unreleased().await.contains(&AllocId(id.alloc)));
+        }
+        let started = driver.start(spec.clone()).await.expect("an answer").expect("it starts");
+        conformance::wait_for_exit(&mut driver.exits(), &id).await;
+        drop(driver);
+        let driver = host.driver();
+        let repeated = driver.start(spec).await.expect("an answer").expect("it has started");
+        assert_eq!(repeated.started_at_ms, started.started_at_ms, "attempt {attempt} started twice");
+        let exit = conformance::wait_for_exit(&mut driver.exits(), &id).await;
+        assert_eq!(exit.cause, ExitCause::Exit(runs), "attempt {attempt}");
+        driver.collect(id.clone()).await.expect("an answer").expect("it has exited");
+        let listed = host.driver().list().await.expect("an answer");
+        assert!(listed.iter().all(|info| info.id.alloc != id.alloc), "{listed:?}");
+    }
+    let output = std::fs::read_to_string(host.log_dir().join("kept.stdout.0")).expect("the log exists");
+    assert_eq!(output, "1\n2\n3\n1\n1\n");
 }
 
 /// A Docker daemon that crashes during a start does not know that the container runs, and removing the
@@ -129,9 +163,8 @@ async fn interrupted_starts(host: &Host, docker: &DockerDaemon) {
     let ours = name_of(docker, &host.dir, 9000);
     kill(&driver, 9000).await;
     drop(driver);
-    let named = |alloc: u64, rest: &str| {
-        ours.replace(&AllocId(9000).to_string(), &AllocId(alloc).to_string()).replace("web-1", rest)
-    };
+    let task = |alloc: u64| ours.replace(&AllocId(9000).to_string(), &AllocId(alloc).to_string());
+    let sandbox = |alloc: u64| task(alloc).replace("web-", "minijob-") + "_sandbox";
     let make = |name: &str, owner: &Path, alloc: u64, attempt: &str| {
         let mut labels = json!({ "minijob.owner": owner, "minijob.alloc": AllocId(alloc).to_string(), "minijob.task": "web" });
         if !attempt.is_empty() {
@@ -144,9 +177,9 @@ async fn interrupted_starts(host: &Host, docker: &DockerDaemon) {
     let exists = |name: &String| docker.call(&format!("GET /containers/{name}/json"), &Value::Null).is_ok();
 
     let leftovers = [
-        make(&named(9001, "web-3"), &host.dir, 9001, "3"),
-        make(&named(9001, "net-0"), &host.dir, 9001, ""),
-        make(&named(9002, "net-0"), &host.dir, 9002, ""),
+        make(&task(9001), &host.dir, 9001, "3"),
+        make(&sandbox(9001), &host.dir, 9001, ""),
+        make(&sandbox(9002), &host.dir, 9002, ""),
     ];
     let others = [make("others-1", Path::new("/"), 9001, "3"), make("others-2", Path::new("/"), 9003, "")];
     let driver = host.driver();
@@ -165,7 +198,7 @@ async fn interrupted_starts(host: &Host, docker: &DockerDaemon) {
 
     for round in 0..20 {
         let alloc = 9100 + round;
-        make(&named(alloc, "web-1"), &host.dir, alloc, "1");
+        make(&task(alloc), &host.dir, alloc, "1");
         // Creating the driver starts its cleanup, which races with the start below.
         let driver = host.driver();
         tokio::time::sleep(Duration::from_millis(3 * round)).await;

@@ -75,6 +75,7 @@ impl Fleet {
             last_exit,
             health: None,
             templates_changed: false,
+            kept_volumes: Vec::new(),
         };
         AllocStatus::new(alloc.id, self.reports, state, vec![task])
     }

@@ -141,6 +141,7 @@ impl History {
             last_exit,
             health: None,
             templates_changed: false,
+            kept_volumes: Vec::new(),
         };
         let statuses = vec![AllocStatus::new(id, self.log.len() as u64, state, vec![task])];
         self.apply_internal(Kind::AllocStatus { node: alloc.node, generation, statuses });
@@ -231,7 +232,7 @@ fn history() -> History {
 fn operator_commands(history: &mut History) {
     let key = |name: &str| JobKey::new("default", name);
     history.apply(8, Kind::ScaleJob { key: key("web"), group: "web".into(), count: 2 });
-    history.apply(9, Kind::RestartJob { key: key("web"), at_once: true });
+    history.apply(9, Kind::RestartJob { key: key("web"), group: None, at_once: true });
     history.apply(10, Kind::RevertJob { key: key("web"), to: Some(proto::ids::JobVersion(2)) });
     history.apply(11, Kind::StartJob { key: key("huge") });
     let api = history.state.jobs.get(&key("api")).expect("job").terminal.iter().next().copied();

@@ -129,6 +129,7 @@ fn updates() -> impl Strategy<Value = Update> {
             auto_revert,
             canary: canary.map_or(0, |(count, _)| count),
             auto_promote: canary.is_some_and(|(_, is_automatic)| is_automatic),
+            ..Update::default()
         },
     )
 }
@@ -244,7 +245,12 @@ impl GroupParams {
     fn group(&self, kind: JobType, at: usize, number: usize) -> Group {
         let resources = Resources { cpu_millis: self.cpu * 64, memory_bytes: self.memory * (64 << 20) };
         let mut task = Task { resources, ..Task::new("/bin/true") };
-        let mount = Mount { volume: "data".to_owned(), to: "/data".to_owned(), read_only: false };
+        let mount = Mount {
+            volume: "data".to_owned(),
+            to: "/data".to_owned(),
+            read_only: false,
+            options: Vec::new(),
+        };
         task.mounts.extend(self.has_data.then_some(mount));
         let mut group = Group::new(kind, BTreeMap::from([(group_name(at), task)]));
         group.placement = self.placement.clone();

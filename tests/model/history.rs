@@ -253,7 +253,7 @@ impl History {
         }
         let key = at.get(&jobs).clone();
         match *step {
-            Step::RestartJob(_, at_once) => drop(world.apply(Kind::RestartJob { key, at_once })),
+            Step::RestartJob(_, at_once) => drop(world.apply(Kind::RestartJob { key, group: None, at_once })),
             Step::ChangeDeployment(_, action) => {
                 world.apply(Kind::ChangeDeployment { key, version: None, action });
             }

@@ -264,6 +264,7 @@ impl World {
             }),
             health: None,
             templates_changed: false,
+            kept_volumes: Vec::new(),
         };
         AllocStatus::new(alloc.id, self.reports, state, vec![task])
     }

@@ -158,12 +158,16 @@ fn random_operation(
             put(job, None)
         }
         36..=41 => put(job, Some(JobVersion(rng.within(0, 3)))),
-        42..=45 => put(job, None),
+        42..=43 => put(job, None),
+        44..=45 => {
+            job.colocate = !job.colocate;
+            put(job, None)
+        }
         46..=51 => {
             let group = rng.pick(&["a", "a", ""]).to_string();
             Operation::Job(Kind::ScaleJob { key, group, count: rng.within(0, 5) as u32 })
         }
-        52..=57 => Operation::Job(Kind::RestartJob { key, at_once: rng.chance(400) }),
+        52..=57 => Operation::Job(Kind::RestartJob { key, group: None, at_once: rng.chance(400) }),
         58..=63 => Operation::Alloc(key, rng.below(10) as usize),
         64..=67 => Operation::Job(Kind::RevertJob { key, to: Some(JobVersion(rng.within(1, 4))) }),
         68..=76 => Operation::Job(Kind::StopJob { key, purge: false }),
@@ -193,7 +197,7 @@ fn deployment_operation(rng: &mut Rng, job: &mut Job, machines: usize) -> Operat
             Kind::ChangeDeployment { key, version: None, action }
         }
         75..=81 => Kind::RevertJob { key, to: None },
-        82..=87 => Kind::RestartJob { key, at_once: false },
+        82..=87 => Kind::RestartJob { key, group: None, at_once: false },
         88..=94 => Kind::ScaleJob { key, group: "a".into(), count: rng.within(0, 5) as u32 },
         _ => return Operation::Drain(rng.below(machines as u64) as usize, drain(rng)),
     })
@@ -229,7 +233,8 @@ fn job(rng: &mut Rng, key: JobKey, machines: usize) -> Job {
         groups.insert((*name).to_owned(), Box::new(group(rng, own, machines)));
     }
     add_dependencies(rng, &key, &mut groups);
-    Job { priority: rng.within(1, 100) as u8, groups, ..Job::new(key, kind, []) }
+    let priority = rng.within(1, 100) as u8;
+    Job { priority, groups, colocate: priority.is_multiple_of(3), ..Job::new(key, kind, []) }
 }
 
 /// Randomly makes group `b` depend on group `a`, and group `a` on another job. Cycles between jobs are

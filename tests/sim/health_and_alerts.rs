@@ -199,7 +199,7 @@ fn is_served(state: &State, record: &JobRecord, name: &str) -> bool {
     let desired = desired_slots(state, record, name);
     match deployment.groups.get(name).filter(|_| deployment.status == DeploymentStatus::Running) {
         Some(_) if group.kind.is_batch() => true,
-        Some(progress) if progress.healthy_at_start > 0 && desired.slots > 0 => {
+        Some(progress) if progress.healthy_at_start > 0 && desired.slots > desired.done => {
             let minimum =
                 progress.healthy_at_start.min(desired.slots).saturating_sub(group.update.max_parallel);
             allocs().filter(|alloc| alloc.passing_since.is_some()).count() as u32 >= minimum.max(1)

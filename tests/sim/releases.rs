@@ -83,5 +83,6 @@ pub fn update_policy(rng: &mut Rng, group: &Group) -> Update {
         auto_revert: *rng.pick(&[None, None, Some(true), Some(false)]),
         canary: if has_canaries { rng.within(1, u64::from(group.count).clamp(1, 2)) as u32 } else { 0 },
         auto_promote: has_canaries && rng.chance(500),
+        ..Update::default()
     }
 }

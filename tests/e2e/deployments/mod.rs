@@ -7,5 +7,6 @@ mod fixtures;
 mod leader_change;
 mod migrations;
 mod restarts;
+mod services;
 mod start_first;
 mod stop_first;

@@ -22,7 +22,7 @@ fn run_build_builds_images_before_submitting() {
     let put = |name: &str, text: &str| write(project_dir.join(name), text).expect("writable");
     put(
         "compose.yml",
-        "services:\n  web:\n    build: {context: ., args: [WORD=one]}\n    restart: always\n    deploy: {update_config: {monitor: 500ms}}\n",
+        "services:\n  web:\n    build: {context: ., args: [WORD=one]}\n    restart: always\n    stop_grace_period: 100ms\n    deploy: {update_config: {monitor: 500ms}}\n",
     );
     put(
         "Dockerfile",

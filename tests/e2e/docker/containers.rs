@@ -114,11 +114,23 @@ fn container_exit_reasons_are_reported() {
     });
     assert_eq!(task(&status)["last_exit"]["reason"], "stopped", "{status}");
 
-    cluster.submit(&container("taken", "service", "exec sleep 1000", "restart: {delay: 60s}"));
+    let check = "docker: {healthcheck: {test: [CMD, 'true'], interval: 200ms, start_interval: 100ms}}";
+    cluster.submit(&container(
+        "taken",
+        "service",
+        "exec sleep 1000",
+        &format!("restart: {{delay: 60s}}\n{check}"),
+    ));
     cluster.wait_job("taken", "the job is running", |status| status["healthy"] == 1);
     let names = docker
         .call("GET /containers/json?filters={\"label\":[\"minijob.name=taken.0/taken\"]}", &Value::Null);
     let id = names.expect("Docker responds")[0]["Id"].as_str().expect("the container exists").to_owned();
+    let inspected = docker.call(&format!("GET /containers/{id}/json"), &Value::Null).expect("it exists");
+    assert!(inspected["Name"].as_str().is_some_and(|name| name.starts_with("/taken-0-")), "{inspected}");
+    if inspected["Config"]["Healthcheck"]["StartInterval"].is_null() {
+        cluster
+            .wait_job("taken", "a warning", |status| status.to_string().contains("ignores `start_interval`"));
+    }
     docker
         .call(&format!("DELETE /containers/{id}?force=1"), &Value::Null)
         .expect("Docker deletes the object");
@@ -152,6 +164,157 @@ fn container_survives_agent_crash() {
         if numbers.len() > 60 { Ok(numbers) } else { Err(format!("{logs:?}")) }
     });
     assert!(numbers.windows(2).all(|pair| pair[1] == pair[0] + 1), "missing or duplicate lines: {numbers:?}");
+}
+
+/// Containers keep their files when they restart, also if their sandbox has stopped with Docker.
+#[test]
+fn containers_keep_their_files_across_crashes_of_task_agent_and_docker() {
+    let docker = DockerDaemon::start(&[]);
+    let _netns = docker.enter();
+    let mut cluster = cluster(&docker);
+    let task = format!(
+        "{{image: {IMAGE}, docker: {{network: shared}}, \
+         args: [sh, -c, 'echo >> /tmp/runs; wc -l < /tmp/runs; exec sleep 1000']}}"
+    );
+    cluster.submit(&format!(
+        "name: pod\nrestart: {{attempts: -1, delay: 100ms, backoff: constant}}\ntasks: {{a: {task}, b: {task}}}\n"
+    ));
+    let expect = |cluster: &Cluster, output: &str| {
+        until(DEFAULT_TIMEOUT, "both tasks have logged each run once", || {
+            let logs = ["a", "b"].map(|task| cluster.run(&["logs", "pod", task, "--all"]).stdout);
+            let runs = |log: &String| log.lines().filter_map(|line| line.chars().last()).collect::<String>();
+            let pids = pids(&cluster.status("pod")?);
+            let is_up = pids.len() == 2 && pids.iter().all(|pid| support::process::is_alive(*pid));
+            if is_up && logs.iter().all(|log| runs(log) == output) {
+                Ok(pids)
+            } else {
+                Err(format!("{logs:?}"))
+            }
+        })
+    };
+    let running = expect(&cluster, "1");
+    assert_eq!(cluster.status("pod").expect("job status")["allocs"][0]["tasks"][1]["attempt"], 1);
+    running.into_iter().for_each(|pid| support::process::signal(pid, Signal::SIGKILL));
+    expect(&cluster, "12");
+    cluster.kill_agent(0);
+    for container in
+        docker.call("GET /containers/json", &Value::Null).expect("a list").as_array().expect("a list")
+    {
+        // The sandbox ignores SIGTERM, for which Docker would wait 10 seconds.
+        let id = container["Id"].as_str().expect("an ID");
+        docker
+            .call(&format!("POST /containers/{id}/kill"), &Value::Null)
+            .expect("Docker kills the container");
+    }
+    docker.stop();
+    docker.ensure_running();
+    cluster.start_agent_with(0, &flags(docker.socket()));
+    expect(&cluster, "123");
+    assert_eq!(cluster.run(&["stop", "pod"]).code, 0);
+    until(DEFAULT_TIMEOUT, "the containers and the sandbox are removed", || {
+        let all = docker.call("GET /containers/json?all=1", &Value::Null)?;
+        if all.as_array().is_some_and(Vec::is_empty) { Ok(()) } else { Err(all.to_string()) }
+    });
+}
+
+/// A name passes to the next version but is never taken from a foreign container. Only process 1 gets the stop
+/// signal.
+#[test]
+fn named_container_is_replaced_gracefully_and_never_displaces_a_foreign_one() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let cluster = cluster(docker);
+    let script =
+        "trap 'sleep 0.3; kill -USR1 $w; wait $w; echo worker $?; exit' TERM; sleep 1000 & w=$!; wait";
+    let file = |name: &str, version: u32| {
+        container(
+            "named",
+            "service",
+            script,
+            &format!("docker: {{name: {name}, init: false}}\nenv: {{V: v{version}}}"),
+        )
+    };
+    let inspect =
+        |name: &str| docker.call(&format!("GET /containers/{name}/json"), &Value::Null).expect("it exists");
+    docker
+        .call("POST /containers/create?name=foreign", &json!({ "Image": IMAGE, "Cmd": ["true"] }))
+        .expect("created");
+    let mut first = Value::Null;
+    for version in [1, 2] {
+        let run = cluster.submit_with(&file("db", version), &[]);
+        assert_eq!(run.code, 0, "{run:?}");
+        let status = cluster.status("named").expect("job status");
+        assert!(pids(&status).iter().any(|pid| inspect("db")["State"]["Pid"] == *pid), "{status}");
+        if version == 1 {
+            first = status["allocs"][0]["id"].clone();
+        }
+    }
+    let output = cluster.run(&["logs", first.as_str().expect("an allocation ID"), "--all"]);
+    assert!(output.stdout.contains("worker 138"), "the worker must get SIGUSR1, not SIGTERM: {output:?}");
+    let id = inspect("db")["Id"].clone();
+    docker.call("POST /containers/db/restart", &Value::Null).expect("Docker restarts the container");
+    let pid = inspect("db")["State"]["Pid"].clone();
+    cluster.wait_job("named", "the next attempt adopts the restarted container", |status| {
+        status["healthy"] == 1 && pids(status).iter().any(|running| pid == *running)
+    });
+    assert_eq!(inspect("db")["Id"], id);
+    let before = inspect("db")["State"].clone();
+    let run = cluster.submit_with(&file("foreign", 2), &[]);
+    assert!(run.code == 1 && run.stderr.contains("docker rename foreign"), "{run:?}");
+    assert_eq!(
+        (&inspect("db")["State"], &inspect("foreign")["State"]["Status"]),
+        (&before, &"created".into())
+    );
+    docker.call("DELETE /containers/foreign", &Value::Null).expect("removed");
+}
+
+/// Covers a name that another agent left behind, an in-place change of `logs`, a port that another program holds,
+/// and the release of the name.
+#[test]
+fn named_container_survives_changes_and_frees_its_name() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let cluster = cluster(docker);
+    let labels = json!({
+        "minijob.owner": "/", "minijob.alloc": "0000000000001", "minijob.task": "hdb", "minijob.attempt": "1",
+        "minijob.job": "default/hdb", "minijob.name": "hdb.0/hdb",
+    });
+    let left = json!({"Image": IMAGE, "Cmd": ["true"], "Labels": labels});
+    docker.call("POST /containers/create?name=hdb", &left).expect("created");
+    let file = |port: u16, extra: &str| {
+        let keys =
+            format!("docker: {{name: hdb}}\nports: {{http: {{static: {port}}}}}\nrestart: {{delay: 100ms}}");
+        container(
+            "hdb",
+            "service",
+            "exec sleep 1000",
+            &format!("{keys}\nupdate: {{min_healthy_time: 100ms}}\n{extra}"),
+        )
+    };
+    let inspect = || docker.call("GET /containers/hdb/json", &Value::Null);
+    let deploy = |extra| {
+        let run = cluster.submit_with(&file(18_471, extra), &[]);
+        assert_eq!(run.code, 0, "{run:?}");
+        inspect().expect("it exists")["Id"].clone()
+    };
+    deploy("env: {V: old}");
+    let id = deploy("");
+    deploy("logs: {max_files: 3}");
+    support::process::signal(pids(&cluster.status("hdb").expect("job status"))[0], Signal::SIGKILL);
+    cluster.wait_job("hdb", "a restart", |status| {
+        status.to_string().contains("\"attempt\":2") && status["running"] == 1
+    });
+    let before = inspect().expect("it exists");
+    assert_eq!(before["Id"], id);
+
+    let _other = std::net::TcpListener::bind("127.0.0.2:18472").expect("the port is free");
+    cluster.submit(&file(18_472, ""));
+    cluster.wait_job("hdb", "the conflict", |status| {
+        status.to_string().contains("port 18472 (`http`) is in use")
+    });
+    assert_eq!(inspect().expect("it exists")["State"], before["State"]);
+    assert_eq!(cluster.run(&["stop", "--wait", "hdb"]).code, 0);
+    assert!(inspect().is_err(), "the name is free");
 }
 
 /// A tag that is pushed late is found by a retry. A later restart does not need the registry, even with

@@ -3,8 +3,11 @@
 mod build;
 mod compose;
 mod containers;
+mod differential;
 mod digests;
 mod load;
+mod networks;
 mod registry_auth;
 mod take_over;
 mod test_daemon;
+mod volumes;

@@ -88,11 +88,9 @@ groups:
         status["groups"]["web"]["healthy"] == 2 && recorded_times(&dir, "web").len() == 3
     });
     assert_eq!(cluster.run(&["scale", "shop/web", "3"]).code, 0);
-    let status = cluster.wait_job("shop", "the additional allocation is waiting", |status| {
-        !wait_message(status, "web").is_empty()
+    cluster.wait_job("shop", "a dependency that is scaled to 0 does not block", |status| {
+        status["groups"]["web"]["healthy"] == 3
     });
-    assert_eq!(wait_message(&status, "web"), "waiting for group `db`, which is scaled to 0");
-    assert_eq!(status["groups"]["web"]["healthy"], 2, "{status}");
 }
 
 /// A job can depend on the completion of another job, even one that is submitted later. During an update, the

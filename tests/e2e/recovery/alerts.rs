@@ -57,7 +57,7 @@ fn failure_after_stop_and_start_is_a_new_alert() {
     let crash = |signal| support::process::signal(cluster.serve("web", 1, "exec sleep 1000")[0], signal);
     crash(Signal::SIGKILL);
     let first = notified(&hook, "SIGKILL");
-    assert_eq!(cluster.run(&["stop", "web"]).code, 0);
+    assert_eq!(cluster.run(&["stop", "--wait", "web"]).code, 0);
     crash(Signal::SIGUSR1);
     let second = notified(&hook, "signal 10");
     assert!(second["id"] != first["id"] && second["since"].as_str() > first["since"].as_str(), "{second}");

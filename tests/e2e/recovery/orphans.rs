@@ -180,7 +180,7 @@ fn container_is_stopped_from(new_dir: impl Fn(&Cluster) -> std::path::PathBuf) {
     delete_data_dir(&cluster);
     let _agent = Running::agent_with(&cluster, &new_dir(&cluster), "n0", &flags);
     wait_for_exit(&cluster, orphan);
-    wait_for_output(&cluster, &["events", "--json"], "task box (container minijob-");
+    wait_for_output(&cluster, &["events", "--json"], "task box (container box-0-");
     cluster.wait_job("box", "the replacement runs", |status| {
         status["running"] == 1 && !pids(status).contains(&orphan)
     });

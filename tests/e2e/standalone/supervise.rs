@@ -478,3 +478,43 @@ fn supervise_works_unprivileged_in_minimal_container() {
         "{out}"
     );
 }
+
+#[test]
+fn groups_start_and_stop_in_dependency_order() {
+    let job = |migrate: &str| {
+        let group = |name: &str, keys: &str, script: &str| {
+            format!("  {name}: {{{keys} tasks: {{t: {{command: /bin/sh, args: [-c, '{script}']}}}}}}\n")
+        };
+        let log = |line: &str| format!("echo {line} >> $TRACE");
+        let serve = |name: &str, delay: &str| {
+            let stop = format!("sleep {delay}; {}; exit", log(&format!("-{name}")));
+            format!("trap \"{stop}\" TERM; {}; while :; do sleep 0.1; done", log(name))
+        };
+        let step = "type: batch, restart: {attempts: 0}, depends_on: {group: db, condition: healthy},";
+        let api = "count: 2, depends_on: {group: migrate, condition: completed},";
+        let groups = [
+            group("db", "", &serve("db", "0")),
+            group("migrate", step, &format!("sleep 0.2; {}; {migrate}", log("migrate"))),
+            group("api", api, &serve("api", "0.5")),
+        ];
+        format!("name: shop\ngroups:\n{}", groups.concat())
+    };
+    for (migrate, code, expected) in
+        [("exit 0", 0, "db migrate api api -api -api -db"), ("exit 3", 1, "db migrate -db")]
+    {
+        let mut supervisor = Supervised::start(jobs_dir(&[("shop.yml", job(migrate))]), |dir| {
+            let mut command = clean_command(&["supervise", "--inherit-env", "jobs"]);
+            command.env("TRACE", dir.join("trace"));
+            command
+        });
+        if code == 0 {
+            until(DEFAULT_TIMEOUT, "both replicas", || {
+                let trace = supervisor.read("trace");
+                if trace.matches("api").count() == 2 { Ok(()) } else { Err(trace) }
+            });
+            supervisor.signal(Signal::SIGINT);
+        }
+        assert_eq!(supervisor.wait_for_exit(), code, "{}", supervisor.read("err"));
+        assert_eq!(supervisor.read("trace").split_whitespace().collect::<Vec<_>>().join(" "), expected);
+    }
+}

@@ -38,6 +38,7 @@ fn seeds() -> Vec<Vec<u8>> {
         ports: BTreeMap::from([("http".to_owned(), 20_000)]),
         hold: false,
         fence: None,
+        dependencies: Default::default(),
     };
     let fresh = Record::new(AllocId(1), ClusterEpoch(5), spec, "boot".into());
     let mut released = fresh.clone();

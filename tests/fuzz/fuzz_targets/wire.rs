@@ -109,6 +109,7 @@ fn seeds() -> Vec<Vec<u8>> {
         group: web.groups["web"].as_ref().clone(),
         ports: [("http".to_owned(), 20_000)].into(),
         fence: None,
+        dependencies: Default::default(),
         hold: true,
     };
     let assignment = |order: v1::DesiredStatus| v1::Assignment {

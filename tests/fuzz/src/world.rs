@@ -71,6 +71,7 @@ pub fn status(id: u64, seq: u64, state: AllocState) -> AllocStatus {
         last_exit: Some(end),
         health: None,
         templates_changed: false,
+        kept_volumes: Vec::new(),
     };
     AllocStatus::new(AllocId(id), seq, state, vec![task])
 }
@@ -170,7 +171,7 @@ pub fn commands() -> Vec<Command> {
         Kind::RegisterNode { identity: identity(3), reported: held(77, AllocState::Running), seen: None },
         Kind::NodeEligibility { node, eligibility: Eligibility::Cordoned },
         put(job("web", 1)),
-        Kind::RestartJob { key: web.clone(), at_once: false },
+        Kind::RestartJob { key: web.clone(), group: None, at_once: false },
         Kind::ChangeDeployment { key: web.clone(), version: None, action: DeploymentAction::Fail },
         Kind::StopJob { key: web.clone(), purge: false },
         Kind::StopJob { key: web, purge: true },

@@ -25,7 +25,7 @@ fn is_met(state: &State, record: &JobRecord, dependency: &Dependency) -> bool {
     let desired: Vec<&String> = named.filter(|(_, group)| group.count > 0).map(|(name, _)| name).collect();
     let all = desired.iter().all(|name| meets_condition(state, other, name, dependency));
     let is_stopped = other.stopped && dependency.condition != Condition::Completed;
-    !desired.is_empty() && all && !is_stopped
+    (key.is_none() || !desired.is_empty()) && all && !is_stopped
 }
 
 /// Returns whether every slot of the group meets the condition at the current spec version. For another
@@ -41,10 +41,16 @@ fn meets_condition(state: &State, record: &JobRecord, group: &str, dependency: &
     let current = occupants.filter(|alloc| accepts_outdated || record.current().is_run_by(alloc));
     let ready = current.filter(|alloc| match dependency.condition {
         Condition::Started => alloc.state == AllocState::Running,
-        Condition::Healthy => alloc.healthy,
+        Condition::Healthy => {
+            alloc.healthy
+                || (alloc.passing_since.is_some() && alloc.tasks.iter().all(|it| it.health.is_some()))
+        }
         Condition::Completed => false,
     });
-    ready.count() + done.len() >= record.current().job.groups[group].count as usize
+    let failed = record.group(group).into_iter().flat_map(|memory| memory.failed.values());
+    let crashed = failed.filter(|slot| state.allocs.get(slot.last).is_some_and(|alloc| alloc.has_started()));
+    let crashed = if dependency.condition == Condition::Started { crashed.count() } else { 0 };
+    ready.count() + done.len() + crashed >= record.current().job.groups[group].count as usize
 }
 
 /// Returns whether a slot has run before: it failed, was restarted by an operator, or was lost with its node.

@@ -33,7 +33,7 @@ impl Verdicts {
                 RolloutStep::TimeOut(_) | RolloutStep::Fail(_) => {
                     verdicts.may_fail = record.current().deployment.status == DeploymentStatus::Running;
                 }
-                RolloutStep::Promote | RolloutStep::Succeed => {}
+                RolloutStep::Promote | RolloutStep::Succeed | RolloutStep::Move(..) => {}
             }
         }
         verdicts
