@@ -4,6 +4,7 @@ name: full
 namespace: default
 type: service
 priority: 60
+colocate: false
 variables:
   level: {default: info}
   # Override the default with `minijob run --var replicas=3 full.yml`.
@@ -23,7 +24,7 @@ groups:
       admin: {static: 8099}
     volumes:
       # This data is disposable. Without `shared`, the allocation would be bound to its first node.
-      scratch: {path: /tmp, read_only: false, shared: true}
+      scratch: {path: /tmp, read_only: false, shared: true, create: false}
       # To use a host volume from the agent's configuration:
       # data: {host: pgdata}
     constraints:
@@ -60,6 +61,7 @@ groups:
       # Canaries need `order: start_first`, which a fenced group such as this one cannot use.
       canary: 0
       auto_promote: false
+      on_crash: fail
     migrate:
       max_parallel: 1
       min_healthy_time: 5s
@@ -157,13 +159,25 @@ depends_on:
 command: sleep
 args: ["1"]
 max_run: 10m
+rerun: false
 ---
 # A container with every Docker option. Options that need root privileges or special hardware are disabled.
 name: full-container
 ports:
   web: {static: 8098, to: 80, protocol: tcp, address: 127.0.0.1}
 volumes:
-  pages: {docker: full-pages}
+  pages: {docker: full-pages, external: false, driver: local, options: {}, labels: {owner: team-a}}
+networks:
+  front:
+    name: full_front
+    external: false
+    internal: false
+    ipv6: false
+    driver: bridge
+    options: {com.docker.network.driver.mtu: 1400}
+    labels: {owner: team-a}
+    subnets:
+      - {subnet: 172.29.0.0/24, gateway: 172.29.0.1, ip_range: 172.29.0.128/25, aux_addresses: {nas: 172.29.0.2}}
 image: nginx:1.25
 services:
   - port: web
@@ -197,9 +211,15 @@ shutdown_delay: 0s
 entrypoint: [/docker-entrypoint.sh]
 args: [nginx, -g, daemon off;]
 mounts:
-  - {volume: pages, to: /srv/pages}
+  - {volume: pages, to: /srv/pages, options: [nocopy]}
 docker:
   network: bridge
+  # The short form is `networks: [front]`. With `ipv6: true`, also: `ipv6_address: fd00::10`.
+  networks:
+    front: {aliases: [www], ipv4_address: 172.29.0.10}
+  name: full-pages
+  anonymous_volumes: [/var/cache/nginx]
+  ephemeral: true
   ports: [web]
   aliases: [pages.local]
   hostname: pages
@@ -210,6 +230,7 @@ docker:
   pull: missing
   # auth: {username: ci, password: "${var.password}"}
   healthcheck: {test: [CMD, nginx, -t], interval: 10s, timeout: 5s, start_period: 5s, retries: 3}
+  # With Docker Engine 25, also: healthcheck: {start_interval: 1s}
   logging: {driver: json-file, options: {max-size: 1m}}
   init: true
   read_only: false
@@ -231,3 +252,15 @@ docker:
   # cpuset: "0-1"
   # platform: linux/amd64
   # runtime: runc
+  expose: [8080]
+  domainname: example.org
+  # network_of: vpn
+  uts: none
+  userns_mode: none
+  # cgroup: private
+  # cgroup_parent: web.slice
+  device_cgroup_rules: []
+  # gpus: all
+  gpu_capabilities: []
+  cpu_shares: 512
+  # memswap_limit: 1GiB

@@ -9,7 +9,7 @@ services:
     ports:
       - "8080:80"
     volumes:
-      - ./nginx.conf:/etc/nginx/conf.d/default.conf:ro # this file is embedded in the job
+      - ./nginx.conf:/etc/nginx/conf.d/default.conf:ro # needs `allow_paths`, or pass --embed-files
     depends_on:
       redis:
         condition: service_healthy
