@@ -50,6 +50,7 @@ pub(super) fn job(
     mark_steps(project, &mut services);
     note_unreachable(project, &services);
     let partitions = partition(project, services);
+    check_awaited_groups(project, &partitions);
     let spans = partitions.iter().map(|(name, part)| (name.clone(), part.at())).collect();
     let owners: BTreeMap<String, String> =
         partitions.iter().flat_map(|(group, part)| part.owners(group)).collect();
@@ -170,6 +171,29 @@ fn mark_steps(project: &mut Project<'_>, services: &mut Services) {
                 quote(&service.name)
             );
             project.note(service.at, text);
+        }
+    }
+}
+
+/// Reports a wait for the completion of a service in another group that also has long-running services. Groups
+/// wait for whole groups.
+fn check_awaited_groups(project: &mut Project<'_>, partitions: &BTreeMap<String, Members>) {
+    for (name, part) in partitions {
+        let running =
+            partitions.iter().filter(|(other, it)| *other != name && it.0.values().any(|it| !it.is_batch));
+        let is_member =
+            |service: &str| running.clone().any(|(_, it)| it.0.values().any(|it| it.name == service));
+        let after = part.0.values().flat_map(|service| &service.after);
+        for after in after.filter(|it| it.condition == Condition::Completed && is_member(&it.service)) {
+            let message = format!(
+                "cannot wait for {} to complete, because it shares a network with a long-running service",
+                quote(&after.service)
+            );
+            project.error(
+                after.at,
+                message,
+                "use `condition: service_started`, or remove the `network_mode`",
+            );
         }
     }
 }

@@ -222,6 +222,11 @@ fn impossible_projects_are_refused() {
         ("a: {image: x, scale: 2, ports: ['80:80']}", "`--spread`"),
         ("a: {image: x, scale: 2}, b: {image: x, network_mode: 'service:a'}", "exactly one replica"),
         ("a: {image: x, network_mode: 'service:b'}, b: {image: x, network_mode: 'service:a'}", "each other"),
+        (
+            "a: {image: x}, b: {image: x, network_mode: 'service:a'}, \
+             c: {image: x, depends_on: {b: {condition: service_completed_successfully}}}",
+            "cannot wait for `b` to complete",
+        ),
         ("a: {image: x, x-minijob: {ephemral: true}}", "did you mean `ephemeral`?"),
     ] {
         let message = error_text(&format!("services: {{{services}}}"));

@@ -54,11 +54,7 @@ pub(super) fn update_config(project: &mut Project<'_>, deploy: &Node) -> Option<
 pub(super) fn apply(project: &mut Project<'_>, group: &mut Group, configs: Vec<(Update, Span)>) {
     let mut update = defaults();
     let containers = || group.tasks.values().filter_map(|task| task.container());
-    let is_unique = group.ports.values().any(|port| port.number.is_some())
-        || containers().any(|it| {
-            let mut endpoints = it.networks.values();
-            it.name.is_some() || endpoints.any(|it| it.ipv4_address.is_some() || it.ipv6_address.is_some())
-        });
+    let is_unique = group.reserved_ports().next().is_some() || group.single_copy_reason().is_some();
     for (config, at) in configs {
         if group.kind.is_batch() {
             project.note(at, "`update_config` is ignored: the service runs to completion");
