@@ -62,6 +62,7 @@ pub(super) fn projects(dir: &Path) -> Vec<PathBuf> {
 /// Summarizes the conversion of a file: its groups and tasks, errors and notes.
 fn summarize(path: &Path, corpus: &Path) -> String {
     let name = path.strip_prefix(corpus).expect("the path is inside the corpus").display().to_string();
+    let corpus = corpus.display().to_string();
     let text = std::fs::read_to_string(path).expect("text");
     let given = Inputs { base: path.parent(), files: Some(&Disk), ..Inputs::default() };
     let (converted, _) =
@@ -90,9 +91,19 @@ fn summarize(path: &Path, corpus: &Path) -> String {
     }
     for note in &converted.notes {
         let needs = note.needs.as_ref().map_or_else(String::new, |needs| format!(" [needs {needs}]"));
-        write!(summary, "\n  line {}: {}{needs}", note.line, note.text).expect("a text");
+        let text = sort_allowed_paths(&note.text.replace(&corpus, "CORPUS"));
+        write!(summary, "\n  line {}: {text}{needs}", note.line).expect("a text");
     }
-    summary.replace(&corpus.display().to_string(), "CORPUS")
+    summary.replace(&corpus, "CORPUS")
+}
+
+/// Sorts the list in a note about `allow_paths`, whose original order depends on the location of the corpus.
+fn sort_allowed_paths(note: &str) -> String {
+    let Some((start, list)) = note.split_once("allow_paths: [") else { return note.to_owned() };
+    let Some((list, end)) = list.split_once(']') else { return note.to_owned() };
+    let mut paths: Vec<&str> = list.split(", ").collect();
+    paths.sort_unstable();
+    format!("{start}allow_paths: [{}]{end}", paths.join(", "))
 }
 
 #[test]
