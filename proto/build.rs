@@ -2,9 +2,10 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=api");
-    let ours = ["agent", "control", "enrollment", "exec", "job", "peer", "raft", "status", "store"]
-        .map(|name| format!("minijob/v1/{name}.proto"));
-    let files = ours.into_iter().chain(["grpc/health/v1/health.proto".to_owned()]);
+    let ours = std::fs::read_dir("api/minijob/v1")?.map(|entry| Ok(entry?.path()));
+    let mut files = ours.collect::<std::io::Result<Vec<_>>>()?;
+    files.sort();
+    files.push("api/grpc/health/v1/health.proto".into());
     let descriptors = protox::compile(files, ["api"])?;
     let grpc = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
     let builder =

@@ -58,8 +58,12 @@ const fn inverse(odd: u64) -> u64 {
 
 /// Encodes a number as a displayed ID.
 fn encode(number: u64) -> String {
+    digits(number).map(char::from).collect()
+}
+
+fn digits(number: u64) -> impl Iterator<Item = u8> {
     let mixed = mix(number);
-    (0..ID_LEN).rev().map(|position| DIGITS[((mixed >> (position * 5)) & 31) as usize] as char).collect()
+    (0..ID_LEN).rev().map(move |position| DIGITS[((mixed >> (position * 5)) & 31) as usize])
 }
 
 /// Decodes a displayed ID. The inverse of [`encode`].
@@ -74,6 +78,14 @@ fn decode(text: &str) -> Result<u64, ParseIdError> {
         value = (value << 5) | digit as u128;
     }
     u64::try_from(value).map(unmix).map_err(|_| bad())
+}
+
+/// Returns whether a name could be taken for an ID: it is that ID, or at least its first four characters, in any
+/// case. Shorter names, such as `db1`, would often be a prefix by chance.
+#[must_use]
+pub fn spells_id(name: &str, id: u64) -> bool {
+    (4..=ID_LEN).contains(&name.len())
+        && name.bytes().zip(digits(id)).all(|(byte, digit)| byte.to_ascii_lowercase() == digit)
 }
 
 macro_rules! id_type {

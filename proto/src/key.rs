@@ -1,6 +1,6 @@
-//! The cluster key: a shared secret, stored in a file, that members use to authenticate each other.
+//! The cluster key: a shared secret, stored in a file, that servers use to authenticate each other.
 //!
-//! Anyone who has the key can join the cluster. Members use a separate derived secret for each purpose
+//! Anyone who has the key can add a server to the cluster. Servers use a separate derived secret for each purpose
 //! instead of the key itself, so leaking one secret does not compromise the others.
 
 use std::fmt;

@@ -11,6 +11,7 @@ pub mod ids;
 pub mod key;
 pub mod model;
 pub mod names;
+pub mod panic;
 pub mod signals;
 pub mod time;
 pub mod token;

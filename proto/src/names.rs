@@ -69,6 +69,8 @@ fn matches_charset(
 pub fn nearest<'w>(text: &str, words: impl Iterator<Item = &'w str>) -> Option<&'w str> {
     // Longer input cannot be a typo of a known word, and the comparison cost is the product of both lengths.
     const MAX_LEN: usize = 40;
+    // A hostile file can define thousands of words, and misspell thousands more.
+    const MAX_COMPARISONS: usize = 200;
     if text.len() > MAX_LEN {
         return None;
     }
@@ -78,7 +80,7 @@ pub fn nearest<'w>(text: &str, words: impl Iterator<Item = &'w str>) -> Option<&
     let length = text.chars().count();
     let words = words.filter(|word| word.len().abs_diff(length) <= (word.len().max(length) / 3).max(1));
     let distance = |word: &'w str| (strsim::damerau_levenshtein(&text, &word.to_ascii_lowercase()), word);
-    let (steps, word) = words.map(distance).min_by_key(|(steps, _)| *steps)?;
+    let (steps, word) = words.take(MAX_COMPARISONS).map(distance).min_by_key(|(steps, _)| *steps)?;
     (steps <= (word.len().max(text.len()) / 3).max(1) && steps < word.len()).then_some(word)
 }
 

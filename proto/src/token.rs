@@ -13,10 +13,38 @@ pub fn random() -> String {
     random_request_id().to_string()
 }
 
+/// The start of every token from [`generate`], by which people and secret scanners can recognize one.
+pub const PREFIX: &str = "mjt_";
+
+/// Generates a token of the form `mjt_[NAMESPACE_]RANDOM`. A token whose scopes are all in one namespace contains
+/// its name, so that the CLI knows the default namespace without a request.
+#[must_use]
+pub fn generate(namespace: Option<&str>) -> String {
+    prefix(namespace) + &random()
+}
+
+/// Returns the part of a token before its random digits.
+#[must_use]
+pub fn prefix(namespace: Option<&str>) -> String {
+    namespace.map_or_else(|| PREFIX.to_owned(), |namespace| format!("{PREFIX}{namespace}_"))
+}
+
+/// Returns the namespace in a token from [`generate`].
+#[must_use]
+pub fn namespace(token: &str) -> Option<&str> {
+    Some(token.strip_prefix(PREFIX)?.split_once('_')?.0)
+}
+
 /// Returns the SHA-256 hash of a token.
 #[must_use]
 pub fn hash(token: &[u8]) -> TokenHash {
     Sha256::digest(token).into()
+}
+
+/// Returns the first eight hexadecimal digits of a hash, which identify a token in the audit log.
+#[must_use]
+pub fn short_hash(hash: &TokenHash) -> String {
+    format!("{:08x}", u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]))
 }
 
 #[cfg(test)]

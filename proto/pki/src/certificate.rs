@@ -6,10 +6,12 @@ use x509_parser::extensions::GeneralName;
 
 use crate::member::Member;
 
-/// The subject and expiry time of a member certificate.
+/// The subject, key and expiry time of a member certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateInfo {
     pub member: Member,
+    /// The SHA-256 hash of the public key.
+    pub key: [u8; 32],
     pub expires_at: Timestamp,
 }
 
@@ -54,15 +56,9 @@ pub fn read(certificate: &[u8]) -> Result<CertificateInfo, CertificateInfoError>
     let time = |at: i64| Timestamp(u64::try_from(at).unwrap_or(0).saturating_mul(1000));
     Ok(CertificateInfo {
         member: Member { role, name: name.to_owned(), id },
+        key: proto::token::hash(parsed.public_key().raw),
         expires_at: time(validity.not_after.timestamp()),
     })
-}
-
-/// Returns whether two certificates (DER) are for the same public key. False if either is unreadable.
-#[must_use]
-pub fn have_same_key(one: &[u8], other: &[u8]) -> bool {
-    let key = |der| Some(x509_parser::parse_x509_certificate(der).ok()?.1.public_key().raw.to_vec());
-    key(one).is_some_and(|one| Some(one) == key(other))
 }
 
 fn names<'c>(parsed: &'c X509Certificate<'_>) -> Result<&'c [GeneralName<'c>], CertificateInfoError> {

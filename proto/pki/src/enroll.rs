@@ -1,6 +1,6 @@
-//! The enrollment protocol, without I/O.
+//! The enrollment protocol for servers, without I/O.
 //!
-//! A member that has the cluster key but no certificate connects without verifying the server
+//! A server that has the cluster key but no certificate connects without verifying the server
 //! ([`crate::tls::unverified`]) and sends an [`EnrollRequest`]. The server answers with a [`Grant`]. Each
 //! message proves possession of the key and is bound to this TLS connection. Neither side trusts a message
 //! before it has checked the proof.

@@ -1,10 +1,11 @@
-//! Requests a certificate from a server: the first with the cluster key, later ones with the current certificate.
+//! Requests a certificate from a server: the first with the cluster key (servers) or a join token (agents), and
+//! later ones with the current certificate.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use proto::error::Error as Refusal;
+use proto::error::{Error as Refusal, Kind};
 use proto::wire::v1;
 use proto::wire::v1::enrollment_client::EnrollmentClient;
 use tokio::net::TcpStream;
@@ -16,6 +17,7 @@ use tower::service_fn;
 use crate::ca::{self, Ca};
 use crate::enroll::{EnrollRequest, Grant, ProofError};
 use crate::identity::{self, Identity, PendingIdentity};
+use crate::join_token::JoinToken;
 use crate::member::Member;
 use crate::proof::Secret;
 use crate::tls::{Connector, Credentials, ExpectedServer, Trust, TrustError, binding, explain, unverified};
@@ -30,8 +32,8 @@ pub struct Enrolled {
     pub identity: Identity,
     /// The CAs to trust.
     pub trust: Trust,
-    /// The CA with its private key. Only servers receive it.
-    pub authority: Option<Ca>,
+    /// The CA with its private key.
+    pub authority: Ca,
 }
 
 /// An enrollment or renewal failure.
@@ -46,6 +48,14 @@ pub enum Error {
     /// The server did not prove that it has the cluster key.
     #[error("cannot verify the response from {addr}: {source}")]
     Unverified { addr: String, source: ProofError },
+    /// The server's CA is not the one that the join token pins.
+    #[error(
+        "the join token is not for the cluster of the server at {addr}, so the token was not sent. If a snapshot is \
+         about to be restored onto that server, leave the agent running: it reconnects after the restore. Otherwise, \
+         check the address and that no proxy intercepts the connection, or create a token for this cluster with \
+         `minijob join-token create`"
+    )]
+    OtherCluster { addr: String },
     /// Key generation failed, or the issued certificate does not match the key.
     #[error("cannot obtain a certificate: {0}")]
     Identity(identity::Error),
@@ -60,8 +70,8 @@ pub enum Error {
     Authority(ca::Error),
 }
 
-/// Enrolls with the server at `addr` (`host:port`), trying each of `secrets` in turn. `secrets` are derived
-/// for [`purpose::ENROLL`]. `sealing` are derived for [`purpose::AUTHORITY`], and are empty for agents.
+/// Enrolls a server with the server at `addr` (`host:port`), trying each of `secrets` in turn. `secrets` are derived
+/// for [`purpose::ENROLL`]. `sealing` are derived for [`purpose::AUTHORITY`].
 ///
 /// Each call gets a new certificate. Earlier ones stay valid.
 ///
@@ -100,7 +110,6 @@ async fn enroll_with(
     let enroll_request =
         EnrollRequest::new(secret, &binding, member.clone(), hosts.to_vec(), pending.request().to_vec());
     let message = v1::EnrollRequest {
-        role: member.role.as_str().to_owned(),
         name: member.name.clone(),
         id: member.id,
         hosts: enroll_request.hosts.clone(),
@@ -116,10 +125,7 @@ async fn enroll_with(
         proof: answer.proof.as_ref().try_into().map_err(|_| unproven(ProofError::WrongKey))?,
     };
     grant.check(secret, &binding, &enroll_request).map_err(unproven)?;
-    let authority = match answer.authority.as_ref() {
-        [] => None,
-        sealed => Some(open_authority(sealing, sealed)?),
-    };
+    let authority = open_authority(sealing, &answer.authority)?;
     let identity = pending.with_certificate(grant.certificate).map_err(Error::Identity)?;
     let trust = Trust::from_pem(&grant.trust).map_err(Error::Trust)?;
     Ok(Enrolled { identity, trust, authority })
@@ -134,42 +140,98 @@ pub fn open_authority(secrets: &[Secret], sealed: &[u8]) -> Result<Ca, Error> {
     Ca::from_pem(&String::from_utf8_lossy(&text)).map_err(Error::Authority)
 }
 
-/// Gets a new certificate from the server at `addr`, authenticating with the current one.
+/// Enrolls an agent through the server at `addr`, with the key of `pending`. The token is sent only to a server
+/// whose certificate is from the CA that the token pins.
+///
+/// # Errors
+/// Fails if the server is unreachable, belongs to another cluster or rejects the token.
+pub async fn join(
+    addr: &str,
+    token: &JoinToken,
+    member: &Member,
+    pending: &PendingIdentity,
+) -> Result<(Identity, Trust), Error> {
+    let get_ca = |mut client: Client| async move { client.get_ca(v1::GetCaRequest {}).await };
+    let trust = call(addr, &unverified(), get_ca).await?.trust;
+    if !token.pins(&trust) {
+        return Err(Error::OtherCluster { addr: addr.to_owned() });
+    }
+    let credentials = Credentials::for_client(Trust::from_pem(&trust).map_err(Error::Trust)?);
+    let (token, request) = (token.reveal().to_owned(), pending.request().to_vec().into());
+    let request = v1::JoinAgentRequest { token, name: member.name.clone(), id: member.id, request };
+    let send = |mut client: Client, request| async move { client.join(request).await };
+    certify(addr, &credentials, pending, request, send).await
+}
+
+/// Gets a new certificate for an agent's key through the server at `addr`, authenticating with the current one.
 ///
 /// # Errors
 /// Fails if the server is unreachable, rejects the request, or sends an invalid response.
 pub async fn renew(addr: &str, credentials: &Credentials) -> Result<(Identity, Trust), Error> {
-    let renewal = async {
-        let pending = PendingIdentity::new().map_err(Error::Identity)?;
-        let stream = dial(addr, &credentials.connector(ExpectedServer::default())).await?;
-        let request = v1::RenewRequest { request: pending.request().to_vec().into() };
-        let answer = client(addr, stream).await?.renew(request).await;
-        let answer = answer.map_err(|status| status_error(addr, &status))?.into_inner();
-        let identity = pending.with_certificate(answer.certificate.to_vec()).map_err(Error::Identity)?;
-        Ok((identity, Trust::from_pem(&answer.trust).map_err(Error::Trust)?))
-    };
-    timeout(REQUEST_TIMEOUT, renewal).await.unwrap_or_else(|_| Err(timed_out(addr)))
+    let pending = credentials.signing_request().map_err(Error::Identity)?;
+    let request = v1::RenewRequest { request: pending.request().to_vec().into() };
+    let send = |mut client: Client, request| async move { client.renew(request).await };
+    certify(addr, credentials, &pending, request, send).await
 }
 
 /// Gets a new certificate for the key of an agent's expired certificate. `trust` verifies the server.
 ///
 /// # Errors
 /// Fails like [`renew`]. The server refuses an agent that was really absent for longer than a certificate
-/// lasts.
+/// lasts, and a certificate that is older than the last one that the agent renewed.
 pub async fn renew_expired(addr: &str, expired: &Identity, trust: Trust) -> Result<(Identity, Trust), Error> {
-    let renewal = async {
-        let pending = PendingIdentity::for_key_of(expired).map_err(Error::Identity)?;
-        let stream = dial(addr, &Credentials::for_client(trust).connector(ExpectedServer::default())).await?;
-        let request = v1::RenewExpiredRequest {
-            request: pending.request().to_vec().into(),
-            certificate: expired.certificate().to_vec().into(),
-        };
-        let answer = client(addr, stream).await?.renew_expired(request).await;
-        let answer = answer.map_err(|status| status_error(addr, &status))?.into_inner();
-        let identity = pending.with_certificate(answer.certificate.to_vec()).map_err(Error::Identity)?;
-        Ok((identity, Trust::from_pem(&answer.trust).map_err(Error::Trust)?))
+    let pending = PendingIdentity::for_key_of(expired).map_err(Error::Identity)?;
+    let (request, certificate) = (pending.request().to_vec().into(), expired.certificate().to_vec().into());
+    let request = v1::RenewExpiredRequest { request, certificate };
+    let send = |mut client: Client, request| async move { client.renew_expired(request).await };
+    certify(addr, &Credentials::for_client(trust), &pending, request, send).await
+}
+
+/// Returns whether the server at `addr` lists the node of the agent's certificate as up.
+///
+/// # Errors
+/// Fails if the server is unreachable or rejects the certificate.
+pub async fn is_node_up(addr: &str, credentials: &Credentials) -> Result<bool, Error> {
+    let send = |mut client: Client| async move { client.get_own_node(v1::GetOwnNodeRequest {}).await };
+    Ok(call(addr, &credentials.connector(ExpectedServer::default()), send).await?.is_up)
+}
+
+type Client = EnrollmentClient<Channel>;
+
+/// Requests a certificate for `pending` from the server at `addr`, or from the leader that it names.
+async fn certify<R: Clone, F>(
+    addr: &str,
+    credentials: &Credentials,
+    pending: &PendingIdentity,
+    request: R,
+    send: impl Fn(Client, R) -> F,
+) -> Result<(Identity, Trust), Error>
+where
+    F: Future<Output = Result<tonic::Response<v1::RenewResponse>, tonic::Status>>,
+{
+    let connector = credentials.connector(ExpectedServer::default());
+    let answer = match call(addr, &connector, |client| send(client, request.clone())).await {
+        Err(Error::Refused { refusal, .. })
+            if refusal.kind == Kind::NotLeader && !refusal.hint.is_empty() =>
+        {
+            call(&refusal.hint, &connector, |client| send(client, request)).await?
+        }
+        answer => answer?,
     };
-    timeout(REQUEST_TIMEOUT, renewal).await.unwrap_or_else(|_| Err(timed_out(addr)))
+    let identity = pending.with_certificate(answer.certificate.to_vec()).map_err(Error::Identity)?;
+    Ok((identity, Trust::from_pem(&answer.trust).map_err(Error::Trust)?))
+}
+
+/// Makes one call on a new connection.
+async fn call<T, F>(addr: &str, connector: &Connector, send: impl FnOnce(Client) -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+{
+    let exchange = async {
+        let answer = send(client(addr, dial(addr, connector).await?).await?).await;
+        answer.map(tonic::Response::into_inner).map_err(|status| status_error(addr, &status))
+    };
+    timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|_| Err(timed_out(addr)))
 }
 
 async fn dial(addr: &str, connector: &Connector) -> Result<TlsStream<TcpStream>, Error> {

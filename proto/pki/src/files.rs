@@ -7,7 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::ca::{self, Ca};
-use crate::identity::{self, Identity};
+use crate::identity::{self, Identity, PendingIdentity};
+use crate::join_token::JoinToken;
 use crate::tls::{Trust, TrustError};
 
 /// Maximum size of a key or certificate file.
@@ -20,6 +21,10 @@ const TRUST: &str = "ca.pem";
 /// The CA with its private key. Exists only on the server that created the CA, until the CA is in the
 /// replicated state.
 const AUTHORITY: &str = "authority.pem";
+/// The private key of an agent that is enrolling.
+const PENDING: &str = "enrolling.pem";
+/// In a server's data directory: the join token for the agent on the same host.
+pub const JOIN_TOKEN: &str = "join-token";
 const SECRET_MODE: u32 = 0o600;
 const PUBLIC_MODE: u32 = 0o644;
 
@@ -67,7 +72,8 @@ impl PkiDir {
     /// # Errors
     /// Returns [`Error::Write`] on an I/O error.
     pub fn save_member(&self, identity: &Identity) -> Result<(), Error> {
-        write(&self.0.join(MEMBER), &identity.secret_pem(), SECRET_MODE)
+        write(&self.0.join(MEMBER), &identity.secret_pem(), SECRET_MODE)?;
+        remove(self.0.join(PENDING))
     }
 
     /// Loads the trusted CAs, or returns `None` before enrollment.
@@ -111,11 +117,41 @@ impl PkiDir {
     /// # Errors
     /// Returns [`Error::Write`] on an I/O error.
     pub fn remove_authority(&self) -> Result<(), Error> {
-        let path = self.0.join(AUTHORITY);
-        match std::fs::remove_file(&path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => Err(Error::Write { path, source }),
-            _ => Ok(()),
+        remove(self.0.join(AUTHORITY))
+    }
+
+    /// Returns the key with which the agent of node `id` enrolls: that of its last certificate, or else a new
+    /// one. The new key is stored, so that the servers recognize a retry even after a crash.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or invalid, or cannot be written.
+    pub fn enrollment_key(&self, id: u64) -> Result<PendingIdentity, Error> {
+        let path = self.0.join(PENDING);
+        let invalid = |source| Error::Member { path: path.clone(), source };
+        if let Some(last) = self.member()?.filter(|last| last.info().member.id == id) {
+            return PendingIdentity::for_key_of(&last).map_err(invalid);
         }
+        if let Some(text) = read_secret(&path)? {
+            return PendingIdentity::from_pem(&text).map_err(invalid);
+        }
+        let pending = PendingIdentity::new().map_err(invalid)?;
+        write(&path, &pending.secret_pem(), SECRET_MODE).map(|()| pending)
+    }
+
+    /// Stores the join token for the agent on this server's host, unless the file already contains it.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn save_join_token(&self, token: &JoinToken) -> Result<(), Error> {
+        let (path, text) = (self.0.join(JOIN_TOKEN), format!("{}\n", token.reveal()));
+        if read_secret(&path)?.as_ref() == Some(&text) { Ok(()) } else { write(&path, &text, SECRET_MODE) }
+    }
+}
+
+fn remove(path: PathBuf) -> Result<(), Error> {
+    match std::fs::remove_file(&path) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(Error::Write { path, source }),
+        _ => Ok(()),
     }
 }
 
@@ -176,6 +212,18 @@ mod tests {
         let modes = [MEMBER, AUTHORITY, TRUST].map(|name| mode(&dir.path().join(name)));
         assert_eq!(modes, [0o600, 0o600, 0o644]);
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 3, "no temporary files remain");
+    }
+
+    #[test]
+    fn enrollment_key_is_kept_across_attempts_but_not_for_another_node() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = PkiDir::new(dir.path());
+        let first = files.enrollment_key(1).unwrap();
+        let issued = testing::ca().issue(first.request(), &member(Role::Agent, "a", 1), &[], NOW).unwrap();
+        let has_same_key = |id| files.enrollment_key(id).unwrap().with_certificate(issued.clone()).is_ok();
+        assert!(has_same_key(1));
+        files.save_member(&first.with_certificate(issued.clone()).unwrap()).unwrap();
+        assert!(has_same_key(1) && !has_same_key(2));
     }
 
     #[test]

@@ -17,6 +17,7 @@ pub struct PendingIdentity {
 }
 
 /// A private key and the certificate for it.
+#[derive(Clone)]
 pub struct Identity {
     key: Vec<u8>,
     certificate: Vec<u8>,
@@ -54,6 +55,18 @@ impl PendingIdentity {
     /// Returns [`Error::Generate`] if the key cannot sign the request.
     pub fn for_key_of(identity: &Identity) -> Result<Self, Error> {
         Self::with_key(KeyPair::try_from(identity.key.as_slice()).map_err(Error::Generate)?)
+    }
+
+    /// Parses the output of [`PendingIdentity::secret_pem`].
+    pub(crate) fn from_pem(text: &str) -> Result<Self, Error> {
+        Self::with_key(
+            KeyPair::try_from(pem::parse(text).map_err(|_| Error::Content("key"))?.contents())
+                .map_err(Error::Generate)?,
+        )
+    }
+
+    pub(crate) fn secret_pem(&self) -> String {
+        encode_pem("PRIVATE KEY", self.key.serialized_der())
     }
 
     fn with_key(key: KeyPair) -> Result<Self, Error> {
@@ -130,7 +143,11 @@ impl Identity {
 
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Identity").field("info", &self.info).finish_non_exhaustive()
+        let CertificateInfo { member, expires_at, .. } = &self.info;
+        f.debug_struct("Identity")
+            .field("member", member)
+            .field("expires_at", expires_at)
+            .finish_non_exhaustive()
     }
 }
 

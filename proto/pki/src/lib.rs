@@ -1,5 +1,5 @@
 //! The cluster's public key infrastructure: its CA, certificates for servers and agents, mutual TLS, and
-//! enrollment with the cluster key.
+//! enrollment with the cluster key or a join token.
 //!
 //! Servers, agents and the CLI all use this crate.
 
@@ -12,6 +12,7 @@ pub mod enroll;
 pub mod enroll_client;
 pub mod files;
 pub mod identity;
+pub mod join_token;
 pub mod member;
 pub mod proof;
 pub mod purpose;
@@ -24,4 +25,5 @@ pub mod tls;
 pub use ca::Ca;
 pub use certificate::CertificateInfo;
 pub use identity::{Identity, PendingIdentity};
+pub use join_token::JoinToken;
 pub use member::{Member, Role};

@@ -3,7 +3,9 @@
 
 /// Authenticates servers to each other, including those that have not joined yet. See [`crate::tls::Keys`].
 pub const PEER: &str = "peer";
-/// Authenticates both sides of an enrollment. See [`crate::enroll`].
+/// Authenticates both sides of a server's enrollment, see [`crate::enroll`]. Join tokens are derived from it.
 pub const ENROLL: &str = "enroll";
 /// Encrypts the CA's private key in the replicated state. Also the label for [`crate::seal`].
 pub const AUTHORITY: &str = "authority";
+/// Wraps the key that encrypts secrets. Also the label for [`crate::seal`].
+pub const SECRETS: &str = "secrets";

@@ -56,7 +56,7 @@ mod tests {
 
     fn at(day: u32, seed: u64) -> Renewal {
         let member = Member { role: Role::Agent, name: "a".into(), id: 1 };
-        let identity = CertificateInfo { member, expires_at: BEGIN.plus(DAY * 30) };
+        let identity = CertificateInfo { member, key: [0; 32], expires_at: BEGIN.plus(DAY * 30) };
         decide(&identity, BEGIN.plus(DAY * day), seed)
     }
 
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn clock_that_is_behind_triggers_no_renewal() {
         let member = Member { role: Role::Agent, name: "a".into(), id: 1 };
-        let identity = CertificateInfo { member, expires_at: BEGIN.plus(DAY * 30) };
+        let identity = CertificateInfo { member, key: [0; 32], expires_at: BEGIN.plus(DAY * 30) };
         for wrong in [Timestamp(0), Timestamp(BEGIN.0 - 1)] {
             assert_eq!(decide(&identity, wrong, 0), Renewal::Fresh(CLOCK_CHECK_INTERVAL));
         }
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn retry_delay_shrinks_near_expiry() {
         let member = Member { role: Role::Agent, name: "a".into(), id: 1 };
-        let identity = CertificateInfo { member, expires_at: BEGIN.plus(DAY * 30) };
+        let identity = CertificateInfo { member, key: [0; 32], expires_at: BEGIN.plus(DAY * 30) };
         let left = |left: Duration| {
             decide(&identity, Timestamp(identity.expires_at.0 - proto::time::millis(left)), 0)
         };

@@ -1,5 +1,5 @@
-//! Authenticated encryption for the CA's private key, which is stored in the replicated state and its
-//! snapshots.
+//! Authenticated encryption for the CA's private key and for secrets, which are stored in the replicated state
+//! and its snapshots.
 
 use proto::ids::random_request_id;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -23,7 +23,7 @@ pub enum Error {
 }
 
 /// Encrypts `text` with ChaCha20-Poly1305 and a random nonce. Decryption requires the same `label`. One
-/// secret is meant for at most a few thousand messages, far more than CA rotations need.
+/// secret may encrypt at most 2^32 messages, because the nonces could otherwise repeat.
 ///
 /// # Errors
 /// Returns [`Error::WrongKey`] if `text` exceeds the cipher's size limit, which does not happen in practice.

@@ -75,6 +75,8 @@ kinds! {
     DeploymentFailed = "deployment_failed", Critical;
     /// A drain or a template change cannot proceed, because the replacements fail.
     RolloutHalted = "rollout_halted", Warning;
+    /// A service uses an older version of a secret, and no deployment is replacing it.
+    SecretOutdated = "secret_outdated", Warning;
     /// A monitored container or systemd unit that minijob does not manage is down.
     ExternalServiceDown = "external_service_down", Warning;
     /// An agent reports a problem, such as an unreachable registry or a template that no longer renders.

@@ -30,6 +30,13 @@ pub fn anonymous_volume_name(job: &JobKey, group: &str, slot: Option<u32>, task:
     format!("minijob_{readable}_{hash}")
 }
 
+/// Returns whether a name has the form of those from [`anonymous_volume_name`].
+#[must_use]
+pub fn is_anonymous_volume_name(name: &str) -> bool {
+    let hash = name.strip_prefix("minijob_").and_then(|rest| rest.rsplit_once('_'));
+    hash.is_some_and(|(_, hash)| HEXLOWER.decode(hash.as_bytes()).is_ok_and(|bytes| bytes.len() == 6))
+}
+
 /// Normalizes a mount point as Docker does, so that `data`, `/data/` and `/var/../data` are all `/data`.
 #[must_use]
 pub fn clean_container_path(path: &str) -> String {

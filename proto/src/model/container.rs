@@ -316,25 +316,6 @@ impl Container {
         }
     }
 
-    /// Returns the job file keys of the settings that only a node with `allow_root` accepts.
-    pub fn root_settings(&self) -> impl Iterator<Item = &'static str> + use<> {
-        let settings = [
-            ("privileged", self.privileged),
-            ("cap_add", !self.cap_add.is_empty()),
-            ("devices", !self.devices.is_empty()),
-            ("device_cgroup_rules", !self.device_cgroup_rules.is_empty()),
-            ("gpus", self.gpus.is_some()),
-            ("pid", self.pid.is_some()),
-            ("uts", self.uts.is_some()),
-            ("userns_mode", self.userns_mode.is_some()),
-            ("cgroup", self.cgroup.as_deref() == Some("host")),
-            ("cgroup_parent", self.cgroup_parent.is_some()),
-            ("network_of", self.network_of.is_some()),
-            ("security_opt", self.security_opt.iter().any(|option| option.contains("unconfined"))),
-        ];
-        settings.into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
-    }
-
     /// Returns the string list settings with their job file keys.
     #[must_use]
     pub fn lists(&self) -> [(&'static str, &Vec<String>); 15] {

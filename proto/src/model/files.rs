@@ -41,29 +41,6 @@ pub struct DockerVolumeOptions {
     pub labels: BTreeMap<String, String>,
 }
 
-impl DockerVolumeOptions {
-    /// Returns the host path that the `local` driver would bind-mount. The node must allow it.
-    #[must_use]
-    pub fn bind_path(&self) -> Option<&str> {
-        let is_bind = self.local_option("o")?.split(',').any(|flag| matches!(flag, "bind" | "rbind"));
-        is_bind.then(|| self.local_option("device").unwrap_or_default())
-    }
-
-    /// Returns whether the `local` driver would mount a device or a kernel file system, which requires
-    /// `allow_root`.
-    #[must_use]
-    pub fn mounts_device(&self) -> bool {
-        let kind = self.local_option("type");
-        let is_harmless = matches!(kind, Some("nfs" | "nfs4" | "cifs" | "smb3" | "tmpfs"));
-        kind.or(self.local_option("device")).is_some() && !is_harmless && self.bind_path().is_none()
-    }
-
-    fn local_option(&self, key: &str) -> Option<&str> {
-        let is_local = matches!(self.driver.as_deref(), None | Some("" | "local"));
-        self.options.get(key).filter(|_| is_local).map(String::as_str)
-    }
-}
-
 impl Volume {
     /// Returns a writable, node-local volume.
     #[must_use]

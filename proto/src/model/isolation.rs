@@ -6,6 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::is_default;
 
+/// The range from which the servers allocate the UID of each job. The job's GID is the same number. The range is
+/// above those that systemd and container runtimes use.
+pub const JOB_UIDS: std::ops::Range<u32> = 0x7000_0000..0x7800_0000;
+
 /// Resource limits that the kernel enforces on a task. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {

@@ -283,14 +283,21 @@ impl Group {
         task.restart.as_ref().unwrap_or(default)
     }
 
+    /// Returns whether any task receives a secret. It relies on the versions that the servers have set.
+    #[must_use]
+    pub fn has_secrets(&self) -> bool {
+        self.tasks.values().any(|task| !task.secret_versions.is_empty() || !task.secrets.is_empty())
+    }
+
     /// Returns whether a change to `other` can be applied without replacing running allocations. This is the
     /// case if the groups differ only in count, restart, reschedule, update, migrate, dependencies, services,
-    /// `shutdown_delay`, `on_loss`, `rerun`, logs or the `shared` flag of volumes.
+    /// `shutdown_delay`, `on_loss`, `rerun`, `sensitive_env`, logs or the `shared` flag of volumes.
     #[must_use]
     pub fn can_update_in_place(&self, other: &Self) -> bool {
         let only_logs_differ = |mine: &Task, theirs: &Task| {
             let (logs, after) = (theirs.logs.clone(), theirs.after.clone());
-            Task { logs, after, restart: theirs.restart, ..mine.clone() } == *theirs
+            let sensitive_env = theirs.sensitive_env.clone();
+            Task { logs, after, sensitive_env, restart: theirs.restart, ..mine.clone() } == *theirs
         };
         let same_volume = |(mine, theirs): (&Volume, &Volume)| {
             mine.source == theirs.source

@@ -1,5 +1,6 @@
 //! The data model: plain data types, and the rules that involve only one type.
 
+pub mod access;
 pub mod after;
 mod alert;
 mod alloc;
@@ -7,9 +8,11 @@ mod anonymous_volume;
 mod check_result;
 mod container;
 pub mod dependency;
+mod docker_access;
 mod encoding;
 mod event;
 mod files;
+mod grant;
 mod health;
 mod image;
 mod isolation;
@@ -22,6 +25,7 @@ mod placement;
 pub mod policy;
 mod port;
 mod resources;
+mod secret;
 pub mod service;
 pub mod service_overlay;
 mod task;
@@ -35,15 +39,18 @@ pub use alert::{
     ALERT_TAIL_BYTES, ALERTS_PER_MESSAGE, Acknowledgment, Action, Alert, AlertCause, AlertKind, JobAlerts,
     Message, Mute,
 };
-pub use anonymous_volume::{VOLUME_ALIAS_LABEL, anonymous_volume_name, clean_container_path};
+pub use anonymous_volume::{
+    VOLUME_ALIAS_LABEL, anonymous_volume_name, clean_container_path, is_anonymous_volume_name,
+};
 pub use check_result::{CheckResult, CheckStatus};
 pub use container::{Auth, Container, Healthcheck, Logging, Network, Pull};
 pub use dependency::{Condition, Dependency};
 pub use event::{Event, EventKind, Severity, Subject, SubjectJob};
 pub use files::{DockerVolumeOptions, Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
+pub use grant::{Grant, Namespaces, Permission};
 pub use health::{Health, HealthInterval};
 pub use image::{DEFAULT_REGISTRY, ImageName};
-pub use isolation::{CAPABILITIES, Confinement, Isolate, Limits, RLIMITS, Rlimit};
+pub use isolation::{CAPABILITIES, Confinement, Isolate, JOB_UIDS, Limits, RLIMITS, Rlimit};
 pub use job::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job};
 pub use job_type::JobType;
 pub use monitored::{BlockedStarts, MonitoredKind, MonitoredResource, MonitoredState};
@@ -53,6 +60,7 @@ pub use placement::{Affinity, DEFAULT_WEIGHT, Placement, Spread};
 pub use policy::{Backoff, Interval, Migrate, OnExhausted, OnLoss, Reschedule, Restart, RestartOn};
 pub use port::{Port, Protocol};
 pub use resources::Resources;
+pub use secret::{SecretRef, SecretValues};
 pub use service::{Check, CheckRestart, HttpProbe, Initial, OnDown, Probe, Service};
 pub use service_overlay::{ServiceOverlay, ServiceOverlays};
 pub use task::{Lifecycle, LogPolicy, Program, Task};

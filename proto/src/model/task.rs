@@ -1,14 +1,14 @@
 //! The specification of a task: one process or container of a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::encoding::{is_default, millis};
 use super::{
-    After, Confinement, Container, Limits, Mount, NodeEnvFile, OnExhausted, Resources, Restart, TaskFile,
-    Template,
+    After, Confinement, Container, Limits, Mount, NodeEnvFile, OnExhausted, Resources, Restart, SecretRef,
+    TaskFile, Template,
 };
 
 /// A process or container.
@@ -28,6 +28,9 @@ pub struct Task {
     /// Environment variables, not including those that the agent adds.
     #[serde(default, skip_serializing_if = "is_default")]
     pub env: BTreeMap<String, String>,
+    /// The variables of `env` whose values diffs do not show, such as those from embedded environment files.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sensitive_env: BTreeSet<String>,
     /// The resources reserved on the node.
     pub resources: Resources,
     /// The number of the signal that stops the task. For a container, 0 means the image's stop signal.
@@ -60,6 +63,13 @@ pub struct Task {
     /// and `env` overrides all of them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub env_files: Vec<NodeEnvFile>,
+    /// The secrets that the task receives as environment variables or files.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub secrets: Vec<SecretRef>,
+    /// The version of each secret that `secrets` or a template names. The servers set it when they create a job
+    /// version, and job files cannot.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub secret_versions: BTreeMap<String, u64>,
     /// The group's volumes that this task mounts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mounts: Vec<Mount>,
@@ -103,6 +113,7 @@ impl Task {
             user: None,
             workdir: None,
             env: BTreeMap::new(),
+            sensitive_env: BTreeSet::new(),
             resources: Self::DEFAULT_RESOURCES,
             stop_signal: Self::DEFAULT_STOP_SIGNAL,
             stop_timeout: Self::DEFAULT_STOP_TIMEOUT,
@@ -115,6 +126,8 @@ impl Task {
             files: Vec::new(),
             templates: Vec::new(),
             env_files: Vec::new(),
+            secrets: Vec::new(),
+            secret_versions: BTreeMap::new(),
             mounts: Vec::new(),
             confinement: Confinement::default(),
         }
@@ -143,6 +156,28 @@ impl Task {
             Program::Command(_) => None,
             Program::Container(container) => Some(container),
         }
+    }
+
+    /// Returns the job file keys of the settings that only a node with `allow_root` accepts. The agent also checks
+    /// `user` and `rlimits` against the node's user database and its own limits.
+    pub fn root_settings(&self) -> impl Iterator<Item = String> {
+        let Confinement { rlimits, nice, oom_score_adj, capabilities, new_privileges, isolate: _ } =
+            &self.confinement;
+        let exceeds = |name, max| rlimits.get(name).is_some_and(|limit| limit.hard.is_none_or(|it| it > max));
+        let user = self.command().and(self.user.as_deref()).and_then(|user| user.split(':').next());
+        let settings = [
+            ("user", matches!(user, Some("root" | "0"))),
+            ("capabilities", capabilities.iter().flatten().any(|name| name != "net_bind_service")),
+            ("new_privileges", *new_privileges),
+            ("nice", nice.is_some_and(|nice| nice < 0)),
+            ("oom_score_adj", oom_score_adj.is_some_and(|score| score < 0)),
+            ("rlimits.rtprio", exceeds("rtprio", 0)),
+            // This limit allows nice values down to 20 minus the limit.
+            ("rlimits.nice", exceeds("nice", 20)),
+        ];
+        let own = settings.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| key.to_owned());
+        let docker = self.container().into_iter().flat_map(Container::root_settings);
+        docker.map(|key| format!("docker.{key}")).chain(own)
     }
 
     /// Returns whether the task can fail without failing its allocation. This requires a task-level restart

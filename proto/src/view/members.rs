@@ -25,6 +25,33 @@ pub struct MemberView {
     pub revoked_until: Option<Timestamp>,
 }
 
+/// The join tokens that have not expired, ordered by their expiry.
+pub type JoinTokenList = List<JoinTokenView>;
+
+/// A join token, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct JoinTokenView {
+    pub id: String,
+    /// The only node name that the token can enroll. Null allows any name that is not in use.
+    pub node: Option<String>,
+    /// The number of enrollments so far.
+    pub used: u32,
+    /// The maximum number of enrollments. Null means no limit.
+    pub uses: Option<u32>,
+    pub expires_at: Timestamp,
+    pub created_by: String,
+}
+
+/// A join token that was just created. The servers cannot show it again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NewJoinToken {
+    #[serde(flatten)]
+    pub view: JoinTokenView,
+    pub token: String,
+    /// The addresses of the servers, for `minijob up --join`.
+    pub servers: Vec<String>,
+}
+
 /// The cluster keys that the servers have. Keys are identified by fingerprints, which reveal nothing about
 /// them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -5,31 +5,37 @@
 //! have the form `{items, next, revision}`. Within v1, fields are only ever added.
 
 mod alerts;
+mod audit;
 mod deployments;
 mod explanation;
 mod loss;
 mod members;
 mod nodes;
+mod secrets;
 mod settings;
 mod tasks;
+mod tokens;
 mod uptime;
 mod versions;
 
 use std::collections::BTreeMap;
 
 pub use alerts::{AlertList, ChannelView, ChatList, ChatView};
+pub use audit::{AuditEntry, AuditList, AuditResult};
 pub use deployments::{DeploymentList, DeploymentView, GroupDeploymentView, RolloutPlan};
 pub use explanation::{Explanation, ExplanationLine};
 pub use loss::{GroupLossView, JobLoss, LossView, Move};
-pub use members::{KeyHolder, KeyStatus, MemberList, MemberView};
+pub use members::{JoinTokenList, JoinTokenView, KeyHolder, KeyStatus, MemberList, MemberView, NewJoinToken};
 pub use nodes::{
     DrainView, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList, ServerView, SlotView,
     VolumeList, VolumeView,
 };
 use schemars::JsonSchema;
+pub use secrets::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite};
 use serde::{Deserialize, Serialize};
 pub use settings::{SettingList, SettingView};
 pub use tasks::{ImagePull, ServiceView, SignalResult, TaskUsage};
+pub use tokens::{NewToken, TokenList, TokenView};
 pub use uptime::{UptimeList, UptimeView};
 pub use versions::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
 
@@ -118,6 +124,9 @@ pub struct JobStatus {
     /// Explains which groups do not fail over because of anonymous volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_note: Option<String>,
+    /// The job's UID and GID on nodes whose agent runs as root. Absent if no task of the job uses it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uid: Option<u32>,
     /// Groups by name.
     pub groups: BTreeMap<String, GroupStatus>,
     /// Live allocations first, then sorted by group, index and age.

@@ -1,5 +1,6 @@
 //! The server side of TLS connections.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +13,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::keyed::{self, Keys};
+use super::verifier::REVOKED;
 use super::{BINDING_LABEL, Credentials};
 use crate::certificate::{self, CertificateInfo};
-use crate::member::Role;
+use crate::member::{Member, Role};
 use crate::proof::Binding;
 use crate::tls::HANDSHAKE_TIMEOUT;
 
@@ -54,6 +56,8 @@ pub enum AcceptError {
     /// The peer has a different cluster key, or none.
     #[error("the peer does not have the cluster key")]
     WrongKey,
+    #[error("{0} has been revoked")]
+    Revoked(Member),
     #[error("the TLS handshake failed")]
     Handshake(#[source] io::Error),
 }
@@ -94,7 +98,10 @@ impl Acceptor {
             reject_plain_http(&mut stream).await;
             return Err(AcceptError::NotTls);
         }
-        let mut stream = self.tls.accept(stream).await.map_err(AcceptError::Handshake)?;
+        let to_error =
+            |error| REVOKED.with(Cell::take).map_or(AcceptError::Handshake(error), AcceptError::Revoked);
+        let accept = async { self.tls.accept(stream).await.map_err(to_error) };
+        let mut stream = REVOKED.scope(Cell::new(None), accept).await?;
         let mut peer = peer(&stream).map_err(AcceptError::Handshake)?;
         if let Some(keys) = self.keys.as_ref().filter(|_| is_keyed(&stream)) {
             let is_verified = keyed::server_exchange(&mut stream, &peer.binding, keys)

@@ -29,15 +29,9 @@ pub struct Credentials(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    certificate: ArcSwapOption<LocalCertificate>,
+    certificate: ArcSwapOption<Identity>,
     trust: ArcSwap<Trust>,
     revoked: watch::Sender<BTreeSet<u64>>,
-}
-
-#[derive(Debug)]
-struct LocalCertificate {
-    key: Arc<CertifiedKey>,
-    identity: CertificateInfo,
 }
 
 impl Credentials {
@@ -74,8 +68,12 @@ impl Credentials {
 
     /// Replaces the certificate for future handshakes.
     pub fn set_identity(&self, identity: &Identity) {
-        let local = LocalCertificate { key: identity.certified_key(), identity: identity.info().clone() };
-        self.0.certificate.store(Some(Arc::new(local)));
+        self.0.certificate.store(Some(Arc::new(identity.clone())));
+    }
+
+    /// Creates a signing request for the key of the current certificate, or for a new key if there is none.
+    pub(crate) fn signing_request(&self) -> Result<PendingIdentity, identity::Error> {
+        self.0.certificate.load().as_deref().map_or_else(PendingIdentity::new, PendingIdentity::for_key_of)
     }
 
     /// Replaces the trusted CAs for future handshakes.
@@ -102,7 +100,7 @@ impl Credentials {
     /// Returns the subject and validity of this process's certificate, if it has one.
     #[must_use]
     pub fn identity(&self) -> Option<CertificateInfo> {
-        self.0.certificate.load().as_ref().map(|shown| shown.identity.clone())
+        self.0.certificate.load().as_ref().map(|shown| shown.info().clone())
     }
 
     /// Returns whether this process has a certificate and trusts at least one CA.
@@ -166,7 +164,7 @@ impl Credentials {
     }
 
     fn key(&self) -> Option<Arc<CertifiedKey>> {
-        self.0.certificate.load().as_ref().map(|shown| shown.key.clone())
+        self.0.certificate.load().as_ref().map(|shown| shown.certified_key())
     }
 }
 

@@ -64,8 +64,9 @@ fn explain_tls(error: &Error) -> String {
 fn explain_certificate(error: &CertificateError) -> String {
     match error {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the peer's certificate was issued by an unknown CA: the peer belongs to another cluster, or the cluster was \
-             recreated; check the address and the local ca.pem"
+            "the peer's certificate was issued by an unknown CA. If a snapshot is about to be restored onto new servers, \
+             wait: agents reconnect after the restore. Otherwise, the peer belongs to another cluster, or the cluster \
+             was recreated; check the address and the local ca.pem"
                 .into()
         }
         CertificateError::ExpiredContext { time, not_after } => format!(
@@ -99,7 +100,7 @@ fn explain_alert(alert: AlertDescription) -> Option<&'static str> {
         }
         AlertDescription::CertificateExpired => {
             "the peer rejected this member's certificate as expired: compare the clocks; if it has \
-             expired, restart with the key file to enroll again"
+             expired, restart the agent with a new join token"
         }
         AlertDescription::CertificateRevoked => {
             "this member was revoked; undo this with `minijob operator member reinstate`"

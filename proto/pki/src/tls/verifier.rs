@@ -1,5 +1,6 @@
 //! Verifies a peer's certificate: trusted issuer, validity period, expected role, and revocation.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,11 @@ use super::signatures::checks_signatures;
 use super::{Credentials, PROVIDER};
 use crate::certificate::{self, CertificateInfoError};
 use crate::member::{Member, Role};
+
+tokio::task_local! {
+    /// The revoked member that the current handshake has rejected. The error of rustls cannot carry it.
+    pub(super) static REVOKED: Cell<Option<Member>>;
+}
 
 /// The server that a client expects to reach. Without a name and an ID, any server of the cluster is
 /// accepted.
@@ -137,6 +143,7 @@ fn unrevoked_member(
 ) -> Result<Member, Error> {
     let member = read.map_err(|error| to_tls_error(VerifyError::NotAMember(error)))?.member;
     if credentials.is_revoked(member.id) {
+        REVOKED.try_with(|revoked| revoked.set(Some(member))).ok();
         return Err(CertificateError::Revoked.into());
     }
     Ok(member)

@@ -1,0 +1,41 @@
+//! References to secrets, and the values that an agent receives for them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A secret of the job's namespace that a task receives. At least one of `env` and `file` is set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretRef {
+    pub name: String,
+    /// The environment variable that holds the value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub env: Option<String>,
+    /// The name of the file that holds the value. For a container, it may also be an absolute path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
+}
+
+impl SecretRef {
+    /// The directory of a container's secret files.
+    pub const CONTAINER_DIR: &'static str = "/run/secrets";
+
+    /// Returns the absolute path of the file in a container.
+    #[must_use]
+    pub fn container_path(&self) -> Option<String> {
+        let file = self.file.as_ref()?;
+        Some(if file.starts_with('/') { file.clone() } else { format!("{}/{file}", Self::CONTAINER_DIR) })
+    }
+}
+
+/// The decrypted secrets of one allocation, by name. They must never be written to a disk or a log.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct SecretValues(pub BTreeMap<String, Bytes>);
+
+impl std::fmt::Debug for SecretValues {
+    /// Omits the values.
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_set().entries(self.0.keys()).finish()
+    }
+}
