@@ -1,8 +1,8 @@
 //! Parsers for the files that users write: job files, the alert file, and the small languages embedded in them.
 //!
-//! Nothing in this crate reads a file, a clock or the environment. Callers supply referenced files through
-//! [`yaml::FileSource`].
-#![forbid(unsafe_code)]
+//! Callers supply referenced files through [`yaml::FileSource`]. Templates are checked and rendered in a child process
+//! ([`sandbox`]), so parsing or validating an input that has templates blocks. Nothing else in this crate does I/O.
+#![deny(unsafe_code)]
 
 pub mod alertfile;
 pub mod envfile;
@@ -11,6 +11,8 @@ pub mod interpolate;
 pub mod jobfile;
 pub mod notification;
 pub mod registrator;
+pub mod sandbox;
+mod sandbox_main;
 pub mod template;
 #[cfg(test)]
 mod testing;

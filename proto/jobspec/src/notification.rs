@@ -1,12 +1,16 @@
 //! Templates for alert notifications, in Jinja or Go syntax.
 //!
-//! Every value passes through the channel's `escape` function, so that it cannot inject markup.
+//! Every value passes through the channel's `escape` function, so that it cannot inject markup. Both engines
+//! run only in the [`sandbox`].
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use minijinja::{AutoEscape, Environment, UndefinedBehavior, Value};
 use proto::model::{Action, Alert, AlertKind, Message};
+use serde::{Deserialize, Serialize};
 
+use crate::sandbox;
 use crate::template::TEMPLATE_STEPS;
 
 /// The variables available in a notification template, with their descriptions.
@@ -37,85 +41,110 @@ pub const VARIABLES: [(&str, &str); 21] = [
 /// Values for the [`VARIABLES`], by name.
 pub type NotificationContext = BTreeMap<&'static str, String>;
 
-/// A validated notification template.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NotificationTemplate {
-    source: String,
-    is_go: bool,
-}
+// The names of the functions in the sandbox.
+pub(crate) const CHECK: &str = "check-notification";
+pub(crate) const RENDER: &str = "render-notification";
+
+/// The replacement of each ASCII character in a value.
+type Escapes = Arc<[String]>;
+
+/// The source of a notification template.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotificationTemplate(pub String);
 
 impl NotificationTemplate {
-    /// Parses a template and renders it once with sample values.
+    /// Parses the template and renders it once with sample values. Blocks.
     ///
     /// # Errors
-    /// Returns a message, with the line number if known, for a syntax error, an unknown variable or a
-    /// rendering failure.
-    pub fn new(source: &str) -> Result<Self, String> {
-        let parsed = Self { source: source.to_owned(), is_go: is_go(source) };
-        if !parsed.is_go {
-            let environment = environment(str::to_owned);
-            let template = environment.template_from_str(source).map_err(|error| error_message(&error))?;
-            let is_known = |name: &String| {
-                VARIABLES.iter().any(|(variable, _)| variable == name)
-                    || environment.globals().any(|(global, _)| global == name)
-            };
-            let mut unknown: Vec<String> =
-                template.undeclared_variables(false).into_iter().filter(|name| !is_known(name)).collect();
-            unknown.sort_unstable();
-            if let Some(name) = unknown.first() {
-                let names = VARIABLES.map(|(variable, _)| variable).join(", ");
-                return Err(format!("unknown variable `{name}`; available: {names}"));
-            }
+    /// Returns a message, with the line number if known, for a syntax error, an unknown variable, a
+    /// rendering failure or an exceeded limit.
+    pub fn check(&self) -> Result<(), String> {
+        if !self.0.contains('{') {
+            return Ok(());
         }
-        if let Some(name) =
-            parsed.go_fields().find(|name| !VARIABLES.iter().any(|(variable, _)| variable == name))
-        {
-            let names = VARIABLES.map(|(variable, _)| variable).join(", ");
-            return Err(format!("unknown variable `.{name}`; available: {names}"));
-        }
-        let sample = VARIABLES.iter().map(|(name, _)| (*name, "text".to_owned())).collect();
-        parsed.render(&sample, str::to_owned).map(|_| parsed)
+        let results = sandbox::run::<Result<(), String>>(CHECK, &(), &[self]);
+        results.map_err(|failure| failure.message)?.into_iter().collect()
     }
 
-    /// Returns the field names that a Go template uses. The Go engine does not report unknown fields itself.
-    fn go_fields(&self) -> impl Iterator<Item = &str> {
-        let actions = self.source.split("{{").skip(1).filter(|_| self.is_go);
-        let words = actions.filter_map(|part| part.split("}}").next()).flat_map(|action| {
-            // Skip quoted strings.
-            action.split('"').step_by(2).flat_map(|code| code.split([' ', '(', ')', '|', '-']))
-        });
-        words.filter_map(|word| word.strip_prefix('.')).filter(|name| !name.is_empty())
-    }
-
-    /// Renders the template, passing every value through `escape`.
+    /// Renders the template once for each context. Each ASCII character of a value passes through `escape`. Blocks.
     ///
     /// # Errors
-    /// Returns the template engine's error message.
+    /// Returns the template engine's error message or the exceeded limit.
     pub fn render(
         &self,
-        context: &NotificationContext,
+        contexts: &[NotificationContext],
         escape: fn(&str) -> String,
-    ) -> Result<String, String> {
-        if self.is_go {
-            // The Go engine has no formatter hook, so escape the values beforehand.
-            let values: HashMap<String, gtmpl::Value> =
-                context.iter().map(|(name, text)| ((*name).to_owned(), escape(text).into())).collect();
-            return gtmpl::template(&self.source, values).map_err(|error| error.to_string());
-        }
-        let values: BTreeMap<&str, Value> =
-            context.iter().map(|(name, text)| (*name, Value::from(text.as_str()))).collect();
-        environment(escape).render_str(&self.source, values).map_err(|error| error_message(&error))
+    ) -> Result<Vec<String>, String> {
+        let escapes: Escapes = ('\0'..='\x7f').map(|c| escape(&c.to_string())).collect();
+        let results = sandbox::run::<Result<String, String>>(RENDER, &(self, escapes), contexts);
+        results.map_err(|failure| failure.message)?.into_iter().collect()
     }
 }
 
-fn environment<'source>(escape: fn(&str) -> String) -> Environment<'source> {
+/// The child's side of [`NotificationTemplate::check`].
+pub(crate) fn check(template: NotificationTemplate) -> Result<(), String> {
+    let is_variable = |name: &str| VARIABLES.iter().any(|(variable, _)| *variable == name);
+    let unknown = if is_go(&template.0) {
+        go_fields(&template.0).find(|name| !is_variable(name)).map(|name| format!(".{name}"))
+    } else {
+        let environment = environment(Escapes::default());
+        let parsed = environment.template_from_str(&template.0).map_err(|error| error_message(&error))?;
+        let is_known =
+            |name: &String| is_variable(name) || environment.globals().any(|(global, _)| global == name);
+        parsed.undeclared_variables(false).into_iter().filter(|name| !is_known(name)).min()
+    };
+    if let Some(name) = unknown {
+        let names = VARIABLES.map(|(variable, _)| variable).join(", ");
+        return Err(format!("unknown variable `{name}`; available: {names}"));
+    }
+    let sample = VARIABLES.iter().map(|(name, _)| (*name, "text".to_owned())).collect();
+    render_item(&(template, Escapes::default()), sample).map(drop)
+}
+
+/// Returns the field names that a Go template uses. The Go engine does not report unknown fields itself.
+fn go_fields(source: &str) -> impl Iterator<Item = &str> {
+    let words = source.split("{{").skip(1).filter_map(|part| part.split("}}").next()).flat_map(|action| {
+        // Skip quoted strings.
+        action.split('"').step_by(2).flat_map(|code| code.split([' ', '(', ')', '|', '-']))
+    });
+    words.filter_map(|word| word.strip_prefix('.')).filter(|name| !name.is_empty())
+}
+
+/// The child's side of [`NotificationTemplate::render`].
+pub(crate) fn render_item(
+    (NotificationTemplate(source), escapes): &(NotificationTemplate, Escapes),
+    context: NotificationContext,
+) -> Result<String, String> {
+    if is_go(source) {
+        // The Go engine has no formatter hook, so escape the values beforehand.
+        let values: HashMap<String, gtmpl::Value> =
+            context.iter().map(|(name, text)| ((*name).to_owned(), escape(escapes, text).into())).collect();
+        return gtmpl::template(source, values).map_err(|error| error.to_string());
+    }
+    let values: BTreeMap<&str, Value> =
+        context.iter().map(|(name, text)| (*name, Value::from(text.as_str()))).collect();
+    environment(escapes.clone()).render_str(source, values).map_err(|error| error_message(&error))
+}
+
+fn escape(escapes: &[String], text: &str) -> String {
+    let mut escaped = String::new();
+    for c in text.chars() {
+        match escapes.get(c as usize) {
+            Some(replacement) => escaped.push_str(replacement),
+            None => escaped.push(c),
+        }
+    }
+    escaped
+}
+
+fn environment<'source>(escapes: Escapes) -> Environment<'source> {
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_auto_escape_callback(|_| AutoEscape::None);
     environment.set_fuel(Some(TEMPLATE_STEPS));
     environment.set_formatter(move |out, _, value| {
         if !value.is_undefined() && !value.is_none() {
-            out.write_str(&escape(&value.to_string()))?;
+            out.write_str(&escape(&escapes, &value.to_string()))?;
         }
         Ok(())
     });
@@ -217,30 +246,26 @@ mod tests {
 
     #[test]
     fn jinja_and_go_templates_render_the_same() {
-        let jinja =
-            NotificationTemplate::new("*{{ label }}* {{ action }}{% if error %} {{ error }}{% endif %}")
-                .expect("right");
-        let go = NotificationTemplate::new("*{{.label}}* {{.action}}{{if .error}} {{.error}}{{end}}")
-            .expect("right");
-        for template in [jinja, go] {
-            assert_eq!(template.render(&sample(), str::to_owned).expect("right"), "*my_web* failed");
-            assert_eq!(
-                template.render(&sample(), upper).expect("right"),
-                "*MY_WEB* FAILED",
-                "only values are escaped"
-            );
+        for source in [
+            "*{{ label }}* {{ action }}{% if error %} {{ error }}{% endif %}",
+            "*{{.label}}* {{.action}}{{if .error}} {{.error}}{{end}}",
+        ] {
+            let template = NotificationTemplate(source.into());
+            template.check().expect("valid");
+            assert_eq!(template.render(&[sample()], str::to_owned).expect("valid"), ["*my_web* failed"]);
+            let escaped = template.render(&[sample(), sample()], upper).expect("valid");
+            assert_eq!(escaped, ["*MY_WEB* FAILED"; 2], "only values are escaped");
         }
     }
 
     #[test]
-    fn invalid_templates_are_rejected_when_parsed() {
-        let unknown = NotificationTemplate::new("{{ lable }}").expect_err("unknown variable");
+    fn invalid_templates_are_rejected_when_checked() {
+        let check = |source: &str| NotificationTemplate(source.into()).check();
+        let unknown = check("{{ lable }}").expect_err("unknown variable");
         assert!(unknown.starts_with("unknown variable `lable`; available: label, "), "{unknown}");
-        NotificationTemplate::new("{{ label").expect_err("unclosed tag");
-        NotificationTemplate::new("{{.lable}}").expect_err("unknown variable");
-        NotificationTemplate::new(
-            "{% for a in range(99999) %}{% for b in range(99999) %}{% endfor %}{% endfor %}",
-        )
-        .expect_err("exceeds the instruction budget");
+        check("{{ label").expect_err("unclosed tag");
+        check("{{.lable}}").expect_err("unknown variable");
+        check("{% for a in range(99999) %}{% for b in range(99999) %}{% endfor %}{% endfor %}")
+            .expect_err("exceeds the instruction budget");
     }
 }

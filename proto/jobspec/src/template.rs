@@ -2,7 +2,7 @@
 //! lookups.
 //!
 //! Rendering is pure. Unresolved lookups are returned to the caller, which resolves them and renders again.
-//! This terminates because results are only added.
+//! This terminates because results are only added. The parser and the renderer run only in the [`sandbox`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,20 +11,32 @@ use minijinja::machinery::{Token, tokenize};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Kwargs, Serde};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
-use serde::Serialize;
+use proto::names;
+use serde::{Deserialize, Serialize};
+
+use crate::sandbox::{self, Failure};
 
 /// Instruction budget of one rendering, about 10 ms. A list of a thousand services uses 1% of it.
 pub(crate) const TEMPLATE_STEPS: u64 = 1_000_000;
 
-/// The most names and operators in one tag, and the most `elif` branches in one template. The parser recurses once for each, so without a
-/// limit a template could overflow the stack of the server that validates it.
+/// The most names and operators in one tag, and the most `elif` branches in one template. The parser recurses once for
+/// each. Unlike the stack limit, this limit gives a line number and is the same in every build.
 const MAX_CHAIN: usize = 250;
+/// Maximum size of an error's details, which can quote a value that the template computed.
+const DETAIL_BYTES: usize = 1000;
+
+// The names of the functions in the sandbox.
+pub(crate) const CHECK: &str = "check-template";
+pub(crate) const RENDER: &str = "render-template";
 
 /// The template variables. Each is a mapping: `{{ node.name }}`, `{{ env["DB-HOST"] }}`.
 pub const VARIABLES: [&str; 10] =
     ["job", "group", "task", "alloc", "node", "port", "addr", "meta", "attr", "env"];
 /// The functions that query a registry: `{% for s in service("web") %}`, `{{ key("shop/color", "red") }}`.
-const FUNCTIONS: [&str; 2] = ["service", "key"];
+/// `secret("name")` reads a secret.
+const FUNCTIONS: [&str; 3] = ["service", "key", "secret"];
+/// The entry of a [`TemplateContext`] that holds the values for `secret`. It is not a valid variable name.
+const SECRET_VALUES: &str = "secret values";
 
 /// Values for the [`VARIABLES`], by name.
 pub type TemplateContext = BTreeMap<&'static str, BTreeMap<String, String>>;
@@ -32,7 +44,7 @@ pub type TemplateContext = BTreeMap<&'static str, BTreeMap<String, String>>;
 pub type LookupResults = BTreeMap<Lookup, LookupResult>;
 
 /// A registry query made by a template.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Lookup {
     /// The healthy instances of the named service.
     Service(String),
@@ -50,7 +62,7 @@ impl std::fmt::Display for Lookup {
 }
 
 /// The result of a lookup.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LookupResult {
     /// All instances, in a stable order.
     Service(Vec<Instance>),
@@ -59,7 +71,7 @@ pub enum LookupResult {
 }
 
 /// One instance of a service.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Instance {
     pub address: String,
     pub port: u16,
@@ -72,7 +84,7 @@ pub struct Instance {
 }
 
 /// The result of rendering a template.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rendered {
     /// The output, or `None` while any lookup is unresolved.
     pub text: Option<String>,
@@ -81,7 +93,7 @@ pub struct Rendered {
 }
 
 /// An error in a template.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{}{message}", line.map(|line| format!("line {line}: ")).unwrap_or_default())]
 pub struct Diagnostic {
     /// Line number, starting at 1, if known.
@@ -89,9 +101,17 @@ pub struct Diagnostic {
     pub message: String,
 }
 
+impl Diagnostic {
+    /// Returns whether the host caused the error, so that the same template may succeed later or elsewhere.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        self.message.starts_with(sandbox::HOST_FAILURE)
+    }
+}
+
 impl From<Error> for Diagnostic {
     fn from(error: Error) -> Self {
-        let message = match error.detail() {
+        let message = match error.detail().filter(|detail| detail.len() <= DETAIL_BYTES) {
             Some(detail) => detail.to_owned(),
             None => error.kind().to_string(),
         };
@@ -99,12 +119,54 @@ impl From<Error> for Diagnostic {
     }
 }
 
+/// Checks templates in one child process, and returns the errors with the indexes of their templates. If a template
+/// exceeds a limit, that is the only error. Blocks.
+#[must_use]
+pub fn check_all(sources: &[&str]) -> Vec<(usize, Diagnostic)> {
+    match sandbox::run::<Result<(), Diagnostic>>(CHECK, &(), sources) {
+        Ok(results) => {
+            (0..).zip(results).filter_map(|(index, result)| Some((index, result.err()?))).collect()
+        }
+        Err(failure) => vec![exceeded(failure)],
+    }
+}
+
+/// Renders templates in one child process, with the lookup results that are available so far. Each source comes with the
+/// secrets that it may read. Blocks.
+///
+/// # Errors
+/// Returns the index and the error of a template that fails or exceeds a limit.
+pub fn render_all(
+    sources: &[(&str, BTreeMap<String, String>)],
+    context: &TemplateContext,
+    results: &LookupResults,
+) -> Result<Vec<Rendered>, (usize, Diagnostic)> {
+    let results =
+        sandbox::run::<Result<_, Diagnostic>>(RENDER, &(context, results), sources).map_err(exceeded)?;
+    (0..).zip(results).map(|(index, result)| result.map_err(|error| (index, error))).collect()
+}
+
+/// The child's side of [`render_all`].
+pub(crate) fn render_item(
+    (context, results): &(TemplateContext, Arc<LookupResults>),
+    (source, secrets): (&str, BTreeMap<String, String>),
+) -> Result<Rendered, Diagnostic> {
+    let mut context = context.clone();
+    context.insert(SECRET_VALUES, secrets);
+    render(source, &context, results)
+}
+
+fn exceeded(Failure { index, message }: Failure) -> (usize, Diagnostic) {
+    (index, Diagnostic { line: None, message })
+}
+
 /// Checks a template's syntax and variable names without rendering it.
 ///
 /// # Errors
 /// Returns the first syntax error, unknown variable or exceeded complexity limit.
-pub fn check(source: &str) -> Result<(), Diagnostic> {
+pub(crate) fn check(source: &str) -> Result<(), Diagnostic> {
     check_chains(source)?;
+    secret_calls(source).into_iter().try_for_each(|call| call.map(drop))?;
     let environment = environment();
     let template = environment.template_from_str(source)?;
     let is_known = |name: &str| {
@@ -150,12 +212,50 @@ fn check_chains(source: &str) -> Result<(), Diagnostic> {
     Ok(())
 }
 
+/// Returns the names of the secrets that a template reads with `secret("NAME")`. It runs only the lexer, so it is
+/// safe for any input.
+#[must_use]
+pub fn secret_names(source: &str) -> BTreeSet<String> {
+    secret_calls(source).into_iter().flatten().collect()
+}
+
+/// Returns the names of the secrets that a task's `secrets` and templates use.
+#[must_use]
+pub fn task_secret_names(task: &proto::model::Task) -> BTreeSet<String> {
+    let in_templates = task.templates.iter().flat_map(|template| secret_names(&template.source));
+    task.secrets.iter().map(|secret| secret.name.clone()).chain(in_templates).collect()
+}
+
+/// Returns the argument of each call of `secret`, or an error if it is not one string literal with a valid name.
+fn secret_calls(source: &str) -> Vec<Result<String, Diagnostic>> {
+    let mut tokens = tokenize(source, false, SyntaxConfig::default()).map_while(Result::ok).peekable();
+    let (mut calls, mut is_attribute) = (Vec::new(), false);
+    while let Some((token, span)) = tokens.next() {
+        let is_name = matches!(token, Token::Ident("secret")) && !is_attribute;
+        is_attribute = matches!(token, Token::Dot);
+        if !is_name || tokens.next_if(|(token, _)| matches!(token, Token::ParenOpen)).is_none() {
+            continue;
+        }
+        let name = match (tokens.next(), tokens.next()) {
+            (Some((Token::Str(name), _)), Some((Token::ParenClose, _))) if names::is_name(name) => {
+                Ok(name.to_owned())
+            }
+            (Some((Token::Str(name), _)), Some((Token::ParenClose, _))) => {
+                Err(format!("{} is not a valid secret name; use {}", crate::yaml::quote(name), names::RULE))
+            }
+            _ => Err("`secret` takes one name in quotes, such as `secret(\"db-password\")`".to_owned()),
+        };
+        calls.push(name.map_err(|message| Diagnostic { line: Some(span.start_line.into()), message }));
+    }
+    calls
+}
+
 /// Renders a template with the lookup results that are available so far.
 ///
 /// # Errors
 /// Fails if all lookups are resolved and rendering still fails, for example on a missing key without a
 /// default.
-pub fn render(
+fn render(
     source: &str,
     context: &TemplateContext,
     results: &Arc<LookupResults>,
@@ -191,6 +291,11 @@ pub fn render(
             }),
             None => Ok(String::new()),
         }
+    });
+    let secrets = context.get(SECRET_VALUES).cloned().unwrap_or_default();
+    environment.add_function("secret", move |name: String| -> Result<String, Error> {
+        let message = "call `secret` directly, with one name in quotes";
+        secrets.get(&name).cloned().ok_or_else(|| Error::new(ErrorKind::InvalidOperation, message))
     });
     let rendered = environment.render_str(source, Serde(context));
     let lookups = std::mem::take(&mut *lookups.lock().unwrap_or_else(PoisonError::into_inner));

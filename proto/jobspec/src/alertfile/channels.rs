@@ -132,7 +132,8 @@ impl Channel {
     }
 
     /// Returns the secrets that the channel refers to.
-    pub(super) fn secrets(&self) -> Vec<&Secret> {
+    #[must_use]
+    pub fn secrets(&self) -> Vec<&Secret> {
         match self {
             Self::Telegram(telegram) => vec![&telegram.token],
             Self::Email(email) => email.login.iter().map(|(_, password)| password).chain(&email.ca).collect(),
@@ -181,7 +182,7 @@ pub(super) fn channel(reader: &mut Reader<'_>, name: &str, node: &Node) -> Optio
 
 fn telegram(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Telegram> {
     const KEYS: &[&str] =
-        &["token_file", "token_env", "token_var", "chats", "thread", "users", "api_url", "proxy"];
+        &["token_file", "token_env", "token_secret", "chats", "thread", "users", "api_url", "proxy"];
     let table = Entries::read(reader, node, KEYS, "telegram");
     let token = secret::required(reader, &table, name, "token");
     let chats = table.require(
@@ -230,9 +231,10 @@ fn email(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Email> {
         "user",
         "password_file",
         "password_env",
-        "password_var",
+        "password_secret",
         "ca_file",
         "ca_env",
+        "ca_secret",
         "from",
         "to",
     ];
@@ -279,15 +281,16 @@ fn mailbox(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
 }
 
 const HTTP_KEYS: &[&str] =
-    &["url", "url_file", "url_env", "url_var", "timeout", "ca_file", "ca_env", "proxy"];
+    &["url", "url_file", "url_env", "url_secret", "timeout", "ca_file", "ca_env", "ca_secret", "proxy"];
 
 fn webhook(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Webhook> {
-    let webhook_keys = ["method", "headers", "secret_file", "secret_env", "secret_var"];
+    let webhook_keys = ["method", "headers", "secret_file", "secret_env", "secret_secret"];
     let keys: Vec<&'static str> = HTTP_KEYS.iter().copied().chain(webhook_keys).collect();
     let table = Entries::read(reader, node, &keys, "webhook");
     let web = http_endpoint(reader, &table, name);
     if let Some(HttpEndpoint { url: Address::Plain(url), .. }) = &web
-        && let Err(error) = NotificationTemplate::new(url)
+        && !reader.is_stored
+        && let Err(error) = NotificationTemplate(url.clone()).check()
     {
         reader.error(
             table.key_at("url"),

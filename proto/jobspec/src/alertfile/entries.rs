@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::yaml::{Mark, Node, Reader, Value, did_you_mean, nearest, pairs, quote};
+use crate::yaml::{Mark, Node, Reader, Value, did_you_mean, pairs, quote};
 
 /// The entries of a mapping. Entries with a null value are omitted.
 pub(super) struct Entries<'n> {
@@ -28,7 +28,7 @@ impl<'n> Entries<'n> {
                 }
                 Some(_) => {}
                 None => {
-                    let near = nearest(text, keys.iter().copied()).map(did_you_mean);
+                    let near = reader.nearest(text, keys.iter().copied()).map(did_you_mean);
                     let hint = near.unwrap_or_else(|| format!("valid keys: {}", keys.join(", ")));
                     reader.error(key.at, format!("unknown key {}", quote(text)), hint);
                 }

@@ -22,7 +22,7 @@ pub use secret::{Secret, SecretSource};
 use self::entries::Entries;
 use crate::notification::NotificationTemplate;
 use crate::validate::ALERT_CHANNELS;
-use crate::yaml::{self, Diagnostics, Node, Reader, Value, did_you_mean, nearest, pairs, quote};
+use crate::yaml::{self, Diagnostics, Node, Reader, Value, did_you_mean, pairs, quote};
 
 /// Maximum size of a channel secret. Large enough for a few CA certificates.
 pub const ALERT_SECRET_BYTES: usize = 32 << 10;
@@ -78,12 +78,24 @@ impl Alerting {
     }
 }
 
-/// Parses an alert file. `file` is the name shown in errors. An empty file is valid and has no channels.
+/// Parses an alert file. `file` is the name shown in errors. An empty file is valid and has no channels. Blocks
+/// if the file has templates.
 ///
 /// # Errors
 /// Returns all syntax and validation errors in the file.
 pub fn read(file: &str, text: &str) -> Result<Alerting, Diagnostics> {
     yaml::read(file, text, |reader, root| root.map(|root| alerting(reader, root)).unwrap_or_default())
+}
+
+/// Parses the alert file of the cluster state. Unlike [`read`], it does not check the templates, so it does not block.
+///
+/// # Errors
+/// See [`read`].
+pub fn read_stored(text: &str) -> Result<Alerting, Diagnostics> {
+    yaml::read("alerts.yml", text, |reader, root| {
+        reader.is_stored = true;
+        root.map(|root| alerting(reader, root)).unwrap_or_default()
+    })
 }
 
 fn alerting(reader: &mut Reader<'_>, root: &Node) -> Alerting {
@@ -129,8 +141,8 @@ impl ChannelNames<'_> {
         let mut named = BTreeSet::new();
         for item in entries::list_items(reader, node, key) {
             let Some(name) = reader.text(item, key) else { continue };
-            if !self.all.contains(name) {
-                let near = nearest(name, self.all.iter().copied()).map(did_you_mean);
+            if !self.all.contains(name) && !reader.is_full() {
+                let near = yaml::nearest(name, self.all.iter().copied()).map(did_you_mean);
                 let all = || {
                     format!("defined channels: {}", self.all.iter().copied().collect::<Vec<_>>().join(", "))
                 };
@@ -152,7 +164,8 @@ fn escalate(reader: &mut Reader<'_>, node: &Node, names: &ChannelNames<'_>) -> O
 }
 
 fn heartbeat(reader: &mut Reader<'_>, node: &Node) -> Option<Heartbeat> {
-    let table = Entries::read(reader, node, &["url", "url_file", "url_env", "url_var", "every"], "heartbeat");
+    let table =
+        Entries::read(reader, node, &["url", "url_file", "url_env", "url_secret", "every"], "heartbeat");
     let every = table.get("every").and_then(|node| reader.duration(node, "every", MIN_HEARTBEAT_INTERVAL));
     let url = channels::address(reader, &table, "heartbeat")?;
     Some(Heartbeat { url, every: every.unwrap_or(DEFAULT_HEARTBEAT_INTERVAL) })
@@ -169,9 +182,9 @@ fn templates(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Notificat
 }
 
 fn template(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<NotificationTemplate> {
-    let text = reader.text(node, key)?;
-    match NotificationTemplate::new(text) {
-        Ok(template) => Some(template),
+    let template = NotificationTemplate(reader.text(node, key)?.to_owned());
+    match if reader.is_stored { Ok(()) } else { template.check() } {
+        Ok(()) => Some(template),
         Err(error) => {
             let hint = "use Jinja syntax, such as `{{ summary }}`, or Go syntax, such as `{{.label}}`";
             reader.error(node.at, format!("invalid template: {error}"), hint);

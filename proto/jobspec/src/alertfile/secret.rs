@@ -1,5 +1,7 @@
 //! References to secrets. Secret values are kept out of the alert file, because many users can read it.
 
+use proto::ids::{DEFAULT_NAMESPACE, JobKey};
+
 use super::entries::Entries;
 use crate::yaml::Reader;
 
@@ -11,47 +13,45 @@ pub struct Secret {
     pub from: SecretSource,
 }
 
-/// The source that a secret is read from when the alert file is applied.
+/// The source of a secret. Files and variables are read when the alert file is applied.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SecretSource {
     /// A file path, relative to the alert file. A trailing newline is not part of the secret.
     File(String),
     /// The name of an environment variable.
     Variable(String),
+    /// A secret of the cluster, by namespace and name. The servers read it for each delivery.
+    Cluster(JobKey),
 }
 
-/// Decodes `KEY_file` or `KEY_env`. Returns `None` without an error if neither is set.
+/// Decodes `KEY_file`, `KEY_env` or `KEY_secret`. Returns `None` without an error if none is set.
 pub(super) fn optional(
     reader: &mut Reader<'_>,
     table: &Entries<'_>,
     owner: &str,
     key: &str,
 ) -> Option<Secret> {
-    let (file, variable, cluster) = (format!("{key}_file"), format!("{key}_env"), format!("{key}_var"));
-    if table.get(&cluster).is_some() {
-        let hint = format!(
-            "write `{file}: /a/path` or `{variable}: NAME`; the secret is read on the host that applies the file"
-        );
-        reader.error(table.key_at(&cluster), "cluster variables are not supported yet", hint);
+    let keys = ["file", "env", "secret"].map(|suffix| (suffix, format!("{key}_{suffix}")));
+    let mut given = keys.iter().filter_map(|(suffix, key)| Some((*suffix, key, table.get(key)?)));
+    let (suffix, first, node) = given.next()?;
+    if let Some((_, second, _)) = given.next() {
+        let message = format!("`{first}` and `{second}` are mutually exclusive");
+        reader.error(table.key_at(second), message, "remove one of them");
         return None;
     }
-    let from = match (table.get(&file), table.get(&variable)) {
-        (Some(_), Some(_)) => {
-            reader.error(
-                table.key_at(&variable),
-                format!("`{file}` and `{variable}` are mutually exclusive"),
-                "remove one of them",
-            );
-            return None;
+    let text = reader.text(node, first)?;
+    let from = match suffix {
+        "file" => SecretSource::File(text.to_owned()),
+        "env" => SecretSource::Variable(text.to_owned()),
+        _ => {
+            let (namespace, name) = text.split_once('/').unwrap_or((DEFAULT_NAMESPACE, text));
+            SecretSource::Cluster(JobKey::new(namespace, name))
         }
-        (Some(node), None) => SecretSource::File(reader.text(node, &file)?.to_owned()),
-        (None, Some(node)) => SecretSource::Variable(reader.text(node, &variable)?.to_owned()),
-        (None, None) => return None,
     };
     Some(Secret { name: format!("{owner}.{key}"), from })
 }
 
-/// Decodes `KEY_file` or `KEY_env`, and reports an error if neither is set.
+/// Decodes `KEY_file`, `KEY_env` or `KEY_secret`, and reports an error if none is set.
 pub(super) fn required(
     reader: &mut Reader<'_>,
     table: &Entries<'_>,
@@ -61,7 +61,7 @@ pub(super) fn required(
     let before = reader.error_count();
     let secret = optional(reader, table, owner, key);
     if secret.is_none() && reader.error_count() == before {
-        let hint = "secrets cannot be written in this file: name the file or environment variable that contains the secret";
+        let hint = "secrets cannot be written in this file: name the file, the environment variable or the cluster secret that contains it";
         table.report_missing(reader, &format!("{key}_file"), hint);
     }
     secret

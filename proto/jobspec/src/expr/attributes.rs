@@ -5,7 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use cel::Value;
-use proto::model::NodeIdentity;
+use proto::model::{Namespaces, NodeIdentity};
 
 use super::references::References;
 
@@ -115,7 +115,7 @@ pub struct NodeAttributes {
     attr: BTreeMap<String, String>,
     meta: BTreeMap<String, String>,
     drivers: BTreeSet<String>,
-    volumes: BTreeSet<String>,
+    volumes: BTreeMap<String, Namespaces>,
     cpu_millis: u64,
     memory_bytes: u64,
 }
@@ -136,7 +136,7 @@ impl NodeAttributes {
             } else if let Some(driver) = key.strip_prefix(DRIVER) {
                 attrs.drivers.insert(driver.to_owned());
             } else if let Some(volume) = key.strip_prefix(VOLUME) {
-                attrs.volumes.insert(volume.to_owned());
+                attrs.volumes.insert(volume.to_owned(), Namespaces::from_attribute(value));
             } else {
                 attrs.attr.insert(key.clone(), value.clone());
             }
@@ -166,14 +166,15 @@ impl NodeAttributes {
         attrs
     }
 
-    /// Returns whether the agent offers the named volume or, for an absolute path, allows a directory that
-    /// contains it.
+    /// Returns whether the agent offers a namespace the named volume or, for an absolute path, a directory
+    /// that contains it.
     #[must_use]
-    pub fn has_volume(&self, name: &str) -> bool {
+    pub fn has_volume(&self, namespace: &str, name: &str) -> bool {
         // Volume names never contain a slash, and paths always start with one.
-        let is_below =
-            |allowed: &String| allowed.starts_with('/') && std::path::Path::new(name).starts_with(allowed);
-        self.volumes.contains(name) || (name.starts_with('/') && self.volumes.iter().any(is_below))
+        let covers = |offered: &str| {
+            offered == name || (offered.starts_with('/') && std::path::Path::new(name).starts_with(offered))
+        };
+        self.volumes.iter().any(|(offered, namespaces)| covers(offered) && namespaces.contains(namespace))
     }
 
     /// Returns an attribute as a string, or `None` if it is missing or empty.

@@ -12,6 +12,7 @@ mod version;
 pub use attributes::{NodeAttributes, Path};
 use cel::parser::Parser;
 use cel::{Context, IdedExpr, Value};
+use proto::panic::contain;
 use references::References;
 
 /// Maximum length of an expression. Parsing takes more than linear time.
@@ -63,6 +64,11 @@ impl Expr {
                 "split it into several expressions; a node must match all of them",
             ));
         }
+        contain(|| Self::compile(text))
+            .unwrap_or_else(|| Err(ExprError::new(0, "the expression cannot be evaluated", "")))
+    }
+
+    fn compile(text: &str) -> Result<Self, ExprError> {
         let parser = Parser::new().max_recursion_depth(MAX_NESTING);
         let tree = parser.parse(text).map_err(|errors| check::syntax(text, &errors))?;
         check::depth(&tree)?;
@@ -81,7 +87,8 @@ impl Expr {
     /// as no match.
     #[must_use]
     pub fn matches(&self, attrs: &NodeAttributes) -> bool {
-        matches!(self.context(attrs).resolve(&self.tree), Ok(Value::Bool(true)))
+        // A panic in the library would otherwise stop each leader in turn.
+        matches!(contain(|| self.context(attrs).resolve(&self.tree)), Some(Ok(Value::Bool(true))))
     }
 
     /// Returns whether the expression uses an attribute that is unique to a node: its name, ID, address or

@@ -247,7 +247,11 @@ fn is_plain(text: &str) -> bool {
 fn is_printable(c: char) -> bool {
     // YAML parsers treat the byte order mark and Unicode line separators specially, although they are not
     // control characters.
-    !c.is_control() && !matches!(c, '\u{feff}' | '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}')
+    let is_bidi =
+        matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    !c.is_control()
+        && !is_bidi
+        && !matches!(c, '\u{feff}' | '\u{2028}' | '\u{2029}' | '\u{fffe}' | '\u{ffff}')
 }
 
 fn quoted(text: &str) -> String {

@@ -95,7 +95,10 @@ fn jobs(reader: &mut Reader<'_>, source: &Source<'_>) -> Vec<Job> {
             );
             reader.error(at, message, "job names must be unique within a namespace");
         }
-        jobs.push(job);
+        // An invalid job may be too large to keep.
+        if reader.error_count() == 0 {
+            jobs.push(job);
+        }
     }
     jobs
 }

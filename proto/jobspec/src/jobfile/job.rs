@@ -207,12 +207,16 @@ fn groups(
     let Some(node) = table.get("groups") else { return BTreeMap::new() };
     let update =
         table.get("update").map(|node| update::update(reader, node, Update::default())).unwrap_or_default();
-    let mut groups = BTreeMap::new();
+    let (mut groups, mut bytes) = (BTreeMap::new(), 0);
     for (name, value) in group::children(reader, node, "groups", GROUPS_PER_JOB, GROUPS_HINT) {
         let table = Table::read(reader, value, &[Level::Group], name);
         let kind = table.get("type").and_then(|node| self::kind(reader, node)).unwrap_or(kind);
         let mut group = group::group(reader, &table, kind, meta, update, &group::Tasks::Named);
-        group.placement = placement::inherited(shared, group.placement, kind);
+        // Once the job is too large, more copies would only use memory.
+        if bytes <= JOB_STORED_BYTES {
+            group.placement = placement::inherited(shared, group.placement, kind);
+            bytes += validate::encoded_size(&group.placement);
+        }
         groups.insert(name.to_owned(), Box::new(group));
     }
     networks::inherit(reader, table, &mut groups);

@@ -47,6 +47,7 @@ levels! {
     Mount: "a mount", files::MOUNT_KEYS;
     File: "a file", files::FILE_KEYS;
     EnvFile: "an env_file", files::ENV_FILE_KEYS;
+    Secret: "a secret", secrets::SECRET_KEYS;
     Lifecycle: "`lifecycle`", task::LIFECYCLE_KEYS;
     After: "an entry of `after`", depends::AFTER_KEYS;
     Service: "a service", services::SERVICE_KEYS;

@@ -22,6 +22,7 @@ mod ports;
 mod restart;
 mod schema;
 mod scope;
+mod secrets;
 mod services;
 mod signal;
 mod table;

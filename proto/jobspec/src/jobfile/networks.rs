@@ -9,6 +9,7 @@ use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, List, Map, Section, Text};
 use super::keys::{Key, Level, key};
 use super::table::{Table, strings, tables};
+use crate::validate::{JOB_STORED_BYTES, encoded_size};
 use crate::yaml::{Node, Reader, Value, pairs};
 
 pub(super) const NETWORKS: Key =
@@ -109,10 +110,15 @@ fn address<T: FromStr>(reader: &mut Reader<'_>, table: &Table<'_>, key: &str, ex
 
 /// Copies each of the job's networks to the groups that join it and do not declare it themselves.
 pub(super) fn inherit(reader: &mut Reader<'_>, job: &Table<'_>, groups: &mut BTreeMap<String, Box<Group>>) {
+    let mut bytes = 0;
     for (name, network) in networks(reader, job) {
         let mut is_used = false;
         for group in groups.values_mut().filter(|it| it.joins(&name) && !it.networks.contains_key(&name)) {
-            group.networks.insert(name.clone(), network.clone());
+            // Once the job is too large, more copies would only use memory.
+            if bytes <= JOB_STORED_BYTES {
+                group.networks.insert(name.clone(), network.clone());
+                bytes += encoded_size(&network);
+            }
             is_used = true;
         }
         if !is_used {

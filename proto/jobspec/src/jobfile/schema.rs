@@ -48,7 +48,7 @@ fn job_schema() -> Value {
 }
 
 /// Returns a level's name under `$defs`: the last word of its name in messages.
-fn title(level: Level) -> String {
+pub(super) fn title(level: Level) -> String {
     let word = level.owner().rsplit(' ').next().unwrap_or_default();
     word.trim_matches('`').to_owned()
 }

@@ -2,7 +2,7 @@
 
 use proto::signals::{self, NAMES};
 
-use crate::yaml::{Node, Reader, Value, did_you_mean, nearest};
+use crate::yaml::{Node, Reader, Value, did_you_mean};
 
 /// Decodes a signal: a case-insensitive name with or without `SIG`, or a number from 1 to 64.
 pub(super) fn signal(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<i32> {
@@ -17,7 +17,7 @@ pub(super) fn signal(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<
     let upper = text.to_ascii_uppercase();
     let bare = upper.strip_prefix("SIG").unwrap_or(&upper);
     let lower: Vec<String> = NAMES.iter().map(|name| name.to_ascii_lowercase()).collect();
-    let near = nearest(bare, lower.iter().map(String::as_str));
+    let near = reader.nearest(bare, lower.iter().map(String::as_str));
     let hint = near.map(|name| did_you_mean(&format!("SIG{}", name.to_ascii_uppercase())));
     reader.expected(node, key, EXPECTED, &hint.unwrap_or_default())
 }

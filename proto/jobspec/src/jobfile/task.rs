@@ -1,6 +1,6 @@
 //! The keys of a task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::model::{Lifecycle, Limits, LogPolicy, Program, Task};
 use proto::units::show_size;
@@ -9,8 +9,8 @@ use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Size, Text, Time};
 use super::keys::{Key, Level, integer, key, unsupported};
 use super::scope::{EnvScope, Scope};
-use super::table::{Table, list};
-use super::{container, files, isolation, paths, signal, templates};
+use super::table::{Table, list, strings};
+use super::{container, files, isolation, paths, secrets, signal, templates};
 use crate::validate::{ENV_PER_TASK, LOG_FILES, NICE, OOM_SCORE};
 use crate::yaml::{Node, Reader, Value, describe_node, pairs, quote};
 
@@ -31,6 +31,12 @@ pub(super) const TASK_KEYS: &[Key] = &[
         List(&Either(&Text, &Section(Level::EnvFile))),
         "Files of NAME=VALUE lines, read at submission or on the node; `env` overrides them",
     ),
+    key(
+        "sensitive_env",
+        List(&Text),
+        "Variables of `env` whose values `plan` does not show; those from `env_files` are always included",
+    ),
+    key("secrets", List(&Section(Level::Secret)), "Secrets to pass as environment variables or files"),
     key("files", List(&Section(Level::File)), "Files embedded in the job and written before each start"),
     key(
         "templates",
@@ -91,7 +97,6 @@ pub(super) const TASK_KEYS: &[Key] = &[
     key("new_privileges", Bool, "Allow the task to gain privileges through setuid programs"),
     key("isolate", Section(Level::Isolate), "Private Linux namespaces for the task"),
     unsupported("artifacts", ARTIFACTS_HINT),
-    unsupported("secrets", "this version has no secret store"),
 ];
 
 pub(super) const LOGS_KEYS: &[Key] = &[
@@ -115,7 +120,7 @@ pub(super) const LIFECYCLE_KEYS: &[Key] = &[
 pub(super) fn task(reader: &mut Reader<'_>, table: &Table<'_>, scope: &Scope<'_>) -> Task {
     let env_files =
         table.get("env_files").map(|node| files::env_files(reader, node, scope)).unwrap_or_default();
-    let env = env(reader, table, scope, &env_files);
+    let (env, sensitive_env) = env(reader, table, scope, &env_files);
     let known = EnvScope { task: Some(&env), files: None, on_node: !env_files.on_node.is_empty() };
     let program = program(reader, table);
     let is_container = matches!(program, Program::Container(_));
@@ -129,6 +134,7 @@ pub(super) fn task(reader: &mut Reader<'_>, table: &Table<'_>, scope: &Scope<'_>
         user: table.text(reader, "user"),
         workdir: table.get("workdir").and_then(|node| workdir(reader, node, scope, &known, is_container)),
         env,
+        sensitive_env,
         resources,
         stop_signal: stop_signal.unwrap_or_else(|| default.default_stop_signal()),
         stop_timeout: table.duration(reader, "stop_timeout").unwrap_or(Task::DEFAULT_STOP_TIMEOUT),
@@ -142,6 +148,8 @@ pub(super) fn task(reader: &mut Reader<'_>, table: &Table<'_>, scope: &Scope<'_>
         templates: table.get("templates").map(|node| templates::templates(reader, node)).unwrap_or_default(),
         files: table.get("files").map(|node| files::files(reader, node)).unwrap_or_default(),
         env_files: env_files.on_node,
+        secrets: table.get("secrets").map(|node| secrets::secrets(reader, node)).unwrap_or_default(),
+        secret_versions: BTreeMap::new(),
         mounts: table.get("mounts").map(|node| files::mounts(reader, node)).unwrap_or_default(),
         confinement: isolation::confinement(reader, table),
         program: default.program,
@@ -265,13 +273,14 @@ fn args(reader: &mut Reader<'_>, node: &Node, scope: &Scope<'_>, known: &EnvScop
     })
 }
 
-/// Merges the variables from embedded environment files with `env`, which takes precedence.
+/// Merges the variables from embedded environment files with `env`, which takes precedence. Also returns the
+/// names of the sensitive variables, which include all that contain a value from a file.
 fn env(
     reader: &mut Reader<'_>,
     table: &Table<'_>,
     scope: &Scope<'_>,
     files: &files::EnvFiles,
-) -> BTreeMap<String, String> {
+) -> (BTreeMap<String, String>, BTreeSet<String>) {
     let node = table.get("env");
     let entries =
         node.map(|node| pairs(reader, node, "env", "write `env: {NAME: value}`")).unwrap_or_default();
@@ -284,16 +293,25 @@ fn env(
         let at = node.or(table.get("env_files")).map_or(table.at, |node| node.at);
         let message = format!("too many environment variables in a task: {count} (limit {})", ENV_PER_TASK);
         reader.error(at, message, "");
-        return BTreeMap::new();
+        return Default::default();
     }
+    let mut sensitive: BTreeSet<String> = env.keys().cloned().collect();
     let known = EnvScope { task: None, files: Some(&files.variables), on_node: !files.on_node.is_empty() };
     for (key, value) in entries {
         let Some(name) = reader.text(key, "env") else { continue };
         let text = reader.text(value, name).unwrap_or_default();
         scope.check(reader, value, text, &known);
-        env.insert(name.to_owned(), known.substitute_file_vars(text));
+        let filled = known.substitute_file_vars(text);
+        match filled == text {
+            true => sensitive.remove(name),
+            false => sensitive.insert(name.to_owned()),
+        };
+        env.insert(name.to_owned(), filled);
     }
-    env
+    if let Some(node) = table.get("sensitive_env") {
+        sensitive.extend(strings(reader, node, "sensitive_env", "write `sensitive_env: [API_KEY]`"));
+    }
+    (env, sensitive)
 }
 
 fn workdir(
@@ -337,7 +355,11 @@ pub(super) fn render_task(out: &mut YamlWriter, task: &Task) {
         out.list(8, "args", &task.args);
     }
     out.map(8, "env", &task.env);
+    if !task.sensitive_env.is_empty() {
+        out.list(8, "sensitive_env", &Vec::from_iter(task.sensitive_env.iter().cloned()));
+    }
     files::render_env_files(out, &task.env_files);
+    secrets::render_secrets(out, &task.secrets);
     files::render_files(out, &task.files);
     templates::render_templates(out, &task.templates);
     match &task.user {

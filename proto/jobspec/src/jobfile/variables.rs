@@ -3,14 +3,14 @@
 //! Values are substituted into scalars after the YAML is parsed, so a value can never change the structure of
 //! the file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::keys::Shape::{Bool, Text};
 use super::keys::{Key, Level, key};
 use super::table::Table;
 use crate::validate::rules::{KEY_RULE, is_key};
-use crate::yaml::{Node, Reader, VAR_PREFIX, Value, YAML_TEXT_BYTES, did_you_mean, nearest, pairs, quote};
+use crate::yaml::{Node, Reader, VAR_PREFIX, Value, YAML_TEXT_BYTES, did_you_mean, pairs, quote};
 
 pub(super) const VARIABLE_KEYS: &[Key] = &[
     key("default", Text, "The value to use if none is given"),
@@ -143,6 +143,8 @@ impl Substitution<'_> {
     fn text(&mut self, reader: &mut Reader<'_>, node: &Node, text: &str, quoted: bool) -> Value {
         let budget = YAML_TEXT_BYTES.saturating_sub(reader.substituted_bytes);
         let (mut filled, mut done, mut is_complete) = (String::new(), 0, true);
+        // Finding the position of an error takes linear time, so each name is reported once.
+        let mut unresolved = BTreeSet::new();
         for at in reference_offsets(text) {
             // This reference is nested in the previous one, which was already reported.
             let Some(before) = text.get(done..at) else { continue };
@@ -155,6 +157,9 @@ impl Substitution<'_> {
                 break;
             };
             done = at + VAR_PREFIX.len() + name.len() + 1;
+            if unresolved.contains(name) {
+                continue;
+            }
             match self.look_up(reader, node, name) {
                 Some(value) if filled.len() + value.len() <= budget => filled.push_str(value),
                 Some(_) => {
@@ -164,7 +169,10 @@ impl Substitution<'_> {
                     is_complete = false;
                     break;
                 }
-                None => is_complete = false,
+                None => {
+                    unresolved.insert(name);
+                    is_complete = false;
+                }
             }
         }
         if done == 0 && is_complete {
@@ -194,7 +202,7 @@ impl Substitution<'_> {
             });
         }
         let written = format!("${{var.{name}}}");
-        let near = nearest(name, self.variables.keys().map(String::as_str));
+        let near = reader.nearest(name, self.variables.keys().map(String::as_str));
         let hint = match near {
             Some(near) => did_you_mean(&format!("${{var.{near}}}")),
             None if is_key(name) => format!(

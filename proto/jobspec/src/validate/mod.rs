@@ -11,6 +11,7 @@ pub(crate) mod networks;
 mod placement;
 mod report;
 pub mod rules;
+mod secrets;
 mod service;
 mod task;
 #[cfg(test)]
@@ -33,6 +34,8 @@ use crate::yaml::{ERRORS_PER_FILE, quote};
 pub const JOB_STORED_BYTES: usize = 192 << 10;
 /// Maximum `count`, so that a typo cannot fill the cluster.
 pub const ALLOCATIONS_PER_GROUP: u32 = 10_000;
+/// Maximum sum of the counts of a job. Bounds the memory of one scheduling decision or `plan`.
+const ALLOCATIONS_PER_JOB: u64 = 50_000;
 /// Maximum number of groups in a job. Bounds the size of one scheduling decision.
 pub const GROUPS_PER_JOB: usize = 100;
 /// Maximum number of tasks in a group, all of which run on one node.
@@ -53,6 +56,8 @@ pub const FILES_PER_TASK: usize = 100;
 pub const TEMPLATES_PER_TASK: usize = 20;
 /// Maximum number of `env_files` in a task. Each is read before every start, or when the job file is parsed.
 pub const ENV_FILES_PER_TASK: usize = 100;
+/// Maximum number of `secrets` in a task. The node keeps each value in memory.
+pub const SECRETS_PER_TASK: usize = 100;
 /// Maximum number of volumes in a group.
 pub const VOLUMES_PER_GROUP: usize = 100;
 /// Maximum number of entries in one Docker setting, such as `docker.labels`.
@@ -120,19 +125,37 @@ impl ValidationError {
     }
 }
 
-/// Checks every rule that a job must satisfy, regardless of its source.
+/// Checks every rule that a job must satisfy, regardless of its source. Blocks if the job has templates.
 ///
 /// # Errors
 /// Returns [`ValidationError`] if the job is too large or breaks a rule. The size is checked first, which
 /// bounds the cost of the other checks.
 pub fn validate(job: &Job) -> Result<(), ValidationError> {
+    validate_with(job, true)
+}
+
+/// Like [`validate`], but skips placement rules and template sources. It is fast and pure, so the state machine can call
+/// it on a stored job.
+///
+/// # Errors
+/// See [`validate`].
+pub fn validate_settings(job: &Job) -> Result<(), ValidationError> {
+    validate_with(job, false)
+}
+
+fn validate_with(job: &Job, parses: bool) -> Result<(), ValidationError> {
     let bytes = stored_size(job);
     if bytes > JOB_STORED_BYTES {
         return Err(ValidationError::TooLarge(bytes));
     }
     let mut report = Report::default();
-    check_job(&mut report, job);
+    check_job(&mut report, job, parses);
     if report.violations.is_empty() { Ok(()) } else { Err(ValidationError::Violations(report.violations)) }
+}
+
+/// Returns the size that a setting adds to an encoded job.
+pub(crate) fn encoded_size(setting: &impl serde::Serialize) -> usize {
+    rmp_serde::to_vec_named(setting).map_or(0, |bytes| bytes.len())
 }
 
 /// Checks the job-level placement keys of a job file. They need a separate check, because a `Job` only stores
@@ -143,7 +166,7 @@ pub(crate) fn job_placement(placement: &Placement) -> Vec<Violation> {
     report.violations
 }
 
-fn check_job(report: &mut Report, job: &Job) {
+fn check_job(report: &mut Report, job: &Job, parses: bool) {
     let at = Path::Root;
     report.name(at.key("name"), &job.key.name, "job");
     report.name(at.key("namespace"), &job.key.namespace, "namespace");
@@ -174,7 +197,20 @@ fn check_job(report: &mut Report, job: &Job) {
         for (name, group) in &job.groups {
             report.key_name(groups.key(name), name, "group");
             group::check(report, groups.key(name), group, job.colocate);
-            placement::check(report, groups.key(name), &group.placement, &mut valid_expressions);
+            if parses {
+                placement::check(report, groups.key(name), &group.placement, &mut valid_expressions);
+            }
+        }
+        if parses {
+            task::check_templates(report, job);
+        }
+        let total: u64 = job.groups.values().map(|group| u64::from(group.count)).sum();
+        if let Some((name, group)) = job.groups.iter().max_by_key(|(_, group)| group.count)
+            && total > ALLOCATIONS_PER_JOB
+            && group.count <= ALLOCATIONS_PER_GROUP
+        {
+            let message = format!("the job has {total} allocations in total (limit {ALLOCATIONS_PER_JOB})");
+            report.add(groups.key(name).key("count"), message).hint("split it into several jobs");
         }
         // Conflicts with an invalid group would be follow-up errors, and their cost would not be bounded.
         if report.violations.is_empty() {

@@ -43,7 +43,7 @@ pub fn is_key(text: &str) -> bool {
 /// user's value.
 #[must_use]
 pub fn is_reserved_env(name: &str) -> bool {
-    const NAMES: [&str; 13] = [
+    const NAMES: [&str; 14] = [
         "JOB",
         "NAMESPACE",
         "GROUP",
@@ -52,6 +52,7 @@ pub fn is_reserved_env(name: &str) -> bool {
         "ALLOC_INDEX",
         "ALLOC_DIR",
         "TASK_DIR",
+        "SECRETS_DIR",
         "NODE_NAME",
         "NODE_ADDRESS",
         "CPU_MILLIS",

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::model::{
-    CAPABILITIES, Confinement, Container, Group, Mount, OnChange, Program, RLIMITS, Rlimit, Task,
+    CAPABILITIES, Confinement, Container, Group, Job, Mount, OnChange, Program, RLIMITS, Rlimit, Task,
 };
 use proto::units::{show_cpu, show_size};
 
@@ -56,6 +56,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
         report.path(logs.key("file"), file, rules::absolute);
     }
     check_files(report, at, task);
+    super::secrets::check(report, at, task);
     check_mounts(report, at.key("mounts"), task, group);
     check_limits(report, at.key("resources"), task);
     check_confinement(report, at, &task.confinement);
@@ -124,11 +125,6 @@ fn check_files(report: &mut Report, at: Path<'_>, task: &Task) {
     report.list(at.key("templates"), &task.templates, TEMPLATES_PER_TASK, |report, at, template| {
         report.path(at.key("to"), &template.to, rules::in_task_dir);
         check_mode(report, at, template.mode);
-        if let Err(error) = template::check(&template.source) {
-            let hint =
-                "use Jinja syntax: `{{ node.name }}`, `{% for s in service(\"web\") %} ... {% endfor %}`";
-            report.add(at.key("content"), format!("invalid template: {error}")).hint(hint).or_key("from");
-        }
         let on_change = at.key("on_change");
         match &template.on_change {
             OnChange::Reload(words) => check_command(report, on_change, "reload", words, RELOAD_HINT),
@@ -141,6 +137,35 @@ fn check_files(report: &mut Report, at: Path<'_>, task: &Task) {
     if report.violations.len() == before && !task.templates.is_empty() {
         let templates = task.templates.iter().map(|template| template.to.as_str());
         check_overlap(report, at.key("templates"), files.chain(templates));
+    }
+}
+
+/// Checks the sources of all templates of a job in one child process.
+pub(super) fn check_templates(report: &mut Report, job: &Job) {
+    let (mut places, mut sources) = (Vec::new(), Vec::new());
+    for (group, tasks) in job.groups.iter().map(|(name, group)| (name, &group.tasks)) {
+        for (name, task) in tasks {
+            places.extend((0..task.templates.len()).map(|index| (group, name, index)));
+            sources.extend(task.templates.iter().map(|template| template.source.as_str()));
+        }
+    }
+    for (index, error) in template::check_all(&sources) {
+        let (group, task, index) = places[index];
+        let hint = "use Jinja syntax: `{{ node.name }}`, `{% for s in service(\"web\") %} ... {% endfor %}`";
+        report
+            .add(
+                Path::Root
+                    .key("groups")
+                    .key(group)
+                    .key("tasks")
+                    .key(task)
+                    .key("templates")
+                    .index(index)
+                    .key("content"),
+                format!("invalid template: {error}"),
+            )
+            .hint(hint)
+            .or_key("from");
     }
 }
 

@@ -12,7 +12,7 @@ use proto::{names, units};
 
 use super::diagnostic::{Diagnostic, Diagnostics};
 use super::inputs::Inputs;
-use super::source::{Mark, Source};
+use super::source::{Mark, Source, sanitize};
 use super::tree::{Node, Value};
 use crate::yaml::ERRORS_PER_FILE;
 
@@ -32,12 +32,16 @@ pub struct Reader<'r> {
     pub substituted_bytes: usize,
     /// Total size of the files read for the current job, in bytes.
     pub file_bytes: usize,
+    /// Whether the file was validated before, so that its templates need no check.
+    pub(crate) is_stored: bool,
     /// Byte offsets of the list items that have no counterpart in the decoded list.
     pub(crate) skipped: BTreeSet<usize>,
     /// Byte ranges in which follow-up errors are suppressed.
     muted: Vec<Range<usize>>,
     /// The line from which the tree is unreliable because of a syntax error.
     broken_from: Option<u32>,
+    /// Number of errors that were suppressed or were duplicates.
+    dropped: usize,
     seen: BTreeSet<(Mark, String)>,
     errors: Vec<(Mark, String, String)>,
 }
@@ -51,9 +55,11 @@ impl<'r> Reader<'r> {
             warnings: BTreeSet::new(),
             substituted_bytes: 0,
             file_bytes: 0,
+            is_stored: false,
             skipped: BTreeSet::new(),
             muted: Vec::new(),
             broken_from: None,
+            dropped: 0,
             seen: BTreeSet::new(),
             errors: Vec::new(),
         }
@@ -62,12 +68,18 @@ impl<'r> Reader<'r> {
     /// Records an error. Duplicates with the same position and message, as caused by aliases, are dropped.
     pub fn error(&mut self, at: Mark, message: impl Into<String>, hint: impl Into<String>) {
         let message = message.into();
-        if self.is_muted(at) || self.is_full() || self.broken_from.is_some_and(|line| at.line >= line) {
-            return;
+        let is_suppressed =
+            self.is_full() || self.is_muted(at) || self.broken_from.is_some_and(|line| at.line >= line);
+        if !is_suppressed && self.seen.insert((at, message.clone())) {
+            self.errors.push((at, message, sanitize(&hint.into())));
+        } else {
+            self.dropped += 1;
         }
-        if self.seen.insert((at, message.clone())) {
-            self.errors.push((at, message, hint.into()));
-        }
+    }
+
+    /// Like [`nearest`], but skips the costly search once no further error is recorded.
+    pub fn nearest<'w>(&self, text: &str, words: impl Iterator<Item = &'w str>) -> Option<&'w str> {
+        if self.is_full() { None } else { nearest(text, words) }
     }
 
     /// Builds a diagnostic without recording it.
@@ -83,7 +95,7 @@ impl<'r> Reader<'r> {
         }
     }
 
-    /// Records an error at the first occurrence of `part` within a node.
+    /// Records an error at the first occurrence of `part` within a node, or at the node if its start has none.
     pub fn error_within(
         &mut self,
         node: &Node,
@@ -91,7 +103,14 @@ impl<'r> Reader<'r> {
         message: impl Into<String>,
         hint: impl Into<String>,
     ) {
-        let text = self.source.text.get(node.at.byte..node.end).unwrap_or("");
+        if self.is_full() {
+            return;
+        }
+        // One large value can have hundreds of errors.
+        const SEARCHED_BYTES: usize = 16 << 10;
+        let end = (0..=node.end.min(node.at.byte + SEARCHED_BYTES))
+            .rfind(|end| self.source.text.is_char_boundary(*end));
+        let text = self.source.text.get(node.at.byte..end.unwrap_or(0)).unwrap_or("");
         let at = text.find(part).map_or(node.at, |offset| self.source.mark(node.at.byte + offset));
         self.error(at, message, hint);
     }
@@ -119,9 +138,10 @@ impl<'r> Reader<'r> {
         self.errors.iter().any(|(at, ..)| span.contains(&at.byte))
     }
 
-    /// Returns whether the error limit is reached, so that further errors are dropped.
+    /// Returns whether the error limit is reached, so that further errors are dropped and need no hint. Dropped
+    /// errors count too, because their hints and positions are as costly to find.
     pub fn is_full(&self) -> bool {
-        self.errors.len() >= MAX_COLLECTED
+        !self.errors.is_empty() && self.errors.len() + self.dropped >= MAX_COLLECTED
     }
 
     /// Returns the number of errors recorded so far.
@@ -270,7 +290,8 @@ impl<'r> Reader<'r> {
         if let Some((_, value)) = words.iter().find(|(word, _)| word == text) {
             return Some(*value);
         }
-        let hint = nearest(text, words.iter().map(|(word, _)| *word)).map(did_you_mean).unwrap_or_default();
+        let hint =
+            self.nearest(text, words.iter().map(|(word, _)| *word)).map(did_you_mean).unwrap_or_default();
         self.expected(node, key, &all(), &hint)
     }
 

@@ -40,7 +40,8 @@ impl<'t> Source<'t> {
         let byte = byte.min(self.text.len());
         let line = self.line_starts.partition_point(|start| *start <= byte).max(1);
         let start = self.line_starts[line - 1];
-        let before = self.text.as_bytes()[start..byte].iter().filter(|b| (**b & 0xc0) != 0x80).count();
+        let end = (byte..).find(|end| self.text.is_char_boundary(*end)).unwrap_or(byte);
+        let before = self.text[start..end].chars().count();
         Mark { line: line as u32, column: before as u32 + 1, byte }
     }
 
@@ -68,7 +69,7 @@ impl<'t> Source<'t> {
 
 /// Truncates a message and replaces its control characters, because it may contain untrusted text from the
 /// file.
-fn sanitize(sentence: &str) -> String {
+pub(super) fn sanitize(sentence: &str) -> String {
     const MAX_CHARS: usize = 600;
     sentence.chars().take(MAX_CHARS).map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
 }

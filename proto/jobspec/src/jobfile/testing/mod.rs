@@ -336,12 +336,12 @@ fn task() -> BoxedStrategy<Task> {
     let env_file = (absolute(), any::<bool>()).prop_map(|(path, optional)| NodeEnvFile { path, optional });
     let program = (program(), btree_map(key(), text(), 0..5), resources(), logs());
     let ends = (1i32..=SIGNAL_MAX, millis(0, 1 << 30), lifecycle(), any::<bool>());
-    let found = (files(), templates(), vec(env_file, 0..3), confinement());
+    let found = (files(), templates(), vec(env_file, 0..3), templates::secrets(), confinement());
     (program, ends, found)
         .prop_map(|(program, ends, found)| {
             let ((program, args, user, workdir), env, (resources, limits), logs) = program;
             let (stop_signal, stop_timeout, lifecycle, critical) = ends;
-            let (files, templates, env_files, mut confinement) = found;
+            let (files, templates, env_files, secrets, mut confinement) = found;
             let mut stop_signal = stop_signal;
             if matches!(program, Program::Container(_)) {
                 stop_signal = if critical { 0 } else { stop_signal };
@@ -353,6 +353,7 @@ fn task() -> BoxedStrategy<Task> {
                 args,
                 user,
                 workdir,
+                sensitive_env: env.keys().step_by(2).cloned().collect(),
                 env,
                 resources,
                 stop_signal,
@@ -366,6 +367,8 @@ fn task() -> BoxedStrategy<Task> {
                 files,
                 templates,
                 env_files,
+                secrets,
+                secret_versions: BTreeMap::new(),
                 mounts: Vec::new(),
                 confinement,
             }

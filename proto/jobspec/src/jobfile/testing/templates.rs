@@ -1,9 +1,9 @@
-//! Proptest strategies for valid templates.
+//! Proptest strategies for valid templates and secrets.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample;
-use proto::model::{OnChange, Template};
+use proto::model::{OnChange, SecretRef, Template};
 
 use super::millis;
 use crate::validate::rules::SIGNAL_MAX;
@@ -37,5 +37,16 @@ pub(super) fn templates() -> impl Strategy<Value = Vec<Template>> {
             splay,
         };
         list.into_iter().enumerate().map(template).collect()
+    })
+}
+
+pub(super) fn secrets() -> impl Strategy<Value = Vec<SecretRef>> {
+    vec(("[a-z]{1,8}", 1..=3u8), 0..3).prop_map(|list| {
+        let secret = |(number, (name, targets)): (usize, (String, u8))| SecretRef {
+            name,
+            env: (targets & 1 != 0).then(|| format!("GENERATED_SECRET_{number}")),
+            file: (targets & 2 != 0).then(|| format!("secret #{number}.key")),
+        };
+        list.into_iter().enumerate().map(secret).collect()
     })
 }

@@ -475,6 +475,7 @@ groups:
         env:
           A: \"1\"
         env_files: []
+        secrets: []
         files: []
         templates: []
         # user: the agent's default user

@@ -166,7 +166,13 @@ fn largest_files_are_parsed_within_a_second() {
     parse("job.yml", &ordinary).expect_err("has too many arguments");
     let baseline = thread_cpu_time().saturating_sub(start);
     let limit = if cfg!(debug_assertions) { baseline * 5 } else { Duration::from_secs(1) };
+    let keys = |count: usize| (0..count).map(|n| format!("k{n}: 1,")).collect::<String>();
     let files = [
+        // The errors in these files are dropped, because they follow a fatal error, repeat, or are muted.
+        format!("{{name: a, command: b, {}}}", keys(52_000)),
+        format!("{{name: a, command: b, {} ]", keys(49_000)),
+        format!("name: a\ncommand: b\nservices: [&a {{{}}}{}]", keys(900), ", *a".repeat(50)),
+        format!("name: a\ncommand: b\nargs: ['{}{}']", " ".repeat(most / 2), "${var.x}".repeat(most / 20)),
         repeated("["),
         repeated("{"),
         repeated("- "),
@@ -209,6 +215,22 @@ fn largest_files_are_parsed_within_a_second() {
         let head: String = text.chars().take(20).collect();
         assert!(took < limit, "{head:?} took {took:?}, an ordinary file took {baseline:?}");
         assert!(shown.len() < 100_000, "{head:?}: {} bytes of errors", shown.len());
+    }
+}
+
+/// Each group gets a copy of these job-level settings, which must not multiply the memory that a file needs.
+#[test]
+fn inherited_settings_are_not_copied_beyond_the_size_limit() {
+    let entries = |value: &str| (0..5000).map(|n| format!("key{n}: {value},")).collect::<String>();
+    for (shared, task) in [
+        (format!("spread: [{{over: meta.a, targets: {{{}}}}}]", entries("0%")), "command: b"),
+        (format!("networks: {{n: {{labels: {{{}}}}}}}", entries("a")), "image: b, docker: {networks: [n]}"),
+    ] {
+        let groups: String = (0..100).map(|n| format!("g{n}: {{tasks: {{t: {{{task}}}}}}},")).collect();
+        let errors =
+            parse("job.yml", &format!("name: a\n{shared}\ngroups: {{{groups}}}")).expect_err("too large");
+        let size = errors.0[0].message.split(' ').find_map(|word| word.parse::<usize>().ok());
+        assert!(size.is_some_and(|size| size < 2 * crate::validate::JOB_STORED_BYTES), "{errors}");
     }
 }
 

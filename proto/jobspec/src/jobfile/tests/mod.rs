@@ -9,5 +9,6 @@ mod hostile;
 mod ignored;
 mod inputs;
 mod networks;
+mod permissions;
 mod services;
 mod update;
