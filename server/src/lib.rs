@@ -6,6 +6,7 @@
 pub mod alerts;
 pub mod api;
 pub mod backup;
+pub mod caller;
 pub mod cluster;
 pub mod fsm;
 pub mod identity;
@@ -14,6 +15,7 @@ pub mod membership;
 pub mod metrics;
 pub mod raft;
 pub mod recovery;
+pub mod secrets;
 pub mod server;
 pub mod sessions;
 pub mod status;

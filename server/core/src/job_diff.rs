@@ -6,6 +6,7 @@ use jobspec::jobfile::key_values;
 use proto::model::Job;
 
 use crate::state::passwords::{redact, redact_for_diff};
+use crate::state::secrets::service_pins;
 
 /// Number of changed keys that the job history lists per version.
 pub const CHANGES_IN_HISTORY: usize = 20;
@@ -45,8 +46,20 @@ pub fn differences(before: &Job, after: &Job) -> Vec<Difference> {
                     let lines = value?.iter().flat_map(|text| text.lines()).map(str::trim_start);
                     Some(lines.collect::<Vec<_>>().join("\n"))
                 };
-                found.push(Difference { key: key.join("."), before: shown(was), after: shown(is) });
+                let (mut was, mut is) = (shown(was), shown(is));
+                if is_sensitive(before, key) || is_sensitive(after, key) {
+                    let new = if was.is_some() { "(another sensitive value)" } else { SENSITIVE };
+                    (was, is) = (was.map(|_| SENSITIVE.to_owned()), is.map(|_| new.to_owned()));
+                }
+                found.push(Difference { key: key.join("."), before: was, after: is });
             }
+        }
+    }
+    let new_pins = service_pins(after);
+    for (name, was) in service_pins(before) {
+        if let Some(is) = new_pins.get(name).filter(|is| **is != was) {
+            let (before, after) = (Some(format!("version {was}")), Some(is.to_string()));
+            found.push(Difference { key: format!("secret {name}"), before, after });
         }
     }
     if before.origin != after.origin {
@@ -57,6 +70,16 @@ pub fn differences(before: &Job, after: &Job) -> Vec<Difference> {
         found.push(Difference { key: "other".to_owned(), before: None, after: None });
     }
     found
+}
+
+/// Stands for a value that a diff does not show.
+const SENSITIVE: &str = "(sensitive value)";
+
+/// Returns whether `key` is a variable that the task lists in `sensitive_env`.
+fn is_sensitive(job: &Job, key: &[String]) -> bool {
+    let [_, group, _, task, env, name] = key else { return false };
+    let task = job.groups.get(group).and_then(|group| group.tasks.get(task));
+    env == "env" && task.is_some_and(|task| task.sensitive_env.contains(name))
 }
 
 /// Returns the changed keys as a comma-separated list, truncated to `CHANGES_IN_HISTORY` keys.

@@ -20,10 +20,11 @@ use server_core::state::State;
 use tokio::sync::watch as channel;
 use tokio::task::JoinSet;
 
-use crate::alerts::secrets::{SecretStore, Secrets};
+use crate::alerts::secrets::Secrets;
 use crate::backup::scheduled::ScheduledBackups;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
+use crate::secrets::SecretStore;
 
 pub use leaderless::run as notify_when_leaderless;
 
@@ -55,7 +56,7 @@ impl Alerting {
     /// Creates an instance for a standalone server without a cluster key.
     #[cfg(test)]
     pub(crate) fn standalone(cluster: Cluster) -> Self {
-        Self::new(cluster, SecretStore::new(None, "token"), None, "s1")
+        Self::new(cluster, SecretStore::new(None, std::path::Path::new("/nonexistent")), None, "s1")
     }
 
     fn wake_outbox(&self) {
@@ -85,14 +86,14 @@ impl ConfigCache {
     /// Returns the alert configuration of a state, parsing it again only if it has changed.
     fn get(&mut self, alerting: &Alerting, state: &State) -> Arc<File> {
         if self.revision != Some(state.alerts.config_revision) {
-            let read = alertfile::read("alerts.yml", &state.alerts.text);
+            let read = alertfile::read_stored(&state.alerts.text);
             // The configuration was validated when it was applied, so only an older minijob version can fail
             // to parse it.
             self.file = Arc::new(read.unwrap_or_else(|faults| {
                 tracing::error!(%faults, "cannot parse the alert configuration; upgrade this server");
                 File::default()
             }));
-            self.secrets = Arc::new(alerting.secret_store.open_all(state));
+            self.secrets = Arc::new(secrets::open_all(&alerting.secret_store, state));
             self.revision = Some(state.alerts.config_revision);
         }
         self.file.clone()

@@ -1,78 +1,121 @@
-//! Secrets of notification channels. They are encrypted in the replicated state and decrypted for delivery.
+//! Secrets of notification channels. The state holds each as a ciphertext, or as a reference to a cluster secret.
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pki::proof::{Secret, mac};
-use pki::seal;
+use jobspec::alertfile::{ALERT_SECRET_BYTES, Alerting, SecretSource};
+use proto::error::{Error, Kind};
 use server_core::state::State;
+use server_core::state::secrets::{LATEST, SecretId, reference, referenced};
 
-use crate::membership::certificates::Certificates;
-
-/// The key derivation context for channel secrets.
-const PURPOSE: &str = "minijob alert secrets";
+use crate::cluster::Cluster;
+use crate::secrets::SecretStore;
 
 /// Decrypted secrets, by name.
 pub type Secrets = BTreeMap<String, String>;
 
-/// Encrypts and decrypts channel secrets. Cheap to clone.
-#[derive(Clone)]
-pub struct SecretStore {
-    certificates: Option<Certificates>,
-    /// A key derived from this server's token, for clusters without a cluster key.
-    local_key: Secret,
+/// Returns the stored form of the secrets of `file`. A secret that is not `given`, or is unchanged, keeps its
+/// ciphertext from `state`.
+///
+/// # Errors
+/// `invalid` if a secret is missing or unsuitable, or an error of [`SecretStore::seal`].
+pub async fn seal_all(
+    (cluster, state): (&Cluster, &State),
+    store: &SecretStore,
+    file: &Alerting,
+    given: &Secrets,
+) -> Result<BTreeMap<String, String>, Error> {
+    let mut all = BTreeMap::new();
+    for secret in file.secrets() {
+        let name = &secret.name;
+        let before = state.alerts.secrets.get(name).filter(|stored| referenced(stored).is_none());
+        let stored = match (&secret.from, given.get(name)) {
+            (SecretSource::Cluster(id), None) => {
+                let stored = reference(id);
+                open(store, state, name, &stored).map_err(|error| Error { kind: Kind::Invalid, ..error })?;
+                stored
+            }
+            (SecretSource::Cluster(id), Some(_)) => {
+                return Err(Error::new(Kind::Invalid, format!("`{name}` refers to secret `{id}` and takes no value")));
+            }
+            (_, Some(text)) => {
+                check(name, text)?;
+                match before.filter(|before| open(store, state, name, before).is_ok_and(|old| old == *text)) {
+                    Some(before) => before.clone(),
+                    None => STANDARD.encode(store.seal(cluster, &label(name), text.as_bytes()).await?.sealed),
+                }
+            }
+            (_, None) => before.cloned().ok_or_else(|| {
+                Error::new(Kind::Invalid, format!("the secret `{name}` is missing"))
+                    .hint("use `minijob alert apply FILE`, which reads the secrets that the file refers to and sends them")
+            })?,
+        };
+        all.insert(name.clone(), stored);
+    }
+    Ok(all)
 }
 
-impl SecretStore {
-    /// Creates a store that encrypts with the shared cluster secret, or with a key derived from `token` if
-    /// there is no cluster key.
-    #[must_use]
-    pub fn new(certificates: Option<Certificates>, token: &str) -> Self {
-        Self { certificates, local_key: mac(token.as_bytes(), PURPOSE.as_bytes()) }
-    }
+fn check(name: &str, text: &str) -> Result<(), Error> {
+    let error = |problem| Error::new(Kind::Invalid, format!("the secret `{name}` {problem}"));
+    problem(name, text).map(error).map_or(Ok(()), Err)
+}
 
-    /// Encrypts each secret, bound to its name, and encodes it in base64.
-    ///
-    /// # Errors
-    /// Fails if the cluster secret is unavailable or encryption fails.
-    pub fn seal(&self, state: &State, texts: &Secrets) -> Result<BTreeMap<String, String>, String> {
-        let secret = match &self.certificates {
-            Some(certificates) => certificates.secret(state, PURPOSE).map_err(|error| error.to_string())?,
-            None => self.local_key,
-        };
-        let sealed = texts.iter().map(|(name, text)| {
-            let sealed = seal::seal(&secret, name, text.as_bytes()).map_err(|error| error.to_string())?;
-            Ok((name.clone(), STANDARD.encode(sealed)))
-        });
-        sealed.collect()
+/// Returns why the setting `name` cannot use `text`.
+fn problem(name: &str, text: &str) -> Option<String> {
+    if text.len() > ALERT_SECRET_BYTES || text.trim().is_empty() {
+        return Some(format!("is empty, or longer than {ALERT_SECRET_BYTES} bytes"));
     }
+    let is_url =
+        || reqwest::Url::parse(text.trim()).is_ok_and(|url| ["http", "https"].contains(&url.scheme()));
+    (name.ends_with(".url") && !is_url())
+        .then(|| "is not a URL that starts with `https://` or `http://`".to_owned())
+}
 
-    /// Decrypts all channel secrets. Logs and skips those that cannot be decrypted.
-    #[must_use]
-    pub fn open_all(&self, state: &State) -> Secrets {
-        let opened = |(name, sealed): (&String, &String)| match self.open(state, name, sealed) {
-            Ok(text) => Some((name.clone(), text)),
-            Err(error) => {
-                tracing::warn!(error = error, "cannot decrypt the secret of an alert channel");
-                None
-            }
-        };
-        state.alerts.secrets.iter().filter_map(opened).collect()
-    }
+/// Checks a new value of a cluster secret against the alert settings that refer to it.
+///
+/// # Errors
+/// `invalid` if one of them cannot use the value.
+pub fn check_value(state: &State, id: &SecretId, value: &[u8]) -> Result<(), Error> {
+    let mut users = state.alerts.secrets.iter().filter(|(_, stored)| referenced(stored).as_ref() == Some(id));
+    users.try_for_each(|(name, _)| text_of(name, id, value).map(drop))
+}
 
-    /// Decrypts one secret.
-    ///
-    /// # Errors
-    /// Returns a human-readable message if none of this server's keys decrypts it.
-    pub fn open(&self, state: &State, name: &str, sealed: &str) -> Result<String, String> {
-        let shared =
-            self.certificates.as_ref().and_then(|certificates| certificates.secret(state, PURPOSE).ok());
-        let secrets: Vec<Secret> = shared.into_iter().chain([self.local_key]).collect();
-        let sealed = STANDARD.decode(sealed).unwrap_or_default();
-        let opened = seal::open(&secrets, name, &sealed).ok().and_then(|text| String::from_utf8(text).ok());
-        opened.ok_or_else(|| {
-            format!("this server cannot decrypt the secret `{name}`; set it again with `minijob alert apply`")
-        })
+/// Returns the value of a cluster secret as the text of the setting `name`.
+fn text_of(name: &str, id: &SecretId, value: &[u8]) -> Result<String, Error> {
+    let error = |problem: &str| {
+        let message =
+            format!("the value of secret `{id}` {problem}, so the alert setting `{name}` cannot use it");
+        Error::new(Kind::Invalid, message).hint(format!("set another value with `minijob secret set {id}`"))
+    };
+    // As with a file, a trailing newline is not part of the secret.
+    let text = str::from_utf8(value).map_err(|_| error("is not UTF-8 text"))?.trim_end_matches(['\r', '\n']);
+    problem(name, text).map_or_else(|| Ok(text.to_owned()), |problem| Err(error(&problem)))
+}
+
+/// Decrypts all channel secrets. Logs and skips those that cannot be used, whose deliveries then fail.
+#[must_use]
+pub fn open_all(store: &SecretStore, state: &State) -> Secrets {
+    let opened = |(name, stored): (&String, &String)| match open(store, state, name, stored) {
+        Ok(text) => Some((name.clone(), text)),
+        Err(error) => {
+            tracing::warn!(secret = name, error = error.message, "cannot use the secret of an alert channel");
+            None
+        }
+    };
+    state.alerts.secrets.iter().filter_map(opened).collect()
+}
+
+fn open(store: &SecretStore, state: &State, name: &str, stored: &str) -> Result<String, Error> {
+    if let Some(id) = referenced(stored) {
+        let value = store.value(state, &id, state.secrets.all.get(&id).and_then(|it| it.resolve(LATEST)))?;
+        return text_of(name, &id, &value);
     }
+    let value = store.open(state, &label(name), &STANDARD.decode(stored).unwrap_or_default())?;
+    String::from_utf8(value.into())
+        .map_err(|_| Error::new(Kind::Invalid, format!("the secret `{name}` is not UTF-8 text")))
+}
+
+fn label(name: &str) -> String {
+    format!("channel secret {name}")
 }

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use jobspec::alertfile::{Channel, Telegram};
-use proto::ids::Revision;
-use server_core::state::{AlertChange, Kind, Outcome};
+use proto::error::Kind as ErrorKind;
+use proto::ids::{RequestId, Revision};
+use server_core::state::{AlertChange, Kind};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -88,9 +89,14 @@ async fn handle_button(alerting: &Alerting, telegram: &Telegram, update: &Update
         }
         _ => return None,
     };
-    match alerting.cluster.propose(Kind::ChangeAlerts(Box::new(change))).await {
-        Ok(Outcome::Rejected(refusal)) => Some(refusal.message),
+    // A user can choose any name, so the audit log gets the ID.
+    let actor = format!("telegram user {}", query.from.id);
+    let kind = Kind::ChangeAlerts(Box::new(change));
+    match alerting.cluster.write(actor.as_str(), RequestId::default(), kind).await {
         Ok(_) => Some(done),
-        Err(_) => Some("The change could not be saved. Press the button again".to_owned()),
+        Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::NotLeader) => {
+            Some("The change could not be saved. Press the button again".to_owned())
+        }
+        Err(error) => Some(error.message),
     }
 }

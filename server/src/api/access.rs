@@ -10,16 +10,15 @@ use http::{HeaderMap, Method, Uri, header};
 use pki::tls::Peer;
 use pki::{Member, Role};
 use proto::error::{Error, Kind};
-use proto::token;
-use server_core::state::OperatorToken;
-use subtle::ConstantTimeEq;
+use tonic::transport::server::TcpConnectInfo;
 
+use super::audit::Attempt;
+use super::credential::Credential;
 use super::http::HttpError;
 use super::routes::{Access, GRPC_PREFIX, Mode};
 use super::serve::Gate;
-use super::{Context, forward};
-use crate::api::handlers::{Caller, Capabilities, Capability};
-use crate::membership::certificates::Certificates;
+use super::{Context, forward, revocation};
+use crate::api::handlers::{Caller, Capability};
 
 /// The middleware in front of every route. Adds the [`Caller`] to the extensions of a request that is handled here.
 pub(super) async fn guard(
@@ -28,8 +27,10 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     let grpc = is_grpc(request.uri());
-    let response = dispatch(&context, access, mode, request, next).await;
+    let mut attempt = Attempt::new(&request, source(&request));
+    let response = dispatch(&context, access, mode, request, next, &mut attempt).await;
     let response = response.unwrap_or_else(|error| error_response(grpc, error));
+    attempt.record_if_denied(&context.cluster, &response);
     context.metrics.count_request(if grpc { "grpc" } else { "http" }, response.status());
     response
 }
@@ -40,19 +41,83 @@ async fn dispatch(
     mode: Mode,
     mut request: Request,
     next: Next,
+    attempt: &mut Attempt,
 ) -> Result<Response, Error> {
-    if let Some(caller) = authorize(context, access, &request)? {
-        check_body(&request)?;
-        if let Some(gate) = request.extensions().get::<Arc<Gate>>() {
-            gate.admit();
+    match authenticate(context, access, &request)? {
+        Sender::Anyone => {}
+        Sender::Member(caller) => {
+            admit(request.extensions().get());
+            let source = source(&request);
+            request.extensions_mut().insert(Caller { source, ..caller });
         }
-        forward::take_stale(&mut request);
-        if let Some(leader) = forward::destination(context, mode, request.headers()).await? {
-            return forward::to_leader(context, &caller, &leader, request).await;
+        Sender::Client(credential, capability) => {
+            attempt.credential = Some(credential.clone());
+            return serve_client(context, (credential, capability), mode, request, next).await;
         }
-        request.extensions_mut().insert(caller);
     }
     Ok(next.run(request).await)
+}
+
+/// Who has sent a request.
+enum Sender {
+    /// The route needs no credentials.
+    Anyone,
+    /// An agent or a server that may use the route. Such requests are never forwarded.
+    Member(Caller),
+    /// A client whose credential is not verified yet, and the capability that it needs.
+    Client(Credential, Capability),
+}
+
+/// Checks a client's credential, and forwards or handles its request.
+async fn serve_client(
+    context: &Context,
+    (credential, capability): (Credential, Capability),
+    mut mode: Mode,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Error> {
+    let may_revoke_itself = capability == Capability::Admin && mode == Mode::LeaderWrite;
+    let gate = request.extensions().get::<Arc<Gate>>().cloned();
+    forward::take_stale(&mut request);
+    let unverified = match credential.caller(&context.cluster) {
+        Ok(caller) => {
+            caller.require(capability)?;
+            check_body(&request)?;
+            admit(gate.as_ref());
+            None
+        }
+        // The token may be newer than this server's state, so a confirmed leader must decide.
+        Err(error) if credential.has_prefix => {
+            request.headers_mut().remove(forward::STALE);
+            mode = Mode::LeaderRead;
+            Some(context.forward.permit_unverified().ok_or(error)?)
+        }
+        Err(error) => return Err(error),
+    };
+    if let Some(leader) = forward::destination(context, mode, request.headers()).await? {
+        let response = forward::to_leader(context, &credential, &leader, request).await?;
+        if response.status().is_success() && !response.headers().contains_key(tonic::Status::GRPC_STATUS) {
+            admit(gate.as_ref());
+        }
+        return Ok(response);
+    }
+    let caller = credential.caller(&context.cluster)?;
+    if let Some(permit) = unverified {
+        drop(permit);
+        caller.require(capability)?;
+        check_body(&request)?;
+        admit(gate.as_ref());
+    }
+    request.extensions_mut().insert(caller);
+    revocation::run_while_valid(&context.cluster, credential, may_revoke_itself, request, next).await
+}
+
+fn admit(gate: Option<&Arc<Gate>>) {
+    gate.inspect(|gate| gate.admit());
+}
+
+fn source(request: &Request) -> Option<IpAddr> {
+    Some(request.extensions().get::<TcpConnectInfo>()?.remote_addr?.ip().to_canonical())
 }
 
 pub(super) fn is_grpc(uri: &Uri) -> bool {
@@ -68,8 +133,8 @@ pub(super) fn error_response(grpc: bool, error: Error) -> Response {
     }
 }
 
-/// Checks a request against an access rule. Returns the caller, or `None` if the route needs no credentials.
-fn authorize(context: &Context, access: Access, request: &Request) -> Result<Option<Caller>, Error> {
+/// Identifies the sender of a request, and checks a member against the access rule.
+fn authenticate(context: &Context, access: Access, request: &Request) -> Result<Sender, Error> {
     let (headers, peer) = (request.headers(), request.extensions().get::<Peer>());
     let member = peer.and_then(|peer| peer.identity.as_ref()).map(|identity| &identity.member);
     let knows_key = peer.is_some_and(|peer| peer.has_cluster_key);
@@ -90,22 +155,29 @@ fn authorize(context: &Context, access: Access, request: &Request) -> Result<Opt
         check_origin(&host, headers)
     };
     let capability = match access {
-        Access::Public => return check_browser().map(|()| None),
-        Access::Enrollment => return Ok(None),
-        Access::ClusterKey => return by_cluster_key(peer).map(Some),
-        Access::Needs(Capability::Peer) => return by_server_certificate(peer).map(Some),
-        // The key is enough to become a server, so it already allows everything.
-        Access::NeedsOrKey(_) if knows_key && member.is_none() => return Ok(Some(Caller::operator())),
+        Access::Public => return check_browser().map(|()| Sender::Anyone),
+        Access::Enrollment => return Ok(Sender::Anyone),
+        Access::ClusterKey => return by_cluster_key(peer).map(Sender::Member),
+        Access::Needs(Capability::Peer) => return by_server_certificate(peer).map(Sender::Member),
+        Access::NeedsOrKey(capability) if knows_key && member.is_none() => {
+            return Ok(Sender::Client(Credential::cluster_key(source(request)), capability));
+        }
         Access::Needs(capability) | Access::NeedsOrKey(capability) => capability,
     };
     check_browser()?;
-    let caller = match member {
-        Some(member) => by_certificate(member, capability, headers)?,
-        None if peer.is_some() && capability == Capability::Node => return Err(certificate_required()),
-        None => identify(context, headers)?,
-    };
-    caller.require(capability)?;
-    Ok(Some(caller))
+    let bearer = || Credential::bearer(context, headers, source(request));
+    match member {
+        Some(member) => by_certificate(member, capability, headers),
+        None if capability != Capability::Node => Ok(Sender::Client(bearer()?, capability)),
+        None if peer.is_some() => Err(certificate_required()),
+        // Without TLS there are no certificates, so an agent presents the token `admin`.
+        None => match bearer()?.caller(&context.cluster)? {
+            caller if caller.actor == Caller::admin().actor => {
+                Ok(Sender::Member(Caller::agent(caller.actor)))
+            }
+            caller => Err(caller.refusal("`node`, which only the token `admin` has")),
+        },
+    }
 }
 
 /// Rejects requests from a revoked member whose connection is still open.
@@ -144,65 +216,25 @@ fn no_key() -> Error {
     error.hint("start it with --key-file and the key file of the other servers")
 }
 
-/// Returns the bearer token from the `Authorization` header.
-fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
-    let bytes = headers.get(header::AUTHORIZATION)?.as_bytes();
-    let scheme = bytes.get(..7).filter(|scheme| scheme.eq_ignore_ascii_case(b"bearer "));
-    scheme.map(|_| bytes[7..].trim_ascii())
-}
-
 fn certificate_required() -> Error {
     let error = Error::new(Kind::Forbidden, "this request requires the certificate of a cluster member");
-    error.hint("start the agent or server with the cluster's key file, so that it can enroll")
+    error.hint("start an agent with --join-token and a server with --key-file, so that it can enroll")
 }
 
 /// Identifies a caller by its certificate and ignores any token. An agent has only the `node` capability. A server has
 /// exactly the permissions of the caller whose request it forwards.
-fn by_certificate(member: &Member, needed: Capability, headers: &HeaderMap) -> Result<Caller, Error> {
-    match member.role {
-        Role::Agent => {
-            let capabilities = Capabilities::default().with(Capability::Node);
-            Ok(Caller { actor: member.to_string(), capabilities, namespace: None })
-        }
-        Role::Server if needed == Capability::Node => {
+fn by_certificate(member: &Member, needed: Capability, headers: &HeaderMap) -> Result<Sender, Error> {
+    let caller = match (member.role, headers.get(forward::CALLER)) {
+        (Role::Agent, _) => Caller::agent(member.to_string()),
+        (Role::Server, _) if needed == Capability::Node => {
             let error = Error::new(Kind::Forbidden, format!("{member} is not an agent"));
-            Err(error.hint("an agent on a server's host must use its own certificate"))
+            return Err(error.hint("an agent on a server's host must use its own certificate"));
         }
-        Role::Server => headers.get(forward::CALLER).map_or(Ok(Caller::peer()), forward::decode_caller),
-    }
-}
-
-fn identify(context: &Context, headers: &HeaderMap) -> Result<Caller, Error> {
-    let hint = "pass the token with --token or MINIJOB_TOKEN, or over HTTP in the header `Authorization: Bearer TOKEN`; the token is in the file `token` in a server's data directory";
-    let forbidden = |message: &str| Error::new(Kind::Forbidden, message).hint(hint);
-    if !headers.contains_key(header::AUTHORIZATION) {
-        return Err(forbidden("a token is required"));
-    }
-    let state = context.cluster.snapshot();
-    let token = state.operator_token.as_ref();
-    if bearer(headers).is_some_and(|presented| is_operator_token(context, token, presented)) {
-        return Ok(Caller::operator());
-    }
-    let message = "the token is not valid for this cluster";
-    if token.is_some_and(|token| !token.initial) {
-        let error = Error::new(Kind::Forbidden, format!("{message}: the initial token has been rotated"));
-        return Err(error.hint("get the new token from the person who ran `minijob operator token rotate`, or run that command with --key-file to create another"));
-    }
-    Err(forbidden(message))
-}
-
-/// Returns whether `presented` is the operator token. Until the token is first rotated, two more are
-/// accepted: the token in this server's data directory, which may predate its cluster key, and the tokens
-/// derived from the current cluster keys.
-fn is_operator_token(context: &Context, token: Option<&OperatorToken>, presented: &[u8]) -> bool {
-    let hash = token::hash(presented);
-    if token.is_some_and(|token| hash.ct_eq(&token.hash).into()) {
-        return true;
-    }
-    let is_derived = |keys: &Certificates| keys.tokens().iter().any(|known| known.ct_eq(&hash).into());
-    let is_local_token =
-        || context.token.matches(presented) || context.enrollment.as_ref().is_some_and(is_derived);
-    token.is_none_or(|token| token.initial) && is_local_token()
+        (Role::Server, Some(value)) => return Ok(Sender::Client(forward::decode_credential(value)?, needed)),
+        (Role::Server, None) => Caller::peer(),
+    };
+    caller.require(needed)?;
+    Ok(Sender::Member(caller))
 }
 
 /// Returns the host that the client addressed, without the port.

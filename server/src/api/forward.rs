@@ -11,8 +11,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use proto::error::{Error, Kind};
-use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
@@ -20,15 +19,17 @@ use tower::{Service, ServiceExt};
 use server_core::membership::recovery::RECOVERY_ADVICE;
 
 use super::Context;
+use super::credential::Credential;
 use super::routes::Mode;
-use crate::api::handlers::{Caller, Capabilities, Capability};
 use crate::raft::{Dial, Leadership, Purpose};
 
 /// How long responses from the previous leader may still arrive: one intercontinental round trip.
 const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
 /// How long a request waits for a leader. An election takes about a second.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The header that carries the original caller of a forwarded request, as JSON. Only a server may send it.
+/// Maximum concurrent requests with an unknown token for which the leader is consulted.
+const MAX_UNVERIFIED: usize = 32;
+/// The header that carries the [`Credential`] of a forwarded request, as JSON. Only a server may send it.
 pub(super) const CALLER: HeaderName = HeaderName::from_static("minijob-caller");
 /// The header, or HTTP query parameter, that allows a stale read from this server.
 pub(super) const STALE: &str = "minijob-stale";
@@ -56,16 +57,22 @@ pub struct Forwarder {
     dial: Arc<dyn Dial>,
     /// The address of the most recently used leader and the channel to it.
     leader: Arc<Mutex<Option<(String, Channel)>>>,
+    unverified: Arc<Semaphore>,
 }
 
 impl Forwarder {
     /// Creates a forwarder that connects on first use.
     #[must_use]
     pub fn new(dial: Arc<dyn Dial>) -> Self {
-        Self { dial, leader: Arc::default() }
+        Self { dial, leader: Arc::default(), unverified: Arc::new(Semaphore::new(MAX_UNVERIFIED)) }
     }
 
-    fn channel_to(&self, addr: &str) -> Result<Channel, Error> {
+    /// Returns a permit to consult the leader about an unknown token, or `None` during a flood of them.
+    pub(super) fn permit_unverified(&self) -> Option<SemaphorePermit<'_>> {
+        self.unverified.try_acquire().ok()
+    }
+
+    pub(super) fn channel_to(&self, addr: &str) -> Result<Channel, Error> {
         let mut leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, channel)) = leader.as_ref().filter(|(known, _)| known == addr) {
             return Ok(channel.clone());
@@ -77,32 +84,10 @@ impl Forwarder {
     }
 }
 
-/// The value of the [`CALLER`] header.
-#[derive(Deserialize, Serialize)]
-struct ForwardedCaller {
-    actor: String,
-    capabilities: Vec<String>,
-    namespace: Option<String>,
-}
-
-fn encode_caller(caller: &Caller) -> Result<HeaderValue, Error> {
-    let held = Capability::ALL.into_iter().filter(|capability| caller.capabilities.contains(*capability));
-    let forwarded = ForwardedCaller {
-        actor: caller.actor.clone(),
-        capabilities: held.map(|capability| capability.as_str().to_owned()).collect(),
-        namespace: caller.namespace.clone(),
-    };
-    let value = serde_json::to_vec(&forwarded).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
-    value.ok_or_else(|| Error::new(Kind::Internal, "the caller's name cannot be encoded in a header"))
-}
-
-/// Decodes the [`CALLER`] header. Capabilities that this version does not know are dropped.
-pub(super) fn decode_caller(value: &HeaderValue) -> Result<Caller, Error> {
-    let ForwardedCaller { actor, capabilities, namespace } = serde_json::from_slice(value.as_bytes())
-        .map_err(|error| Error::new(Kind::Forbidden, format!("the header `{CALLER}` is invalid: {error}")))?;
-    let held =
-        Capability::ALL.into_iter().filter(|known| capabilities.iter().any(|word| word == known.as_str()));
-    Ok(Caller { actor, capabilities: held.fold(Capabilities::default(), Capabilities::with), namespace })
+/// Decodes the [`CALLER`] header.
+pub(super) fn decode_credential(value: &HeaderValue) -> Result<Credential, Error> {
+    serde_json::from_slice(value.as_bytes())
+        .map_err(|error| Error::new(Kind::Forbidden, format!("the header `{CALLER}` is invalid: {error}")))
 }
 
 /// Moves the `stale` query parameter into a header, so that endpoints need not handle it.
@@ -144,8 +129,9 @@ pub(super) async fn destination(
     }
     let leadership = wait_for_leader(context.cluster.leadership()).await;
     if leadership.is_leader {
-        // A write needs no separate check, because committing it proves leadership.
-        if mode == Mode::LeaderRead {
+        // A write needs no separate check, because committing it proves leadership. However, a new leader may
+        // not have applied the revocation of its token yet.
+        if mode == Mode::LeaderRead || context.cluster.leader_epoch().is_none() {
             context.cluster.confirm_leadership().await?;
         }
         return Ok(None);
@@ -187,12 +173,12 @@ async fn wait_for_leader(mut leadership: watch::Receiver<Leadership>) -> Leaders
 /// A host that disappears does not close its connections, so the wait also ends when the leader changes or is lost.
 pub(super) async fn to_leader(
     context: &Context,
-    caller: &Caller,
+    credential: &Credential,
     addr: &str,
     request: Request,
 ) -> Result<Response, Error> {
     tokio::select! {
-        response = send(&context.forward, caller, addr, request) => response,
+        response = send(&context.forward, credential, addr, request) => response,
         () = leader_lost(context.cluster.leadership(), addr) => {
             let message = format!("lost contact with the leader at {addr} before it responded");
             Err(Error::new(Kind::Unavailable, message).hint(RETRY_HINT))
@@ -225,10 +211,10 @@ async fn leader_lost(mut leadership: watch::Receiver<Leadership>, addr: &str) {
     }
 }
 
-/// Sends a request to another server on behalf of `caller`.
+/// Sends a request to another server on behalf of a client.
 pub(super) async fn send(
     forward: &Forwarder,
-    caller: &Caller,
+    credential: &Credential,
     addr: &str,
     mut request: Request,
 ) -> Result<Response, Error> {
@@ -236,7 +222,10 @@ pub(super) async fn send(
     for name in &NOT_FORWARDED {
         request.headers_mut().remove(name);
     }
-    request.headers_mut().insert(CALLER, encode_caller(caller)?);
+    let value = serde_json::to_vec(credential).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
+    let value =
+        value.ok_or_else(|| Error::new(Kind::Internal, "the credential cannot be encoded in a header"))?;
+    request.headers_mut().insert(CALLER, value);
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
     *request.uri_mut() =
         Uri::try_from(path).map_err(|error| Error::new(Kind::Internal, error.to_string()))?;
@@ -332,21 +321,5 @@ mod tests {
         let mut request = empty_request(Method::GET, "/v1/jobs?namespace=stale");
         take_stale(&mut request);
         assert!(!is_stale(request.headers()) && request.uri().query() == Some("namespace=stale"));
-    }
-
-    #[test]
-    fn the_caller_header_preserves_actor_capabilities_and_namespace() {
-        let capabilities = Capabilities::default().with(Capability::Read).with(Capability::Exec);
-        let limited = Caller { actor: "Zoë".into(), capabilities, namespace: Some("shop".into()) };
-        for caller in [limited, Caller::operator()] {
-            assert_eq!(decode_caller(&encode_caller(&caller).unwrap()), Ok(caller));
-        }
-    }
-
-    #[test]
-    fn the_caller_header_grants_no_unknown_or_peer_capability() {
-        let value = HeaderValue::from_static(r#"{"actor":"a","capabilities":["peer","future"]}"#);
-        assert_eq!(decode_caller(&value).unwrap().capabilities, Capabilities::default());
-        assert!(decode_caller(&HeaderValue::from_static("operator")).is_err());
     }
 }

@@ -4,10 +4,13 @@
 //! transport-independent [`handlers`], which build their responses with [`views`].
 
 mod access;
+mod audit;
+mod credential;
 mod forward;
 mod grpc;
 pub mod handlers;
 mod http;
+mod revocation;
 mod routes;
 mod serve;
 mod token;
@@ -24,21 +27,24 @@ use axum::{Router, middleware};
 use pki::tls::Credentials;
 use proto::error::{Error, Kind};
 use proto::wire::MESSAGE_BYTES;
+use proto::wire::v1::audit_server::AuditServer;
 use proto::wire::v1::control_server::ControlServer;
+use proto::wire::v1::secrets_server::SecretsServer;
 use tonic::service::Routes;
 
+pub use audit::run_audit;
 pub use forward::Forwarder;
 pub use serve::serve;
 pub use token::{InvalidToken, Token};
 
 use self::routes::{Access, Endpoint, GRPC_PREFIX, Mode};
-use crate::alerts::secrets::SecretStore;
 use crate::api::handlers::Capability;
 use crate::api::handlers::logs::LogSources;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
 use crate::membership::certificates::Certificates;
 use crate::metrics::Metrics;
+use crate::secrets::SecretStore;
 use crate::sessions::Hub;
 
 /// Maximum HTTP request body: a job file of 1 MiB, escaped as JSON.
@@ -62,7 +68,7 @@ pub struct Context {
     pub forward: Forwarder,
     /// Peer discovery and membership. `None` for a standalone server.
     pub membership: Option<Membership>,
-    /// Encrypts and decrypts the secrets of notification channels.
+    /// Encrypts and decrypts the values of secrets.
     pub secret_store: SecretStore,
     /// The host names that this server accepts in addition to IP addresses and `localhost`: its advertised
     /// name and its host name.
@@ -78,9 +84,16 @@ pub struct Context {
 /// Builds the router from the route table. `services` are the gRPC services of other modules, such as the agent service
 /// and Raft. Their methods are reachable only through the table.
 pub fn router(context: Context, services: Routes) -> Router {
+    let services = services.add_service(SecretsServer::new(grpc::secrets::Secrets(context.clone())));
     let control = ControlServer::new(grpc::Control::new(context.clone()))
         .max_decoding_message_size(MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES);
+    let services = services.add_service(AuditServer::new(grpc::audit::Audit(context.cluster.clone())));
+    let tokens = grpc::tokens::Tokens(context.cluster.clone());
+    let services = services.add_service(proto::wire::v1::tokens_server::TokensServer::new(tokens));
+    let join_tokens = grpc::join_tokens::JoinTokens(context.clone());
+    let services =
+        services.add_service(proto::wire::v1::join_tokens_server::JoinTokensServer::new(join_tokens));
     let grpc = services.add_service(control).prepare().into_axum_router();
     let guard = |access, mode| middleware::from_fn_with_state((context.clone(), access, mode), access::guard);
     let mut router = Router::new();
@@ -97,7 +110,15 @@ pub fn router(context: Context, services: Routes) -> Router {
     router
         .fallback(unlisted_path.layer(unlisted.clone()))
         .method_not_allowed_fallback(unlisted_method.layer(unlisted))
+        .layer(middleware::from_fn(contain_panic))
         .with_state(context)
+}
+
+/// Fails only the request if its handler panics.
+async fn contain_panic(request: axum::extract::Request, next: middleware::Next) -> Response {
+    let is_grpc = access::is_grpc(request.uri());
+    let response = proto::panic::contain_future(next.run(request)).await;
+    response.unwrap_or_else(|| access::error_response(is_grpc, handlers::panicked()))
 }
 
 async fn unlisted_path(uri: Uri) -> Response {
@@ -118,6 +139,17 @@ async fn unlisted_method(method: Method, uri: Uri) -> Response {
         false,
         Error::new(Kind::Invalid, format!("method {method} is not supported for `{path}`")),
     )
+}
+
+/// Returns the HTTP method and the path of every route, and whether it has the query parameter `namespace`.
+#[cfg(test)]
+pub(crate) fn all_routes() -> Vec<(String, String, bool)> {
+    let grpc =
+        routes::RPCS.iter().map(|(name, ..)| ("POST".to_owned(), format!("{GRPC_PREFIX}{name}"), false));
+    let http = routes::endpoints().map(|Endpoint { method, path, params, .. }| {
+        (method.to_uppercase(), path.to_owned(), params.iter().any(|param| param.0 == "namespace"))
+    });
+    grpc.chain(http).collect()
 }
 
 #[cfg(test)]

@@ -25,6 +25,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::TcpConnectInfo;
 use tower::Service;
 
+use super::audit::record_denied_handshake;
+use crate::cluster::Cluster;
+
 /// Time for open requests to finish when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -95,6 +98,7 @@ pub async fn serve(
     listener: TcpListener,
     router: axum::Router,
     tls: Option<Acceptor>,
+    cluster: Cluster,
     stop: CancellationToken,
 ) {
     let permits = Arc::new(Semaphore::new(MAX_UNAUTHENTICATED));
@@ -117,7 +121,7 @@ pub async fn serve(
             Ok((stream, peer)) => {
                 let gate = Arc::new(Gate::new(permit, auth_timeout(permits.available_permits())));
                 let accepted = Connection { peer, gate, router: router.clone(), stop: stop.clone() };
-                connections.spawn(accepted.serve(stream, tls.clone()));
+                connections.spawn(accepted.serve(stream, tls.clone(), cluster.clone()));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -153,7 +157,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn serve(self, stream: TcpStream, tls: Option<Acceptor>) {
+    async fn serve(self, stream: TcpStream, tls: Option<Acceptor>, cluster: Cluster) {
         // Responses are small and latency matters. If the option cannot be set, they are only delayed.
         stream.set_nodelay(true).ok();
         let info = TcpConnectInfo { local_addr: stream.local_addr().ok(), remote_addr: Some(self.peer) };
@@ -178,6 +182,7 @@ impl Connection {
             }
             // Log at debug level, because anyone can trigger this repeatedly.
             Err(error) => {
+                record_denied_handshake(&cluster, self.peer.ip(), &error);
                 let reason = pki::tls::explain(&error).unwrap_or_else(|| error.to_string());
                 tracing::debug!(peer = %self.peer, reason, "TLS handshake failed");
             }

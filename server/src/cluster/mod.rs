@@ -1,11 +1,12 @@
 //! The interface to the replicated state for the rest of the server: proposing commands, reading and waiting
 //! for changes.
 
+mod audit;
 mod clock;
 mod disk;
 mod skew;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use proto::time::Timestamp;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, timeout_at};
 
+pub use audit::Actor;
 pub use clock::Clock;
 pub use skew::ClockSkew;
 
@@ -38,6 +40,7 @@ struct Shared {
     clock: Clock,
     skew: ClockSkew,
     disk: disk::Disk,
+    audit: Mutex<audit::Queue>,
     /// This server's leader epoch while its leader loops run. Only `leader::epoch` sets it.
     leader_epoch: watch::Sender<Option<LeaderEpoch>>,
 }
@@ -55,7 +58,8 @@ impl Cluster {
         let clock = Clock::new(view.clone());
         let skew = ClockSkew::default();
         let leader_epoch = watch::Sender::new(None);
-        Ok(Self { shared: Arc::new(Shared { raft, view, member, clock, skew, disk, leader_epoch }) })
+        let audit = Mutex::default();
+        Ok(Self { shared: Arc::new(Shared { raft, view, member, clock, skew, disk, audit, leader_epoch }) })
     }
 
     /// Proposes an internal command and waits until it is applied. A rejection by the state machine is
@@ -73,7 +77,7 @@ impl Cluster {
     }
 
     /// Proposes a client's write and waits until it is applied. A repeated request with the same id and body
-    /// is applied once and returns the first outcome.
+    /// is applied once and returns the first outcome. The state machine records the write in the audit log.
     ///
     /// # Errors
     /// - The state machine's error if it rejects the write.
@@ -81,9 +85,15 @@ impl Cluster {
     /// - `unavailable` if the queue or the disk is full, the server is stopping, or the outcome is unknown.
     ///   Retry with the same request id.
     /// - `too_large` if the command exceeds the size limit.
-    pub async fn write(&self, actor: &str, request: RequestId, kind: Kind) -> Result<Outcome, Error> {
+    pub async fn write(
+        &self,
+        actor: impl Into<Actor>,
+        request: RequestId,
+        kind: Kind,
+    ) -> Result<Outcome, Error> {
+        let Actor { name: actor, source } = actor.into();
         self.shared.disk.accepts_writes()?;
-        let command = Command { now: self.command_time().await, request, actor: actor.to_owned(), kind };
+        let command = Command { now: self.command_time().await, request, actor, source, kind };
         match self.send(&command).await.map_err(to_api_error)? {
             Outcome::Rejected(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),

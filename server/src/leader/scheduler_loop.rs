@@ -158,12 +158,8 @@ async fn decide(
     let deciding = move || (schedule_with(&state, &jobs, now, &mut memory), memory);
     match tokio::task::spawn_blocking(deciding).await {
         Ok(decided) => decided,
-        Err(error) => match error.try_into_panic() {
-            // Propagate the panic to this task.
-            Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down and will cancel this task.
-            Err(_) => std::future::pending().await,
-        },
+        // A panic ends the process, so the runtime is shutting down and will cancel this task.
+        Err(_) => std::future::pending().await,
     }
 }
 

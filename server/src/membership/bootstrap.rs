@@ -83,13 +83,12 @@ fn record_status(membership: &Membership, addr: &str, info: PeerInfo) {
 async fn persist_intent(membership: &Membership, new_intent: RecordIntent) {
     let (dir, written) = (membership.shared.config.data_dir.clone(), new_intent.clone());
     let result = tokio::task::spawn_blocking(move || intent::write(&dir, &written)).await;
-    match result {
-        Ok(Ok(())) => *membership.intent() = Some(new_intent),
-        Ok(Err(error)) => {
+    match result.unwrap_or_else(|canceled| Err(canceled.into())) {
+        Ok(()) => *membership.intent() = Some(new_intent),
+        Err(error) => {
             tracing::error!(%error, "cannot write the bootstrap intent; this server cannot bootstrap or join a cluster until that succeeds");
             sleep(POLL_INTERVAL).await;
         }
-        Err(panic) => tracing::error!(%panic, "writing the bootstrap intent panicked"),
     }
 }
 

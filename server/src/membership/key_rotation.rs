@@ -40,7 +40,7 @@ async fn reseal_if_ready(membership: &Membership, certificates: &Certificates) {
     };
     match cluster.propose(Kind::PutAuthority(sealed)).await {
         Ok(_) => tracing::info!(
-            "encrypted the cluster CA with the new key; the old key can now be removed from the key files"
+            "encrypted the cluster CA with the new key; remove the old key with `minijob operator key retire`"
         ),
         // The next check, or the next leader, tries again.
         Err(error) => {

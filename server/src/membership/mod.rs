@@ -204,7 +204,9 @@ impl Membership {
     /// have that key.
     #[must_use]
     pub fn sealed_with(&self, state: &State) -> Option<u64> {
-        self.shared.config.certificates.as_ref()?.sealed_with(state)
+        let of_ca = self.shared.config.certificates.as_ref()?.sealed_with(state)?;
+        // The data key follows the CA a moment later, and the old key is needed until then.
+        Some(state.data_key_in_use().map_or(of_ca, |key| key.wrapped_by))
     }
 
     /// Removes a server from the cluster. Works only on the leader.

@@ -15,7 +15,6 @@ use tokio_util::task::TaskTracker;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
-use crate::alerts::secrets::SecretStore;
 use crate::alerts::{Alerting, notify_when_leaderless};
 use crate::api;
 use crate::backup::scheduled::ScheduledBackups;
@@ -26,6 +25,7 @@ use crate::membership::certificates::{self, Certificates};
 use crate::membership::{self, Membership};
 use crate::metrics::{self, Metrics};
 use crate::raft::{self, Bootstrap, ClusterId, ClusterKeyDialer, Dial, PlainDialer, Timings, TlsDialer};
+use crate::secrets::SecretStore;
 use crate::sessions::{Hub, LeaseTable};
 
 /// The configuration of a server.
@@ -174,11 +174,11 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     };
     let membership = Membership::new(peers, cluster.clone()).map_err(StartError::Membership)?;
     let leases = LeaseTable::default();
-    let hub = Hub::new(cluster.clone(), leases.clone());
+    let secret_store = SecretStore::new(certificates.clone(), membership.data_dir());
+    let hub = Hub::new(cluster.clone(), leases.clone(), secret_store.clone());
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     let metrics = new_metrics(snapshots.as_ref());
     let monitored = hub.monitored().clone();
-    let secret_store = SecretStore::new(certificates.clone(), &identity.token);
     let alerts = Alerting::new(cluster.clone(), secret_store.clone(), Some(membership.clone()), &name);
     tasks.spawn(stop.clone().run_until_cancelled_owned(notify_when_leaderless(alerts.clone())));
     let leader = {
@@ -204,7 +204,8 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         metrics,
     };
     let tls = certificates.as_ref().map(Certificates::acceptor);
-    tasks.spawn(api::serve(listener, api::router(context, services), tls, stop.clone()));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(api::run_audit(context.clone())));
+    tasks.spawn(api::serve(listener, api::router(context, services), tls, cluster.clone(), stop.clone()));
     let (fatal_tx, fatal) = watch::channel(None);
     let failure = watch_for_failure(cluster.clone(), membership.clone(), fatal_tx);
     tasks.spawn(stop.clone().run_until_cancelled_owned(failure));
@@ -220,6 +221,7 @@ fn spawn_background_tasks(
     certificates: Option<Certificates>,
 ) {
     tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(hub.secret_store().clone().rewrap(cluster.clone())));
     tasks.spawn(stop.clone().run_until_cancelled_owned(membership.clone().run()));
     if let Some(certificates) = certificates {
         tasks.spawn(stop.clone().run_until_cancelled_owned(certificates.run(cluster.clone())));

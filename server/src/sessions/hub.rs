@@ -25,6 +25,7 @@ use super::pending_changes::PendingChanges;
 use super::reverse_conn::{PendingConn, ReverseConns};
 use super::service::Service;
 use crate::cluster::Cluster;
+use crate::secrets::SecretStore;
 
 /// How long a call waits for the agent to reconnect. A restart or a leader change takes about a second.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,6 +48,7 @@ pub struct Hub {
 struct Shared {
     cluster: Cluster,
     leases: LeaseTable,
+    secret_store: SecretStore,
     monitored: ExternalServiceReports,
     sessions: Mutex<HashMap<NodeId, SessionHandle>>,
     /// Notified whenever a session becomes ready for requests.
@@ -76,10 +78,11 @@ pub(super) struct SessionHandle {
 impl Hub {
     /// Creates an empty hub. The caller must then run [`Hub::run`].
     #[must_use]
-    pub fn new(cluster: Cluster, leases: LeaseTable) -> Self {
+    pub fn new(cluster: Cluster, leases: LeaseTable, secret_store: SecretStore) -> Self {
         let shared = Shared {
             cluster,
             leases,
+            secret_store,
             monitored: ExternalServiceReports::default(),
             sessions: Mutex::default(),
             arrivals: Notify::new(),
@@ -108,6 +111,11 @@ impl Hub {
                 }
             }
         }
+    }
+
+    #[must_use]
+    pub fn secret_store(&self) -> &SecretStore {
+        &self.shared.secret_store
     }
 
     /// Returns the gRPC service for agents.
@@ -345,7 +353,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let member = Member { server: ServerId(1), boot_nonce: 1 };
         let cluster = Cluster::start(Config::new(dir.path(), 1, "127.0.0.1:1", "s1"), member).await.unwrap();
-        let (hub, node) = (Hub::new(cluster, LeaseTable::default()), NodeId(1));
+        let (hub, node) =
+            (Hub::new(cluster, LeaseTable::default(), SecretStore::new(None, dir.path())), NodeId(1));
         let reached =
             async || hub.wait_for_session(node, Duration::ZERO).await.ok().map(|(generation, _)| generation);
         let (out, _agent) = mpsc::channel(1);

@@ -1,10 +1,15 @@
 //! Converts the times in an agent's message from the node's clock to the state time.
 
+use std::time::Duration;
+
 use proto::model::{AllocStatus, MonitoredResource, TaskPhase};
 use proto::time::Timestamp;
 
 /// A smaller difference may be the transit time of the message, and is not corrected.
 const TOLERANCE_MS: u64 = 1500;
+
+/// How far ahead a time from an agent may be. Clients cannot parse a response with a time after the year 9999.
+pub(super) const FUTURE_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// A node's wall clock, as one message shows it.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +48,7 @@ impl NodeClock {
 
     fn convert(self, time: Timestamp) -> Timestamp {
         let offset_ms = self.offset_ms.filter(|offset| offset.unsigned_abs() > TOLERANCE_MS);
-        time.shifted(-offset_ms.unwrap_or(0))
+        time.shifted(-offset_ms.unwrap_or(0)).min(self.now.plus(FUTURE_MAX))
     }
 
     /// The node may have recorded the time before its clock was set back, so the result is limited to now.

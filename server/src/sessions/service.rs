@@ -34,10 +34,10 @@ impl v1::agent_server::Agent for Service {
         request: Request<Streaming<v1::AgentMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (out, messages) = mpsc::channel(SESSION_MESSAGES_QUEUED);
-        let member_identity = request.extensions().get::<Peer>().and_then(|peer| peer.identity.as_ref());
-        let member_identity = member_identity.map(|identity| identity.member.clone());
+        let certified = request.extensions().get::<Peer>().and_then(|peer| peer.identity.clone());
         let source = request.remote_addr().map(|addr| addr.ip());
-        tokio::spawn(session::run(self.hub.clone(), member_identity, source, request.into_inner(), out));
+        let session = session::run(self.hub.clone(), certified, source, request.into_inner(), out);
+        tokio::spawn(proto::panic::contain_future(session));
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 

@@ -54,7 +54,8 @@ impl LiveCluster {
         let member = Member { server: ServerId(id), boot_nonce: 1 };
         let cluster = Cluster::start(config, member).await.expect("a log");
         let (stop, leases) = (CancellationToken::new(), LeaseTable::default());
-        let hub = Hub::new(cluster.clone(), leases.clone());
+        let hub =
+            Hub::new(cluster.clone(), leases.clone(), crate::secrets::SecretStore::new(None, dir.path()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
         if lead {
             // These tests have no agents to renew leases, so use a long timeout.
@@ -103,13 +104,13 @@ impl LiveCluster {
             expected: None,
             message: String::new(),
         };
-        put_job((&self.cluster, &self.hub), &Caller::operator(), put).await.expect("submitted");
+        put_job((&self.cluster, &self.hub), &Caller::admin(), put).await.expect("submitted");
     }
 
     pub(crate) async fn stop(&self, name: &str) {
         let key = JobKey::new("default", name);
         let request = RequestId::default();
-        stop_job(&self.cluster, &Caller::operator(), request, key, false).await.expect("stopped");
+        stop_job(&self.cluster, &Caller::admin(), request, key, false).await.expect("stopped");
     }
 
     /// Waits until an allocation of a job is placed on a node, and returns it.

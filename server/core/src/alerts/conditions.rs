@@ -301,7 +301,9 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     });
     let rollouts = state.jobs.iter().flat_map(|(_, record)| super::rollouts::conditions(state, record, now));
     let troubles = lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts);
-    troubles.map(Finding::from).chain(nodes().flat_map(|node| external_services_down(state, node))).collect()
+    let secrets = state.jobs.iter().filter_map(|(_, it)| super::rollouts::outdated_secrets(state, it, now));
+    let external = nodes().flat_map(|node| external_services_down(state, node));
+    troubles.map(Finding::from).chain(secrets).chain(external).collect()
 }
 
 /// Returns at most the last `ALERT_TAIL_BYTES` of task output, starting at a line boundary if possible.

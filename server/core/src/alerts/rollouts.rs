@@ -1,4 +1,4 @@
-//! Alert conditions for failed deployments and halted rollouts.
+//! Alert conditions for failed deployments, halted rollouts and secrets that were not deployed.
 //!
 //! They have subjects of their own, so that an open one never hides a later failure of the job itself.
 
@@ -7,8 +7,9 @@ use std::time::Duration;
 use proto::model::{Alert, AlertKind, DeploymentStatus};
 use proto::time::Timestamp;
 
-use super::conditions::{Condition, new_alert, truncate_tail};
+use super::conditions::{Condition, Finding, SubjectStatus, new_alert, truncate_tail};
 use crate::health::{deployment_view, halt_message, reported_halts};
+use crate::state::secrets::{SecretId, service_pins};
 use crate::state::{Halt, JobRecord, State};
 
 /// How long the alert about a rollback stays open if no later deployment succeeds.
@@ -27,6 +28,32 @@ pub(super) fn conditions<'s>(
         let is_deployment = alert.kind != AlertKind::RolloutHalted;
         Condition { job_alerts: record.current().job.alerts.clone(), ..alert.into() }.outage(is_deployment)
     })
+}
+
+/// Returns a finding if a job uses an older version of a secret. A running deployment may change that, so it neither
+/// opens nor resolves the alert.
+pub(super) fn outdated_secrets(state: &State, record: &JobRecord, now: Timestamp) -> Option<Finding> {
+    let (key, current) = (&record.key, record.current());
+    let is_behind = |name: &&str| {
+        state.secrets.get(&key.namespace, name).is_some_and(|it| state.is_behind(record, name, it.latest()))
+    };
+    let names: Vec<&str> = service_pins(&current.job).into_keys().filter(is_behind).collect();
+    let first = SecretId::new(&key.namespace, *names.first()?);
+    let subject = format!("secrets {}/{}", key.namespace, key.name);
+    if current.deployment.status == DeploymentStatus::Running {
+        return Some((subject, SubjectStatus::Unknown));
+    }
+    let summary = format!("{key} still uses an older version of secret {}", names.join(", "));
+    let mut alert = new_alert(AlertKind::SecretOutdated, subject, now, summary);
+    (alert.namespace, alert.job) = (Some(key.namespace.clone()), Some(key.name.clone()));
+    let retry = || "set the current value again to deploy it".to_owned();
+    alert.details = vec![state.secret_deployment_blocker(record).unwrap_or_else(retry)];
+    alert.next = format!("minijob secret set {first}");
+    let mut condition =
+        Condition { job_alerts: current.job.alerts.clone(), ..Condition::with_causes(alert, names) };
+    let failed = failed_deployment(state, record, now).map(|alert| alert.subject);
+    condition.causes.iter_mut().for_each(|cause| cause.caused_by.clone_from(&failed));
+    Some(condition.into())
 }
 
 fn failed_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Option<Alert> {

@@ -14,8 +14,13 @@ pub(super) struct SystemGroup<'s> {
 }
 
 impl<'s> SystemGroup<'s> {
-    pub(super) fn new(state: &'s State, group: &Group, cache: &mut FeasibilityCache) -> Self {
-        Self { state, constraints: Constraints::new(state, group, std::iter::empty(), cache) }
+    pub(super) fn new(
+        state: &'s State,
+        namespace: &str,
+        group: &Group,
+        cache: &mut FeasibilityCache,
+    ) -> Self {
+        Self { state, constraints: Constraints::new(state, namespace, group, std::iter::empty(), cache) }
     }
 
     /// Returns whether a node meets the constraints, regardless of its capacity and eligibility.
@@ -60,7 +65,8 @@ pub fn desired_slots(state: &State, record: &JobRecord, name: &str) -> DesiredSl
     if !group.kind.is_per_node() {
         return DesiredSlots { slots: group.count, done: number(memory.done.len()) };
     }
-    let system_group = SystemGroup::new(state, group, &mut FeasibilityCache::default());
+    let system_group =
+        SystemGroup::new(state, &record.key.namespace, group, &mut FeasibilityCache::default());
     let filled = record.filled.get(name);
     let mut desired = DesiredSlots::default();
     for (_, row) in state.nodes.table().all() {

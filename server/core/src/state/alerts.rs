@@ -22,7 +22,7 @@ pub struct Alerts {
     pub text: Arc<str>,
     /// The revision at which the configuration was last replaced.
     pub config_revision: Revision,
-    /// The secrets of the configuration, encrypted and base64-encoded.
+    /// The secrets of the configuration: base64-encoded ciphertexts, or [`super::secrets::reference`]s.
     pub secrets: Arc<BTreeMap<String, String>>,
     /// The id of the latest alert.
     pub last_alert_id: u64,
@@ -65,7 +65,7 @@ pub enum AlertChange {
     Put {
         /// The text of the alert configuration file.
         text: String,
-        /// The secrets of the configuration, encrypted and base64-encoded.
+        /// The secrets of the configuration: base64-encoded ciphertexts, or [`super::secrets::reference`]s.
         secrets: BTreeMap<String, String>,
         /// The names of the configured channels.
         channels: BTreeSet<String>,

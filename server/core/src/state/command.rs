@@ -19,10 +19,14 @@ use super::{
 };
 use crate::state::codec::stored;
 use crate::state::images::{self, Digests};
+use crate::state::secrets::{DataKey, RestoredSecrets, SealedValue, SecretId};
 
 /// Maximum size of an encoded command. A follower must receive a log entry within one heartbeat interval, and
 /// 256 KiB take 105 ms at 20 Mbit/s.
 pub const COMMAND_BYTES_MAX: usize = 256 << 10;
+
+/// The actor of the commands that the servers issue.
+pub(super) const SERVER_ACTOR: &str = "server";
 
 /// A replicated change, with its actor and timestamp.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,6 +38,8 @@ pub struct Command {
     pub request: RequestId,
     /// The name of the client's token, or `server`.
     pub actor: String,
+    /// The client's IP address, for the audit log. Empty for internal commands.
+    pub source: String,
     pub kind: Kind,
 }
 
@@ -41,7 +47,13 @@ impl Command {
     /// Creates a command that is issued by the servers and has no request id.
     #[must_use]
     pub fn internal(now: Timestamp, kind: Kind) -> Self {
-        Self { now, request: RequestId::default(), actor: "server".to_owned(), kind }
+        Self {
+            now,
+            request: RequestId::default(),
+            actor: SERVER_ACTOR.to_owned(),
+            source: String::new(),
+            kind,
+        }
     }
 }
 
@@ -67,6 +79,8 @@ pub enum Kind {
     },
     /// Only advances the state time, so that a restarted server knows how long an idle cluster has run.
     Tick,
+    /// Appends entries for requests that are not commands to the audit log.
+    Audit(Vec<proto::view::AuditEntry>),
     /// Submits a job.
     PutJob {
         #[serde(with = "stored")]
@@ -190,6 +204,8 @@ pub enum Kind {
     Gc(Gc),
     /// Stores the cluster CA. Once a CA exists, only a re-encrypted copy of it is accepted.
     PutAuthority(Authority),
+    /// Creates or revokes a join token, or records an agent's certificate.
+    Enrollment(super::EnrollmentChange),
     /// Revokes or reinstates a member.
     RevokeMember {
         /// The id of a server or a node.
@@ -203,8 +219,18 @@ pub enum Kind {
     ResumeRescheduling,
     /// Raises the cluster version. A server that does not support the new version stops at this command.
     RaiseClusterVersion(u32),
-    /// Replaces the operator token. An initial token is stored only if no token exists.
+    /// Replaces the admin token. An initial token is stored only if no token exists.
     PutOperatorToken(OperatorToken),
+    /// Stores the hash of a new API token.
+    CreateToken { hash: proto::token::TokenHash, spec: super::TokenSpec },
+    /// Removes an API token.
+    RevokeToken { name: String },
+    /// Stores the key that encrypts secrets, if the current one has the ID `replaces`.
+    PutDataKey { key: DataKey, replaces: Option<u64> },
+    /// Sets a secret and deploys the jobs that use it. `no_rollback` destroys its older values.
+    PutSecret { id: SecretId, value: SealedValue, no_rollback: bool },
+    /// Removes a secret that is not in use.
+    RemoveSecret { id: SecretId },
     /// Stages one chunk of a backup for a restore. A duplicate chunk is ignored.
     RestoreChunk {
         /// Identifies the upload that the chunk belongs to.
@@ -224,6 +250,8 @@ pub enum Kind {
         cluster_epoch: ClusterEpoch,
         /// Restore even if this overwrites the jobs of a different cluster.
         force: bool,
+        #[serde(default)]
+        secrets: RestoredSecrets,
     },
     /// Continues the state as a new cluster after the loss of the quorum. It is never proposed: `operator raft
     /// recover` appends it to the log of a stopped server.
@@ -236,8 +264,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Returns the command without the image digests that the server resolved, because they may differ when
-    /// the client retries.
+    /// Returns the command without the image digests and ciphertexts that the server added, because they may
+    /// differ when the client retries.
     #[must_use]
     pub fn without_digests(&self) -> Cow<'_, Self> {
         match self {
@@ -249,6 +277,17 @@ impl Kind {
             Self::RenewImages { key, at_once, .. } => {
                 let (key, at_once, digests) = (key.clone(), *at_once, Digests::new());
                 Cow::Owned(Self::RenewImages { key, at_once, digests })
+            }
+            Self::PutSecret { id, value, no_rollback } => {
+                let value = SealedValue { sealed: Bytes::new(), ..value.clone() };
+                Cow::Owned(Self::PutSecret { id: id.clone(), value, no_rollback: *no_rollback })
+            }
+            Self::Restore { .. } => {
+                let mut restore = self.clone();
+                if let Self::Restore { secrets: RestoredSecrets::Rewrapped(key), .. } = &mut restore {
+                    key.wrapped.clear();
+                }
+                Cow::Owned(restore)
             }
             _ => Cow::Borrowed(self),
         }

@@ -195,12 +195,14 @@ impl JobRecord {
     }
 
     /// Returns the deployment's fallback, which need not be stable, or else the newest stable version that differs
-    /// from the current one in more than its counts.
+    /// from the current one in more than its counts and the versions of its secrets.
     #[must_use]
     pub fn revert_target(&self) -> Option<&Arc<VersionRecord>> {
         let mut stable = self.versions.iter().rev().filter(|version| version.is_stable());
         let fallback = self.current().deployment.fallback.and_then(|version| self.version(version));
-        fallback.or_else(|| stable.find(|version| !is_same_spec(&version.job, &self.current().job)))
+        fallback.or_else(|| {
+            stable.find(|version| !super::secrets::is_same_program(&version.job, &self.current().job))
+        })
     }
 
     pub(super) fn deployment_mut(&mut self) -> &mut Deployment {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use proto::ids::{JobKey, NodeId};
+use jobspec::expr::{Expr, NodeAttributes};
+use proto::ids::NodeId;
 use proto::model::{Auth, Container, Group, Job, Liveness};
 
 use super::{Alloc, State};
@@ -56,24 +57,32 @@ pub fn carry_over(current: Option<&Job>, job: &mut Job) -> BTreeMap<String, Opti
 
 /// Returns up to `limit` nodes that are up and have Docker, for resolving image digests. Nodes that run the
 /// job come first, because they are known to reach its registries.
+///
+/// The node receives the registry credentials and chooses the image, so it must meet the constraints of one of
+/// the job's groups.
 #[must_use]
-pub fn resolver_nodes(state: &State, job: &JobKey, limit: usize) -> Vec<NodeId> {
-    let has_docker = |id: &NodeId| {
+pub fn resolver_nodes(state: &State, job: &Job, limit: usize) -> Vec<NodeId> {
+    let parse =
+        |group: &Group| group.placement.constraints.iter().flat_map(|text| Expr::parse(text)).collect();
+    let groups: Vec<Vec<Expr>> = job.groups.values().map(AsRef::as_ref).map(parse).collect();
+    let is_suitable = |id: &NodeId| {
         let node = state.nodes.get(id).filter(|node| node.liveness == Liveness::Up);
-        node.is_some_and(|node| node.identity.attributes.contains_key(Group::DOCKER_CONSTRAINT))
+        let node = node.filter(|node| node.identity.attributes.contains_key(Group::DOCKER_CONSTRAINT));
+        let attributes = node.map(|node| NodeAttributes::new(&node.identity));
+        attributes.is_some_and(|it| groups.iter().any(|group| group.iter().all(|expr| expr.matches(&it))))
     };
-    let live = state.jobs.get(job).into_iter().flat_map(|record| &record.live);
+    let live = state.jobs.get(&job.key).into_iter().flat_map(|record| &record.live);
     let hosting = live.filter_map(|id| state.allocs.get(*id)).map(|alloc: &Alloc| alloc.node);
-    let mut violations: Vec<NodeId> = Vec::new();
-    for node in hosting.chain(state.nodes.iter().map(|(id, _)| *id)).filter(has_docker) {
-        if violations.len() >= limit {
+    let mut nodes: Vec<NodeId> = Vec::new();
+    for node in hosting.chain(state.nodes.iter().map(|(id, _)| *id)).filter(is_suitable) {
+        if nodes.len() >= limit {
             break;
         }
-        if !violations.contains(&node) {
-            violations.push(node);
+        if !nodes.contains(&node) {
+            nodes.push(node);
         }
     }
-    violations
+    nodes
 }
 
 fn containers(job: &Job) -> impl Iterator<Item = &Container> {
@@ -135,13 +144,16 @@ mod tests {
             identity.attributes.insert(Group::DOCKER_CONSTRAINT.into(), "27.0".into());
             world.apply(crate::state::Kind::RegisterNode { identity, reported: vec![], seen: None });
         }
-        let key = JobKey::new("default", "web");
-        assert_eq!(resolver_nodes(&world.state, &key, 2), [world.node(1), world.node(2)]);
+        let job = job_of(&[("web:1", Pull::Missing)]);
+        assert_eq!(resolver_nodes(&world.state, &job, 2), [world.node(1), world.node(2)]);
+        let mut pinned = job.clone();
+        pinned.groups.values_mut().for_each(|it| it.placement.constraints.push("node.name == 'n3'".into()));
+        assert_eq!(resolver_nodes(&world.state, &pinned, 2), [world.node(3)]);
         world.put(job_of(&[("web:1", Pull::Missing)]));
         world.settle();
         let hosting = world.alloc(world.live("web")[0]).node;
-        assert_eq!(resolver_nodes(&world.state, &key, 9)[0], hosting);
+        assert_eq!(resolver_nodes(&world.state, &job, 9)[0], hosting);
         world.lose(world.node(1));
-        assert!(!resolver_nodes(&world.state, &key, 9).contains(&world.node(1)));
+        assert!(!resolver_nodes(&world.state, &job, 9).contains(&world.node(1)));
     }
 }

@@ -27,12 +27,19 @@ impl State {
         for (id, node) in self.nodes.iter() {
             self.check_node(*id, node, &mut violations);
         }
-        for (_, job) in self.jobs.iter() {
+        for (key, job) in self.jobs.iter() {
             self.check_job(job, &mut violations);
+            ensure(&mut violations, self.job_uids.get(key).is_some(), || format!("job {key} has no UID"));
         }
         ensure(&mut violations, self.system_jobs.iter().all(|key| self.jobs.get(key).is_some()), || {
             "the system job index lists a job that does not exist".to_owned()
         });
+        ensure(&mut violations, self.audit.is_consistent(), || {
+            "the audit quotas are inconsistent".to_owned()
+        });
+        let is_overused =
+            self.join_tokens.values().any(|token| token.uses.is_some_and(|uses| token.used > uses));
+        ensure(&mut violations, !is_overused, || "a join token was used too often".to_owned());
         let mut dependents = Dependents::default();
         self.jobs.iter().for_each(|(_, job)| dependents.replace(None, Some(&job.current().job)));
         ensure(&mut violations, dependents == self.dependents, || {
@@ -50,6 +57,11 @@ impl State {
                 format!("{id} is wrongly listed as stabilizing since {since}")
             });
         }
+        self.check_secrets(&mut violations);
+        let names: BTreeSet<_> = self.tokens.values().map(|token| &token.spec.name).collect();
+        ensure(&mut violations, names.len() == self.tokens.len(), || {
+            "two tokens have the same name".to_owned()
+        });
         violations.into_iter().map(Violation).collect()
     }
 

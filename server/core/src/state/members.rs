@@ -1,4 +1,4 @@
-//! The cluster CA, the operator token and revoked members.
+//! The cluster CA, the admin token and revoked members.
 
 use proto::time::Timestamp;
 use proto::token::TokenHash;
@@ -12,11 +12,13 @@ use crate::state::codec::stored;
 pub struct Authority {
     /// The encrypted certificate and private key.
     pub sealed: Vec<u8>,
+    /// The fingerprint of the cluster key that encrypts them.
+    pub sealed_with: u64,
     /// The CAs that members trust (PEM).
     pub trust: String,
 }
 
-/// The operator token. Only its hash is stored, so the log and snapshots do not reveal it.
+/// The admin token. Only its hash is stored, so the log and snapshots do not reveal it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperatorToken {
     /// SHA-256 of the token.

@@ -4,6 +4,7 @@
 pub mod admission;
 mod alerts;
 mod apply;
+mod audit;
 pub mod backup;
 mod changes;
 mod classes;
@@ -15,10 +16,13 @@ mod dedup;
 mod dependents;
 mod deployment;
 mod drain;
+mod enrollment;
 mod events;
 pub mod images;
 mod invariants;
+mod job_uids;
 mod jobs;
+mod member_names;
 mod members;
 mod node_slots;
 mod node_table;
@@ -28,9 +32,11 @@ mod ports;
 mod records;
 mod reschedule_pause;
 mod role;
+pub mod secrets;
 mod settings;
 mod staging;
 mod table;
+mod tokens;
 mod touched;
 pub mod uptime;
 mod volume_bindings;
@@ -41,6 +47,7 @@ pub use apply::MAX_MONITORED_PER_NODE;
 pub use apply::MAX_REVOKED_MEMBERS;
 pub use apply::SPEC_CHANGED;
 pub use apply::stop_reason_code;
+pub use audit::AuditLog;
 pub use changes::{Applied, Changes, Outcome, RejectedRun, Rejection};
 pub use classes::{Class, Classes};
 pub use cluster_version::{MAX_CLUSTER_VERSION, next_cluster_version};
@@ -58,8 +65,10 @@ pub use dedup::DedupCache;
 pub use dependents::Dependents;
 pub use deployment::{Deployment, DeploymentAction, GroupDeployment, crash_tolerance, steps};
 pub use drain::{Drain, DrainAction};
+pub use enrollment::{AgentCredential, Certification, EnrolledAgent, EnrollmentChange, JoinTokenRecord};
 pub use events::{EventLog, RecentEvents};
 pub use invariants::Violation;
+pub use job_uids::JobUids;
 pub use jobs::Jobs;
 pub use members::{Authority, OperatorToken, Revocation};
 pub use node_slots::NodeSlots;
@@ -75,6 +84,7 @@ pub use settings::{Setting, SettingChange, SettingRange, SettingValue, Settings}
 pub use staging::RESTORE_BYTES_MAX;
 pub use staging::Staging;
 pub use table::{Pages, Table};
+pub use tokens::{ApiToken, MAX_TOKENS, TokenSpec};
 pub use touched::{Touched, Touches};
 pub use volume_bindings::VolumeBindings;
 
@@ -123,14 +133,22 @@ pub struct State {
     pub settings: Settings,
     /// The cluster CA. `None` if the cluster does not use certificates.
     pub authority: Option<Arc<Authority>>,
+    /// The join tokens, by ID. Expired ones are removed when a token is created or revoked.
+    pub join_tokens: imbl::OrdMap<String, JoinTokenRecord>,
+    /// The newest certificate of each agent. An entry outlives its node, because the certificate does too.
+    pub enrolled_agents: imbl::OrdMap<NodeId, EnrolledAgent>,
     /// Revoked members, by id.
     pub revoked: imbl::OrdMap<u64, Revocation>,
     /// The reschedule pause after a mass node loss. If `None`, lost allocations are replaced immediately.
     pub reschedule_pause: Option<Arc<ReschedulePause>>,
-    /// The operator token. `None` without a cluster key, in which case the server uses a local token.
+    /// The admin token. `None` without a cluster key, in which case the server uses a local token.
     pub operator_token: Option<OperatorToken>,
+    /// The other API tokens, by hash. Expired tokens are included.
+    pub tokens: imbl::OrdMap<proto::token::TokenHash, Arc<ApiToken>>,
     /// All jobs, including stopped ones.
     pub jobs: Jobs,
+    /// The UIDs of all jobs, and of a bounded number of purged ones.
+    pub job_uids: JobUids,
     /// The jobs that have a system group. They are reevaluated whenever a node becomes schedulable.
     pub system_jobs: imbl::OrdSet<JobKey>,
     /// The jobs whose current version sets `colocate`.
@@ -146,8 +164,12 @@ pub struct State {
     pub stabilizing: imbl::OrdSet<(Timestamp, AllocId)>,
     /// Recent node and cluster events. Job events are stored in the job records.
     pub events: EventLog,
+    /// Who changed what, and the denied requests.
+    pub audit: AuditLog,
     /// The alert configuration, open alerts and pending notifications.
     pub alerts: Alerts,
+    /// The encrypted secrets of all namespaces.
+    pub secrets: secrets::Secrets,
     /// The outcomes of recent writes, which make retries idempotent.
     pub dedup: DedupCache,
     /// The chunks received so far of a backup that is being restored.
@@ -200,10 +222,14 @@ impl Default for State {
             last_plan_seq: 0,
             settings: Settings::default(),
             authority: None,
+            join_tokens: imbl::OrdMap::default(),
+            enrolled_agents: imbl::OrdMap::default(),
             revoked: imbl::OrdMap::default(),
             reschedule_pause: None,
             operator_token: None,
+            tokens: imbl::OrdMap::default(),
             jobs: Jobs::default(),
+            job_uids: JobUids::default(),
             system_jobs: imbl::OrdSet::default(),
             colocated_jobs: imbl::OrdSet::default(),
             dependents: Dependents::default(),
@@ -211,7 +237,9 @@ impl Default for State {
             allocs: Pages::default(),
             stabilizing: imbl::OrdSet::default(),
             events: EventLog::default(),
+            audit: AuditLog::default(),
             alerts: Alerts::default(),
+            secrets: secrets::Secrets::default(),
             dedup: DedupCache::default(),
             staging: None,
         }

@@ -3,11 +3,12 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use server_core::alerts::render::{headline, template_context, title};
+use server_core::alerts::render::{headline, title};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::templates::{contexts, templated};
 use super::{Delivery, DeliveryError};
 
 /// Maximum run time of the program. Later messages wait for it.
@@ -26,8 +27,8 @@ pub(super) async fn deliver(argv: &[String], delivery: Delivery<'_>) -> Result<S
         .args(arguments)
         .env("MINIJOB_ALERT_TITLE", title(message))
         .env("MINIJOB_ALERT_MESSAGE", &message.id);
-    if let Some(alert) = message.alerts.first() {
-        let mut context = template_context(file, message, alert);
+    let templated = templated(file, "command", message, str::to_owned).await;
+    if let Some((alert, mut context)) = message.alerts.iter().zip(contexts(message, &templated)).next() {
         // Use the headline, because the summary of a resolved alert still describes the original problem.
         context.insert("summary", headline(message, alert));
         for (name, text) in context {

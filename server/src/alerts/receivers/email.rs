@@ -9,6 +9,7 @@ use lettre::transport::smtp::client::{Certificate, Tls, TlsParameters};
 use lettre::{AsyncSmtpTransport, AsyncTransport as _, Message, Tokio1Executor};
 use server_core::alerts::render;
 
+use super::templates::templated;
 use super::{Delivery, DeliveryError, secret};
 
 /// Timeout for each SMTP response. Some servers are slow because they look up the client first.
@@ -18,7 +19,7 @@ const SUBJECT_CHARS: usize = 150;
 
 pub(super) async fn deliver(email: &Email, delivery: Delivery<'_>) -> Result<String, DeliveryError> {
     let transport = transport(email, &delivery)?;
-    let (id, mail) = build_email(email, &delivery)?;
+    let (id, mail) = build_email(email, &delivery).await?;
     match transport.send(mail).await {
         Ok(_) => Ok(id),
         Err(error) => {
@@ -36,7 +37,7 @@ fn transport(
     let parameters = || {
         let mut tls = TlsParameters::builder(email.host.clone());
         if let Some(ca) = &email.ca {
-            let ca = Certificate::from_pem(secret(delivery.secrets, &ca.name)?.as_bytes());
+            let ca = Certificate::from_pem(secret(delivery.secrets, ca)?.as_bytes());
             tls = tls
                 .add_root_certificate(ca.map_err(|error| DeliveryError::permanent(describe_error(&error)))?);
         }
@@ -52,7 +53,7 @@ fn transport(
         .tls(tls)
         .timeout(Some(TIMEOUT));
     if let Some((user, password)) = &email.login {
-        let password = secret(delivery.secrets, &password.name)?;
+        let password = secret(delivery.secrets, password)?;
         transport = transport.credentials(Credentials::new(user.clone(), password.to_owned()));
     }
     Ok(transport.build())
@@ -60,8 +61,9 @@ fn transport(
 
 /// Builds the email. Its `Message-ID` derives from the message id, so duplicates can be detected. Follow-ups
 /// are threaded under the original alert.
-fn build_email(email: &Email, delivery: &Delivery<'_>) -> Result<(String, Message), DeliveryError> {
+async fn build_email(email: &Email, delivery: &Delivery<'_>) -> Result<(String, Message), DeliveryError> {
     let message = delivery.message;
+    let text = render::plain(&templated(delivery.file, "email", message, str::to_owned).await, message);
     let id = format!("<{}@minijob>", message.id);
     let mailbox = |text: &str| {
         text.parse::<Mailbox>().map_err(|error| {
@@ -81,7 +83,6 @@ fn build_email(email: &Email, delivery: &Delivery<'_>) -> Result<(String, Messag
     if !delivery.reference.is_empty() {
         mail = mail.in_reply_to(delivery.reference.to_owned()).references(delivery.reference.to_owned());
     }
-    let text = render::plain(delivery.file, "email", message);
     let mail = mail.body(text).map_err(|error| DeliveryError::permanent(describe_error(&error)))?;
     Ok((id, mail))
 }

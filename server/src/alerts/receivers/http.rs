@@ -8,8 +8,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pki::proof::mac;
 use pki::tls::ExternalTls;
 use reqwest::{Client, Method, RequestBuilder, StatusCode, header, redirect};
-use server_core::alerts::render::{self, template_context};
+use server_core::alerts::render;
 
+use super::templates::{self, contexts, templated};
 use super::{Delivery, DeliveryError, Secrets, secret};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,7 +55,7 @@ pub(super) fn describe_error(error: reqwest::Error) -> String {
 fn address<'a>(address: &'a Address, secrets: &'a Secrets) -> Result<&'a str, DeliveryError> {
     match address {
         Address::Plain(url) => Ok(url),
-        Address::Secret(name) => Ok(secret(secrets, &name.name)?.trim()),
+        Address::Secret(name) => Ok(secret(secrets, name)?.trim()),
     }
 }
 
@@ -91,7 +92,7 @@ async fn send(request: RequestBuilder, show_body: bool) -> Result<(), DeliveryEr
 }
 
 fn client_of(web: &HttpEndpoint, secrets: &Secrets) -> Result<Client, DeliveryError> {
-    let ca = web.ca.as_ref().map(|ca| secret(secrets, &ca.name)).transpose()?;
+    let ca = web.ca.as_ref().map(|ca| secret(secrets, ca)).transpose()?;
     client(web.timeout, ca, web.proxy.as_deref())
 }
 
@@ -107,7 +108,8 @@ pub(super) async fn alertmanager(
 }
 
 pub(super) async fn slack(web: &HttpEndpoint, delivery: Delivery<'_>) -> Result<String, DeliveryError> {
-    let body = render::slack(delivery.file, delivery.message).to_string();
+    let templated = templated(delivery.file, "slack", delivery.message, render::escape_slack).await;
+    let body = render::slack(&templated, delivery.message).to_string();
     let request = client_of(web, delivery.secrets)?.post(address(&web.url, delivery.secrets)?);
     let request = request.header(header::CONTENT_TYPE, "application/json");
     send(request.body(body), web.url.secret().is_none()).await.map(|()| String::new())
@@ -119,7 +121,7 @@ pub(super) async fn webhook(hook: &Webhook, delivery: Delivery<'_>) -> Result<St
     let client = client_of(&hook.endpoint, secrets)?;
     let url = address(&hook.endpoint.url, secrets)?;
     let show_body = hook.endpoint.url.secret().is_none();
-    let key = hook.secret.as_ref().map(|key| secret(secrets, &key.name)).transpose()?;
+    let key = hook.secret.as_ref().map(|key| secret(secrets, key)).transpose()?;
     let build_request = |url: &str, body: String| {
         let method = Method::from_bytes(hook.method.as_bytes()).unwrap_or(Method::POST);
         let kind =
@@ -139,15 +141,20 @@ pub(super) async fn webhook(hook: &Webhook, delivery: Delivery<'_>) -> Result<St
         request.body(body)
     };
     let whole = || serde_json::to_string(message).unwrap_or_default();
-    let template = file.templates.get("webhook");
-    if template.is_none() && !url.contains("{{") {
+    if !file.templates.contains_key("webhook") && !url.contains("{{") {
         return send(build_request(url, whole()), show_body).await.map(|()| String::new());
     }
-    let url_template = NotificationTemplate::new(url).map_err(DeliveryError::permanent)?;
-    for alert in &message.alerts {
-        let context = template_context(file, message, alert);
-        let url = url_template.render(&context, percent_encode).map_err(DeliveryError::permanent)?;
-        let body = template.and_then(|template| template.render(&context, escape_json).ok());
+    let templated = templated(file, "webhook", message, escape_json).await;
+    let urls = if url.contains("{{") || url.contains("{%") {
+        let template = NotificationTemplate(url.to_owned());
+        let urls = templates::render(&template, contexts(message, &templated), percent_encode).await;
+        urls.map_err(|error| DeliveryError::new(format!("cannot render the URL: {error}")))?
+    } else {
+        vec![url.to_owned(); message.alerts.len()]
+    };
+    let mut bodies = templated.texts.into_iter();
+    for (alert, url) in message.alerts.iter().zip(urls) {
+        let body = bodies.next();
         let single = || proto::model::Message { alerts: vec![alert.clone()], more: 0, ..message.clone() };
         let body = body.unwrap_or_else(|| serde_json::to_string(&single()).unwrap_or_default());
         if !done.contains(&alert.id.to_string()) {

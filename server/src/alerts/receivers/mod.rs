@@ -4,11 +4,12 @@ mod command;
 mod email;
 mod http;
 mod telegram;
+mod templates;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jobspec::alertfile::{Alerting, Channel};
+use jobspec::alertfile::{Alerting, Channel, Secret, SecretSource};
 use proto::model::Message;
 
 use super::secrets::Secrets;
@@ -67,11 +68,14 @@ pub async fn deliver(delivery: Delivery<'_>) -> Result<String, DeliveryError> {
 }
 
 /// Looks up a channel secret. A missing secret is a permanent error.
-fn secret<'s>(secrets: &'s Secrets, name: &str) -> Result<&'s str, DeliveryError> {
-    let found = secrets.get(name).map(String::as_str);
-    found.ok_or_else(|| {
-        DeliveryError::permanent(format!(
-            "secret `{name}` not found; set it again with `minijob alert apply`"
-        ))
+fn secret<'s>(secrets: &'s Secrets, Secret { name, from }: &Secret) -> Result<&'s str, DeliveryError> {
+    secrets.get(name).map(String::as_str).ok_or_else(|| {
+        DeliveryError::permanent(match from {
+            SecretSource::Cluster(id) => format!(
+                "secret `{id}` has no value that `{name}` can use (the server's log has the cause); set it with \
+                 `minijob secret set {id}`"
+            ),
+            _ => format!("secret `{name}` not found; set it again with `minijob alert apply`"),
+        })
     })
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use server_core::alerts::render;
 
 use super::http::{client, describe_error};
+use super::templates::templated;
 use super::{Delivery, DeliveryError, secret};
 
 /// Timeout for a Bot API request.
@@ -188,8 +189,8 @@ struct SentMessage {
 /// others.
 pub(super) async fn deliver(telegram: &Telegram, delivery: Delivery<'_>) -> Result<String, DeliveryError> {
     let Delivery { file, secrets, message, reference, done, .. } = delivery;
-    let bot = Bot::new(&telegram.api_url, secret(secrets, &telegram.token.name)?, telegram.proxy.as_deref())?;
-    let text = render::telegram(file, message);
+    let bot = Bot::new(&telegram.api_url, secret(secrets, &telegram.token)?, telegram.proxy.as_deref())?;
+    let text = render::telegram(&templated(file, "telegram", message, render::mask_markdown).await, message);
     let mut failure = None;
     for chat in &telegram.chats {
         if done.iter().any(|taken| taken.split(' ').next() == Some(chat)) {

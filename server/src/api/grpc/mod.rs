@@ -1,9 +1,13 @@
 //! The gRPC `Control` service, which the CLI uses. Each method decodes its request, calls a handler and
 //! encodes the result.
 
+pub(super) mod audit;
 mod codec;
 mod exec;
+pub(super) mod join_tokens;
 mod restore;
+pub(super) mod secrets;
+pub(super) mod tokens;
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -331,7 +335,10 @@ impl v1::control_server::Control for Control {
     }
 
     async fn list_alerts(&self, request: Request<v1::ListAlertsRequest>) -> Reply<v1::Document> {
-        let (caller, _) = split_request(request)?;
+        let (caller, body) = split_request(request)?;
+        if body.require_file {
+            caller.require(handlers::Capability::Operator)?;
+        }
         document(&handlers::list_alerts(&self.context.cluster, &caller)?)
     }
 
@@ -446,7 +453,7 @@ impl v1::control_server::Control for Control {
 
     async fn get_snapshot(&self, request: Request<v1::GetSnapshotRequest>) -> Reply<Self::GetSnapshotStream> {
         let (caller, _) = split_request(request)?;
-        let parts = handlers::save_snapshot(&self.context.cluster, &caller)?;
+        let parts = handlers::save_snapshot(&self.context.cluster, &caller).await?;
         Ok(Response::new(Box::pin(parts.map(|part| Ok(v1::SnapshotPart { data: part? })))))
     }
 
@@ -455,6 +462,6 @@ impl v1::control_server::Control for Control {
         request: Request<Streaming<v1::RestoreSnapshotRequest>>,
     ) -> Reply<v1::WriteReply> {
         let (caller, inbound) = split_request(request)?;
-        reply(restore::restore(&self.context.cluster, &caller, inbound).await?)
+        reply(restore::restore(&self.context, &caller, inbound).await?)
     }
 }

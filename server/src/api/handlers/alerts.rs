@@ -1,22 +1,24 @@
 //! Lists, configures, tests, acknowledges and mutes alerts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jobspec::alertfile::{self, ALERT_SECRET_BYTES, Alerting};
+use jobspec::alertfile::{self, Channel, SecretSource};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, RequestId, Revision};
-use proto::model::{Action, AlertKind, Message};
+use proto::model::{Action, Alert, AlertKind, Message};
 use proto::view::{AlertList, ChatList, ChatView, WriteResult};
 use server_core::alerts::conditions;
-use server_core::state::{AlertChange, Kind, State};
+use server_core::state::{AlertChange, Kind};
 
+use super::blocking::run_blocking;
 use super::jobs::write_result;
 use super::{Caller, Capability, resolve};
 use crate::alerts::receivers::{Bot, Delivery, DeliveryError, deliver};
-use crate::alerts::secrets::{SecretStore, Secrets};
+use crate::alerts::secrets::{Secrets, open_all, seal_all};
 use crate::api::views;
 use crate::cluster::Cluster;
+use crate::secrets::SecretStore;
 
 /// Maximum size of the alert configuration file.
 const ALERTS_FILE_BYTES: usize = 64 << 10;
@@ -32,27 +34,52 @@ const TELEGRAM_API_URL: &str = "https://api.telegram.org";
 pub fn list_alerts(cluster: &Cluster, caller: &Caller) -> Result<AlertList, Error> {
     caller.require(Capability::Read)?;
     let state = cluster.snapshot();
-    let sees =
-        |namespace: &Option<String>| namespace.as_ref().is_none_or(|namespace| caller.can_access(namespace));
     let mut list = views::alert_list(&state);
     // The state time of an idle cluster can be a minute old.
     list.mutes.retain(|mute| mute.until > cluster.now());
-    list.items.retain(|alert| sees(&alert.namespace));
-    if caller.require(Capability::Operator).is_err() {
+    if !caller.has(Capability::Operator) {
         list.file.clear();
     }
-    if let Some(namespace) = &caller.namespace {
-        // The details of a node alert may name jobs of other namespaces.
-        let others = list.items.iter_mut().filter(|alert| alert.namespace.is_none());
-        others.for_each(|alert| alert.details.clear());
-        let own = format!("job {namespace}/");
-        list.mutes.retain(|mute| mute.subject.starts_with(&own) || !mute.subject.starts_with("job "));
+    if caller.is_scoped() {
+        list.items.retain(|alert| job_of(alert).is_some_and(|key| caller.can_see(&key)));
+        let job =
+            |subject: &str| subject.strip_prefix("job ")?.split_once('/').map(|(a, b)| JobKey::new(a, b));
+        list.mutes.retain(|mute| job(&mute.subject).is_none_or(|key| caller.can_see(&key)));
+        // A receiver's error can quote the notification.
+        list.channels.iter_mut().for_each(|channel| channel.message.clear());
     }
     Ok(list)
 }
 
+fn job_of(alert: &Alert) -> Option<JobKey> {
+    Some(JobKey::new(alert.namespace.as_ref()?, alert.job.as_ref()?))
+}
+
+/// Checks that only an admin adds, changes or tests a channel that runs a command on the leader, which holds the
+/// cluster key.
+fn check_command(caller: &Caller, name: &str, channel: &Channel) -> Result<(), Error> {
+    if matches!(channel, Channel::Command(_)) && !caller.has(Capability::Admin) {
+        return Err(
+            caller.refusal(&format!("`admin`: channel `{name}` runs a command, which needs the role admin"))
+        );
+    }
+    Ok(())
+}
+
+/// Checks that only an admin keeps the stored secrets of a changed channel, which may send them somewhere else.
+fn check_values_given(caller: &Caller, name: &str, channel: &Channel, given: &Secrets) -> Result<(), Error> {
+    let mut stored = channel.secrets().into_iter().filter(|it| !matches!(it.from, SecretSource::Cluster(_)));
+    match stored.find(|secret| !given.contains_key(&secret.name)) {
+        Some(secret) if !caller.has(Capability::Admin) => Err(caller
+            .refusal(&format!("to change channel `{name}` without giving the value of `{}`", secret.name))
+            .hint("use `minijob alert apply FILE`, which sends the values, or a token with the role admin")),
+        _ => Ok(()),
+    }
+}
+
 /// Replaces the alert configuration. `secrets` has the values of [`alertfile::Alerting::secrets`] by name.
-/// Omitted secrets keep their stored values. Applying the same configuration again changes nothing.
+/// Omitted secrets keep their stored values; in a changed channel, that needs the role admin. Applying the same
+/// configuration again changes nothing.
 ///
 /// # Errors
 /// `forbidden`, `too_large`, `invalid` if the file has errors or a secret is missing, `conflict` if
@@ -71,62 +98,27 @@ pub async fn put_alerts(
             format!("the file has {} bytes, which exceeds the limit of {ALERTS_FILE_BYTES}", text.len());
         return Err(Error::new(ErrorKind::TooLarge, message));
     }
-    let file = parse_config(&text)?;
-    let secrets = seal_secrets(&cluster.snapshot(), secret_store, &file, secrets)?;
-    let channels = file.channels.keys().cloned().collect();
-    let put = AlertChange::Put { text, secrets, channels, expected };
-    write_result(cluster.write(&caller.actor, request, Kind::ChangeAlerts(Box::new(put))).await?)
-}
-
-fn parse_config(text: &str) -> Result<Alerting, Error> {
-    alertfile::read("alerts.yml", text).map_err(|errors| {
-        let details = errors.0.iter().map(ToString::to_string).collect();
-        Error::new(ErrorKind::Invalid, "the alert configuration is invalid").details(details)
-    })
-}
-
-/// Encrypts new and changed secrets, and reuses the stored ciphertext of unchanged ones.
-fn seal_secrets(
-    state: &State,
-    secret_store: &SecretStore,
-    file: &Alerting,
-    given: Secrets,
-) -> Result<BTreeMap<String, String>, Error> {
-    let stored = &state.alerts.secrets;
-    let (mut kept, mut new) = (BTreeMap::new(), Secrets::new());
-    for name in file.secrets().into_iter().map(|secret| &secret.name) {
-        let before = stored.get(name);
-        match given.get(name) {
-            Some(text) if text.len() > ALERT_SECRET_BYTES || text.trim().is_empty() => {
-                let message =
-                    format!("the secret `{name}` is empty, or longer than {ALERT_SECRET_BYTES} bytes");
-                return Err(Error::new(ErrorKind::Invalid, message));
-            }
-            Some(text) if name.ends_with(".url") && !text.trim().starts_with("http") => {
-                let error = Error::new(ErrorKind::Invalid, format!("the secret `{name}` is not a URL"));
-                return Err(error.hint("the URL must start with `https://` or `http://`"));
-            }
-            Some(text) => {
-                match before.filter(|before| secret_store.open(state, name, before).as_ref() == Ok(text)) {
-                    Some(before) => drop(kept.insert(name.clone(), before.clone())),
-                    None => drop(new.insert(name.clone(), text.clone())),
-                }
-            }
-            None => {
-                let before = before.ok_or_else(|| {
-                    Error::new(ErrorKind::Invalid, format!("the secret `{name}` is missing"))
-                        .hint("use `minijob alert apply FILE`, which reads the secrets that the file refers to and sends them")
-                })?;
-                kept.insert(name.clone(), before.clone());
-            }
+    let source = text.clone();
+    let file =
+        run_blocking(caller, move || alertfile::read("alerts.yml", &source).map_err(invalid_config)).await?;
+    let state = cluster.snapshot();
+    let stored = alertfile::read_stored(&state.alerts.text).unwrap_or_default();
+    for (name, channel) in &file.channels {
+        let has_new_value = channel.secrets().iter().any(|secret| secrets.contains_key(&secret.name));
+        if has_new_value || stored.channels.get(name) != Some(channel) {
+            check_command(caller, name, channel)?;
+            check_values_given(caller, name, channel, &secrets)?;
         }
     }
-    let sealed = secret_store.seal(state, &new).map_err(|reason| {
-        Error::new(ErrorKind::Unavailable, format!("cannot store secrets yet: {reason}"))
-            .hint("try again in a moment")
-    })?;
-    kept.extend(sealed);
-    Ok(kept)
+    let secrets = seal_all((cluster, &state), secret_store, &file, &secrets).await?;
+    let channels = file.channels.keys().cloned().collect();
+    let put = AlertChange::Put { text, secrets, channels, expected };
+    write_result(cluster.write(caller, request, Kind::ChangeAlerts(Box::new(put))).await?)
+}
+
+fn invalid_config(errors: jobspec::yaml::Diagnostics) -> Error {
+    let details = errors.0.iter().map(ToString::to_string).collect();
+    Error::new(ErrorKind::Invalid, "the alert configuration is invalid").details(details)
 }
 
 /// Sends a test notification to a channel, bypassing its queue.
@@ -141,7 +133,7 @@ pub async fn test_channel(
 ) -> Result<WriteResult, Error> {
     caller.require(Capability::Operator)?;
     let state = cluster.snapshot();
-    let file = parse_config(&state.alerts.text)?;
+    let file = alertfile::read_stored(&state.alerts.text).map_err(invalid_config)?;
     let channel = file.channels.get(name).ok_or_else(|| {
         let error = Error::new(ErrorKind::NotFound, format!("channel `{name}` not found"));
         match file.channels.is_empty() {
@@ -152,14 +144,16 @@ pub async fn test_channel(
             )),
         }
     })?;
+    check_command(caller, name, channel)?;
     let now = cluster.now();
+    cluster.audit(caller, "alert test", name).await?;
     let summary = format!("test notification for channel {name}, sent by {}", caller.actor);
     let alert = conditions::new_alert(AlertKind::Test, format!("channel {name}"), now, summary);
     let epoch = state.cluster_epoch.map(|id| id.to_string()).unwrap_or_default();
     let id = format!("{epoch}-test-{}", now.0);
     let message =
         Message { id, action: Action::Test, at: now, quiet: false, alerts: vec![alert], more: 0, dropped: 0 };
-    let (secrets, mut done) = (secret_store.open_all(&state), BTreeSet::new());
+    let (secrets, mut done) = (open_all(secret_store, &state), BTreeSet::new());
     let delivery = Delivery {
         file: &file,
         channel,
@@ -226,18 +220,15 @@ pub async fn acknowledge_alert(
     request: RequestId,
     alert: u64,
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Submit)?;
-    let state = cluster.snapshot();
-    match state.alerts.open.get(&alert).map(|known| &known.namespace) {
-        Some(Some(namespace)) if !caller.can_access(namespace) => {
-            return Err(Error::new(ErrorKind::NotFound, format!("alert {alert} not found")));
-        }
-        // Only operators may acknowledge cluster-wide alerts.
-        Some(None) => caller.require(Capability::Operator)?,
-        _ => {}
+    caller.require(Capability::Mute)?;
+    let job = cluster.snapshot().alerts.open.get(&alert).and_then(|known| job_of(known));
+    if caller.is_scoped() && !job.is_some_and(|key| caller.can_see(&key)) {
+        return Err(caller.refusal(&format!(
+            "`mute` for alert {alert}, which is not an open alert of a job in its scope"
+        )));
     }
     let change = AlertChange::Acknowledge { alert, by: None };
-    write_result(cluster.write(&caller.actor, request, Kind::ChangeAlerts(Box::new(change))).await?)
+    write_result(cluster.write(caller, request, Kind::ChangeAlerts(Box::new(change))).await?)
 }
 
 /// Mutes the alerts of a job, a node, or everything (`*`) for `time`. `None` removes the mute.
@@ -251,7 +242,7 @@ pub async fn mute_alerts(
     (namespace, target): (&str, &str),
     time: Option<Duration>,
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Submit)?;
+    caller.require(Capability::Mute)?;
     if time.is_some_and(|time| time > MAX_MUTE) {
         let error = Error::new(ErrorKind::Invalid, "a mute cannot last longer than a year");
         return Err(error.hint("to silence a job permanently, exclude it with a rule in alerts.yml"));
@@ -264,7 +255,7 @@ pub async fn mute_alerts(
     let subject = if target == "*" {
         caller.require(Capability::Operator)?;
         target.to_owned()
-    } else if state.jobs.get(&key).is_some() {
+    } else if state.jobs.get(&key).is_some() && caller.can_see(&key) {
         conditions::subject_of_job(&key)
     } else if state.nodes.named(target).next().is_some() || (time.is_none() && is_muted()) {
         caller.require(Capability::Operator)?;
@@ -279,5 +270,5 @@ pub async fn mute_alerts(
     };
     let until = time.map(|time| cluster.now().plus(time));
     let mute = AlertChange::Mute { subject, until, by: None };
-    write_result(cluster.write(&caller.actor, request, Kind::ChangeAlerts(Box::new(mute))).await?)
+    write_result(cluster.write(caller, request, Kind::ChangeAlerts(Box::new(mute))).await?)
 }

@@ -46,7 +46,7 @@ pub async fn restart_alloc(
         let alloc = resolve::one_alloc(&state, caller, namespace, text)?;
         (alloc.id, alloc.job.as_ref().clone())
     };
-    let outcome = cluster.write(&caller.actor, request, Change::RestartAlloc { alloc }).await?;
+    let outcome = cluster.write(caller, request, Change::RestartAlloc { alloc }).await?;
     Ok(with_placement(cluster, &key, write_result(outcome)?).await)
 }
 
@@ -59,8 +59,14 @@ pub fn why(cluster: &Cluster, caller: &Caller, namespace: &str, text: &str) -> R
     caller.require(Capability::Read)?;
     let state = cluster.snapshot();
     let target = match resolve::target(&state, caller, namespace, text) {
-        // No job matches, so try nodes and monitored resources.
-        Err(error) if error.kind == Kind::NotFound => {
+        // No job matches, so try nodes and monitored resources. Their explanations name any job.
+        Err(_)
+            if caller.is_scoped()
+                && resolve::node(&state, text).is_ok_and(|node| node.identity.name == text) =>
+        {
+            return Err(caller.refusal("to explain a node, which needs a token without a scope"));
+        }
+        Err(error) if error.kind == Kind::NotFound && !caller.is_scoped() => {
             let node = resolve::node(&state, text).map(|node| views::of_node(&state, node, cluster.now()));
             return node.ok().or_else(|| external_services::why(&state, text)).ok_or(error);
         }

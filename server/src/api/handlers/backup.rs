@@ -8,16 +8,19 @@ use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{ClusterEpoch, RequestId, random_request_id};
+use proto::key::ClusterKey;
 use proto::view::WriteResult;
 use server_core::state::backup::{self, Meta};
+use server_core::state::secrets::RestoredSecrets;
 use server_core::state::{COMMAND_BYTES_MAX, Kind, RESTORE_BYTES_MAX};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::jobs::write_result;
 use super::{Caller, Capability};
-use crate::cluster::Cluster;
+use crate::cluster::{Actor, Cluster};
 use crate::raft::snapshot::SNAPSHOT_CHUNK_BYTES;
+use crate::secrets::SecretStore;
 
 /// Bytes of a backup per command. The rest is reserved for the command itself.
 const RESTORE_PART_BYTES: usize = COMMAND_BYTES_MAX - (16 << 10);
@@ -36,17 +39,22 @@ const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(300);
 ///
 /// # Errors
 /// `forbidden`, or `unavailable` if this server has no state yet.
-pub fn save_snapshot(
+pub async fn save_snapshot(
     cluster: &Cluster,
     caller: &Caller,
 ) -> Result<impl Stream<Item = Result<Bytes, Error>> + Send + use<>, Error> {
-    caller.require(Capability::Operator)?;
-    // The backup contains the environment variables of jobs.
-    caller.require(Capability::Secrets)?;
+    caller.require(Capability::Admin)?;
     let (state, now) = (cluster.snapshot(), cluster.now());
     if state.cluster_epoch.is_none() {
         return Err(Error::new(ErrorKind::Unavailable, "this server is not part of a cluster yet")
             .hint("run `minijob server members` to see which servers are down"));
+    }
+    if cluster.confirm_leadership().await.is_ok() {
+        cluster.audit(caller, "snapshot save", "").await?;
+    } else {
+        // A stale backup must work without a quorum, when nothing can be committed.
+        tracing::warn!(actor = caller.actor, source = ?caller.source, "saving a stale snapshot");
+        cluster.audit_later(Actor::from(caller).entry("snapshot save", "stale"));
     }
     let (parts, queue) = mpsc::channel(SAVE_PARTS_QUEUED);
     tokio::task::spawn_blocking(move || {
@@ -87,22 +95,30 @@ impl Write for PartWriter {
     }
 }
 
+/// The options of a restore.
+pub struct RestoreOptions {
+    pub force: bool,
+    /// Keys that the backup may need in addition to this server's own.
+    pub old_keys: Vec<ClusterKey>,
+    pub discard_secrets: bool,
+}
+
 /// Replaces the cluster state with the uploaded backup, under a new cluster epoch, and waits for the next
 /// leader epoch. A repeated request ID restores only once.
 ///
 /// # Errors
 /// `forbidden`, `too_large`, `invalid` if the backup is incomplete, `conflict` if another restore has
-/// started, `refused` if a different cluster's backup would overwrite jobs and `force` is not set, or any
-/// write error. The state is unchanged after an error, except after `unavailable`. In that case, retry with
-/// the same request ID.
+/// started, `refused` if a different cluster's backup would overwrite jobs and `force` is not set or if its
+/// secrets cannot be decrypted, or any write error. The state is unchanged after an error, except after
+/// `unavailable`. In that case, retry with the same request ID.
 pub async fn restore_snapshot(
-    cluster: &Cluster,
+    (cluster, secret_store): (&Cluster, &SecretStore),
     caller: &Caller,
     request: RequestId,
-    force: bool,
+    RestoreOptions { force, old_keys, discard_secrets }: RestoreOptions,
     parts: impl Stream<Item = Result<Bytes, Error>> + Send,
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
+    caller.require(Capability::Admin)?;
     let request = if request.is_none() { random_request_id() } else { request };
     // Derive both from the request ID, so that a retry produces the same command.
     let (epoch, upload) = ((request.0 >> 64) as u64, request.0 as u64);
@@ -110,8 +126,17 @@ pub async fn restore_snapshot(
     if bytes == 0 {
         return Err(Error::new(ErrorKind::Invalid, "no snapshot was received"));
     }
-    let restore = Kind::Restore { upload, bytes, cluster_epoch: ClusterEpoch(epoch.max(1)), force };
-    let done = write_result(cluster.write(&caller.actor, request, restore).await?)?;
+    let (state, store) = (cluster.snapshot(), secret_store.clone());
+    let adopt = move || match state.staging.as_ref().map(|staging| backup::read(staging.reader())) {
+        _ if discard_secrets => Ok(RestoredSecrets::Discarded),
+        Some(Ok(backup)) => store.adopt(&state, &backup.state, &old_keys),
+        // The command is rejected with the reason.
+        _ => Ok(RestoredSecrets::Unchanged),
+    };
+    let stopped = |_| Error::new(ErrorKind::Unavailable, "the server is stopping");
+    let secrets = tokio::task::spawn_blocking(adopt).await.map_err(stopped)??;
+    let restore = Kind::Restore { upload, bytes, cluster_epoch: ClusterEpoch(epoch.max(1)), force, secrets };
+    let done = write_result(cluster.write(caller, request, restore).await?)?;
     wait_for_leader_epoch(cluster).await;
     Ok(done)
 }
@@ -154,7 +179,7 @@ async fn propose(cluster: &Cluster, caller: &Caller, part: &Kind) -> Result<(), 
     let mut attempts = 0;
     loop {
         attempts += 1;
-        match cluster.write(&caller.actor, RequestId::default(), part.clone()).await {
+        match cluster.write(caller, RequestId::default(), part.clone()).await {
             Ok(_) => return Ok(()),
             Err(error) if error.kind == ErrorKind::Unavailable && attempts < MAX_PROPOSE_ATTEMPTS => {
                 tokio::time::sleep(PROPOSE_RETRY_DELAY).await;

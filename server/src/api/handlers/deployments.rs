@@ -30,11 +30,7 @@ pub fn list_deployments(
         let record = resolve::job(&state, caller, &JobKey::new(caller.namespace(namespace)?, name))?;
         return Ok(views::deployments_of_job(&state, record, now));
     }
-    let only = if namespace.is_empty() { None } else { Some(caller.namespace(namespace)?) };
-    let is_listed = |key: &JobKey| {
-        only.as_ref().is_none_or(|only| *only == key.namespace) && caller.can_access(&key.namespace)
-    };
-    Ok(views::latest_deployments(&state, is_listed, now))
+    Ok(views::latest_deployments(&state, caller.listed(namespace)?, now))
 }
 
 /// Returns the deployment of a job version. Defaults to the current version.

@@ -200,12 +200,11 @@ impl Filter {
         let job = event.subject.job.as_ref();
         let is_visible = match job {
             Some(job) => {
-                self.caller.can_access(&job.namespace)
+                self.caller.can_see(&JobKey::new(&job.namespace, &job.job))
                     && self.namespace.as_ref().is_none_or(|only| *only == job.namespace)
             }
-            // Events without a job are cluster-wide, so callers that are restricted to a namespace cannot see
-            // them.
-            None => self.caller.namespace.is_none(),
+            // Events without a job are cluster-wide, so callers with a scope cannot see them.
+            None => !self.caller.is_scoped(),
         };
         let matches_subject = self.subject.as_ref().is_none_or(|(key, node)| {
             let of_job =
@@ -245,13 +244,10 @@ fn subject(
     name: &str,
 ) -> Result<(Option<JobKey>, Option<NodeId>), Error> {
     let key = JobKey::new(caller.namespace(namespace)?, name);
-    let job = state.jobs.get(&key).map(|record| record.key.as_ref().clone());
-    let id: Option<NodeId> = name.parse().ok();
-    // Several nodes may have had this name. Use the most recently registered one.
-    let named =
-        state.nodes.iter().filter(|(node, record)| record.identity.name == name || Some(**node) == id);
-    let node = named.max_by_key(|(_, record)| record.registered_at).map(|(node, _)| *node);
+    let job = state.jobs.get(&key).filter(|_| caller.can_see(&key)).map(|record| record.key.as_ref().clone());
+    let node = resolve::exact_node(state, name)?.map(|node| node.identity.id);
     if job.is_none() && node.is_none() {
+        caller.require_job(Capability::Read, &key)?;
         let message = format!("job or node `{name}` not found");
         let nodes = state.nodes.iter().map(|(_, record)| record.identity.name.as_str());
         let hint = match resolve::nearest(name, nodes) {

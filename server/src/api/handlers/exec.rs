@@ -29,7 +29,9 @@ pub async fn exec(
     check(&command)?;
     logs::require_leader(cluster, "task operations")?;
     let target = running_task(&cluster.snapshot(), caller, query)?;
-    tracing::info!(actor = caller.actor, alloc = %target.alloc, task = target.task, program = command.argv[0], "exec");
+    cluster
+        .audit(caller, "exec", target.describe(&cluster.snapshot(), &format!("{:?}", command.argv)))
+        .await?;
     hub.open_exec(target.node, ExecSpec { alloc: target.alloc, task: target.task, command }).await
 }
 
@@ -53,7 +55,6 @@ fn check(command: &v1::ExecCommand) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::handlers::Capabilities;
     use crate::testing::live::LiveCluster;
 
     fn command(argv: &[&str]) -> v1::ExecCommand {
@@ -72,14 +73,11 @@ mod tests {
     #[tokio::test]
     async fn permission_is_checked_before_lookup() {
         let live = LiveCluster::leading().await;
-        let reader = Caller {
-            capabilities: Capabilities::default().with(Capability::Read).with(Capability::Submit),
-            ..Caller::operator()
-        };
+        let reader = Caller::token("ci", proto::model::access::Role::Deployer, Vec::new());
         let query = TaskQuery { alloc: "nothing".into(), ..TaskQuery::default() };
         let error = exec(&live.cluster, &live.hub, &reader, &query, command(&["ls"])).await;
         assert_eq!(error.err().map(|error| error.kind), Some(Kind::Forbidden));
-        let missing = exec(&live.cluster, &live.hub, &Caller::operator(), &query, command(&["ls"])).await;
+        let missing = exec(&live.cluster, &live.hub, &Caller::admin(), &query, command(&["ls"])).await;
         assert_eq!(missing.err().map(|error| error.kind), Some(Kind::NotFound));
     }
 }

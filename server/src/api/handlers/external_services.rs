@@ -8,14 +8,15 @@ use server_core::state::State;
 use super::{Caller, Capability};
 use crate::cluster::Cluster;
 
-/// Lists the monitored resources of all nodes. Those that are down come first, then the rest by name.
+/// Lists the monitored resources of all nodes. Those that are down come first, then the rest by name. They
+/// belong to no job, so a caller with a scope sees none.
 ///
 /// # Errors
 /// `forbidden` without the `read` capability.
 pub fn list_monitored(cluster: &Cluster, caller: &Caller) -> Result<MonitoredList, Error> {
     caller.require(Capability::Read)?;
     let state = cluster.snapshot();
-    let mut items: Vec<MonitoredView> = all(&state).collect();
+    let mut items: Vec<MonitoredView> = all(&state).filter(|_| !caller.is_scoped()).collect();
     items.sort_by(|one, other| {
         let order = |it: &MonitoredView| {
             (it.monitored.state != MonitoredState::Down, it.monitored.name.clone(), it.node_name.clone())

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{AllocId, JobKey, RequestId};
-use proto::model::{Auth, ImageName};
+use proto::model::{Auth, ImageName, Job};
 use proto::view::WriteResult;
 use proto::wire::v1::{self, agent_request, agent_response, read_digests};
 use server_core::state::Kind;
@@ -52,10 +52,10 @@ impl Resolution {
 pub(super) async fn resolve_digests(
     cluster: &Cluster,
     hub: &Hub,
-    job: &JobKey,
+    job: &Job,
     images: BTreeMap<String, Option<Auth>>,
 ) -> Resolution {
-    let no_docker = "no node has a responding Docker daemon";
+    let no_docker = "no node has a responding Docker daemon and meets the job's constraints";
     let failed = images.keys().map(|image| (image.clone(), no_docker.to_owned())).collect();
     let mut resolution = Resolution { resolved: Digests::new(), failed };
     if images.is_empty() {
@@ -118,7 +118,7 @@ pub async fn renew_images(
         );
         return Err(Error::new(ErrorKind::Refused, message).hint(hint));
     }
-    let Resolution { resolved: digests, failed } = resolve_digests(cluster, hub, &key, images).await;
+    let Resolution { resolved: digests, failed } = resolve_digests(cluster, hub, &job, images).await;
     // Tolerate failures for images that never had a digest, such as those loaded directly on a node.
     let pinned = pinned_digests(&job);
     if let Some((image, reason)) =

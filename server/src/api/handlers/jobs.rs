@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, JobVersion, RequestId};
-use proto::model::Job;
+use proto::model::{DEFAULT_PRIORITY, Job};
 use proto::view::{JobList, JobStatus, Placement, WriteResult};
 use server_core::scheduler::check_canaries;
-use server_core::state::{JobRecord, Kind, Outcome, Rejection, State, images, passwords};
+use server_core::state::{JobRecord, Kind, Outcome, State, images, passwords};
 
+use super::blocking::run_blocking;
 use super::images::resolve_digests;
 use super::{Caller, Capability, Wait, resolve};
 use crate::api::views;
@@ -47,26 +48,27 @@ pub async fn put_job(
     caller: &Caller,
     put: PutJob,
 ) -> Result<WriteResult, Error> {
-    let mut job = check_job(caller, put.job)?;
+    let mut job = check_job(caller, put.job).await?;
     let max = VERSION_MESSAGE_BYTES;
     if put.message.len() > max {
         return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {max} bytes")));
     }
     let unpinned_images = pin_images(cluster, hub, &mut job).await;
     let (state, now) = (cluster.snapshot(), cluster.now());
-    let job = simulate(move || check_canaries(&state, &job, now).map(|()| job)).await?;
+    let job = run_blocking(caller, move || Ok(check_canaries(&state, &job, now).map(|()| job)?)).await?;
     let key = job.key.clone();
     let kind = Kind::PutJob { job: Box::new(job), expected: put.expected, message: put.message };
-    let result = write_result(cluster.write(&caller.actor, put.request, kind).await?)?;
+    let result = write_result(cluster.write(caller, put.request, kind).await?)?;
     Ok(with_placement(cluster, &key, WriteResult { unpinned_images, ..result }).await)
 }
 
-/// Runs a dry run of the scheduler off the async threads, because placing a large job on many nodes is slow.
-pub(super) async fn simulate<T: Send + 'static>(
-    dry_run: impl FnOnce() -> Result<T, Rejection> + Send + 'static,
-) -> Result<T, Error> {
-    let stopped = |_| Error::new(ErrorKind::Unavailable, "the server is stopping");
-    Ok(tokio::task::spawn_blocking(dry_run).await.map_err(stopped)??)
+/// Parses and validates a job file. `file` is the name shown in errors.
+///
+/// # Errors
+/// `invalid` with the errors of the file.
+pub async fn parse_jobs(caller: &Caller, file: Option<String>, text: String) -> Result<Vec<Job>, Error> {
+    let parse = move || Ok(jobspec::jobfile::parse(file.as_deref().unwrap_or("job file"), &text)?);
+    run_blocking(caller, parse).await
 }
 
 /// Pins the job's new images to their current digests. Returns the images that could not be resolved, each
@@ -83,7 +85,7 @@ async fn pin_images(cluster: &Cluster, hub: &Hub, job: &mut Job) -> BTreeMap<Str
     if let Ok(full) = passwords::unredact(job.clone(), current) {
         new = images::pinnable(&full).into_iter().filter(|(image, _)| new.contains_key(image)).collect();
     }
-    let resolution = resolve_digests(cluster, hub, &job.key, new).await;
+    let resolution = resolve_digests(cluster, hub, job, new).await;
     images::pin(job, &resolution.resolved);
     resolution.failed
 }
@@ -100,11 +102,39 @@ pub(super) async fn with_placement(cluster: &Cluster, key: &JobKey, mut result: 
 ///
 /// # Errors
 /// `forbidden`, or `invalid` or `too_large` if the job fails validation.
-pub fn check_job(caller: &Caller, mut job: Job) -> Result<Job, Error> {
+pub async fn check_job(caller: &Caller, mut job: Job) -> Result<Job, Error> {
     caller.require(Capability::Submit)?;
     job.key.namespace = caller.namespace(&job.key.namespace)?;
-    jobspec::validate::validate(&job).map_err(|invalid| invalid.into_error(&job))?;
-    Ok(job)
+    authorize_job(caller, &job)?;
+    run_blocking(caller, move || match jobspec::validate::validate(&job) {
+        Ok(()) => Ok(job),
+        Err(invalid) => Err(invalid.into_error(&job)),
+    })
+    .await
+}
+
+/// Checks that the caller may submit a job, and that the job reaches no other job outside the caller's scope.
+///
+/// # Errors
+/// `forbidden`.
+pub fn authorize_job(caller: &Caller, job: &Job) -> Result<(), Error> {
+    caller.require_job(Capability::Submit, &job.key)?;
+    // The status of a dependent job shows the state of its dependencies.
+    for other in job.groups.values().flat_map(|group| &group.depends_on).filter_map(|it| it.job.as_ref()) {
+        caller.require_job(Capability::Read, &JobKey::new(&job.key.namespace, other))?;
+    }
+    check_priority(caller, job)
+}
+
+/// Refuses a caller with a scope if the job's priority lets it preempt jobs with the default priority.
+pub(super) fn check_priority(caller: &Caller, job: &Job) -> Result<(), Error> {
+    if caller.is_scoped() && job.priority > DEFAULT_PRIORITY {
+        let Job { key, priority, .. } = job;
+        return Err(caller.refusal(&format!(
+            "to deploy job `{key}` with priority {priority}; a priority above {DEFAULT_PRIORITY} needs a token without a scope"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the placement of the written version, or `None` if a newer version has been submitted since.
@@ -139,7 +169,8 @@ pub(super) async fn write_job(
     key: &JobKey,
     kind: Kind,
 ) -> Result<WriteResult, Error> {
-    match cluster.write(&caller.actor, request, kind).await {
+    caller.require_job(Capability::Submit, key)?;
+    match cluster.write(caller, request, kind).await {
         Ok(outcome) => write_result(outcome),
         Err(error) if error.kind == ErrorKind::NotFound => {
             let state = cluster.snapshot();
@@ -169,13 +200,9 @@ pub async fn list_jobs(
     namespace: &str,
     wait: Wait,
 ) -> Result<JobList, Error> {
-    caller.require(Capability::Read)?;
-    let only = if namespace.is_empty() { None } else { Some(caller.namespace(namespace)?) };
+    let is_listed = caller.listed(namespace)?;
     let state = wait.snapshot(cluster).await;
-    let is_requested = |namespace: &String| only.as_ref().is_none_or(|only| only == namespace);
-    let is_listed =
-        |record: &JobRecord| is_requested(&record.key.namespace) && caller.can_access(&record.key.namespace);
-    let mut list = views::job_list(&state, is_listed, cluster.now());
+    let mut list = views::job_list(&state, |record: &JobRecord| is_listed(&record.key), cluster.now());
     list.warnings.extend(cluster.skew().warnings());
     Ok(list)
 }

@@ -1,4 +1,4 @@
-//! Shows the status of the cluster keys and replaces the operator token.
+//! Shows the status of the cluster keys and replaces the admin token.
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::RequestId;
@@ -19,7 +19,7 @@ pub async fn key_status(
     membership: Option<&Membership>,
     caller: &Caller,
 ) -> Result<KeyStatus, Error> {
-    caller.require(Capability::Read)?;
+    caller.require(Capability::Admin)?;
     let membership = membership.ok_or_else(|| Error::new(ErrorKind::Refused, "this cluster has no key"))?;
     let fingerprint = |fingerprint: &u64| format!("{fingerprint:016x}");
     let holder = |(name, keys): (String, Option<Vec<u64>>)| KeyHolder {
@@ -33,7 +33,7 @@ pub async fn key_status(
     Ok(KeyStatus { sealed_with, servers })
 }
 
-/// Replaces the operator token, given the hash of the new one. The previous token and the initial token stop
+/// Replaces the admin token, given the hash of the new one. The previous token and the initial token stop
 /// working. Setting the same hash again changes nothing.
 ///
 /// # Errors
@@ -46,7 +46,7 @@ pub async fn set_operator_token(
     request: RequestId,
     hash: &[u8],
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
+    caller.require(Capability::Admin)?;
     if !has_key {
         let error = Error::new(
             ErrorKind::Refused,
@@ -58,5 +58,5 @@ pub async fn set_operator_token(
     let bad_length =
         |_| Error::new(ErrorKind::Invalid, format!("the hash must have 32 bytes, but has {}", hash.len()));
     let token = OperatorToken { hash: hash.try_into().map_err(bad_length)?, initial: false };
-    write_result(cluster.write(&caller.actor, request, Kind::PutOperatorToken(token)).await?)
+    write_result(cluster.write(caller, request, Kind::PutOperatorToken(token)).await?)
 }

@@ -7,8 +7,9 @@ use proto::ids::NodeId;
 use proto::model::{Job, Liveness};
 use proto::view::LossView;
 use server_core::scheduler::simulate_loss;
-use server_core::state::{Rejection, State};
+use server_core::state::State;
 
+use super::blocking::run_blocking;
 use super::jobs::check_job;
 use super::{Caller, Capability, resolve};
 use crate::api::views;
@@ -36,19 +37,17 @@ pub async fn plan_loss(
     jobs: Vec<Job>,
 ) -> Result<LossView, Error> {
     caller.require(Capability::Read)?;
-    let jobs = jobs.into_iter().map(|job| check_job(caller, job)).collect::<Result<Vec<_>, _>>()?;
+    let mut checked = Vec::new();
+    for job in jobs {
+        checked.push(check_job(caller, job).await?);
+    }
     let (state, now) = (cluster.snapshot(), cluster.now());
     let nodes = nodes_of(&state, lost)?;
     // This is as expensive as placing all allocations of the lost nodes, so keep it off the async threads.
     let original = state.clone();
-    let simulation = tokio::task::spawn_blocking(move || {
-        let outcome = simulate_loss(&state, jobs, &nodes, now)?;
-        Ok((outcome, nodes))
-    });
-    let stopped = |_| Error::new(Kind::Unavailable, "the server is stopping");
-    let (outcome, nodes) =
-        simulation.await.map_err(stopped)?.map_err(|refusal: Rejection| Error::from(refusal))?;
-    Ok(views::loss(&original, &nodes, &outcome, |namespace| caller.can_access(namespace)))
+    let simulation = move || Ok((simulate_loss(&state, checked, &nodes, now)?, nodes));
+    let (outcome, nodes) = run_blocking(caller, simulation).await?;
+    Ok(views::loss(&original, &nodes, &outcome, |key| caller.can_see(key)))
 }
 
 fn nodes_of(state: &State, lost: &LostNodes) -> Result<BTreeSet<NodeId>, Error> {

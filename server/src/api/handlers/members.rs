@@ -11,7 +11,7 @@ use proto::view::{MemberList, MemberView, WriteResult};
 use server_core::state::{Kind, Revocation, State};
 
 use super::jobs::write_result;
-use super::{Caller, Capability, servers};
+use super::{Caller, Capability, resolve, servers};
 use crate::cluster::Cluster;
 use crate::membership::Membership;
 use crate::raft::MemberStatus;
@@ -25,9 +25,9 @@ const UNKNOWN: &str = "unknown";
 /// Lists all members, including revoked ones. Servers come first, and each role is sorted by name.
 ///
 /// # Errors
-/// `forbidden` without the `read` capability.
+/// `forbidden` without the role admin.
 pub fn list_members(cluster: &Cluster, caller: &Caller) -> Result<MemberList, Error> {
-    caller.require(Capability::Read)?;
+    caller.require(Capability::Admin)?;
     let state = cluster.snapshot();
     let mut items: Vec<_> = all_members(&state, &cluster.raft().members()).into_values().collect();
     let is_agent = |member: &MemberView| member.role != Role::Server.as_str();
@@ -49,7 +49,7 @@ pub async fn revoke_member(
     request: RequestId,
     name_or_id: &str,
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
+    caller.require(Capability::Admin)?;
     if membership.is_none() {
         let error = Error::new(
             ErrorKind::Refused,
@@ -67,13 +67,13 @@ pub async fn revoke_member(
             return Err(Error::new(ErrorKind::Refused, message)
                 .hint("stop it so that another server becomes the leader, then try again; the only server of a cluster cannot be revoked"));
         }
-        servers::remove(cluster, membership, &servers, &status.member).await?;
+        servers::remove(cluster, membership, caller, &servers, &status.member).await?;
     } else if found.revoked {
         return Ok(unchanged(&state));
     }
     let until = cluster.now().plus(CERTIFICATE_VALIDITY).plus(REVOCATION_MARGIN);
     let revoked = Some(Revocation { role: found.role.clone(), name: found.name.clone(), until });
-    let done = cluster.write(&caller.actor, request, Kind::RevokeMember { id: found.id.0, revoked }).await;
+    let done = cluster.write(caller, request, Kind::RevokeMember { id: found.id.0, revoked }).await;
     // A removed server can no longer be found by name, so suggest retrying with its ID.
     let done = done.map_err(|error| match error.kind {
         ErrorKind::Unavailable | ErrorKind::NotLeader => {
@@ -96,14 +96,14 @@ pub async fn reinstate_member(
     request: RequestId,
     name_or_id: &str,
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
+    caller.require(Capability::Admin)?;
     let state = cluster.snapshot();
     let found = find(&all_members(&state, &cluster.raft().members()), name_or_id, true)?;
     if !found.revoked {
         return Ok(unchanged(&state));
     }
     let kind = Kind::RevokeMember { id: found.id.0, revoked: None };
-    write_result(cluster.write(&caller.actor, request, kind).await?)
+    write_result(cluster.write(caller, request, kind).await?)
 }
 
 fn unchanged(state: &State) -> WriteResult {
@@ -138,6 +138,10 @@ fn find(
     name_or_id: &str,
     revoked: bool,
 ) -> Result<MemberView, Error> {
+    resolve::check_unambiguous(
+        name_or_id,
+        members.values().map(|member| (member.id.0, member.name.as_str())),
+    )?;
     let by_id = name_or_id.parse::<ServerId>().ok();
     if let Some(member) = by_id.and_then(|id| members.get(&id)) {
         return Ok(member.clone());
@@ -197,6 +201,15 @@ mod tests {
         assert_eq!(refused.kind, ErrorKind::Invalid);
         for id in [1, 2].map(|id| ServerId(id).to_string()) {
             assert!(refused.message.contains(&id), "{refused:?}");
+        }
+    }
+
+    #[test]
+    fn a_name_that_spells_another_id_is_ambiguous() {
+        let id = ServerId(1).to_string();
+        for name in [id.as_str(), &id.to_uppercase(), &id[..4]] {
+            let all = members(&[(1, "server", "s1", false), (2, "agent", name, false)]);
+            assert_eq!(find(&all, name, false).expect_err(name).kind, ErrorKind::Invalid);
         }
     }
 

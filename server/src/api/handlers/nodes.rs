@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::RequestId;
+use proto::ids::{JobKey, RequestId};
 use proto::model::Eligibility;
 use proto::units::show_duration;
 use proto::view::{NodeList, NodeStatus, WriteResult};
@@ -39,8 +39,14 @@ pub fn node_status(cluster: &Cluster, caller: &Caller, text: &str) -> Result<Nod
     caller.require(Capability::Read)?;
     let state = cluster.snapshot();
     let mut status = views::node_status(&state, resolve::node(&state, text)?);
-    status.running.retain(|alloc| caller.can_access(&alloc.namespace));
-    status.waiting.retain(|slot| caller.can_access(&slot.namespace));
+    status.running.retain(|alloc| caller.can_see(&JobKey::new(&alloc.namespace, &alloc.job)));
+    let job_of = |slot: &str| slot.split('.').next().unwrap_or_default().to_owned();
+    status.waiting.retain(|slot| caller.can_see(&JobKey::new(&slot.namespace, job_of(&slot.name))));
+    if caller.is_scoped() {
+        // Both can name any job or container.
+        status.events.clear();
+        status.monitored.clear();
+    }
     Ok(status)
 }
 
@@ -57,7 +63,7 @@ pub async fn set_eligibility(
 ) -> Result<WriteResult, Error> {
     caller.require(Capability::Operator)?;
     let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
-    write_result(cluster.write(&caller.actor, request, Kind::NodeEligibility { node, eligibility }).await?)
+    write_result(cluster.write(caller, request, Kind::NodeEligibility { node, eligibility }).await?)
 }
 
 /// Removes a down node and its lost allocations from the state.
@@ -72,7 +78,7 @@ pub async fn purge_node(
 ) -> Result<WriteResult, Error> {
     caller.require(Capability::Operator)?;
     let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
-    write_result(cluster.write(&caller.actor, request, Kind::PurgeNode { node }).await?)
+    write_result(cluster.write(caller, request, Kind::PurgeNode { node }).await?)
 }
 
 /// Stops the allocations that run on a node but are unknown to the servers. Changes nothing if there are none.
@@ -87,7 +93,7 @@ pub async fn stop_unknown(
 ) -> Result<WriteResult, Error> {
     caller.require(Capability::Operator)?;
     let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
-    write_result(cluster.write(&caller.actor, request, Kind::StopUnknown { node }).await?)
+    write_result(cluster.write(caller, request, Kind::StopUnknown { node }).await?)
 }
 
 /// The options of a node drain.
@@ -136,7 +142,7 @@ pub async fn drain_node(
     }
     let deadline = Some(deadline.unwrap_or(DRAIN_DEADLINE)).filter(|_| !no_deadline);
     let step = DrainStep::Begin { deadline, message };
-    write_result(cluster.write(&caller.actor, request, Kind::DrainNode { node, step }).await?)
+    write_result(cluster.write(caller, request, Kind::DrainNode { node, step }).await?)
 }
 
 /// Cancels a drain. Allocations that have not migrated stay, and the node becomes eligible again unless it
@@ -153,5 +159,5 @@ pub async fn cancel_drain(
     caller.require(Capability::Operator)?;
     let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
     let step = DrainStep::Cancel;
-    write_result(cluster.write(&caller.actor, request, Kind::DrainNode { node, step }).await?)
+    write_result(cluster.write(caller, request, Kind::DrainNode { node, step }).await?)
 }

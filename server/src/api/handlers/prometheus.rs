@@ -3,7 +3,7 @@
 use proto::error::Error;
 use proto::view::ScrapeGroup;
 
-use super::{Caller, Capability};
+use super::Caller;
 use crate::api::views;
 use crate::cluster::Cluster;
 
@@ -16,12 +16,5 @@ pub fn scrape_targets(
     caller: &Caller,
     namespace: &str,
 ) -> Result<Vec<ScrapeGroup>, Error> {
-    caller.require(Capability::Read)?;
-    let only = if namespace.is_empty() { None } else { Some(caller.namespace(namespace)?) };
-    let mut targets = views::targets(&cluster.snapshot());
-    targets.retain(|target| {
-        let namespace = target.labels.get(views::NAMESPACE);
-        namespace.is_some_and(|it| caller.can_access(it) && only.as_ref().is_none_or(|only| only == it))
-    });
-    Ok(targets)
+    Ok(views::targets(&cluster.snapshot(), caller.listed(namespace)?))
 }

@@ -25,7 +25,7 @@ pub async fn resume_rescheduling(
 ) -> Result<WriteResult, Error> {
     caller.require(Capability::Operator)?;
     wait_for_pending_expiries(cluster).await;
-    write_result(cluster.write(&caller.actor, request, Kind::ResumeRescheduling).await?)
+    write_result(cluster.write(caller, request, Kind::ResumeRescheduling).await?)
 }
 
 /// Time allowed for a lease expiry to be committed to the state.

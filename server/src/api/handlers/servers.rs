@@ -8,7 +8,7 @@ use proto::ids::ServerId;
 use proto::view::{ServerList, WriteResult};
 use server_core::membership::bootstrap::may_remove;
 
-use super::{Caller, Capability};
+use super::{Caller, Capability, resolve};
 use crate::cluster::Cluster;
 use crate::membership::Membership;
 use crate::raft::{Member, MemberStatus};
@@ -42,15 +42,16 @@ pub async fn remove_server(
     caller: &Caller,
     name_or_id: &str,
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
+    caller.require(Capability::Admin)?;
     let members = cluster.raft().members();
+    resolve::check_unambiguous(name_or_id, members.iter().map(|it| (it.member.id, it.member.name.as_str())))?;
     let found = members.iter().find(|status| {
         status.member.name == name_or_id
             || ServerId(status.member.id).to_string() == name_or_id.to_ascii_lowercase()
     });
     let changed = match (found, name_or_id.parse::<ServerId>()) {
         (Some(status), _) => {
-            remove(cluster, membership, &members, &status.member).await?;
+            remove(cluster, membership, caller, &members, &status.member).await?;
             true
         }
         (None, Ok(_)) => false,
@@ -68,6 +69,7 @@ pub async fn remove_server(
 pub(super) async fn remove(
     cluster: &Cluster,
     membership: Option<&Membership>,
+    caller: &Caller,
     members: &[MemberStatus],
     target: &Member,
 ) -> Result<(), Error> {
@@ -83,5 +85,6 @@ pub(super) async fn remove(
         |reason| Error::new(Kind::Refused, format!("cannot remove server {}: {reason}", target.name));
     may_remove(&voters, target.id).map_err(refused)?;
     let membership = membership.ok_or_else(|| Error::new(Kind::Refused, "this is the only server"))?;
+    cluster.audit(caller, "server remove", &target.name).await?;
     membership.remove(target.id).await
 }

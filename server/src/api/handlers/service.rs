@@ -38,6 +38,7 @@ pub async fn set_service(
     let alloc = resolve::running_alloc(&state, caller, &query.namespace, &query.alloc)?;
     let (name, task) = find_service(&state, alloc, service)?;
     let target = running_task(&state, caller, &TaskQuery { task, ..query.clone() })?;
+    cluster.audit(caller, "service set", target.describe(&state, &format!("service {name}"))).await?;
     let ServiceOverlay { tags, meta } = overlay.clone();
     let payload = v1::SetService { task: target.task.clone(), service: name.clone(), tags, meta };
     let agent_request =

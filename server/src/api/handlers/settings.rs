@@ -48,9 +48,9 @@ pub async fn set_settings(
     request: RequestId,
     pairs: &[(String, String)],
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
+    caller.require(Capability::Admin)?;
     let changes = parse_changes(pairs)?;
-    write_result(cluster.write(&caller.actor, request, Kind::SetSettings(changes)).await?)
+    write_result(cluster.write(caller, request, Kind::SetSettings(changes)).await?)
 }
 
 /// Builds the view of all settings.

@@ -38,6 +38,13 @@ pub struct RunningTask {
     pub node: NodeId,
 }
 
+impl RunningTask {
+    /// Returns the target of an audit entry for an action on this task.
+    pub(super) fn describe(&self, state: &State, arguments: &str) -> String {
+        format!("{} task {} {arguments}", state.audit_name(self.alloc), self.task)
+    }
+}
+
 /// Sends a signal to a running task. A repeated request ID returns the same result
 /// without sending the signal again, as long as the agent remembers the ID.
 ///
@@ -57,6 +64,7 @@ pub async fn signal(
     let number = signals::number(signal).ok_or_else(|| no_signal(signal))?;
     logs::require_leader(cluster, "task operations")?;
     let target = running_task(&cluster.snapshot(), caller, query)?;
+    cluster.audit(caller, "signal", target.describe(&cluster.snapshot(), &signals::show(number))).await?;
     let payload = proto::wire::v1::SendSignal { task: target.task.clone(), signal: number.unsigned_abs() };
     let agent_request =
         AgentRequest { alloc: target.alloc, request, kind: agent_request::Kind::Signal(payload) };
@@ -147,7 +155,7 @@ mod tests {
     }
 
     fn refusal(world: &World, alloc: &str, task: &str) -> Error {
-        running_task(&world.state, &Caller::operator(), &query(alloc, task)).expect_err("refused")
+        running_task(&world.state, &Caller::admin(), &query(alloc, task)).expect_err("refused")
     }
 
     /// Returns a job with one allocation that is running on node 1.
@@ -163,9 +171,9 @@ mod tests {
     #[test]
     fn single_task_needs_no_name() {
         let (world, id) = world();
-        let found = running_task(&world.state, &Caller::operator(), &query("web", ""));
+        let found = running_task(&world.state, &Caller::admin(), &query("web", ""));
         assert_eq!(found, Ok(RunningTask { alloc: id, task: "web".into(), node: NodeId(1) }));
-        assert_eq!(running_task(&world.state, &Caller::operator(), &query("web.0", "web")), found);
+        assert_eq!(running_task(&world.state, &Caller::admin(), &query("web.0", "web")), found);
     }
 
     #[test]
@@ -221,7 +229,7 @@ mod tests {
         let (waits, runs) = (world.place("web", 2, 1), world.place("web", 3, 1));
         world.report(waits, AllocState::Pending, vec![]);
         world.report(runs, AllocState::Running, vec![running("web", now)]);
-        let found = running_task(&world.state, &Caller::operator(), &query("web", "")).expect("one runs");
+        let found = running_task(&world.state, &Caller::admin(), &query("web", "")).expect("one runs");
         assert_eq!(found.alloc, runs);
     }
 

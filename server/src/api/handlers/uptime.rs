@@ -22,10 +22,8 @@ pub fn list_uptime(
     caller.require(Capability::Read)?;
     let (state, now) = (cluster.snapshot(), cluster.now());
     let items = if name.is_empty() {
-        let only = if namespace.is_empty() { None } else { Some(caller.namespace(namespace)?) };
-        let is_requested = |key: &JobKey| only.as_ref().is_none_or(|only| *only == key.namespace);
-        let listed =
-            state.jobs.iter().filter(|(key, _)| is_requested(key) && caller.can_access(&key.namespace));
+        let is_listed = caller.listed(namespace)?;
+        let listed = state.jobs.iter().filter(|(key, _)| is_listed(key));
         let mut items: Vec<_> =
             listed.map(|(_, record)| views::uptime(&state, record, now).without_history()).collect();
         items.sort_by(|a, b| (a.health, &a.namespace, &a.name).cmp(&(b.health, &b.namespace, &b.name)));

@@ -10,12 +10,13 @@ use server_core::state::Kind;
 use server_core::state::images::carry_over;
 use server_core::state::passwords::unredact;
 
-use super::jobs::{check_job, simulate, with_placement, write_job};
+use super::blocking::run_blocking;
+use super::jobs::{check_job, check_priority, with_placement, write_job};
 use super::{Caller, Capability, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
 
-/// Lists the retained versions of a job, newest first.
+/// Lists the retained versions of a job, newest first. Only a deployer sees which keys changed.
 ///
 /// # Errors
 /// `forbidden`, or `not_found` with the closest name.
@@ -23,7 +24,14 @@ pub fn job_history(cluster: &Cluster, caller: &Caller, key: &JobKey) -> Result<H
     caller.require(Capability::Read)?;
     let key = resolve_key(caller, key)?;
     let state = cluster.snapshot();
-    resolve::job(&state, caller, &key).map(|record| views::history(&state, record))
+    let mut history = views::history(&state, resolve::job(&state, caller, &key)?);
+    if !caller.has(Capability::Submit) {
+        history
+            .items
+            .iter_mut()
+            .for_each(|version| (version.changes, version.changes_omitted) = (Vec::new(), 0));
+    }
+    Ok(history)
 }
 
 /// Exports a job version as a job file in its full form. Defaults to the current version.
@@ -36,7 +44,8 @@ pub fn export_job(
     key: &JobKey,
     version: Option<JobVersion>,
 ) -> Result<Export, Error> {
-    caller.require(Capability::Read)?;
+    // A job definition may hold passwords.
+    caller.require(Capability::Submit)?;
     let key = resolve_key(caller, key)?;
     let state = cluster.snapshot();
     let record = resolve::job(&state, caller, &key)?;
@@ -57,6 +66,11 @@ pub async fn revert_job(
     key: &JobKey,
     to: Option<JobVersion>,
 ) -> Result<WriteResult, Error> {
+    let state = cluster.snapshot();
+    let record = resolve::job(&state, caller, &resolve_key(caller, key)?)?;
+    if let Some(target) = to.map_or_else(|| record.revert_target(), |to| record.version(to)) {
+        check_priority(caller, &target.job)?;
+    }
     change(cluster, caller, request, key, |key| Kind::RevertJob { key, to }).await
 }
 
@@ -80,6 +94,10 @@ pub async fn scale_job(
         let message = format!("`count` is {count}, at most {ALLOCATIONS_PER_GROUP} are allowed");
         return Err(Error::new(ErrorKind::Invalid, message));
     }
+    check_priority(
+        caller,
+        &resolve::job(&cluster.snapshot(), caller, &resolve_key(caller, key)?)?.current().job,
+    )?;
     let group = group.to_owned();
     change(cluster, caller, request, key, |key| Kind::ScaleJob { key, group, count }).await
 }
@@ -131,15 +149,22 @@ async fn change(
 /// # Errors
 /// Any error that submitting the job would cause.
 pub async fn plan_job(cluster: &Cluster, caller: &Caller, job: Job) -> Result<Plan, Error> {
-    let mut job = check_job(caller, job)?;
+    let mut job = check_job(caller, job).await?;
     let (state, now) = (cluster.snapshot(), cluster.now());
     carry_over(state.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
-    simulate(move || {
+    let reader = caller.clone();
+    run_blocking(caller, move || {
         // Restore hidden passwords as a real submission would, so that they do not appear as changes.
         let current = state.jobs.get(&job.key).map(|record| record.current().job.clone());
-        let job = unredact(job, current.as_deref())?;
-        let outcome = dry_run(&state, job.clone(), now)?;
-        Ok(views::plan(&state, &job, &outcome))
+        let mut job = unredact(job, current.as_deref())?;
+        state.secrets.pin(&mut job)?;
+        let mut outcome = dry_run(&state, job.clone(), now)?;
+        let hidden: u32 =
+            outcome.preempted.iter().filter(|(key, _)| !reader.can_see(key)).map(|(_, count)| count).sum();
+        outcome.preempted.retain(|key, _| reader.can_see(key));
+        let mut plan = views::plan(&state, &job, &outcome);
+        plan.preempted.extend((hidden > 0).then(|| ("other jobs".to_owned(), hidden)));
+        Ok(plan)
     })
     .await
 }

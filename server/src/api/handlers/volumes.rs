@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{AllocId, NodeId, RequestId};
-use proto::view::{VolumeList, VolumeView, WriteResult};
+use proto::view::{VolumeList, WriteResult};
 use proto::wire::v1::agent_request;
 use server_core::format::node_name;
 use server_core::state::{Kind, State};
@@ -25,12 +25,7 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(8);
 /// # Errors
 /// `forbidden` without the `read` capability or access to the namespace.
 pub fn list_volumes(cluster: &Cluster, caller: &Caller, namespace: &str) -> Result<VolumeList, Error> {
-    caller.require(Capability::Read)?;
-    let only = if namespace.is_empty() { None } else { Some(caller.namespace(namespace)?) };
-    let mut list = views::volume_list(&cluster.snapshot());
-    let is_requested = |volume: &VolumeView| only.as_ref().is_none_or(|only| *only == volume.namespace);
-    list.items.retain(|volume| is_requested(volume) && caller.can_access(&volume.namespace));
-    Ok(list)
+    Ok(views::volume_list(&cluster.snapshot(), caller.listed(namespace)?))
 }
 
 /// Drops the volume bindings of a job or one of its allocations, so that waiting slots can be placed on any
@@ -61,8 +56,7 @@ pub async fn move_volume(
     target: (&str, &str),
     node: &str,
 ) -> Result<WriteResult, Error> {
-    let to = resolve::node(&cluster.snapshot(), node)?.identity.id;
-    rebind(cluster, caller, request, target, Some(to)).await
+    rebind(cluster, caller, request, target, Some(node)).await
 }
 
 async fn rebind(
@@ -70,7 +64,7 @@ async fn rebind(
     caller: &Caller,
     request: RequestId,
     (namespace, text): (&str, &str),
-    to: Option<NodeId>,
+    node: Option<&str>,
 ) -> Result<WriteResult, Error> {
     caller.require(Capability::Submit)?;
     let (key, group, index) = {
@@ -86,6 +80,8 @@ async fn rebind(
             }
         }
     };
+    let to =
+        node.map(|node| resolve::node(&cluster.snapshot(), node).map(|node| node.identity.id)).transpose()?;
     let kind = Kind::RebindVolume { key: key.clone(), group, index, to };
     let result = write_job(cluster, caller, request, &key, kind).await?;
     Ok(with_placement(cluster, &key, result).await)
@@ -108,13 +104,15 @@ pub async fn remove_volume(
     caller.require(Capability::Operator)?;
     logs::require_leader(cluster, "volume removals")?;
     let node = node_of_unused_volume(&cluster.snapshot(), name, node)?;
+    let target = format!("{name} on {}", node_name(&cluster.snapshot(), node));
+    cluster.audit(caller, "volume rm", target).await?;
     let kind = agent_request::Kind::RemoveVolume(name.to_owned());
     hub.call(node, &AgentRequest { alloc: AllocId(0), request, kind }, REMOVE_TIMEOUT).await?;
     Ok(node_name(&cluster.snapshot(), node).into_owned())
 }
 
 fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId, Error> {
-    let mut bindings = views::volume_list(state).items;
+    let mut bindings = views::volume_list(state, |_| true).items;
     bindings.retain(|binding| binding.volumes.iter().any(|volume| volume == name));
     let candidates: BTreeSet<NodeId> = match node {
         "" if bindings.is_empty() => state.nodes.iter().map(|(id, _)| *id).collect(),

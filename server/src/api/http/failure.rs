@@ -19,7 +19,9 @@ impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let kind = self.0.kind;
         let status = StatusCode::from_u16(kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut response = (status, Json(self.0)).into_response();
+        let mut response = (status, Json(&self.0)).into_response();
+        // The access middleware reads the error for the audit log.
+        response.extensions_mut().insert(self.0);
         let headers = response.headers_mut();
         if kind == Kind::Forbidden {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

@@ -76,17 +76,14 @@ pub(crate) async fn put(
     Body(body): Body<PutBody>,
 ) -> Result<Json<List<PutItem>>, HttpError> {
     let first = request_id(body.request_id.as_deref())?;
-    let file = body.file.as_deref().unwrap_or("job file");
-    let jobs = jobspec::jobfile::parse(file, &body.job_file).map_err(Error::from)?;
+    let mut jobs = handlers::parse_jobs(&caller, body.file, body.job_file).await?;
+    authorize(&caller, &mut jobs)?;
     let expected = body.expected_version.map(JobVersion);
     if expected.is_some() && jobs.len() > 1 {
         let message = format!("`expected_version` requires a single job, but the file has {}", jobs.len());
         return Err(Error::new(Kind::Invalid, message).into());
     }
-    // The parser has validated the jobs. Reject the whole file if any of them is in a forbidden namespace.
-    for job in &jobs {
-        caller.namespace(&job.key.namespace)?;
-    }
+    handlers::secrets::check_exist(&context.cluster, &jobs)?;
     let mut items: Vec<PutItem> = Vec::new();
     for (number, job) in jobs.into_iter().enumerate() {
         let JobKey { namespace, name } = job.key.clone();
@@ -99,6 +96,18 @@ pub(crate) async fn put(
     }
     let revision = items.iter().map(|item| item.result.revision).max().unwrap_or_default();
     Ok(Json(List { items, next: None, revision, warnings: Vec::new() }))
+}
+
+/// Moves the jobs of a file from the default namespace to that of the caller, as the CLI does. Rejects the whole
+/// file if the caller may not submit one of them.
+pub(super) fn authorize(caller: &Caller, jobs: &mut [proto::model::Job]) -> Result<(), Error> {
+    for job in jobs {
+        if job.key.namespace == proto::model::DEFAULT_NAMESPACE {
+            job.key.namespace = caller.namespace("")?;
+        }
+        handlers::authorize_job(caller, job)?;
+    }
+    Ok(())
 }
 
 /// Adds the jobs that were already submitted to the error of a partially submitted file.

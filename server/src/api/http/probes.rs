@@ -1,12 +1,14 @@
 //! The health and metrics endpoints.
 
-use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use http::{StatusCode, header};
 use serde::Serialize;
 
+use super::HttpError;
 use crate::api::Context;
+use crate::caller::Caller;
 
 /// The content type of the metrics.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -29,7 +31,15 @@ pub(crate) async fn health(State(context): State<Context>) -> Response {
     (status, Json(Health { status: word, leader: leadership.is_leader })).into_response()
 }
 
-pub(crate) async fn metrics(State(context): State<Context>) -> Response {
+pub(crate) async fn metrics(
+    State(context): State<Context>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Response, HttpError> {
+    if caller.is_scoped() {
+        return Err(caller
+            .refusal("to read the metrics of all jobs, which needs a token without a scope")
+            .into());
+    }
     let text = context.metrics.render(&context.cluster);
-    ([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response()
+    Ok(([(header::CONTENT_TYPE, OPENMETRICS)], text).into_response())
 }

@@ -2,7 +2,6 @@
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
-use proto::error::Error;
 use proto::ids::{JobKey, JobVersion};
 use proto::view::{Export, History, List, Plan, WriteResult};
 use schemars::JsonSchema;
@@ -152,8 +151,8 @@ pub(crate) async fn plan(
     Extension(caller): Extension<Caller>,
     Body(body): Body<PlanBody>,
 ) -> Result<Json<List<Plan>>, HttpError> {
-    let file = body.file.as_deref().unwrap_or("job file");
-    let jobs = jobspec::jobfile::parse(file, &body.job_file).map_err(Error::from)?;
+    let mut jobs = handlers::parse_jobs(&caller, body.file, body.job_file).await?;
+    super::jobs::authorize(&caller, &mut jobs)?;
     let mut items = Vec::new();
     for job in jobs {
         items.push(handlers::plan_job(&context.cluster, &caller, job).await?);

@@ -18,7 +18,8 @@ use crate::api::handlers::Capability;
 pub(super) enum Access {
     /// Anyone, without credentials.
     Public,
-    /// Anyone, under any host name. The handler verifies a proof of the cluster key.
+    /// Anyone, under any host name. The handler verifies a proof of the cluster key, a join token or an
+    /// expired certificate before it issues a certificate.
     Enrollment,
     /// A connection that has proved the cluster key. A joining server has no certificate yet.
     ClusterKey,

@@ -10,10 +10,10 @@ use server_core::state::DeploymentAction::{Fail, Pause, Promote, Resume};
 use super::Access::{ClusterKey, Enrollment, Needs, NeedsOrKey, Public};
 use super::Mode::{LeaderRead, LeaderWrite, LocalRead, LocalWrite};
 use super::{Endpoint, MakeSchema, Param, ResponseBody, Rpc};
-use crate::api::handlers::Capability::{Exec, Node, Operator, Peer, Read, Submit};
+use crate::api::handlers::Capability::{Admin, Exec, Mute, Node, Operator, Peer, Read, Submit};
 use crate::api::http::{
-    alerts, deployments, jobs, members, nodes, openapi, probes, reads, reschedule_pause, settings, streams,
-    tasks, versions, volumes,
+    alerts, deployments, jobs, join_tokens, members, nodes, openapi, probes, reads, reschedule_pause,
+    settings, streams, tasks, tokens, versions, volumes,
 };
 
 /// All gRPC methods.
@@ -35,7 +35,7 @@ pub(in crate::api) const RPCS: &[Rpc] = &[
     ("Control/ListJobs", Needs(Read), LeaderRead),
     ("Control/JobStatus", Needs(Read), LeaderRead),
     ("Control/JobHistory", Needs(Read), LeaderRead),
-    ("Control/ExportJob", Needs(Read), LeaderRead),
+    ("Control/ExportJob", Needs(Submit), LeaderRead),
     ("Control/AllocStatus", Needs(Read), LeaderRead),
     ("Control/Why", Needs(Read), LeaderRead),
     ("Control/ListUptime", Needs(Read), LeaderRead),
@@ -46,6 +46,12 @@ pub(in crate::api) const RPCS: &[Rpc] = &[
     ("Control/ChangeDeployment", Needs(Submit), LeaderWrite),
     ("Control/ListDeployments", Needs(Read), LeaderRead),
     ("Control/GetDeployment", Needs(Read), LeaderRead),
+    // Secrets.
+    ("Secrets/SetSecret", Needs(Submit), LeaderWrite),
+    ("Secrets/RemoveSecret", Needs(Submit), LeaderWrite),
+    ("Secrets/GetSecret", Needs(Admin), LeaderWrite),
+    ("Secrets/ListSecrets", Needs(Read), LeaderRead),
+    ("Secrets/SecretHistory", Needs(Read), LeaderRead),
     // Nodes.
     ("Control/SetEligibility", Needs(Operator), LeaderWrite),
     ("Control/RemoveVolume", Needs(Operator), LeaderWrite),
@@ -60,35 +66,49 @@ pub(in crate::api) const RPCS: &[Rpc] = &[
     // Alerts.
     ("Control/PutAlerts", Needs(Operator), LeaderWrite),
     ("Control/TestChannel", Needs(Operator), LeaderWrite),
-    ("Control/AcknowledgeAlert", Needs(Submit), LeaderWrite),
-    ("Control/MuteAlerts", Needs(Submit), LeaderWrite),
+    ("Control/AcknowledgeAlert", Needs(Mute), LeaderWrite),
+    ("Control/MuteAlerts", Needs(Mute), LeaderWrite),
     ("Control/ListChats", Needs(Operator), LeaderRead),
     ("Control/ListAlerts", Needs(Read), LeaderRead),
     // Cluster administration.
-    ("Control/SetSettings", Needs(Operator), LeaderWrite),
-    ("Control/RemoveServer", Needs(Operator), LeaderWrite),
-    ("Control/RevokeMember", Needs(Operator), LeaderWrite),
-    ("Control/ReinstateMember", Needs(Operator), LeaderWrite),
-    ("Control/RestoreSnapshot", Needs(Operator), LeaderWrite),
-    ("Control/SetOperatorToken", NeedsOrKey(Operator), LeaderWrite),
-    ("Control/GetSnapshot", Needs(Operator), LeaderRead),
+    ("Control/SetSettings", Needs(Admin), LeaderWrite),
+    ("Control/RemoveServer", Needs(Admin), LeaderWrite),
+    ("Control/RevokeMember", Needs(Admin), LeaderWrite),
+    ("Control/ReinstateMember", Needs(Admin), LeaderWrite),
+    ("Control/RestoreSnapshot", Needs(Admin), LeaderWrite),
+    ("Control/SetOperatorToken", NeedsOrKey(Admin), LeaderWrite),
+    ("Control/GetSnapshot", Needs(Admin), LeaderRead),
     ("Control/ListSettings", Needs(Read), LeaderRead),
     ("Control/GetSetting", Needs(Read), LeaderRead),
-    ("Control/ListMembers", Needs(Read), LeaderRead),
-    ("Control/GetKeys", Needs(Read), LeaderRead),
+    ("Control/ListMembers", Needs(Admin), LeaderRead),
+    ("Control/GetKeys", Needs(Admin), LeaderRead),
     ("Control/ListServers", Needs(Read), LocalRead),
     ("Control/Version", Needs(Read), LocalRead),
+    ("Audit/List", Needs(Admin), LeaderRead),
+    // API tokens.
+    ("Tokens/CreateToken", Needs(Admin), LeaderWrite),
+    ("Tokens/RevokeToken", Needs(Admin), LeaderWrite),
+    ("Tokens/ListTokens", Needs(Admin), LeaderRead),
+    ("Tokens/WhoAmI", Needs(Read), LeaderRead),
+    // Join tokens.
+    ("JoinTokens/Create", Needs(Admin), LeaderWrite),
+    ("JoinTokens/Revoke", Needs(Admin), LeaderWrite),
+    ("JoinTokens/List", Needs(Admin), LeaderRead),
     // Agents.
     ("Agent/Session", Needs(Node), LocalWrite),
     ("Agent/Logs", Needs(Node), LocalWrite),
     ("Agent/Exec", Needs(Node), LocalWrite),
     ("Enrollment/Renew", Needs(Node), LocalWrite),
+    ("Enrollment/GetOwnNode", Needs(Node), LocalRead),
+    ("Enrollment/GetCa", Enrollment, LocalRead),
+    ("Enrollment/Join", Enrollment, LocalWrite),
     ("Enrollment/Enroll", Enrollment, LocalWrite),
     ("Enrollment/RenewExpired", Enrollment, LocalWrite),
     // Other servers.
     ("Peer/Status", ClusterKey, LocalWrite),
     ("Peer/Join", ClusterKey, LocalWrite),
     ("Peer/Probe", ClusterKey, LocalWrite),
+    ("Audit/Append", Needs(Peer), LocalWrite),
     ("Raft/PreVote", Needs(Peer), LocalWrite),
     ("Raft/Vote", Needs(Peer), LocalWrite),
     ("Raft/Append", Needs(Peer), LocalWrite),
@@ -123,7 +143,12 @@ macro_rules! endpoint {
 
 /// All HTTP endpoints, in the order of the documentation.
 pub(in crate::api) fn endpoints() -> impl Iterator<Item = Endpoint> {
-    job_endpoints().into_iter().chain(deployment_endpoints()).chain(cluster_endpoints())
+    job_endpoints()
+        .into_iter()
+        .chain(deployment_endpoints())
+        .chain(secret_endpoints())
+        .chain(cluster_endpoints())
+        .chain(token_endpoints())
 }
 
 fn job_endpoints() -> Vec<Endpoint> {
@@ -135,7 +160,7 @@ fn job_endpoints() -> Vec<Endpoint> {
         endpoint!(get "/v1/jobs/{name}", Needs(Read), LeaderRead, "Get the status of a job", READ, json::<JobStatus>(), jobs::show),
         endpoint!(delete "/v1/jobs/{name}", Needs(Submit), LeaderWrite, "Stop a job", STOP, json::<WriteResult>(), jobs::stop),
         endpoint!(get "/v1/jobs/{name}/history", Needs(Read), LeaderRead, "List the retained versions of a job, newest first", IN_NAMESPACE, json::<History>(), versions::history),
-        endpoint!(get "/v1/jobs/{name}/export", Needs(Read), LeaderRead, "Export a job version as a job file", JOB_VERSION, json::<Export>(), versions::export),
+        endpoint!(get "/v1/jobs/{name}/export", Needs(Submit), LeaderRead, "Export a job version as a job file", JOB_VERSION, json::<Export>(), versions::export),
         endpoint!(post "/v1/jobs/{name}/scale", Needs(Submit), LeaderWrite, "Change the count of a group", IN_NAMESPACE, ScaleBody, json::<WriteResult>(), versions::scale),
         endpoint!(post "/v1/jobs/{name}/start", Needs(Submit), LeaderWrite, "Start a stopped job", IN_NAMESPACE, PlainBody, json::<WriteResult>(), versions::start),
         endpoint!(post "/v1/jobs/{name}/restart", Needs(Submit), LeaderWrite, "Restart all allocations of a job", IN_NAMESPACE, RestartBody, json::<WriteResult>(), versions::restart),
@@ -167,6 +192,17 @@ fn deployment_endpoints() -> Vec<Endpoint> {
     ]
 }
 
+fn secret_endpoints() -> Vec<Endpoint> {
+    use crate::api::http::secrets;
+    vec![
+        endpoint!(get "/v1/secrets", Needs(Read), LeaderRead, "List secrets and the jobs that use them", IN_NAMESPACE, json::<view::SecretList>(), secrets::list),
+        endpoint!(post "/v1/secrets/{name}", Needs(Submit), LeaderWrite, "Set a secret and deploy the jobs that use it", IN_NAMESPACE, secrets::SetSecretBody, json::<view::SecretWrite>(), secrets::set),
+        endpoint!(delete "/v1/secrets/{name}", Needs(Submit), LeaderWrite, "Remove a secret that is not in use", &[NAMESPACE, REQUEST_ID], json::<view::WriteResult>(), secrets::remove),
+        endpoint!(get "/v1/secrets/{name}/history", Needs(Read), LeaderRead, "List the retained versions of a secret, newest first", IN_NAMESPACE, json::<view::SecretList>(), secrets::history),
+        endpoint!(post "/v1/secrets/{name}/reveal", Needs(Admin), LeaderWrite, "Read the value of a secret, which the audit log records", IN_NAMESPACE, secrets::RevealBody, json::<view::SecretValueView>(), secrets::reveal),
+    ]
+}
+
 fn cluster_endpoints() -> Vec<Endpoint> {
     use versions::PlainBody;
     use view::{NodeList, NodeStatus, ServerList, WriteResult};
@@ -182,25 +218,38 @@ fn cluster_endpoints() -> Vec<Endpoint> {
         endpoint!(post "/v1/nodes/{name}/drain", Needs(Operator), LeaderWrite, "Drain a node, or change the deadline of its drain", &[], nodes::DrainBody, json::<WriteResult>(), nodes::drain),
         endpoint!(delete "/v1/nodes/{name}/drain", Needs(Operator), LeaderWrite, "Cancel the drain of a node", &[REQUEST_ID], json::<WriteResult>(), nodes::cancel_drain),
         endpoint!(get "/v1/servers", Needs(Read), LocalRead, "List the servers of the cluster", &[], json::<ServerList>(), nodes::servers),
-        endpoint!(delete "/v1/servers/{name}", Needs(Operator), LeaderWrite, "Remove a server from the cluster", &[], json::<WriteResult>(), nodes::remove_server),
-        endpoint!(get "/v1/members", Needs(Read), LeaderRead, "List cluster members, including revoked ones", &[], json::<view::MemberList>(), members::list),
-        endpoint!(post "/v1/members/{name}/revoke", Needs(Operator), LeaderWrite, "Revoke a server or an agent", &[], PlainBody, json::<WriteResult>(), members::revoke),
-        endpoint!(post "/v1/members/{name}/reinstate", Needs(Operator), LeaderWrite, "Reinstate a revoked member", &[], PlainBody, json::<WriteResult>(), members::reinstate),
+        endpoint!(delete "/v1/servers/{name}", Needs(Admin), LeaderWrite, "Remove a server from the cluster", &[], json::<WriteResult>(), nodes::remove_server),
+        endpoint!(get "/v1/join-tokens", Needs(Admin), LeaderRead, "List join tokens", &[], json::<view::JoinTokenList>(), join_tokens::list),
+        endpoint!(post "/v1/join-tokens", Needs(Admin), LeaderWrite, "Create a join token for agents", &[], join_tokens::JoinTokenBody, json::<view::NewJoinToken>(), join_tokens::create),
+        endpoint!(post "/v1/join-tokens/{id}/revoke", Needs(Admin), LeaderWrite, "Revoke a join token", &[], PlainBody, json::<WriteResult>(), join_tokens::revoke),
+        endpoint!(get "/v1/members", Needs(Admin), LeaderRead, "List cluster members, including revoked ones", &[], json::<view::MemberList>(), members::list),
+        endpoint!(post "/v1/members/{name}/revoke", Needs(Admin), LeaderWrite, "Revoke a server or an agent", &[], PlainBody, json::<WriteResult>(), members::revoke),
+        endpoint!(post "/v1/members/{name}/reinstate", Needs(Admin), LeaderWrite, "Reinstate a revoked member", &[], PlainBody, json::<WriteResult>(), members::reinstate),
         endpoint!(get "/v1/settings", Needs(Read), LeaderRead, "List the cluster settings", &[], json::<view::SettingList>(), settings::list),
         endpoint!(get "/v1/settings/{name}", Needs(Read), LeaderRead, "Get one cluster setting", &[], json::<view::SettingView>(), settings::show),
-        endpoint!(post "/v1/settings", Needs(Operator), LeaderWrite, "Change cluster settings", &[], settings::SettingsBody, json::<WriteResult>(), settings::set),
+        endpoint!(post "/v1/settings", Needs(Admin), LeaderWrite, "Change cluster settings", &[], settings::SettingsBody, json::<WriteResult>(), settings::set),
         endpoint!(post "/v1/reschedule/resume", Needs(Operator), LeaderWrite, "Resume rescheduling after a mass loss of nodes", &[], PlainBody, json::<WriteResult>(), reschedule_pause::resume),
         endpoint!(get "/v1/alerts", Needs(Read), LeaderRead, "List alerts, notification channels and mutes", &[], json::<view::AlertList>(), alerts::list),
         endpoint!(post "/v1/alerts", Needs(Operator), LeaderWrite, "Replace the alert configuration", &[], alerts::AlertsBody, json::<WriteResult>(), alerts::put),
-        endpoint!(post "/v1/alerts/{id}/acknowledge", Needs(Submit), LeaderWrite, "Acknowledge an alert", &[], PlainBody, json::<WriteResult>(), alerts::acknowledge),
+        endpoint!(post "/v1/alerts/{id}/acknowledge", Needs(Mute), LeaderWrite, "Acknowledge an alert", &[], PlainBody, json::<WriteResult>(), alerts::acknowledge),
         endpoint!(post "/v1/channels/{name}/test", Needs(Operator), LeaderWrite, "Send a test notification to a channel", &[], PlainBody, json::<WriteResult>(), alerts::test),
-        endpoint!(post "/v1/mutes", Needs(Submit), LeaderWrite, "Mute or unmute alerts", &[], alerts::MuteBody, json::<WriteResult>(), alerts::mute),
+        endpoint!(post "/v1/mutes", Needs(Mute), LeaderWrite, "Mute or unmute alerts", &[], alerts::MuteBody, json::<WriteResult>(), alerts::mute),
         endpoint!(get "/v1/events", Needs(Read), LeaderRead, "List events, oldest first", EVENTS, ResponseBody::Events(of::<view::EventList>()), streams::events),
+        endpoint!(get "/v1/audit", Needs(Admin), LeaderRead, "List the entries of the audit log, oldest first", AUDIT, ResponseBody::Events(of::<view::AuditList>()), streams::audit),
         endpoint!(get "/v1/sd/prometheus", Needs(Read), LeaderRead, "List scrape targets for Prometheus service discovery", IN_NAMESPACE, json::<Vec<view::ScrapeGroup>>(), reads::scrape_targets),
         endpoint!(get "/v1/version", Needs(Read), LocalRead, "Get the server's program and protocol versions", &[], json::<view::Version>(), reads::version),
         endpoint!(get "/v1/openapi.json", Needs(Read), LocalRead, "Get this OpenAPI document", &[], ResponseBody::Object, openapi::show),
         endpoint!(get "/health", Public, LocalRead, "Check that the cluster has a leader (no token required)", &[], json::<probes::Health>(), probes::health),
         endpoint!(get "/metrics", Needs(Read), LocalRead, "Get metrics in the OpenMetrics text format", &[], ResponseBody::Text("application/openmetrics-text"), probes::metrics),
+    ]
+}
+
+fn token_endpoints() -> Vec<Endpoint> {
+    vec![
+        endpoint!(get "/v1/tokens", Needs(Admin), LeaderRead, "List API tokens", &[], json::<view::TokenList>(), tokens::list),
+        endpoint!(post "/v1/tokens", Needs(Admin), LeaderWrite, "Create an API token", &[], tokens::CreateBody, json::<view::NewToken>(), tokens::create),
+        endpoint!(post "/v1/tokens/{name}/revoke", Needs(Admin), LeaderWrite, "Revoke an API token", &[], versions::PlainBody, json::<view::WriteResult>(), tokens::revoke),
+        endpoint!(get "/v1/whoami", Needs(Read), LeaderRead, "Get the name, role and scopes of the caller's token", &[], json::<view::TokenView>(), tokens::whoami),
     ]
 }
 
@@ -240,6 +289,14 @@ const EVENTS: &[Param] = &[
     Param("kinds", "string", "A comma-separated list of event kinds."),
     Param("since", "string", "The maximum age of the events, such as `2d`."),
     Param("follow", "boolean", "Keep streaming new events."),
+];
+
+const AUDIT: &[Param] = &[
+    Param("after", "integer", "Return only entries after this ID."),
+    Param("actor", "string", "Return only the entries of this token or member."),
+    Param("since", "string", "The maximum age of the entries, such as `2d`."),
+    Param("limit", "integer", "The number of most recent entries to return."),
+    Param("follow", "boolean", "Keep streaming new entries."),
 ];
 
 const UPTIME: &[Param] =

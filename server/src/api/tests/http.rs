@@ -86,6 +86,8 @@ async fn file_with_one_invalid_job_submits_nothing() {
     assert_eq!((response.status, &response.json()["kind"]), (400, &json!("invalid")), "{response:?}");
     let details = response.json()["details"].to_string();
     assert!(details.contains("two.yml:5:1"), "{details}");
+    let file = file.replace("comand:", "secrets: [{name: unset, env: A}]\ncommand:");
+    assert!(rig.post("/v1/jobs", &json!({ "job_file": file })).await.body.contains("secret set unset"));
     assert_eq!(rig.request("GET /v1/jobs").await.json()["items"], json!([]));
 
     for (body, expected) in [

@@ -1,6 +1,7 @@
 //! API tests against a running leader, over a real socket and with a real Raft log.
 
 mod access;
+mod audit;
 mod control;
 mod deployments;
 mod docs;
@@ -12,3 +13,4 @@ mod rig;
 mod routes;
 mod settings;
 mod tls;
+mod tokens;

@@ -11,7 +11,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tonic::service::Routes;
 
-use crate::alerts::secrets::SecretStore;
 use crate::api::{Context, Forwarder, Token, router, serve};
 use crate::metrics::Metrics;
 use crate::raft::PlainDialer;
@@ -71,7 +70,7 @@ impl Rig {
             token: Arc::new(token),
             enrollment: None,
             members: None,
-            secret_store: SecretStore::new(None, "token"),
+            secret_store: live.hub.secret_store().clone(),
             forward: Forwarder::new(Arc::new(PlainDialer)),
             membership: None,
             hosts: Arc::new(["s1.example".to_owned()]),
@@ -84,7 +83,7 @@ impl Rig {
             services = services.route(path, axum::routing::any(async || "an unlisted handler ran"));
         }
         let router = router(context, services.into());
-        tokio::spawn(serve(listener, router, tls, live.stopping()));
+        tokio::spawn(serve(listener, router, tls, live.cluster.clone(), live.stopping()));
         Self { addr, token: shown, live }
     }
 
@@ -112,12 +111,12 @@ impl Rig {
         HttpResponse { status, head: head.to_owned(), body }
     }
 
-    /// Sends a request with the operator token.
+    /// Sends a request with the admin token.
     pub(super) async fn request(&self, request: &str) -> HttpResponse {
         self.send(request, &["Host: localhost", &self.bearer()], "").await
     }
 
-    /// Posts JSON with the operator token.
+    /// Posts JSON with the admin token.
     pub(super) async fn post(&self, path: &str, body: &Value) -> HttpResponse {
         let head = ["Host: localhost", &self.bearer(), "Content-Type: application/json"];
         self.send(&format!("POST {path}"), &head, &body.to_string()).await

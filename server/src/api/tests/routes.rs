@@ -77,7 +77,7 @@ async fn an_unlisted_route_is_denied_even_to_the_operator() {
 async fn every_grpc_method_except_enroll_needs_credentials() {
     let rig = Rig::leading().await;
     let protected: Vec<_> = RPCS.iter().filter(|(_, access, _)| *access != Access::Enrollment).collect();
-    assert_eq!(protected.len(), RPCS.len() - 2);
+    assert_eq!(protected.len(), RPCS.len() - 4);
     for (method, ..) in protected {
         let status = call(&rig, &format!("{GRPC_PREFIX}{method}"), None).await;
         assert_eq!(status.code(), Code::PermissionDenied, "{method}: {status:?}");

@@ -45,7 +45,7 @@ async fn settings_are_set_reset_and_recorded_in_events() {
         .map(|event| event.message.clone())
         .collect();
     assert_eq!(messages.len(), 4, "{messages:?}");
-    assert_eq!(messages[3], "setting job_history_limit was changed from 3 to 10 by operator");
+    assert_eq!(messages[3], "setting job_history_limit was changed from 3 to 10 by admin");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -45,7 +45,7 @@ pub fn alert_list(state: &State) -> AlertList {
     }
     items.sort_by_key(|alert| (Reverse(alert.severity), Reverse(alert.id)));
     items.extend(alerts.resolved.iter().rev().map(|alert| alert.as_ref().clone()));
-    let file = alertfile::read("alerts.yml", &alerts.text).unwrap_or_default();
+    let file = alertfile::read_stored(&alerts.text).unwrap_or_default();
     let channels = alerts.channels.iter().map(|(name, outbox)| ChannelView {
         name: name.clone(),
         kind: file.channels.get(name).map_or("", |channel| channel.kind()).to_owned(),

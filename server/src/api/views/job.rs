@@ -61,10 +61,19 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         rolled_back: rolled_back(state, record, now),
         colocation: server_core::format::colocation(state, record),
         warnings: conditions::of_job(state, record).into_iter().map(|line| line.text).collect(),
+        uid: state.job_uids.get(&record.key).filter(|_| uses_own_uid(&record.current().job)),
         volume_note: super::volume::failover_note(state, record),
         groups: counts.iter().map(shown).collect(),
         allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
     }
+}
+
+/// Returns whether a process of the job runs with the job's UID, or a container's host files are opened with it.
+fn uses_own_uid(job: &proto::model::Job) -> bool {
+    job.groups.values().flat_map(|group| group.tasks.values()).any(|task| match task.container() {
+        Some(_) => task.logs.file.is_some() || !task.env_files.is_empty(),
+        None => task.user.is_none(),
+    })
 }
 
 /// Builds the placement of a job's current version. The unchanged and stopped counts are relative to the

@@ -2,20 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::ids::NodeId;
+use proto::ids::{JobKey, NodeId};
 use proto::view::{GroupLossView, JobLoss, LossView, Move};
 use server_core::format::node_name;
 use server_core::health::shortage;
 use server_core::scheduler::{GroupLoss, Loss};
 use server_core::state::State;
 
-/// Builds the view of a simulated node loss. Jobs in namespaces that `can_access` rejects are only counted.
+/// Builds the view of a simulated node loss. Jobs that `include` rejects are only counted.
 #[must_use]
 pub fn loss(
     state: &State,
     lost: &BTreeSet<NodeId>,
     outcome: &Loss,
-    can_access: impl Fn(&str) -> bool,
+    include: impl Fn(&JobKey) -> bool,
 ) -> LossView {
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     let jobs_with = |has: fn(&GroupLoss) -> bool| {
@@ -23,7 +23,7 @@ pub fn loss(
     };
     let mut nodes: Vec<String> = lost.iter().map(|id| node_name(state, *id).into_owned()).collect();
     nodes.sort_unstable();
-    let visible = outcome.jobs.iter().filter(|(key, _)| can_access(&key.namespace));
+    let visible = outcome.jobs.iter().filter(|(key, _)| include(key));
     let jobs = visible.map(|(key, groups)| JobLoss {
         namespace: key.namespace.clone(),
         name: key.name.clone(),

@@ -23,7 +23,7 @@ pub use explain::{of_alloc, of_job, of_node};
 pub use job::{job_list, job_status, placement};
 pub use loss::loss;
 pub use node::{node, node_list, node_status};
-pub use prometheus::{NAMESPACE, targets};
+pub use prometheus::targets;
 pub use uptime::uptime;
 pub use versions::{export, history, plan};
 pub use volume::volume_list;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use proto::ids::JobKey;
 use proto::model::service::Address;
 use proto::model::{AllocState, Group, NodeIdentity, Service};
 use proto::view::ScrapeGroup;
@@ -10,19 +11,16 @@ use server_core::state::{Alloc, JobRecord, State};
 /// The service `meta` key that opts a service into scraping. Its value is the metrics path.
 const PATH: &str = "metrics_path";
 
-/// The label that holds a target's namespace.
-pub const NAMESPACE: &str = "__meta_minijob_namespace";
-
 /// Returns one target per running service that exposes metrics. Unhealthy services are included, because
 /// their metrics matter most.
 #[must_use]
-pub fn targets(state: &State) -> Vec<ScrapeGroup> {
+pub fn targets(state: &State, include: impl Fn(&JobKey) -> bool) -> Vec<ScrapeGroup> {
     let of_job = |record: &JobRecord| {
         let live = record.live.iter().filter_map(|id| state.allocs.get(*id));
         let running = live.filter(|alloc| alloc.state == AllocState::Running && !alloc.lost);
         running.flat_map(|alloc| of_alloc(state, record, alloc)).collect::<Vec<_>>()
     };
-    state.jobs.iter().flat_map(|(_, record)| of_job(record)).collect()
+    state.jobs.iter().filter(|(key, _)| include(key)).flat_map(|(_, record)| of_job(record)).collect()
 }
 
 fn of_alloc(state: &State, record: &JobRecord, alloc: &Alloc) -> Vec<ScrapeGroup> {

@@ -65,6 +65,7 @@ fn healthy_job_serializes_to_expected_json() {
     let id = world.place("web", 0, 1);
     world.healthy(id);
     let expected = r#"{
+        "uid": 1888611296,
         "namespace": "default", "name": "web", "type": "service", "version": 1,
         "health": "healthy", "desired": 1, "running": 1, "healthy": 1, "message": "",
         "created_at": "2023-11-14T22:13:20.000Z", "submitted_at": "2023-11-14T22:13:20.000Z", "revision": 6,
@@ -439,7 +440,7 @@ fn volume_state_is_used_pending_or_released() {
         world.healthy(id);
     }
     let shown = |world: &World| {
-        let rows = volume_list(&world.state).items.into_iter();
+        let rows = volume_list(&world.state, |_| true).items.into_iter();
         let rows = rows.map(|row| format!("{} {} {} {}", row.name, row.node_name, row.volumes[0], row.state));
         rows.collect::<Vec<_>>()
     };
@@ -462,10 +463,10 @@ fn running_service_with_metrics_is_a_scrape_target() {
     let first = world.place("web", 0, 1);
     world.place("web", 1, 2);
     let other = world.place("plain", 0, 1);
-    assert_eq!(targets(&world.state), [], "nothing runs");
+    assert_eq!(targets(&world.state, |_| true), [], "nothing runs");
     world.healthy(first);
     world.healthy(other);
-    let found = targets(&world.state);
+    let found = targets(&world.state, |_| true);
     assert_eq!(found.len(), 1, "{found:?}");
     assert_eq!(found[0].targets, ["10.0.0.1:20000"]);
     let label = |key: &str| found[0].labels.get(key).map(String::as_str);

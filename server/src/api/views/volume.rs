@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use proto::ids::JobKey;
 use proto::names::alloc_name;
 use proto::view::{VolumeList, VolumeView};
 use server_core::format::node_name;
@@ -9,8 +10,13 @@ use server_core::state::{JobRecord, State};
 
 /// Builds the list of all volume bindings, sorted by job and slot.
 #[must_use]
-pub fn volume_list(state: &State) -> VolumeList {
-    let items = state.jobs.iter().flat_map(|(_, record)| of_job(state, record)).collect();
+pub fn volume_list(state: &State, include: impl Fn(&JobKey) -> bool) -> VolumeList {
+    let items = state
+        .jobs
+        .iter()
+        .filter(|(key, _)| include(key))
+        .flat_map(|(_, record)| of_job(state, record))
+        .collect();
     VolumeList { items, next: None, revision: state.revision, warnings: Vec::new() }
 }
 

@@ -17,6 +17,8 @@ pub(super) struct Key {
     enroll: Secret,
     /// The secret that encrypts the CA.
     pub(super) authority: Secret,
+    /// The secret that wraps the data key of the cluster's secrets.
+    pub(super) wrapping: Secret,
 }
 
 pub(super) struct KeyRing {
@@ -39,6 +41,7 @@ impl KeyRing {
             token: token::hash(key.token().as_bytes()),
             enroll: key.secret(purpose::ENROLL),
             authority: key.secret(purpose::AUTHORITY),
+            wrapping: key.secret(purpose::SECRETS),
         };
         *self.keys.lock().unwrap_or_else(PoisonError::into_inner) =
             Arc::new(keys.iter().map(derived).collect());

@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use pki::ca;
 use pki::enroll_client::{self, Enrolled};
 use pki::files::{self, PkiDir};
-use pki::proof::{Secret, mac};
+use pki::proof::Secret;
 use pki::tls::{Acceptor, Credentials, Keys, Trust, TrustError};
-use pki::{Ca, Identity, Member, PendingIdentity, identity, purpose, seal};
+use pki::{Ca, Identity, JoinToken, Member, PendingIdentity, identity, purpose, seal};
 use proto::key::ClusterKey;
 use proto::time::Timestamp;
 use proto::token::{self, TokenHash};
@@ -25,7 +25,7 @@ pub use service::Service;
 
 use server_core::state::{Authority, State};
 
-use self::keys::{Key, KeyRing};
+use self::keys::KeyRing;
 use crate::cluster::Cluster;
 
 /// The largest enrollment message. Four CA certificates and the encrypted CA key take 8 KiB.
@@ -55,7 +55,7 @@ struct Shared {
     own: Member,
     hosts: Vec<String>,
     keys: KeyRing,
-    /// Hash of the initial operator token, derived from the oldest cluster key.
+    /// Hash of the initial admin token, derived from the oldest cluster key.
     first_token: Option<TokenHash>,
     credentials: Credentials,
     /// The CA stored in the data directory, until the state has it.
@@ -158,10 +158,8 @@ impl Certificates {
     /// decrypts it.
     #[must_use]
     pub fn sealed_with(&self, state: &State) -> Option<u64> {
-        let sealed = &state.authority.as_ref()?.sealed;
-        let keys = self.shared.keys.current();
-        let opens = |key: &&Key| seal::open(&[key.authority], purpose::AUTHORITY, sealed).is_ok();
-        keys.iter().find(opens).map(|key| key.fingerprint)
+        let sealed_with = state.authority.as_ref()?.sealed_with;
+        self.key_fingerprints().contains(&sealed_with).then_some(sealed_with)
     }
 
     /// Returns the state's CA, encrypted with the newest key.
@@ -173,13 +171,31 @@ impl Certificates {
         Ok(Authority { trust, ..self.sealed(&*self.authority(state)?)? })
     }
 
-    /// Derives a secret that all servers share. It is based on the CA key, so it survives a rotation of the
-    /// cluster key.
-    ///
-    /// # Errors
-    /// Fails if there is no CA yet or no valid key decrypts it.
-    pub fn secret(&self, state: &State, purpose: &str) -> Result<Secret, Error> {
-        Ok(mac(self.authority(state)?.secret_pem().as_bytes(), purpose.as_bytes()))
+    /// Returns the fingerprint of each valid key, and the secret with which it wraps the data key.
+    #[must_use]
+    pub fn wrapping_keys(&self) -> Vec<(u64, Secret)> {
+        self.shared.keys.current().iter().map(|key| (key.fingerprint, key.wrapping)).collect()
+    }
+
+    /// Derives the join token that a request creates, so that a retry returns the same token. Returns `None`
+    /// until the state has a CA.
+    #[must_use]
+    pub fn join_token(&self, state: &State, request: proto::ids::RequestId) -> Option<JoinToken> {
+        self.derive_join_tokens(state, &format!("join token {request}")).pop()
+    }
+
+    /// Returns the join tokens for the agents on the servers' hosts, one for each valid key. The last one is from
+    /// the oldest key, which all servers have during a rotation.
+    fn server_join_tokens(&self, state: &State) -> Vec<JoinToken> {
+        self.derive_join_tokens(state, "join token of the servers")
+    }
+
+    fn derive_join_tokens(&self, state: &State, label: &str) -> Vec<JoinToken> {
+        let Some(authority) = &state.authority else { return Vec::new() };
+        let derive = |secret: &pki::proof::Secret| {
+            JoinToken::new(&authority.trust, &pki::proof::mac(secret, label.as_bytes()))
+        };
+        self.shared.keys.enroll_secrets().iter().map(derive).collect()
     }
 
     /// Returns the TLS acceptor for members, operators and peers that have only the cluster key.
@@ -226,13 +242,11 @@ impl Certificates {
         let (secrets, authority) = (shared.keys.enroll_secrets(), shared.keys.authority_secrets());
         let enrollment = enroll_client::enroll(addr, &secrets, &authority, &shared.own, &shared.hosts);
         let Enrolled { identity, trust, authority } = enrollment.await.map_err(Error::Enroll)?;
-        if let Some(ca) = authority {
-            if !trust.pem().contains(&ca.certificate_pem()) {
-                return Err(Error::UntrustedCa { addr: addr.to_owned() });
-            }
-            shared.dir.save_authority(&ca).map_err(Error::Files)?;
-            *lock(&shared.local_ca) = Some(Arc::new(ca));
+        if !trust.pem().contains(&authority.certificate_pem()) {
+            return Err(Error::UntrustedCa { addr: addr.to_owned() });
         }
+        shared.dir.save_authority(&authority).map_err(Error::Files)?;
+        *lock(&shared.local_ca) = Some(Arc::new(authority));
         self.install(&identity, trust)
     }
 
@@ -293,10 +307,11 @@ impl Certificates {
 
     fn sealed(&self, ca: &Ca) -> Result<Authority, Error> {
         // A server with certificates always has a cluster key.
-        let secret = *self.shared.keys.authority_secrets().first().ok_or(Error::NotReady)?;
-        let sealed =
-            seal::seal(&secret, purpose::AUTHORITY, ca.secret_pem().as_bytes()).map_err(Error::Seal)?;
-        Ok(Authority { sealed, trust: ca.certificate_pem() })
+        let keys = self.shared.keys.current();
+        let key = keys.first().ok_or(Error::NotReady)?;
+        let sealed = seal::seal(&key.authority, purpose::AUTHORITY, ca.secret_pem().as_bytes())
+            .map_err(Error::Seal)?;
+        Ok(Authority { sealed, sealed_with: key.fingerprint, trust: ca.certificate_pem() })
     }
 }
 

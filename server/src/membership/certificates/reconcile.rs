@@ -57,13 +57,22 @@ async fn step(certificates: &Certificates, cluster: &Cluster) -> Result<Duration
     credentials.set_revoked(state.revoked.iter().map(|(id, _)| *id).collect());
     let (status, wait) = observe(certificates, cluster, &state);
     match decide(status) {
-        PkiStep::Idle => return Ok(wait),
+        PkiStep::Idle => {
+            let Some(token) = certificates.server_join_tokens(&state).pop() else { return Ok(wait) };
+            return certificates.shared.dir.save_join_token(&token).map(|()| wait).map_err(Error::Files);
+        }
         PkiStep::CreateCa => certificates.bootstrap_ca(&name(&state), now())?,
         PkiStep::StoreToken => return put_token(certificates, cluster).await.map(|()| wait),
         PkiStep::StoreCa => return put_ca(certificates, cluster).await.map(|()| wait),
         PkiStep::IssueCertificate => {
             let ca = certificates.authority(&state)?;
             let trust = state.authority.as_ref().map_or_else(|| ca.certificate_pem(), |it| it.trust.clone());
+            // A restore has replaced the CA. If this server forgot that in a crash, it would return to the previous
+            // CA, and could not reach the others to catch up.
+            let is_new_ca = credentials.is_enrolled() && trust != credentials.trust_pem();
+            if is_new_ca && cluster.snapshot_to_disk().await.is_err() {
+                return Ok(RETRY_DELAY);
+            }
             certificates.issue_own(&ca, &trust, now())?;
             tracing::info!("issued a new certificate for this server");
         }
@@ -122,12 +131,12 @@ async fn put_ca(certificates: &Certificates, cluster: &Cluster) -> Result<(), Er
     Ok(())
 }
 
-/// Stores the initial operator token in the state, so that it survives a rotation of the cluster key.
+/// Stores the initial admin token in the state, so that it survives a rotation of the cluster key.
 async fn put_token(certificates: &Certificates, cluster: &Cluster) -> Result<(), Error> {
     let Some(hash) = certificates.shared.first_token else { return Ok(()) };
     if let Err(error) = cluster.propose(Kind::PutOperatorToken(OperatorToken { hash, initial: true })).await {
         // The next pass, or the next leader, tries again.
-        tracing::debug!(error = error.message, "cannot store the initial operator token; retrying");
+        tracing::debug!(error = error.message, "cannot store the initial admin token; retrying");
     }
     Ok(())
 }

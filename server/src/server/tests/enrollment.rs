@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use pki::ca::CERTIFICATE_VALIDITY;
-use pki::enroll_client::{self, Enrolled};
-use pki::purpose;
 use pki::tls::{ExpectedServer, explain};
+use pki::{JoinToken, PendingIdentity, enroll_client, purpose};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::wire::v1::agent_client::AgentClient;
 use proto::wire::v1::{self, agent_message, server_message};
@@ -44,6 +43,8 @@ impl TlsServer {
             server.cluster().leader_epoch().is_some() && server.cluster().snapshot().authority.is_some()
         })
         .await;
+        self.until("the server has written its join token", |_| self.dir.path().join("join-token").exists())
+            .await;
     }
 
     fn server(&self) -> &Handle {
@@ -62,15 +63,34 @@ impl TlsServer {
         }
     }
 
-    /// Enrolls the agent of node `number` with `key`.
-    async fn enroll(&self, key: &ClusterKey, number: u64) -> Result<Credentials, enroll_client::Error> {
-        let node_identity = node(number);
-        let own = Member { role: Role::Agent, name: node_identity.name, id: node_identity.id.0 };
-        let secrets = [key.secret(purpose::ENROLL)];
-        let Enrolled { identity, trust, authority } =
-            enroll_client::enroll(&self.addr(), &secrets, &[], &own, &[]).await?;
-        assert!(authority.is_none(), "an agent never gets the CA");
+    fn join_token(&self) -> JoinToken {
+        std::fs::read_to_string(self.dir.path().join("join-token")).unwrap().parse().unwrap()
+    }
+
+    /// Enrolls the agent of node `number` with a new private key.
+    async fn join(&self, token: &JoinToken, number: u64) -> Result<Credentials, enroll_client::Error> {
+        let own = Member { role: Role::Agent, name: node(number).name, id: number };
+        let (identity, trust) =
+            enroll_client::join(&self.addr(), token, &own, &PendingIdentity::new().unwrap()).await?;
         Ok(Credentials::for_member(identity, trust))
+    }
+
+    async fn enroll(&self, number: u64) -> Result<Credentials, enroll_client::Error> {
+        self.join(&self.join_token(), number).await
+    }
+
+    /// Requests a certificate with `key`, and returns its role.
+    async fn enroll_with_key(&self, key: &ClusterKey, role: Role) -> Result<Role, enroll_client::Error> {
+        let (own, secret) = (Member { role, name: "s9".into(), id: 9 }, key.secret(purpose::ENROLL));
+        let enrolled = enroll_client::enroll(
+            &self.addr(),
+            &[secret],
+            &[key.secret(purpose::AUTHORITY), self.key.secret(purpose::AUTHORITY)],
+            &own,
+            &[],
+        )
+        .await;
+        enrolled.map(|enrolled| enrolled.identity.info().member.role)
     }
 
     fn agent(&self, credentials: &Credentials) -> AgentClient<tonic::transport::Channel> {
@@ -84,15 +104,23 @@ impl TlsServer {
         credentials: &Credentials,
         number: u64,
     ) -> Result<tonic::Streaming<v1::ServerMessage>, Status> {
+        let identity = Some(agent::identity_to_wire(&node(number)));
+        self.session(credentials, v1::Register { identity, ..v1::Register::default() }, Vec::new()).await
+    }
+
+    /// Registers, and then sends the messages in `rest`.
+    async fn session(
+        &self,
+        credentials: &Credentials,
+        register: v1::Register,
+        rest: Vec<agent_message::Kind>,
+    ) -> Result<tonic::Streaming<v1::ServerMessage>, Status> {
         let hello_revision = self.server().cluster().snapshot().revision.0;
-        let register = v1::Register {
-            wire: WIRE_VERSION,
-            identity: Some(agent::identity_to_wire(&node(number))),
-            hello_revision,
-            ..v1::Register::default()
-        };
-        let first = v1::AgentMessage { kind: Some(agent_message::Kind::Register(register)), wall_ms: 0 };
-        let up = tokio_stream::iter([first]).chain(tokio_stream::pending());
+        let first =
+            agent_message::Kind::Register(v1::Register { wire: WIRE_VERSION, hello_revision, ..register });
+        let all =
+            [first].into_iter().chain(rest).map(|kind| v1::AgentMessage { kind: Some(kind), wall_ms: 0 });
+        let up = tokio_stream::iter(all).chain(tokio_stream::pending());
         let mut down = self.agent(credentials).session(up).await?.into_inner();
         loop {
             match down.message().await?.and_then(|message| message.kind) {
@@ -117,31 +145,42 @@ impl TlsServer {
     }
 }
 
-/// An agent that enrolls with the cluster key can register only as its own node. Enrolling with another key
-/// fails with an explanation.
+/// An agent can register only as its own node. It needs a join token for this cluster, and not the cluster key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn agent_can_register_only_as_its_enrolled_node() {
     let fixture = TlsServer::start().await;
-    let credentials = fixture.enroll(&fixture.key, 1).await.expect("the key is valid");
+    let credentials = fixture.enroll(1).await.expect("the token is valid");
     fixture.register(&credentials, 1).await.expect("the node matches the certificate");
     let refused =
         Error::from(&fixture.register(&credentials, 2).await.expect_err("the certificate is not for node 2"));
     assert_eq!(refused.kind, ErrorKind::Forbidden, "{refused:?}");
     assert!(refused.message.contains("does not match the certificate of agent"), "{refused:?}");
-    assert!(refused.hint.contains("--key-file"), "{refused:?}");
+    assert!(refused.hint.contains("join token"), "{refused:?}");
 
-    let wrong_key = fixture.enroll(&ClusterKey::generate().unwrap(), 3).await.expect_err("another key");
-    assert!(wrong_key.to_string().contains("different key files"), "{wrong_key}");
+    for (trust, expected) in
+        [("another CA".to_owned(), "was not sent"), (credentials.trust_pem(), "is unknown")]
+    {
+        let refused = fixture.join(&JoinToken::new(&trust, &[1; 32]), 3).await.expect_err(expected);
+        assert!(refused.to_string().contains(expected), "{refused}");
+    }
+    fixture.enroll_with_key(&fixture.key, Role::Agent).await.expect_err("the key enrolls only servers");
+    fixture.enroll(fixture.server().cluster().member().server.0).await.expect_err("the ID of a server");
+    let own =
+        Member { role: Role::Agent, name: fixture.server().cluster().member().server.to_string(), id: 4 };
+    let joined =
+        enroll_client::join(&fixture.addr(), &fixture.join_token(), &own, &PendingIdentity::new().unwrap())
+            .await;
+    assert!(joined.is_err_and(|error| error.to_string().contains("with the ID of member s0")));
     let operator = Credentials::for_client(pki::tls::Trust::from_pem(&credentials.trust_pem()).unwrap());
     let refused = Error::from(&fixture.register(&operator, 3).await.expect_err("no certificate"));
     assert!(refused.message.contains("requires the certificate of a cluster member"), "{refused:?}");
 }
 
-/// Without the cluster key, a certificate is exchanged only for a registered node that has its private key.
+/// Without a join token, a certificate is exchanged only for a registered node that has its private key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn renewal_without_client_certificate_needs_a_known_node_and_the_same_key() {
     let fixture = TlsServer::start().await;
-    let credentials = fixture.enroll(&fixture.key, 1).await.expect("the key is valid");
+    let credentials = fixture.enroll(1).await.expect("the token is valid");
     let (addr, trust) = (fixture.addr(), || pki::tls::Trust::from_pem(&credentials.trust_pem()).unwrap());
     let (own, _) = enroll_client::renew(&addr, &credentials).await.expect("a member can renew");
     let renew = async || enroll_client::renew_expired(&addr, &own, trust()).await.map(drop);
@@ -155,17 +194,49 @@ async fn renewal_without_client_certificate_needs_a_known_node_and_the_same_key(
         certificate: own.certificate().to_vec().into(),
     };
     let refused = v1::enrollment_client::EnrollmentClient::new(channel).renew_expired(stolen).await;
-    assert!(refused.is_err_and(|status| status.message().contains("not for the key")));
+    assert!(refused.is_err_and(|status| status.message().contains("and its key")));
+    fixture.enroll(1).await.expect("the servers' token replaces the key");
+    assert!(renew().await.is_err_and(|error| error.to_string().contains("newest certificate")), "an old key");
     fixture.set_revoked(1, true).await;
     sleep(Duration::from_secs(1)).await;
     assert!(renew().await.is_err_and(|error| error.to_string().contains("revoked")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn enrollment_with_a_new_key_invalidates_the_old_certificate() {
+    let fixture = TlsServer::start().await;
+    let old = fixture.enroll(1).await.expect("the token is valid");
+    let (renewed, _) = enroll_client::renew(&fixture.addr(), &old).await.expect("a member can renew");
+    assert_eq!(renewed.info().key, old.identity().unwrap().key);
+    let mut stream = fixture.register(&old, 1).await.expect("the node registers");
+
+    let new = fixture.enroll(1).await.expect("the servers' token replaces the key");
+    let job = Box::new(server_core::testing::job("web", 1));
+    fixture
+        .server()
+        .cluster()
+        .propose(Kind::PutJob { job, expected: None, message: String::new() })
+        .await
+        .unwrap();
+    let ended = loop {
+        match timeout(TIMEOUT, stream.message()).await.expect("the open session ends") {
+            Ok(message) => assert!(message.is_some()),
+            Err(status) => break status.to_string(),
+        }
+    };
+    let refused = fixture.register(&old, 1).await.expect_err("no session").to_string();
+    let unrenewed = enroll_client::renew(&fixture.addr(), &old).await.expect_err("no renewal").to_string();
+    for error in [ended, refused, unrenewed] {
+        assert!(error.contains("another key for node n1"), "{error}");
+    }
+    fixture.register(&new, 1).await.expect("the new certificate is valid");
 }
 
 /// A member renews its certificate using its current one. The CA is unchanged after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn renewal_needs_no_key_and_ca_survives_restart() {
     let mut fixture = TlsServer::start().await;
-    let credentials = fixture.enroll(&fixture.key, 1).await.expect("the key is valid");
+    let credentials = fixture.enroll(1).await.expect("the token is valid");
     let before = credentials.identity().unwrap();
     let (own, trust) = enroll_client::renew(&fixture.addr(), &credentials).await.expect("a member can renew");
     assert_eq!((&own.info().member, trust.pem()), (&before.member, credentials.trust_pem().as_str()));
@@ -214,8 +285,7 @@ async fn a_server_renews_its_own_certificate_when_it_is_due() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn revoked_member_is_disconnected_immediately() {
     let fixture = TlsServer::start().await;
-    let (one, other) =
-        (fixture.enroll(&fixture.key, 1).await.unwrap(), fixture.enroll(&fixture.key, 2).await.unwrap());
+    let (one, other) = (fixture.enroll(1).await.unwrap(), fixture.enroll(2).await.unwrap());
     let mut stream = fixture.register(&one, 1).await.expect("the agent is a member");
     let mut kept_stream = fixture.register(&other, 2).await.expect("the agent is a member");
     fixture.set_revoked(1, true).await;
@@ -229,9 +299,16 @@ async fn revoked_member_is_disconnected_immediately() {
     };
     assert!(!refused.is_empty());
     enroll_client::renew(&fixture.addr(), &one).await.expect_err("a revoked agent cannot renew");
-    let enrolled =
-        fixture.enroll(&fixture.key, 1).await.expect_err("a revoked agent cannot enroll, even with the key");
+    let enrolled = fixture.enroll(1).await.expect_err("a revoked agent cannot enroll, even with a token");
     assert!(enrolled.to_string().contains("is revoked"), "{enrolled}");
+    let wrong_key = pki::tls::KeyConnector::new(pki::tls::Keys::new(vec![[7; 32]]));
+    wrong_key.dial(&fixture.addr()).await.expect_err("another key");
+    for actor in ["agent `n1`", ""] {
+        let is_recorded = |server: &Handle| {
+            server.cluster().snapshot().audit.after(0).any(|it| it.actor == actor && it.action == "connect")
+        };
+        fixture.until("the refused handshake is in the audit log", is_recorded).await;
+    }
     let still_open =
         timeout(Duration::from_millis(300), async { while let Ok(Some(_)) = kept_stream.message().await {} });
     assert!(still_open.await.is_err(), "other agents stay connected");
@@ -250,7 +327,7 @@ async fn revoked_member_is_disconnected_immediately() {
 async fn key_rotation_does_not_interrupt_members() {
     let mut fixture = TlsServer::start().await;
     let (old, new) = (fixture.key.clone(), ClusterKey::generate().unwrap());
-    let member = fixture.enroll(&old, 1).await.expect("the key is valid");
+    let member = fixture.enroll(1).await.expect("the token is valid");
     let mut kept_stream = fixture.register(&member, 1).await.expect("the agent is a member");
     let trust = member.trust_pem();
     fixture.server().rekey(&[new.clone(), old.clone()]);
@@ -260,21 +337,99 @@ async fn key_rotation_does_not_interrupt_members() {
             enroll_client::open_authority(&[new.secret(purpose::AUTHORITY)], &authority.sealed).is_ok()
         })
         .await;
-    for (number, key) in [(2, &old), (3, &new)] {
-        let enrolled = fixture.enroll(key, number).await.expect("both keys are accepted");
-        assert_eq!(enrolled.trust_pem(), trust, "the CA is the same");
+    fixture.key = new.clone();
+    for key in [&old, &new] {
+        fixture.enroll_with_key(key, Role::Server).await.expect("both keys are accepted");
     }
+    let old_token = fixture.join_token();
     fixture.server().rekey(std::slice::from_ref(&new));
-    let refused = fixture.enroll(&old, 4).await.expect_err("the old key is rejected");
+    let refused = fixture.enroll_with_key(&old, Role::Server).await.expect_err("the old key is rejected");
     assert!(refused.to_string().contains("different key files"), "{refused}");
-    fixture.enroll(&new, 4).await.expect("the new key is accepted");
+    fixture.join(&old_token, 4).await.expect_err("the join token of the old key is rejected");
+    fixture.until("the join token is replaced", |_| fixture.join_token() != old_token).await;
+    assert_eq!(fixture.enroll(4).await.expect("the new token is accepted").trust_pem(), trust);
     enroll_client::renew(&fixture.addr(), &member).await.expect("a certificate does not depend on the key");
     let still_open =
         timeout(Duration::from_millis(300), async { while let Ok(Some(_)) = kept_stream.message().await {} });
     assert!(still_open.await.is_err(), "the session stays open");
 
-    fixture.key = new;
     fixture.server.take().expect("the server is running").stop().await;
     fixture.start_again().await;
-    fixture.enroll(&fixture.key, 5).await.expect("the new key works after a restart");
+    fixture.enroll(5).await.expect("the new key works after a restart");
+}
+
+/// An agent with a valid certificate reports the allocation of another node, and impossible numbers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn lying_agent_affects_only_its_own_node() {
+    use proto::model::{AllocState, MonitoredKind, MonitoredResource, MonitoredState};
+    use proto::wire::monitored;
+    let fixture = TlsServer::start().await;
+    let (honest, liar) = (fixture.enroll(1).await.unwrap(), fixture.enroll(2).await.unwrap());
+    let _session = fixture.register(&honest, 1).await.unwrap();
+    let (cluster, mut job) = (fixture.server().cluster(), server_core::testing::job("web", 1));
+    job.groups.values_mut().for_each(|it| it.placement.constraints.push("node.name == 'n1'".into()));
+    cluster
+        .propose(Kind::PutJob { job: Box::new(job), expected: None, message: String::new() })
+        .await
+        .unwrap();
+    fixture.until("the job is placed", |_| cluster.snapshot().allocs.iter().next().is_some()).await;
+    let (id, epoch) =
+        (cluster.snapshot().allocs.iter().next().unwrap().0, cluster.snapshot().cluster_epoch.unwrap());
+
+    let mut identity = node(2);
+    identity.attributes.extend(["name", "node.name"].map(|key| (key.to_owned(), "n1".to_owned())));
+    let status = |state: v1::AllocState| v1::AllocStatus {
+        id: id.0,
+        seq: 9,
+        state: state.into(),
+        ..Default::default()
+    };
+    let held = v1::ReportedAlloc {
+        cluster_epoch: epoch.0,
+        status: Some(status(v1::AllocState::Running)),
+        resources: None,
+    };
+    let register = |identity| v1::Register {
+        identity: Some(agent::identity_to_wire(identity)),
+        allocs: vec![held.clone()],
+        ..v1::Register::default()
+    };
+    let mut huge = identity.clone();
+    huge.capacity.memory_bytes = u64::MAX;
+    fixture.session(&liar, register(&huge), Vec::new()).await.expect_err("an impossible capacity");
+    let condition = |message: String| {
+        let (kind, since) = (MonitoredKind::Disk, proto::time::Timestamp(u64::MAX));
+        let resource = MonitoredResource::new(kind, "/".into(), MonitoredState::Down, message, since);
+        monitored::to_wire(&MonitoredResource { allocs: vec![id], ..resource })
+    };
+    let lies = vec![
+        agent_message::Kind::Monitored(v1::MonitoredResources {
+            all: ["x".repeat(1 << 20), "full".into()].map(condition).into(),
+        }),
+        agent_message::Kind::Status(v1::StatusBatch {
+            batch: 1,
+            statuses: vec![status(v1::AllocState::Failed)],
+        }),
+    ];
+    let mut down = fixture.session(&liar, register(&identity), lies).await.unwrap();
+    loop {
+        match down.message().await.unwrap().and_then(|message| message.kind).expect("the session is open") {
+            server_message::Kind::Complete(set) => assert_eq!(set.assignments, []),
+            server_message::Kind::Increment(set) => assert_eq!(set.assignments, []),
+            server_message::Kind::StatusAck(_) => break,
+            _ => {}
+        }
+    }
+    let disk = || {
+        let node = cluster.snapshot().nodes.get(&identity.id).cloned()?;
+        node.monitored.iter().find(|it| it.kind == MonitoredKind::Disk).cloned()
+    };
+    fixture.until("the condition that fits is stored", |_| disk().is_some()).await;
+    let disk = disk().unwrap();
+    assert!(
+        disk.message == "full" && disk.allocs.is_empty() && disk.since.to_string().ends_with('Z'),
+        "{disk:?}"
+    );
+    let alloc = cluster.snapshot().allocs.get(id).cloned().unwrap();
+    assert_eq!((alloc.node, alloc.state), (node(1).id, AllocState::Pending));
 }

@@ -208,6 +208,7 @@ async fn agent_of_another_cluster_is_rejected_before_registration() {
             Agent::register_from(&fixture.connector(), node_identity(2), vec![], Some(theirs)).await;
         let refused = proto::error::Error::from(&refused.err().expect("refused"));
         assert!(refused.message.contains("belongs to cluster"), "{}", refused.message);
+        assert!(refused.hint.starts_with("if a snapshot is about to be restored"), "{}", refused.hint);
         assert!(refused.hint.contains("empty data directory"), "{}", refused.hint);
     }
     let state = fixture.state();

@@ -24,8 +24,9 @@ pub struct DesiredSet {
 /// An assignment that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SentAlloc {
-    /// The role decides whether the allocation is on hold or a canary.
-    Run(JobVersion, Role),
+    /// The role decides whether the allocation is on hold or a canary. The number is the sum of the versions of
+    /// its secrets, which increases when any of them changes.
+    Run(JobVersion, Role, u64),
     Stop,
 }
 
@@ -72,6 +73,11 @@ impl DesiredSet {
             .entry(id)
             .or_insert(ReportedAlloc { epoch: self.cluster_epoch, is_terminal })
             .is_terminal = is_terminal;
+    }
+
+    /// Returns the number of allocations that the agent has reported and that have not been released.
+    pub fn reported_count(&self) -> usize {
+        self.reported.len()
     }
 
     /// Clears the sent assignments, so that the next diff contains the complete set.
@@ -153,7 +159,8 @@ impl DesiredSet {
     }
 
     fn run(&mut self, state: &State, alloc: &Alloc, delta: &mut Delta) {
-        let sent = SentAlloc::Run(alloc.version, alloc.role);
+        let secrets = state.secrets_of(alloc).into_iter().filter_map(|(_, version)| Some(version?.version));
+        let sent = SentAlloc::Run(alloc.version, alloc.role, secrets.sum());
         if self.sent.get(&alloc.id) == Some(&sent) {
             return;
         }
@@ -168,7 +175,7 @@ impl DesiredSet {
             alloc_id,
             desired_status,
             spec,
-            default_shutdown_delay_ms: 0,
+            ..v1::Assignment::default()
         });
     }
 
@@ -178,8 +185,8 @@ impl DesiredSet {
             delta.assignments.push(v1::Assignment {
                 alloc_id: id.0,
                 desired_status,
-                spec: None,
                 default_shutdown_delay_ms: millis(default_delay),
+                ..v1::Assignment::default()
             });
         }
     }
@@ -232,6 +239,7 @@ fn spec(state: &State, alloc: &Alloc) -> Option<v1::AllocSpec> {
         fence_ms: alloc.fence.map_or(0, millis),
         fence_token: alloc.created.0,
         hold: alloc.is_held(),
+        uid: state.job_uids.get(&alloc.job).unwrap_or(0),
         dependencies: described.dependencies_of(&alloc.group).into_iter().collect(),
     })
 }

@@ -1,7 +1,8 @@
 use proto::ids::JobKey;
-use proto::model::{AllocState, StopReason};
+use proto::model::{AllocState, SecretRef, StopReason};
+use server_core::state::secrets::{DataKey, SealedValue, SecretId};
 use server_core::state::{Gc, Kind};
-use server_core::testing::{CLUSTER_EPOCH, World, job, node_identity};
+use server_core::testing::{CLUSTER_EPOCH, World, batch, job, node_identity};
 
 use super::*;
 
@@ -62,6 +63,34 @@ fn allocation_is_sent_again_after_in_place_update() {
         (desired_statuses(&delta), versions),
         (vec![(1, v1::DesiredStatus::Run), (2, v1::DesiredStatus::Run)], vec![2, 2])
     );
+}
+
+#[test]
+fn batch_allocation_is_sent_again_when_its_secret_changes() {
+    let mut world = World::new(1);
+    world.apply(Kind::PutDataKey {
+        key: DataKey { id: 1, wrapped_by: 2, wrapped: "key".into() },
+        replaces: None,
+    });
+    let set = |world: &mut World, value: u8| {
+        let value = SealedValue { key_id: 1, digest: [value; 32], sealed: vec![value].into() };
+        world.apply(Kind::PutSecret { id: SecretId::new("default", "db"), value, no_rollback: false }).changes
+    };
+    set(&mut world, 1);
+    let mut job = batch("report", 1);
+    for task in job.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {
+        task.secrets = vec![SecretRef { name: "db".into(), env: Some("DB".into()), file: None }];
+    }
+    world.put(job);
+    world.settle();
+    let mut desired = session(&[]);
+    desired.diff(&world.state);
+    for (value, expected) in [(1, vec![]), (2, vec![(1, v1::DesiredStatus::Run)])] {
+        let touched = set(&mut world, value).nodes.into_iter().next();
+        let delta = touched.map(|(_, touched)| desired.diff_touched(&world.state, &touched));
+        assert_eq!(desired_statuses(&delta.unwrap_or_default()), expected);
+        assert!(desired.diff(&world.state).is_empty());
+    }
 }
 
 #[test]

@@ -20,7 +20,9 @@ use crate::raft::ProposeError;
 /// Maximum bytes of reports in one command. The rest is reserved for the command itself.
 pub(crate) const STATUS_BYTES_MAX: usize = COMMAND_BYTES_MAX - 1024;
 /// Maximum queued reports per node, one per allocation. More than a node can run.
-const STATUSES_PENDING: usize = 20_000;
+pub(super) const STATUSES_PENDING: usize = 20_000;
+/// Maximum bytes of queued reports per node.
+const BYTES_PENDING: usize = 64 << 20;
 /// Maximum unacknowledged batches per node. An agent sends at most one batch every 20 ms.
 const BATCHES_PENDING: usize = 1000;
 /// Delay before a proposal is retried after a full queue or an unknown outcome. Reports are idempotent.
@@ -126,6 +128,7 @@ struct PendingReports {
     latest: BTreeMap<AllocId, (AllocStatus, usize)>,
     order: VecDeque<Entry>,
     batches: usize,
+    bytes: usize,
 }
 
 enum Entry {
@@ -138,13 +141,18 @@ impl PendingReports {
     fn accept(&mut self, batch: u64, statuses: Vec<(AllocStatus, usize)>) -> Result<(), Overflow> {
         for (status, bytes) in statuses {
             let id = status.id;
-            if self.latest.insert(id, (status, bytes)).is_none() {
-                self.order.push_back(Entry::Status(id));
+            self.bytes += bytes;
+            match self.latest.insert(id, (status, bytes)) {
+                Some((_, replaced)) => self.bytes -= replaced,
+                None => self.order.push_back(Entry::Status(id)),
             }
         }
         self.order.push_back(Entry::Batch(batch));
         self.batches += 1;
-        if self.latest.len() > STATUSES_PENDING || self.batches > BATCHES_PENDING {
+        if self.latest.len() > STATUSES_PENDING
+            || self.batches > BATCHES_PENDING
+            || self.bytes > BYTES_PENDING
+        {
             return Err(Overflow);
         }
         Ok(())
@@ -167,6 +175,7 @@ impl PendingReports {
                         break;
                     }
                     bytes += size;
+                    self.bytes -= size;
                     statuses.extend(self.latest.remove(&id).map(|(status, _)| status));
                 }
             }
@@ -182,12 +191,15 @@ const FRAME_BYTES: usize = 8;
 /// fit into a command.
 ///
 /// # Errors
-/// [`BadMessage`] if the report is invalid.
+/// [`BadMessage`] if the report is invalid, or still too large.
 pub(super) fn read(mut report: v1::AllocStatus) -> Result<(AllocStatus, usize), BadMessage> {
     if report.encoded_len() + FRAME_BYTES > STATUS_BYTES_MAX {
         shorten(&mut report);
     }
     let bytes = report.encoded_len() + FRAME_BYTES;
+    if bytes > STATUS_BYTES_MAX {
+        return Err(BadMessage { field: "tasks" });
+    }
     Ok((status::from_wire(report)?, bytes))
 }
 

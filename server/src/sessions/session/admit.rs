@@ -130,18 +130,20 @@ fn explain(applicant: &Applicant<'_>, original: &NodeIdentity, duplicate: Duplic
     let dir: String =
         applicant.claim.data_dir.chars().filter(|c| !c.is_control()).take(PATH_CHARS_MAX).collect();
     let (node, at) = (&original.name, &original.address);
-    let key = if applicant.has_certificate { ", and with --key-file so that it can enroll" } else { "" };
+    let key = if applicant.has_certificate { ", and with a join token so that it can enroll" } else { "" };
+    let token = format!(". A replacement needs a token from `minijob join-token create --node {node}`");
+    let token = if applicant.has_certificate { token.as_str() } else { "" };
     let agent = format!("the agent {name} at {address} (data directory {dir}{source}) was refused");
     match duplicate {
         Duplicate::NodeId => format!(
             "{agent}: it has the node ID of node {node} at {at}, as a cloned VM or a copied data directory does. To \
              make it a new node, delete {dir}/node_id and restart it with a --name of its own{key}. To let it \
              replace {node}, shut that node down; if it is still refused a minute later, delete that file and \
-             restart it with --name {node}"
+             restart it with --name {node}{token}"
         ),
         Duplicate::Name => format!(
             "{agent}: its name is taken by the node at {at}. Restart it with another --name{key}. To let it replace \
-             {node}, shut that node down"
+             {node}, shut that node down{token}"
         ),
     }
 }

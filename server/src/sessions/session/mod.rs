@@ -11,7 +11,7 @@ mod register;
 use std::net::IpAddr;
 use std::pin::pin;
 
-use pki::Member;
+use pki::CertificateInfo;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{Generation, LeaderEpoch, NodeId, Revision};
 use proto::model::Liveness;
@@ -47,7 +47,7 @@ impl From<Error> for SessionEnd {
 /// TLS.
 pub(super) async fn run(
     hub: Hub,
-    certified: Option<Member>,
+    certified: Option<CertificateInfo>,
     source: Option<IpAddr>,
     inbound: Streaming<v1::AgentMessage>,
     out: Outgoing,
@@ -77,6 +77,8 @@ struct Session {
     inbound: Streaming<v1::AgentMessage>,
     out: Outgoing,
     node: NodeId,
+    /// The hash of the key in the agent's certificate. `None` without TLS.
+    key: Option<[u8; 32]>,
     generation: Generation,
     leader_epoch: LeaderEpoch,
     entry: SessionHandle,
@@ -142,18 +144,28 @@ impl Session {
                 Err(Error::new(ErrorKind::Invalid, "an agent registers once per session").into())
             }
             Some(agent_message::Kind::Monitored(report)) => {
-                // Skip resources of a kind that this version does not know.
-                let all = report.all.into_iter().take(MAX_MONITORED_PER_NODE).map(monitored::from_wire);
-                self.hub.monitored().put(
-                    self.node,
-                    self.generation,
-                    all.flatten().map(|it| clock.convert_resource(it)).collect(),
-                );
+                self.handle_monitored(report, clock);
                 Ok(())
             }
             // Ignore messages of a newer agent that this version does not know.
             None => Ok(()),
         }
+    }
+
+    /// Keeps the resources that fit into one command and whose kind this version knows. A resource can affect
+    /// only the allocations of its own node.
+    fn handle_monitored(&self, report: v1::MonitoredResources, clock: NodeClock) {
+        let (state, mut room) = (self.hub.cluster().snapshot(), inbox::STATUS_BYTES_MAX / 2);
+        let fits = |resource: &v1::MonitoredResource| {
+            room.checked_sub(prost::Message::encoded_len(resource)).map(|left| room = left).is_some()
+        };
+        let all =
+            report.all.into_iter().take(MAX_MONITORED_PER_NODE).filter(fits).flat_map(monitored::from_wire);
+        let all = all.map(|mut resource| {
+            resource.allocs.retain(|id| state.allocs.get(*id).is_none_or(|alloc| alloc.node == self.node));
+            clock.convert_resource(resource)
+        });
+        self.hub.monitored().put(self.node, self.generation, all.collect());
     }
 
     fn heartbeat(&mut self, heartbeat: &v1::Heartbeat) -> Result<(), SessionEnd> {
@@ -195,6 +207,13 @@ impl Session {
             clock.convert_status(status);
             self.desired.record_report(status.id, status.state.is_terminal());
         }
+        if self.desired.reported_count() > inbox::STATUSES_PENDING {
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "the agent reports more allocations than a node can have",
+            )
+            .into());
+        }
         let taken = self.inbox.accept(batch.batch, reports);
         taken.map_err(|overflow| Error::new(ErrorKind::Unavailable, overflow.to_string()).into())
     }
@@ -218,7 +237,8 @@ impl Session {
         if state.revision <= self.base {
             return Ok(());
         }
-        let delta = self.desired.diff_touched(state, touched);
+        let mut delta = self.desired.diff_touched(state, touched);
+        self.hub.secret_store().fill(state, self.node, &mut delta.assignments);
         if delta.is_empty() {
             return Ok(());
         }
@@ -230,16 +250,18 @@ impl Session {
     fn send_complete_set(&mut self) -> Result<(), SessionEnd> {
         let state = self.hub.cluster().snapshot();
         self.check(&state)?;
-        let delta = self.desired.diff(&state);
+        let mut delta = self.desired.diff(&state);
+        self.hub.secret_store().fill(&state, self.node, &mut delta.assignments);
         self.base = state.revision;
         message::complete(&state, delta).into_iter().try_for_each(|kind| self.send(kind))
     }
 
-    /// Checks that the leader epoch is unchanged, the node is up, and this is its current session.
+    /// Checks that the leader epoch is unchanged, the node is up and has the same key, and this is its current session.
     fn check(&self, state: &State) -> Result<(), SessionEnd> {
         if state.leader_epoch.map(|record| record.epoch) != Some(self.leader_epoch) {
             return Err(SessionEnd::NotLeader);
         }
+        check_key(state, self.node, self.key)?;
         match state.nodes.get(&self.node).filter(|node| node.generation == self.generation) {
             Some(node) if node.liveness == Liveness::Up => Ok(()),
             Some(_) => Err(conflict(
@@ -257,6 +279,12 @@ impl Session {
             SessionEnd::Disconnected
         })
     }
+}
+
+/// Rejects a certificate that a later enrollment of its node has replaced.
+fn check_key(state: &State, node: NodeId, key: Option<[u8; 32]>) -> Result<(), Error> {
+    key.and_then(|key| state.reject_replaced_key(node, &key))
+        .map_or(Ok(()), |rejection| Err(rejection.into()))
 }
 
 fn superseded() -> Error {

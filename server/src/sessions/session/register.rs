@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pki::Member;
+use pki::{CertificateInfo, Member};
 use prost::Message as _;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{ClusterEpoch, Generation, LeaderEpoch, Revision};
@@ -19,10 +19,10 @@ use super::super::Hub;
 use super::super::desired::DesiredSet;
 use super::super::hub::Outgoing;
 use super::super::inbox::{self, Inbox};
-use super::super::node_time::NodeClock;
+use super::super::node_time::{FUTURE_MAX, NodeClock};
 use super::admit::{Applicant, admit};
 use super::fence_renewal::FenceRenewal;
-use super::{Session, SessionEnd, message, superseded};
+use super::{Session, SessionEnd, check_key, message, superseded};
 use crate::sessions::FIRST_MESSAGE_TIMEOUT;
 use crate::sessions::inbox::STATUS_BYTES_MAX;
 
@@ -30,6 +30,9 @@ use crate::sessions::inbox::STATUS_BYTES_MAX;
 const WIRE_OLDEST: u32 = 1;
 /// How long a connecting agent waits for this server to start a leader epoch before it is redirected.
 const LEADER_EPOCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The largest resources that an agent may report. Their sum over all nodes cannot overflow.
+const RESOURCES_MAX: Resources = Resources { cpu_millis: 1 << 30, memory_bytes: 1 << 50 };
 
 /// The decoded registration of an agent.
 struct Registration {
@@ -40,7 +43,7 @@ struct Registration {
 /// Registers an agent and sends it the complete set.
 pub(super) async fn open(
     hub: &Hub,
-    certified: Option<Member>,
+    certified: Option<CertificateInfo>,
     source: Option<IpAddr>,
     mut inbound: Streaming<v1::AgentMessage>,
     out: &Outgoing,
@@ -62,14 +65,15 @@ pub(super) async fn open(
     let clock = NodeClock::new(wall_ms, hub.cluster().now());
     registration.allocs.iter_mut().for_each(|(_, status, _)| clock.convert_status(status));
     if let Some(certified) = &certified {
-        check_identity(&registration.identity, certified)?;
+        check_identity(&registration.identity, &certified.member)?;
     }
     let agent_epoch = position.map(|at| ClusterEpoch(at.cluster_epoch)).filter(|id| id.0 != 0);
     check_cluster(&hub.cluster().snapshot(), agent_epoch)?;
-    let node = registration.identity.id;
+    let (node, key) = (registration.identity.id, certified.map(|it| it.key));
+    check_key(&hub.cluster().snapshot(), node, key)?;
     let reported: Vec<(ClusterEpoch, AllocStatus)> =
         registration.allocs.iter().map(|(of, status, _)| (*of, status.clone())).collect();
-    let (identity, has_certificate) = (&registration.identity, certified.is_some());
+    let (identity, has_certificate) = (&registration.identity, key.is_some());
     if hub.instance_of(node) == Some(claim.instance) && claim.refused() == v1::Duplicate::Unspecified {
         // The probe of the abandoned session takes time.
         keep_lease(hub, identity);
@@ -94,6 +98,7 @@ pub(super) async fn open(
         inbound,
         out: out.clone(),
         node,
+        key,
         generation,
         leader_epoch,
         entry,
@@ -121,7 +126,7 @@ fn check_identity(claimed: &NodeIdentity, certified: &Member) -> Result<(), Erro
     }
     let message =
         format!("node {} ({}) does not match the certificate of {certified}", claimed.name, claimed.id);
-    let hint = "start the agent once with --key-file, so that it enrolls under its own name";
+    let hint = "start the agent with a new join token, so that it enrolls under its own name";
     Err(Error::new(ErrorKind::Forbidden, message).hint(hint))
 }
 
@@ -134,8 +139,9 @@ fn check_cluster(state: &State, agent_epoch: Option<ClusterEpoch>) -> Result<(),
     }
     let ours = state.cluster_epoch.unwrap_or(ClusterEpoch(0));
     let message = format!("this agent belongs to cluster {theirs}, these servers are cluster {ours}");
-    let hint = "point the agent at its own cluster's servers; if that cluster no longer exists, stop the agent and its \
-                tasks, and start it with an empty data directory";
+    let hint = "if a snapshot is about to be restored onto these servers, leave the agent running: it reconnects \
+                after the restore. Otherwise, point it at its own cluster's servers. Only if that cluster will never be \
+                restored, stop the agent and its tasks, and start it with an empty data directory";
     Err(Error::new(ErrorKind::Refused, message).hint(hint))
 }
 
@@ -191,8 +197,14 @@ fn read(register: v1::Register) -> Result<Registration, Error> {
     let bad = |bad: BadMessage| invalid(&bad.to_string());
     let identity = identity.ok_or_else(|| invalid("the registration has no node identity"))?;
     let identity = agent::identity_from_wire(identity).map_err(bad)?;
-    let allocs = allocs.into_iter().map(reported_alloc_from_wire).collect::<Result<_, _>>().map_err(bad)?;
-    Ok(Registration { identity, allocs })
+    let allocs: Vec<_> =
+        allocs.into_iter().map(reported_alloc_from_wire).collect::<Result<_, _>>().map_err(bad)?;
+    let is_plausible = |resources: Resources| RESOURCES_MAX.minus(resources).is_some();
+    if !is_plausible(identity.capacity) || !allocs.iter().all(|(_, _, resources)| is_plausible(*resources)) {
+        return Err(invalid("the node reports more than a million cores or 1 PiB of memory"));
+    }
+    let leaving = identity.leaving.map(|deadline| deadline.min(FUTURE_MAX));
+    Ok(Registration { identity: NodeIdentity { leaving, ..identity }, allocs })
 }
 
 /// Drops task output if the reported allocations might not fit into one command. They cannot be split across

@@ -8,39 +8,29 @@ mod telegram;
 
 pub use alertmanager::alertmanager;
 pub use plain::{headline, plain, title};
-pub use slack::slack;
-pub use telegram::{buttons, telegram};
+pub use slack::{escape as escape_slack, slack};
+pub use telegram::{buttons, mask_markdown, telegram};
 
-use jobspec::alertfile::Alerting;
-use jobspec::notification::{NotificationContext, context};
-use proto::model::{Alert, Message};
+use std::collections::BTreeMap;
 
-/// Returns the template context for an alert, including the `link` from the alert configuration.
-#[must_use]
-pub fn template_context(file: &Alerting, message: &Message, alert: &Alert) -> NotificationContext {
-    let mut values = context(message, alert);
-    // The link template was validated when the configuration was parsed.
-    let link = file.link.as_ref().and_then(|link| link.render(&values, str::to_owned).ok());
-    values.insert("link", link.unwrap_or_default());
-    values
+/// The output of the user's templates for one message. The caller renders them, because that takes a child process.
+#[derive(Clone, Debug, Default)]
+pub struct Templated {
+    /// The `link` of each alert, by alert ID.
+    pub links: BTreeMap<u64, String>,
+    /// The text of each alert. Empty if the channel has no template or if rendering failed.
+    pub texts: Vec<String>,
 }
 
-/// Renders the user's template for this kind of channel, once per alert. Returns `None` if there is no such
-/// template, if rendering fails, or if all results are blank.
-fn templated(
-    file: &Alerting,
-    kind: &str,
-    message: &Message,
-    escape: fn(&str) -> String,
-) -> Option<Vec<String>> {
-    let template = file.templates.get(kind)?;
-    let each = message
-        .alerts
-        .iter()
-        .map(|alert| template.render(&template_context(file, message, alert), escape).ok());
-    let texts: Vec<String> = each.collect::<Option<_>>()?;
-    // A template that renders only whitespace falls back to the default format.
-    texts.iter().any(|text| !text.trim().is_empty()).then_some(texts)
+impl Templated {
+    /// Returns the text of the whole message, or `None` if it is blank and the default format applies.
+    fn text(&self) -> Option<String> {
+        Some(self.texts.join("\n\n")).filter(|text| !text.trim().is_empty())
+    }
+
+    fn link(&self, alert: &proto::model::Alert) -> Option<String> {
+        self.links.get(&alert.id).filter(|link| !link.is_empty()).cloned()
+    }
 }
 
 #[cfg(test)]

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use jobspec::alertfile::Alerting;
 use proto::model::{Action, Alert, AlertKind, Message, Severity};
 use proto::time::Timestamp;
 
-use super::{template_context, templated};
+use super::Templated;
 
 /// Maximum number of names in a title. The remaining alerts are only counted.
 const MAX_TITLE_NAMES: usize = 3;
@@ -91,11 +90,11 @@ pub fn title(message: &Message) -> String {
     format!("{}{more} {status}", names.join(", "))
 }
 
-/// Renders a message as plain text, using the template for this `kind` of channel if there is one.
+/// Renders a message as plain text, unless a template has produced its text.
 #[must_use]
-pub fn plain(file: &Alerting, kind: &str, message: &Message) -> String {
-    if let Some(texts) = templated(file, kind, message, str::to_owned) {
-        return texts.join("\n\n");
+pub fn plain(templated: &Templated, message: &Message) -> String {
+    if let Some(text) = templated.text() {
+        return text;
     }
     let mut out = Vec::new();
     for alert in &message.alerts {
@@ -105,7 +104,7 @@ pub fn plain(file: &Alerting, kind: &str, message: &Message) -> String {
             out.extend(alert.tail.lines().map(|line| format!("  | {line}")));
         }
         out.push(footer(alert));
-        out.extend(link(file, message, alert));
+        out.extend(templated.link(alert));
         out.push(String::new());
     }
     out.extend(omission_notes(message));
@@ -117,12 +116,6 @@ pub(super) fn footer(alert: &Alert) -> String {
     let number = (alert.id > 0).then(|| format!("#{}", alert.id));
     let next = Some(alert.next.clone()).filter(|next| !next.is_empty());
     next.into_iter().chain(number).collect::<Vec<_>>().join(" · ")
-}
-
-/// Returns the alert's link, if the alert configuration defines one.
-pub(super) fn link(file: &Alerting, message: &Message, alert: &Alert) -> Option<String> {
-    file.link.as_ref()?;
-    template_context(file, message, alert).remove("link").filter(|link| !link.is_empty())
 }
 
 /// Returns lines that report the number of omitted alerts and dropped messages.

@@ -1,23 +1,19 @@
 //! Renders messages for Slack and compatible services such as Mattermost.
 
-use jobspec::alertfile::Alerting;
 use proto::model::{Action, Message};
 use serde_json::{Value, json};
 
-use super::plain::{footer, headline, icon, link, omission_notes};
-use super::templated;
+use super::Templated;
+use super::plain::{footer, headline, icon, omission_notes};
 
 /// Renders a message as the body of a Slack webhook request.
 #[must_use]
-pub fn slack(file: &Alerting, message: &Message) -> Value {
-    let text = match templated(file, "slack", message, escape) {
-        Some(texts) => texts.join("\n\n"),
-        None => default_text(file, message),
-    };
+pub fn slack(templated: &Templated, message: &Message) -> Value {
+    let text = templated.text().unwrap_or_else(|| default_text(templated, message));
     json!({ "text": text })
 }
 
-fn default_text(file: &Alerting, message: &Message) -> String {
+fn default_text(templated: &Templated, message: &Message) -> String {
     let mut blocks = Vec::new();
     for alert in &message.alerts {
         let mut block = format!("{} *{}*", icon(message, alert), escape_bold(&headline(message, alert)));
@@ -28,7 +24,7 @@ fn default_text(file: &Alerting, message: &Message) -> String {
                 block += &format!("\n```\n{}\n```", escape(&alert.tail).replace("```", "'''"));
             }
         }
-        if let Some(link) = link(file, message, alert) {
+        if let Some(link) = templated.link(alert) {
             block += &format!("\n{}", escape(&link));
         }
         blocks.push(format!("{block}\n{}", escape(&footer(alert))));
@@ -37,7 +33,8 @@ fn default_text(file: &Alerting, message: &Message) -> String {
     blocks.join("\n\n")
 }
 
-fn escape(text: &str) -> String {
+#[must_use]
+pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 

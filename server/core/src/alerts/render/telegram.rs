@@ -1,11 +1,10 @@
 //! Renders messages for Telegram in its subset of HTML. User templates use Telegram's legacy Markdown.
 
-use jobspec::alertfile::Alerting;
 use proto::model::{Action, Message};
 use serde_json::{Value, json};
 
-use super::plain::{footer, headline, icon, link, omission_notes};
-use super::templated;
+use super::Templated;
+use super::plain::{footer, headline, icon, omission_notes};
 
 /// Maximum message length in UTF-16 code units. Slightly below Telegram's limit of 4096, as a safety margin.
 const MAX_MESSAGE_LEN: usize = 4000;
@@ -13,27 +12,34 @@ const MAX_MESSAGE_LEN: usize = 4000;
 /// Renders a message as Telegram HTML. If it is too long, task output is dropped first, then details, then
 /// alerts from the end.
 #[must_use]
-pub fn telegram(file: &Alerting, message: &Message) -> String {
+pub fn telegram(templated: &Templated, message: &Message) -> String {
     let fits = |text: &String| text.encode_utf16().count() <= MAX_MESSAGE_LEN;
-    let templated = templated(file, "telegram", message, mask_markdown)
-        .map(|texts| markdown_to_html(&texts.join("\n\n")));
-    let templated = templated.filter(|text| fits(text) && !text.trim().is_empty());
+    // The conversion takes more than linear time, and a text of this size cannot fit anyway.
+    let custom = templated.text().filter(|text| text.len() <= 16 * MAX_MESSAGE_LEN);
+    let custom =
+        custom.map(|text| markdown_to_html(&text)).filter(|text| fits(text) && !text.trim().is_empty());
     let detail_levels = || [(true, true), (false, true), (false, false)].into_iter();
     let all_alerts = || {
         detail_levels()
-            .map(|(tails, details)| default_text(file, message, tails, details, usize::MAX))
+            .map(|(tails, details)| default_text(templated, message, tails, details, usize::MAX))
             .find(fits)
     };
     let fewer_alerts = || {
         (0..=message.alerts.len())
             .rev()
-            .map(|named| default_text(file, message, false, false, named))
+            .map(|named| default_text(templated, message, false, false, named))
             .find(fits)
     };
-    templated.or_else(all_alerts).or_else(fewer_alerts).unwrap_or_default()
+    custom.or_else(all_alerts).or_else(fewer_alerts).unwrap_or_default()
 }
 
-fn default_text(file: &Alerting, message: &Message, tails: bool, details: bool, named: usize) -> String {
+fn default_text(
+    templated: &Templated,
+    message: &Message,
+    tails: bool,
+    details: bool,
+    named: usize,
+) -> String {
     let mut blocks = Vec::new();
     for alert in message.alerts.iter().take(named) {
         let line = escape(&headline(message, alert));
@@ -45,7 +51,7 @@ fn default_text(file: &Alerting, message: &Message, tails: bool, details: bool, 
         if is_firing && tails && !alert.tail.is_empty() {
             block += &format!("\n<pre>{}</pre>", escape(&alert.tail));
         }
-        if let Some(link) = link(file, message, alert) {
+        if let Some(link) = templated.link(alert) {
             block += &format!("\n{}", escape(&link));
         }
         blocks.push(format!("{block}\n{}", escape(&footer(alert))));
@@ -86,7 +92,8 @@ const MARKDOWN_CHARS: &str = "_*`[]()\\";
 const PRIVATE_USE_START: u32 = 0xE000;
 
 /// Shifts Markdown characters into the private use area so that they are not parsed as markup.
-fn mask_markdown(text: &str) -> String {
+#[must_use]
+pub fn mask_markdown(text: &str) -> String {
     let mask = |c: char| char::from_u32(PRIVATE_USE_START + u32::from(c)).unwrap_or(c);
     text.chars().map(|c| if MARKDOWN_CHARS.contains(c) { mask(c) } else { c }).collect()
 }

@@ -1,5 +1,4 @@
-use jobspec::alertfile;
-use proto::model::{Action, AlertKind, Severity};
+use proto::model::{Action, Alert, AlertKind, Message, Severity};
 use proto::time::Timestamp;
 
 use super::*;
@@ -19,19 +18,15 @@ fn message(action: Action, alerts: Vec<Alert>) -> Message {
     Message { id: "a-1".into(), action, at, quiet: false, alerts, more: 0, dropped: 0 }
 }
 
-fn file(template: &str) -> Alerting {
-    let quoted = serde_json::json!(template);
-    alertfile::read("a", &format!("templates: {{telegram: {quoted}, slack: {quoted}}}")).expect("a file")
-}
-
 #[test]
 fn markup_in_values_is_escaped() {
-    let text = telegram(&Alerting::default(), &message(Action::Firing, vec![alert(1, HOSTILE)]));
+    let text = telegram(&Templated::default(), &message(Action::Firing, vec![alert(1, HOSTILE)]));
     assert!(
         text.contains("<b>my_web *x* `y` [a](b) &lt;b&gt;&amp;amp; \\ \"q\" ~|{}!.-=+#&gt;</b>"),
         "{text}"
     );
-    let templated = file("*{{ summary }}* _is_ `{{ summary }}` 1 < 2 * 3");
+    let texts = vec![format!("*{0}* _is_ `{0}` 1 < 2 * 3", mask_markdown(HOSTILE))];
+    let templated = Templated { texts, ..Templated::default() };
     let text = telegram(&templated, &message(Action::Firing, vec![alert(1, HOSTILE)]));
     let shown = "my_web *x* `y` [a](b) &lt;b&gt;&amp;amp; \\ \"q\" ~|{}!.-=+#&gt;";
     assert_eq!(text, format!("<b>{shown}</b> <i>is</i> <code>{shown}</code> 1 &lt; 2 * 3"));
@@ -40,10 +35,10 @@ fn markup_in_values_is_escaped() {
 #[test]
 fn long_message_drops_output_before_alerts() {
     let long = Alert { tail: "x".repeat(1000), ..alert(1, "it fails") };
-    let text = telegram(&Alerting::default(), &message(Action::Firing, vec![long; 20]));
+    let text = telegram(&Templated::default(), &message(Action::Firing, vec![long; 20]));
     assert!(!text.contains("xxx") && text.matches("it fails").count() == 20);
     let longer = alert(1, &"y".repeat(900));
-    let text = telegram(&Alerting::default(), &message(Action::Firing, vec![longer; 20]));
+    let text = telegram(&Templated::default(), &message(Action::Firing, vec![longer; 20]));
     assert!(text.encode_utf16().count() <= 4096 && text.contains("and 16 more"), "{text}");
 }
 

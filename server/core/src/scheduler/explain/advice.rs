@@ -207,10 +207,10 @@ impl<'a> Advisor<'a> {
                     "a static port can be used only once per node: omit the number under `ports` to get a dynamic port{scale_hint}"
                 )
             }
-            Some(holder) => {
+            Some(holder) if holder.job.namespace == self.record.key.namespace => {
                 format!("free port {port} on {name} with `minijob stop {}`, or use another port", holder.job)
             }
-            None => format!(
+            _ => format!(
                 "use a port other than {port}; `minijob node status {name}` shows what is running there"
             ),
         })
@@ -286,9 +286,11 @@ impl<'a> Advisor<'a> {
             ConstraintViolation::NoVolume => {
                 let (paths, names): (Vec<&str>, Vec<&str>) =
                     self.request.spec().host_volumes().partition(|volume| volume.starts_with('/'));
-                let volumes = (!names.is_empty()).then(|| format!("`volumes: {{{}: DIR}}`", names.join(": DIR, ")));
-                let allowed = (!paths.is_empty()).then(|| format!("`allow_paths: [{}]`", paths.join(", ")));
-                let lines: Vec<String> = volumes.into_iter().chain(allowed).collect();
+                let volumes = (!names.is_empty()).then_some(proto::model::Permission::HostVolumes(&names));
+                let allowed = (!paths.is_empty()).then_some(proto::model::Permission::Paths(&paths));
+                let needed = volumes.into_iter().chain(allowed);
+                let lines: Vec<String> =
+                    needed.map(|it| format!("`{}`", it.setting(&self.request.job.namespace))).collect();
                 format!("add this to a node's agent.yml and reload its agent: {}", lines.join(" and "))
             }
             ConstraintViolation::Constraint(number)

@@ -95,7 +95,8 @@ pub(super) fn describe_reason(
                 "{nodes} {verb} port {port} in use{}",
                 state.nodes.get(&first).map_or_else(String::new, |node| port_holder_suffix(
                     node,
-                    request.port_holder(state, first, port)
+                    request.port_holder(state, first, port),
+                    &request.job.namespace
                 ))
             )
         }
@@ -103,8 +104,9 @@ pub(super) fn describe_reason(
             let is = if count == 1 { "is" } else { "are" };
             let job_name = capacity
                 .blocking_reservation(first, request)
-                .map_or_else(String::new, |job| format!(" `{job}`"));
-            format!("{nodes} {is} reserved for job{job_name}, which takes precedence")
+                .filter(|job| job.namespace == request.job.namespace)
+                .map_or_else(|| "another job".to_owned(), |job| format!("job `{job}`"));
+            format!("{nodes} {is} reserved for {job_name}, which takes precedence")
         }
     }
 }
@@ -147,9 +149,14 @@ fn describe_constraint(request: &Request, rule: ConstraintViolation, nodes: &str
     }
 }
 
-/// Formats the holder of a port and its node as a message suffix.
-fn port_holder_suffix(node: &NodeRecord, holder: Option<&Alloc>) -> String {
-    let name = holder.map(|alloc| format!(" by {}", alloc.name())).unwrap_or_default();
+/// Formats the holder of a port and its node as a message suffix. Every reader of the waiting job sees the message,
+/// so it names no job of another namespace.
+fn port_holder_suffix(node: &NodeRecord, holder: Option<&Alloc>, namespace: &str) -> String {
+    let by = |alloc: &Alloc| match alloc.job.namespace == namespace {
+        true => format!(" by {}", alloc.name()),
+        false => " by a job of another namespace".to_owned(),
+    };
+    let name = holder.map(by).unwrap_or_default();
     if name.is_empty() {
         format!(" on {}", node.identity.name)
     } else {

@@ -17,6 +17,8 @@ pub(crate) struct Constraints {
     pin: Option<String>,
     /// The host volumes and paths that the node must provide.
     volumes: BTreeSet<String>,
+    /// The namespace to which the node must offer the volumes.
+    namespace: String,
     constraints: Vec<Rule>,
     affinities: Vec<(Rule, i64)>,
     /// The attribute that must differ between allocations, and the values already in use.
@@ -69,6 +71,7 @@ impl Constraints {
     /// Compiles a group's rules. `others` are the group's existing allocations, which count for `distinct`.
     pub(crate) fn new<'a>(
         state: &State,
+        namespace: &str,
         group: &Group,
         others: impl Iterator<Item = &'a Alloc>,
         cache: &mut FeasibilityCache,
@@ -78,6 +81,7 @@ impl Constraints {
         let mut rules = Self {
             pin: placement.node.clone(),
             volumes: group.host_volumes().map(str::to_owned).collect(),
+            namespace: namespace.to_owned(),
             constraints: group.all_constraints().map(|text| Rule::new(text, state, cache)).collect(),
             affinities: placement
                 .affinities
@@ -113,8 +117,9 @@ impl Constraints {
         for (class, attributes) in classes.iter() {
             let shared = |rule: &&Rule| !rule.is_node_specific();
             let holds = |rule: &Rule| rule.by_class.get(class.index()).copied().unwrap_or(false);
-            results[class.index()] = self.volumes.iter().all(|name| attributes.has_volume(name))
-                && self.constraints.iter().filter(shared).all(holds);
+            results[class.index()] =
+                self.volumes.iter().all(|name| attributes.has_volume(&self.namespace, name))
+                    && self.constraints.iter().filter(shared).all(holds);
         }
         results
     }
@@ -144,7 +149,11 @@ impl Constraints {
             return Some(ConstraintViolation::Pin);
         }
         let attributes = state.nodes.classes().attributes(class);
-        if self.volumes.iter().any(|name| !attributes.is_some_and(|attributes| attributes.has_volume(name))) {
+        if self
+            .volumes
+            .iter()
+            .any(|name| !attributes.is_some_and(|attributes| attributes.has_volume(&self.namespace, name)))
+        {
             return Some(ConstraintViolation::NoVolume);
         }
         if let Some(failed) = self.constraints.iter().position(|rule| !rule.matches(state, class, node)) {

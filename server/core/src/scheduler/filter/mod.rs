@@ -65,7 +65,13 @@ impl Request {
             takes_over: None,
             impaired: impaired.map(|node| node.identity.id).collect(),
             precedence: Precedence::of(record),
-            constraints: Constraints::new(state, spec, group_allocs(state, record, group), cache),
+            constraints: Constraints::new(
+                state,
+                &record.key.namespace,
+                spec,
+                group_allocs(state, record, group),
+                cache,
+            ),
             version: version.clone(),
         })
     }
@@ -84,7 +90,7 @@ impl Request {
             need: self.need_beyond(old),
             static_ports: ports.filter(|port| !state.hands_over_port(old, *port)).collect(),
             takes_over: Some(old.id),
-            constraints: Constraints::new(state, self.spec(), others, cache),
+            constraints: Constraints::new(state, &record.key.namespace, self.spec(), others, cache),
             ..self.clone()
         }
     }

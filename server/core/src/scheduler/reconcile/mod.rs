@@ -131,7 +131,11 @@ pub(super) fn reconcile(
             Some(group) if !record.stopped => {
                 let view = GroupView::new(record, name, group, &allocs);
                 match group.kind.is_per_node() {
-                    true => view.diff_system(state, &SystemGroup::new(state, group, cache), now),
+                    true => view.diff_system(
+                        state,
+                        &SystemGroup::new(state, &record.key.namespace, group, cache),
+                        now,
+                    ),
                     false => view.diff(state, fences, now),
                 }
             }

@@ -118,6 +118,11 @@ fn path_volume_requires_a_node_that_allows_it() {
         job.groups.values_mut().for_each(|group| drop(group.volumes.insert("data".into(), volume.clone())));
         job
     };
+    let mut identity = node_identity(1);
+    identity.attributes.insert("volume./srv".into(), "namespaces=blog,shop".into());
+    let mut limited = racks(&["", ""]);
+    limited.apply(Kind::RegisterNode { identity, reported: vec![], seen: None });
+    assert!(place_job(limited, with_path("/srv/shop/data")).0.is_empty(), "the job has another namespace");
     let (by_node, reason) = place_job(world, with_path("/srv/shop/data"));
     assert_eq!((by_node, reason.as_str()), ([(1, 1)].into(), ""));
     let (_, reason) = place_job(racks(&[""]), with_path("/srv/shop"));

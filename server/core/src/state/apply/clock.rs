@@ -124,15 +124,17 @@ impl State {
     }
 
     /// Visits all other stored times, except `now`. Revocations are skipped, because they refer to the dates
-    /// in certificates.
+    /// in certificates. Audit entries are never changed.
     #[rustfmt::skip]
     fn visit_times(&mut self, visit: Visitor<'_>) {
         let Self {
             restored, clock_jumped_at, reschedule_pause, jobs, nodes, allocs, stabilizing, alerts, dedup, staging,
+            secrets,
+            join_tokens, enrolled_agents: _,
             cluster_epoch: _, previous_cluster_epoch: _, ancestor_epochs: _, stable_id: _, revision: _,
             moved_back: _, next_id: _, now: _, clock_offset_ms: _, cluster_version: _, leader_epoch: _, last_plan_seq: _,
             settings: _, authority: _, revoked: _, operator_token: _, system_jobs: _, dependents: _, events: _,
-            colocated_jobs: _,
+            colocated_jobs: _, tokens, job_uids: _, audit: _,
         } = self;
         visit(Record, clock_jumped_at);
         restored.iter_mut().for_each(|restored| visit(Timer, &mut restored.at));
@@ -151,7 +153,19 @@ impl State {
             visit(Timer, &mut since);
             stabilizing.insert((since, id));
         }
+        for (hash, mut token) in std::mem::take(tokens) {
+            visit(Record, &mut Arc::make_mut(&mut token).created_at);
+            tokens.insert(hash, token);
+        }
+        for (id, mut token) in std::mem::take(join_tokens) {
+            visit(Timer, &mut token.expires_at);
+            join_tokens.insert(id, token);
+        }
         visit_alerts(alerts, visit);
+        for (id, mut secret) in std::mem::take(&mut secrets.all) {
+            Arc::make_mut(&mut secret).versions.iter_mut().for_each(|version| visit(Record, &mut version.at));
+            secrets.all.insert(id, secret);
+        }
         visit_dedup(dedup, visit);
     }
 }

@@ -44,6 +44,10 @@ impl State {
         } else {
             job
         };
+        let mut job = job;
+        if let Err(rejection) = self.secrets.pin(&mut job) {
+            return Outcome::Rejected(rejection);
+        }
         if let Some(rejection) = existing.as_ref().and_then(|it| reject_canary_on_kept_volumes(it, &job)) {
             return Outcome::Rejected(rejection);
         }
@@ -80,7 +84,7 @@ impl State {
         }
         let mut record = record;
         let settled;
-        if origin == Origin::Submit && self.is_serving(record) {
+        if matches!(origin, Origin::Submit | Origin::RevokedSecret) && self.is_serving(record) {
             self.succeed(&record.key, changes);
             settled = self.jobs.get(&record.key).cloned();
             record = settled.as_deref().unwrap_or(record);
@@ -126,6 +130,7 @@ impl State {
             node: None,
         };
         self.dependents.replace(None, Some(&record.current().job));
+        self.job_uids.allocate(&key, &self.jobs);
         self.jobs.insert(record);
         self.sync_job_indexes(&key);
         let text = format!("job `{key}` was submitted");

@@ -1,4 +1,4 @@
-//! Stores the cluster CA, the operator token and revoked members.
+//! Stores the cluster CA, the admin token and revoked members.
 
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ impl State {
         self.member_written(changed)
     }
 
-    /// Stores the operator token. An initial token never overwrites an existing one, because an operator may
+    /// Stores the admin token. An initial token never overwrites an existing one, because an operator may
     /// have set a token after the leader proposed it.
     pub(super) fn put_operator_token(&mut self, token: OperatorToken) -> Outcome {
         if token.initial && self.operator_token.is_some() {
@@ -57,7 +57,7 @@ impl State {
         self.member_written(changed)
     }
 
-    fn member_written(&self, changed: bool) -> Outcome {
+    pub(in crate::state) fn member_written(&self, changed: bool) -> Outcome {
         Outcome::Written { changed, version: JobVersion(0), revision: self.current_revision() }
     }
 }

@@ -1,7 +1,8 @@
-//! Applies commands. The result is deterministic, and a rejected command changes only the revision and the
-//! time.
+//! Applies commands. The result is deterministic, and a rejected command changes only the revision, the
+//! time and the audit log.
 
 mod alerts;
+mod audit;
 mod capacity;
 mod clock;
 mod cluster_version;
@@ -23,9 +24,11 @@ mod replacements;
 mod reschedule_pause;
 mod restart;
 mod restore;
+mod secrets;
 mod settings;
 mod slots;
 mod statuses;
+mod tokens;
 mod versions;
 mod volume_bindings;
 
@@ -81,77 +84,81 @@ impl State {
             return Applied { outcome, changes };
         }
         let request = command.request;
+        let audit_draft = self.audit_draft(&command);
         let outcome = self.dispatch(command, &mut changes);
+        if let Some(draft) = audit_draft {
+            self.audit_outcome(draft, &outcome);
+        }
         self.mark_dependents(&mut changes);
         self.dedup.insert(request, CachedResult { at: self.now, body_hash: hash, outcome: outcome.clone() });
         Applied { outcome, changes }
     }
 
-    fn dispatch(&mut self, command: Command, changes: &mut Changes) -> Outcome {
-        match command.kind {
+    #[rustfmt::skip]
+    fn dispatch(&mut self, Command { actor, kind, .. }: Command, changes: &mut Changes) -> Outcome {
+        match kind {
             Kind::EstablishLeadership { server, boot_nonce, cluster_epoch } => {
                 self.establish_leadership(server, boot_nonce, cluster_epoch, changes)
             }
             Kind::StepClock { to } => self.step_clock(to, changes),
             Kind::Tick => Outcome::Done,
+            Kind::Audit(entries) => self.append_audit(entries),
             Kind::PutJob { mut job, expected, message } => {
                 // Another command may have updated the digests since this one was proposed.
                 images::carry_over(self.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
-                self.submit_job(*job, expected, command.actor, message, changes)
+                self.submit_job(*job, expected, actor, message, changes)
             }
-            Kind::StopJob { key, purge } => self.stop_job(&key, purge, &command.actor, changes),
-            Kind::ScaleJob { key, group, count } => {
-                self.scale_job(&key, &group, count, command.actor, changes)
-            }
-            Kind::StartJob { key } => self.start_job(&key, &command.actor, changes),
-            Kind::RevertJob { key, to } => self.revert_job(&key, to, command.actor, changes),
+            Kind::StopJob { key, purge } => self.stop_job(&key, purge, &actor, changes),
+            Kind::ScaleJob { key, group, count } => self.scale_job(&key, &group, count, actor, changes),
+            Kind::StartJob { key } => self.start_job(&key, &actor, changes),
+            Kind::RevertJob { key, to } => self.revert_job(&key, to, actor, changes),
             Kind::RestartJob { key, group, at_once } => {
-                self.restart_job(&key, group.as_deref(), at_once, command.actor, changes)
+                self.restart_job(&key, group.as_deref(), at_once, actor, changes)
             }
-            Kind::RenewImages { key, at_once, digests } => {
-                self.renew_images(&key, at_once, &digests, command.actor, changes)
-            }
-            Kind::RestartAlloc { alloc } => self.restart_alloc(alloc, &command.actor, changes),
+            Kind::RenewImages { key, at_once, digests } => self.renew_images(&key, at_once, &digests, actor, changes),
+            Kind::RestartAlloc { alloc } => self.restart_alloc(alloc, &actor, changes),
             Kind::ChangeDeployment { key, version, action } => {
-                self.change_deployment(&key, version, action, &command.actor, changes)
+                self.change_deployment(&key, version, action, &actor, changes)
             }
             Kind::PutMonitored { node, generation, resources } => {
                 self.put_monitored(node, generation, resources, changes)
             }
             Kind::RecordJobHealth(jobs) => self.record_job_health(jobs),
-            Kind::ChangeAlerts(change) => self.change_alerts(*change, &command.actor, changes),
+            Kind::ChangeAlerts(change) => self.change_alerts(*change, &actor, changes),
             Kind::RebindVolume { key, group, index, to } => {
-                self.rebind_volumes(&key, (group.as_deref(), index), to, &command.actor, changes)
+                self.rebind_volumes(&key, (group.as_deref(), index), to, &actor, changes)
             }
-            Kind::DrainNode { node, step } => self.drain_node(node, step, &command.actor, changes),
-            Kind::PurgeNode { node } => self.purge_node(node, &command.actor, changes),
-            Kind::StopUnknown { node } => self.stop_unknown(node, &command.actor, changes),
+            Kind::DrainNode { node, step } => self.drain_node(node, step, &actor, changes),
+            Kind::PurgeNode { node } => self.purge_node(node, &actor, changes),
+            Kind::StopUnknown { node } => self.stop_unknown(node, &actor, changes),
             Kind::ReportDuplicate { node, message } => self.report_duplicate(node, message, changes),
             Kind::ApplyPlan(plan) => self.apply_plan(plan, changes),
-            Kind::RegisterNode { identity, reported, seen } => {
-                self.register_node(identity, reported, seen, changes)
-            }
+            Kind::RegisterNode { identity, reported, seen } => self.register_node(identity, reported, seen, changes),
             Kind::NodeLiveness(list) => self.node_liveness(&list, changes),
             Kind::NodeEligibility { node, eligibility } => {
-                self.set_node_eligibility(node, eligibility, &command.actor, changes)
+                self.set_node_eligibility(node, eligibility, &actor, changes)
             }
-            Kind::AllocStatus { node, generation, statuses } => {
-                self.alloc_status(node, generation, statuses, changes)
-            }
+            Kind::AllocStatus { node, generation, statuses } => self.alloc_status(node, generation, statuses, changes),
             Kind::PutHealth { healthy } => self.put_health(&healthy, changes),
             Kind::PutSettings(settings) => self.put_settings(settings),
-            Kind::SetSettings(list) => self.set_settings(&list, &command.actor, changes),
+            Kind::SetSettings(list) => self.set_settings(&list, &actor, changes),
             Kind::Gc(gc) => self.collect_garbage(&gc, changes),
             Kind::PutAuthority(authority) => self.put_authority(authority),
+            Kind::Enrollment(change) => self.change_enrollment(change, &actor),
             Kind::RevokeMember { id, revoked } => self.revoke_member(id, revoked),
             Kind::PauseRescheduling(nodes) => self.pause_rescheduling(&nodes, changes),
             Kind::RaiseClusterVersion(version) => self.raise_cluster_version(version, changes),
-            Kind::ResumeRescheduling => self.resume_rescheduling(&command.actor, changes),
+            Kind::ResumeRescheduling => self.resume_rescheduling(&actor, changes),
             Kind::PutOperatorToken(token) => self.put_operator_token(token),
+            Kind::PutDataKey { key, replaces } => self.put_data_key(key, replaces),
+            Kind::PutSecret { id, value, no_rollback } => self.put_secret(&id, value, no_rollback, &actor, changes),
+            Kind::RemoveSecret { id } => self.remove_secret(&id),
+            Kind::CreateToken { hash, spec } => self.create_token(hash, spec, actor),
+            Kind::RevokeToken { name } => self.revoke_token(&name),
             Kind::RestoreChunk { upload, offset, data } => self.stage(upload, offset, data),
             Kind::Recover { cluster_epoch, survivor } => self.recover(cluster_epoch, &survivor, changes),
-            Kind::Restore { upload, bytes, cluster_epoch, force } => {
-                self.restore(upload, bytes, cluster_epoch, force, &command.actor, changes)
+            Kind::Restore { upload, bytes, cluster_epoch, force, secrets } => {
+                self.restore((upload, bytes), cluster_epoch, force, secrets, &actor, changes)
             }
         }
     }

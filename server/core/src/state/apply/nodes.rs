@@ -29,6 +29,12 @@ impl State {
         if let Some(rejection) = self
             .reject_stale_registration(&identity, seen)
             .or_else(|| self.reject_identity_conflict(&identity))
+            .or_else(|| self.reject_name_takeover(&identity))
+            .or_else(|| {
+                self.authority
+                    .as_ref()
+                    .and_then(|_| self.reject_ambiguous_member(identity.id.0, &identity.name, &[]))
+            })
         {
             return Outcome::Rejected(rejection);
         }
@@ -36,6 +42,7 @@ impl State {
         let inherited = self.inherit_fenced(&identity, changes);
         let generation = self.open_session(identity, changes);
         self.take_over_name(id, &name, changes);
+        self.end_name_takeover(id);
         inherited.iter().for_each(|alloc| self.acquire_resources(*alloc));
         let (mut known_ids, mut unknown_ids) = (inherited.clone(), Vec::new());
         for (cluster_epoch, status, resources) in reported {

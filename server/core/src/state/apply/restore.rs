@@ -11,6 +11,7 @@ use proto::model::{EventKind, Severity, Subject};
 
 use crate::state::backup::{self, Backup};
 use crate::state::events::EventDraft;
+use crate::state::secrets::RestoredSecrets;
 use crate::state::{Changes, Outcome, Rejection, RestorePoint, Staging, State};
 
 /// The number of earlier cluster epochs whose agents are still accepted.
@@ -43,10 +44,10 @@ impl State {
     /// Replaces the state with the staged backup.
     pub(super) fn restore(
         &mut self,
-        upload: u64,
-        bytes: u64,
+        (upload, bytes): (u64, u64),
         cluster_epoch: ClusterEpoch,
         force: bool,
+        secrets: RestoredSecrets,
         actor: &str,
         changes: &mut Changes,
     ) -> Outcome {
@@ -55,7 +56,8 @@ impl State {
             Err(rejection) => return Outcome::Rejected(rejection),
         };
         let meta = backup.meta;
-        let after = self.restored_from(backup.state, cluster_epoch);
+        let mut after = self.restored_from(backup.state, cluster_epoch);
+        after.adopt_secrets(secrets);
         let message = format!(
             "{actor} restored the snapshot of {}: {} jobs, {} allocations",
             meta.taken_at, meta.jobs, meta.allocs
@@ -133,7 +135,7 @@ impl State {
     }
 
     /// Returns whether the two states share a cluster epoch or one descends from the other.
-    fn shares_lineage(&self, other: &Self) -> bool {
+    pub(super) fn shares_lineage(&self, other: &Self) -> bool {
         let descends = |state: &Self, to: &Self| {
             to.cluster_epoch
                 .is_some_and(|epoch| state.cluster_epoch == Some(epoch) || state.descends_from(epoch))
@@ -143,7 +145,9 @@ impl State {
 
     /// Turns the state from a backup into the next cluster epoch of this cluster.
     fn restored_from(&self, from: Self, cluster_epoch: ClusterEpoch) -> Self {
+        let is_replacement = self.jobs.is_empty() && !self.shares_lineage(&from);
         let mut state = from;
+        state.audit = self.audit_after_restore(&state);
         let revision = self.revision.max(state.revision.next());
         let epochs = state.ancestor_epochs.iter().chain(&state.cluster_epoch);
         let epochs = epochs.chain(&self.ancestor_epochs).chain(&self.cluster_epoch).copied();
@@ -158,11 +162,8 @@ impl State {
         state.previous_cluster_epoch = state.cluster_epoch;
         state.cluster_epoch = Some(cluster_epoch);
         state.ancestor_epochs = ancestors;
-        // The servers keep their cluster id, CA and revocations, which may differ from those in the backup.
+        // The servers keep their cluster id, which may differ from that of the backup.
         state.stable_id = self.cluster_id();
-        (state.authority, state.revoked) = (self.authority.clone(), self.revoked.clone());
-        // Keep the current token, so that the operator who restores is not locked out.
-        state.operator_token = self.operator_token.clone();
         let next_id = state.next_id;
         state.next_id = state.next_id.max(self.next_id) + ID_GAP + (cluster_epoch.0 & 0xffff_ffff);
         if state.now > self.now {
@@ -170,6 +171,7 @@ impl State {
             state.move_time_to(self.now);
         }
         (state.now, state.clock_offset_ms) = (self.now, self.clock_offset_ms);
+        self.carry_credentials(&mut state, is_replacement);
         state.cluster_version = state.cluster_version.max(self.cluster_version);
         state.revision = revision;
         (state.leader_epoch, state.last_plan_seq, state.staging) = (None, 0, None);
@@ -179,6 +181,29 @@ impl State {
         state.dedup.expire(state.now, 0);
         self.close_sessions(&mut state, revision);
         state
+    }
+
+    /// Puts the current credentials into a restored state, so that a backup revives none that were revoked since.
+    ///
+    /// New servers that replace lost ones also accept the tokens of the backup. They adopt its CA if they have its
+    /// cluster key, so that the agents can reconnect with their certificates.
+    fn carry_credentials(&self, state: &mut Self, is_replacement: bool) {
+        let key_of = |state: &Self| state.authority.as_ref().map(|authority| authority.sealed_with);
+        if is_replacement && key_of(state) == key_of(self) {
+            state.revoked.extend(self.revoked.clone());
+            // They pin the CA that is discarded.
+            state.join_tokens.clear();
+        } else {
+            (state.authority, state.revoked) = (self.authority.clone(), self.revoked.clone());
+            state.join_tokens = self.join_tokens.clone();
+            state.enrolled_agents.extend(self.enrolled_agents.clone());
+        }
+        let is_free = |name: &str| self.tokens.values().all(|token| token.spec.name != name);
+        let tokens = std::mem::take(&mut state.tokens).into_iter();
+        let kept = tokens.filter(|(_, token)| is_replacement && is_free(&token.spec.name));
+        state.tokens = kept.chain(self.tokens.clone()).collect();
+        // The admin who restores must not be locked out.
+        state.operator_token = self.operator_token.clone();
     }
 
     /// Invalidates the sessions of both states, so that every node must register again.

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use jobspec::validate::{Step, ValidationError, validate};
+use jobspec::validate::{Step, ValidationError, validate_settings};
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
-use proto::model::Job;
+use proto::model::{DEFAULT_PRIORITY, Job};
 
 use super::deployments::Origin;
 use crate::state::deployment::with_counts_of;
@@ -46,7 +46,7 @@ impl State {
         let message = format!("{name} scaled from {} to {count}", group.count);
         group.count = count;
         // Only the rules for the count apply here. A `canary` may exceed a count that is lowered for a while.
-        if let Err(ValidationError::Violations(found)) = validate(&job)
+        if let Err(ValidationError::Violations(found)) = validate_settings(&job)
             && let Some(violation) = found
                 .into_iter()
                 .find(|it| matches!(it.path.last(), Some(Step::Key(key)) if key == "count" || key == "ports"))
@@ -57,12 +57,24 @@ impl State {
         self.put_job(&record, job, Origin::Scale, actor, message, changes)
     }
 
-    /// Starts a stopped job with its current specification. Does nothing if the job is not stopped.
+    /// Starts a stopped job with its current specification and the current secrets. Does nothing if the job is not stopped.
     pub(super) fn start_job(&mut self, key: &JobKey, actor: &str, changes: &mut Changes) -> Outcome {
         match self.jobs.get(key).cloned() {
             None => Outcome::Rejected(job_not_found(key)),
             Some(record) if !record.stopped => self.job_written(key, false),
             Some(record) => {
+                let (current, mut job) = (record.current(), record.current().job.as_ref().clone());
+                if let Err(rejection) = self.secrets.pin(&mut job) {
+                    return Outcome::Rejected(rejection);
+                }
+                // A new version would retry a failed one, whose fallback starts instead.
+                if job != *current.job
+                    && (current.deployment.failure.is_none()
+                        || self.secret_deployment_blocker(&record).is_none())
+                {
+                    let message = "started with the current secrets".to_owned();
+                    return self.put_job(&record, job, Origin::Submit, actor.to_owned(), message, changes);
+                }
                 self.update_job(&record, None, "started", &format!("started again by {actor}"), changes)
             }
         }
@@ -81,10 +93,20 @@ impl State {
         let Some(version) = to.map_or_else(|| record.revert_target(), |to| record.version(to)) else {
             return Outcome::Rejected(version_not_found(&record, to));
         };
-        let job = match to {
+        // The handler has checked the priority, but a concurrent write may have changed the target.
+        let is_scoped = || self.tokens.values().any(|it| it.spec.name == actor && !it.spec.scopes.is_empty());
+        if version.job.priority > DEFAULT_PRIORITY && is_scoped() {
+            let message =
+                format!("the priority of version {} needs a token without a scope", version.version);
+            return Outcome::Rejected(Rejection::new(ErrorKind::Forbidden, message));
+        }
+        let mut job = match to {
             Some(_) => version.job.as_ref().clone(),
             None => with_counts_of(&version.job, &record.current().job),
         };
+        if let Err(rejection) = self.secrets.pin(&mut job) {
+            return Outcome::Rejected(rejection);
+        }
         let is_fallback = record.current().deployment.fallback == Some(version.version);
         let origin = if version.is_stable() || is_fallback { Origin::Revert } else { Origin::Submit };
         let message = format!("reverted to version {}", version.version);

@@ -22,7 +22,7 @@ pub fn encode_command(command: &Command) -> Vec<u8> {
 }
 
 fn header(command: &Command) -> Vec<u8> {
-    append(Vec::new(), &(command.now.0, command.request.0, &command.actor))
+    append(Vec::new(), &(command.now.0, command.request.0, &command.actor, &command.source))
 }
 
 fn append(mut bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
@@ -43,12 +43,12 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, RecordError> {
 pub(super) fn decode_command_up_to(bytes: &[u8], supported: u32) -> Result<Command, RecordError> {
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(MAX_DEPTH);
-    let (now, request, actor) = Deserialize::deserialize(&mut reader)?;
+    let (now, request, actor, source) = Deserialize::deserialize(&mut reader)?;
     let kind = Kind::deserialize(&mut reader)?;
     if let Kind::RaiseClusterVersion(version) = kind {
         check_version(version, supported)?;
     }
-    Ok(Command { now: Timestamp(now), request: RequestId(request), actor, kind })
+    Ok(Command { now: Timestamp(now), request: RequestId(request), actor, source, kind })
 }
 
 /// Hashes the client's request, to detect a request id that is reused for another write. Returns 0 for a

@@ -7,11 +7,16 @@ use super::require;
 use crate::state::{Authority, OperatorToken, Revocation};
 
 pub(super) fn authority_to_wire(authority: &Authority) -> v1::Authority {
-    v1::Authority { sealed: authority.sealed.clone().into(), trust: authority.trust.clone() }
+    let Authority { sealed, sealed_with, trust } = authority.clone();
+    v1::Authority { sealed: sealed.into(), sealed_with, trust }
 }
 
 pub(super) fn authority_from_wire(authority: v1::Authority) -> Authority {
-    Authority { sealed: authority.sealed.to_vec(), trust: authority.trust }
+    Authority {
+        sealed: authority.sealed.to_vec(),
+        sealed_with: authority.sealed_with,
+        trust: authority.trust,
+    }
 }
 
 pub(super) fn token_to_wire(token: &OperatorToken) -> v1::OperatorToken {

@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 
 use prost::Message as _;
-use proto::ids::{ClusterEpoch, NodeId, RequestId, Revision, ServerId};
+use proto::ids::{ClusterEpoch, JobKey, NodeId, RequestId, Revision, ServerId};
 use proto::time::Timestamp;
 use proto::wire::v1::record::Kind;
 use proto::wire::{BadMessage, v1};
@@ -53,8 +53,23 @@ pub fn write_snapshot(state: &State, to: &mut dyn Write) -> std::io::Result<()> 
     for event in state.all_events() {
         put(Kind::Event(event_to_wire(event)))?;
     }
+    for entry in state.audit.after(0) {
+        put(Kind::Audit(super::to_msgpack(&**entry)))?;
+    }
+    for token in &state.join_tokens {
+        put(Kind::JoinToken(super::to_msgpack(&token)))?;
+    }
+    for agent in &state.enrolled_agents {
+        put(Kind::EnrolledAgent(super::to_msgpack(&agent)))?;
+    }
     for part in state.alerts.parts() {
         put(Kind::Alerts(v1::AlertPart { json: to_json(&part) }))?;
+    }
+    if let Some(key) = &state.secrets.key {
+        put(Kind::DataKey(super::to_msgpack(key)))?;
+    }
+    for (id, secret) in &state.secrets.all {
+        put(Kind::Secret(super::to_msgpack(&(id, secret.as_ref()))))?;
     }
     for (id, cached) in state.dedup.iter() {
         put(Kind::Request(v1::RequestRecord {
@@ -93,8 +108,10 @@ fn header(state: &State) -> v1::Header {
         revoked: state.revoked.iter().map(revocation_to_wire).collect(),
         reschedule_pause: state.reschedule_pause.as_deref().map(pause_to_wire),
         operator_token: state.operator_token.as_ref().map(token_to_wire),
+        tokens: state.tokens.iter().map(|(hash, token)| super::to_msgpack(&(hash, &**token))).collect(),
         raft_cluster_id: state.stable_id.map_or(0, |id| id.0),
         previous_epochs: state.ancestor_epochs.iter().map(|id| id.0).collect(),
+        job_uids: state.job_uids.iter().map(job_uid_to_wire).collect(),
         restored_ms: state.restored.map_or(0, |restored| restored.at.0),
         restored_next_id: state.restored.map_or(0, |restored| restored.next_id),
         restored_revision: state.restored.map_or(0, |restored| restored.revision.0),
@@ -184,12 +201,23 @@ fn read_header(state: &mut State, header: v1::Header, supported: u32) -> Result<
         boot_nonce: header.leader_nonce,
     });
     state.last_plan_seq = header.last_plan_seq;
+    for v1::JobUid { namespace, name, uid } in header.job_uids {
+        require(state.job_uids.insert(&JobKey { namespace, name }, uid).then_some(()), "job_uids")?;
+    }
     state.settings = settings_from_wire(&require(header.settings, "settings")?);
     state.authority = header.authority.map(|authority| Arc::new(authority_from_wire(authority)));
     state.revoked = header.revoked.into_iter().map(revocation_from_wire).collect();
     state.reschedule_pause = header.reschedule_pause.map(|pause| Arc::new(pause_from_wire(pause)));
     state.operator_token = header.operator_token.as_ref().map(token_from_wire).transpose()?;
+    for token in &header.tokens {
+        let (hash, token) = super::from_msgpack(token, "tokens")?;
+        state.tokens.insert(hash, Arc::new(token));
+    }
     Ok(())
+}
+
+fn job_uid_to_wire((job, uid): (&JobKey, u32)) -> v1::JobUid {
+    v1::JobUid { namespace: job.namespace.clone(), name: job.name.clone(), uid }
 }
 
 fn pause_to_wire(pause: &ReschedulePause) -> v1::ReschedulePause {
@@ -220,7 +248,21 @@ fn read_row(state: &mut State, kind: Kind) -> Result<(), RecordError> {
             // Load events without a limit, so that the state matches that of a server that replayed the log.
             state.store_event(Arc::new(event_from_wire(event)?), usize::MAX);
         }
+        Kind::JoinToken(token) => {
+            let (id, token) = super::from_msgpack(&token, "join_token")?;
+            state.join_tokens.insert(id, token);
+        }
+        Kind::EnrolledAgent(agent) => {
+            let (id, agent) = super::from_msgpack(&agent, "enrolled_agent")?;
+            state.enrolled_agents.insert(id, agent);
+        }
         Kind::Alerts(part) => state.alerts.add(from_json(&part.json, "alerts")?),
+        Kind::Audit(entry) => state.audit.push(super::from_msgpack(&entry, "audit")?),
+        Kind::DataKey(key) => state.secrets.key = Some(super::from_msgpack(&key, "data_key")?),
+        Kind::Secret(secret) => {
+            let (id, secret) = super::from_msgpack(&secret, "secret")?;
+            state.secrets.all.insert(id, Arc::new(secret));
+        }
         Kind::Request(request) => {
             let id = require(request.request_id.as_ref().try_into().ok(), "request_id")?;
             let cached = CachedResult {

@@ -10,7 +10,7 @@ use proto::model::{Desired, StopReason, TaskPhase};
 use server_core::format::node_name;
 use server_core::state::{Alloc, JobRecord, NodeRecord, Role, State, VersionRecord};
 
-use super::Caller;
+use super::{Caller, Capability};
 
 /// Maximum number of candidates listed for an ambiguous name.
 const CANDIDATES: usize = 10;
@@ -29,9 +29,9 @@ pub enum Target {
 /// Returns the job with the given key.
 ///
 /// # Errors
-/// `not_found`. The hint names a similar job, or another namespace that has a job of this name.
+/// As for [`no_job`].
 pub fn job<'s>(state: &'s State, caller: &Caller, key: &JobKey) -> Result<&'s Arc<JobRecord>, Error> {
-    state.jobs.get(key).ok_or_else(|| no_job(state, caller, key))
+    state.jobs.get(key).filter(|_| caller.can_see(key)).ok_or_else(|| no_job(state, caller, key))
 }
 
 /// Returns the requested version of a job. Defaults to the current version.
@@ -49,12 +49,15 @@ pub fn version(record: &JobRecord, requested: Option<JobVersion>) -> Result<&Arc
     })
 }
 
-/// Returns the `not_found` error for a job, with a suggestion as the hint.
+/// Returns `forbidden` for a job outside the caller's scope, whether or not it exists. Otherwise returns
+/// `not_found`, with a similar job or another namespace that has a job of this name as the hint.
 #[must_use]
 pub fn no_job(state: &State, caller: &Caller, key: &JobKey) -> Error {
+    if let Err(refusal) = caller.require_job(Capability::Read, key) {
+        return refusal;
+    }
     let error = Error::new(Kind::NotFound, format!("job `{key}` not found"));
-    let visible =
-        || state.jobs.iter().map(|(known, _)| known).filter(|known| caller.can_access(&known.namespace));
+    let visible = || state.jobs.iter().map(|(known, _)| known).filter(|known| caller.can_see(known));
     if let Some(other) = visible().find(|known| known.name == key.name) {
         return error.hint(format!("namespace `{}` has a job `{}`", other.namespace, other.name));
     }
@@ -81,20 +84,21 @@ pub fn nearest<'n>(text: &str, names: impl Iterator<Item = &'n str>) -> Option<&
 /// `invalid` if `text` is empty or an ambiguous prefix, with the candidates as details. `not_found` if
 /// nothing matches.
 pub fn target(state: &State, caller: &Caller, namespace: &str, text: &str) -> Result<Target, Error> {
-    let namespace = caller.namespace(namespace)?;
+    // An allocation ID needs no namespace, so one outside the caller's scope is not refused yet.
+    let namespace = caller.namespace(namespace).unwrap_or_else(|_| namespace.to_owned());
     if text.is_empty() {
         let error = Error::new(Kind::Invalid, "no job or allocation was specified");
         return Err(error.hint("specify a job, an allocation name such as `web.0`, or an allocation ID"));
     }
     let known = text.parse().ok().and_then(|id: AllocId| state.allocs.get(id));
-    if let Some(alloc) = known.filter(|alloc| caller.can_access(&alloc.job.namespace)) {
+    if let Some(alloc) = known.filter(|alloc| caller.can_see(&alloc.job)) {
         return Ok(Target::Alloc(alloc.id));
     }
     if let Some(slot) = slot(state, caller, &namespace, text) {
         return slot;
     }
     let key = JobKey::new(namespace, text);
-    if state.jobs.get(&key).is_some() {
+    if state.jobs.get(&key).is_some() && caller.can_see(&key) {
         return Ok(Target::Job(key));
     }
     by_prefix(state, caller, &key)
@@ -112,12 +116,10 @@ pub fn node<'s>(state: &'s State, text: &str) -> Result<&'s NodeRecord, Error> {
             Error::new(Kind::Invalid, "no node was specified").hint("`minijob node status` lists all nodes")
         );
     }
-    let id: Option<NodeId> = text.parse().ok();
-    let nodes = || state.nodes.iter().map(|(_, node)| node.as_ref());
-    let named = nodes().filter(|node| node.identity.name == text || Some(node.identity.id) == id);
-    if let Some(node) = named.max_by_key(|node| node.registered_at) {
+    if let Some(node) = exact_node(state, text)? {
         return Ok(node);
     }
+    let nodes = || state.nodes.iter().map(|(_, node)| node.as_ref());
     let prefix = text.to_ascii_lowercase();
     let found: Vec<&NodeRecord> =
         nodes().filter(|node| node.identity.id.to_string().starts_with(&prefix)).collect();
@@ -137,6 +139,36 @@ pub fn node<'s>(state: &'s State, text: &str) -> Result<&'s NodeRecord, Error> {
             Err(Error::new(Kind::Invalid, message).details(lines))
         }
     }
+}
+
+/// Returns the most recently registered node with this name, or the node with this complete ID.
+///
+/// # Errors
+/// See [`check_unambiguous`].
+pub(super) fn exact_node<'s>(state: &'s State, text: &str) -> Result<Option<&'s NodeRecord>, Error> {
+    check_unambiguous(text, state.nodes.iter().map(|(id, node)| (id.0, node.identity.name.as_str())))?;
+    let named = state.nodes.named(text).max_by_key(|node| node.registered_at);
+    Ok(named.or_else(|| state.nodes.get(&text.parse::<NodeId>().ok()?)).map(|node| &**node))
+}
+
+/// Checks `text` against the IDs and names of `members`.
+///
+/// # Errors
+/// `invalid` if it is the name of one member and spells the ID of another.
+pub(super) fn check_unambiguous<'m>(
+    text: &str,
+    members: impl Iterator<Item = (u64, &'m str)>,
+) -> Result<(), Error> {
+    let (named, spelled): (Vec<_>, Vec<_>) = members
+        .filter(|(id, name)| *name == text || proto::ids::spells_id(text, *id))
+        .partition(|(_, name)| *name == text);
+    let (Some((id, _)), Some((other_id, other_name))) = (named.first(), spelled.first()) else {
+        return Ok(());
+    };
+    let (id, other_id) = (NodeId(*id), NodeId(*other_id));
+    let message =
+        format!("`{text}` is the name of {id}, and also matches the ID of {other_name} ({other_id})");
+    Err(Error::new(Kind::Invalid, message).hint(format!("specify `{id}` or `{other_name}` instead")))
 }
 
 /// Resolves `text` to a single allocation. A slot resolves to its occupant, or else its most recent one. A job
@@ -249,6 +281,9 @@ fn slot(state: &State, caller: &Caller, namespace: &str, text: &str) -> Option<R
     let index = index.parse().ok()?;
     let Some((name, group)) = name.split_once('.') else {
         let key = JobKey::new(namespace, name);
+        if !caller.can_see(&key) {
+            return Some(Err(no_job(state, caller, &key)));
+        }
         let groups = &state.jobs.get(&key)?.current().job.groups;
         let has_own_name =
             groups.contains_key(name) || allocs_of(state, &key).any(|alloc| *alloc.group == *name);
@@ -274,11 +309,11 @@ fn slot(state: &State, caller: &Caller, namespace: &str, text: &str) -> Option<R
 
 fn by_prefix(state: &State, caller: &Caller, key: &JobKey) -> Result<Target, Error> {
     let prefix = key.name.to_ascii_lowercase();
-    let visible =
-        state.allocs.iter().map(|(_, alloc)| alloc).filter(|alloc| caller.can_access(&alloc.job.namespace));
+    let visible = state.allocs.iter().map(|(_, alloc)| alloc).filter(|alloc| caller.can_see(&alloc.job));
     let found: Vec<&Alloc> = visible.filter(|alloc| alloc.id.to_string().starts_with(&prefix)).collect();
     match found.as_slice() {
         [one] => Ok(Target::Alloc(one.id)),
+        [] if !caller.can_see(key) => Err(no_job(state, caller, key)),
         [] => {
             let error = no_job(state, caller, key);
             let message = format!("job or allocation `{}` not found", key.name);

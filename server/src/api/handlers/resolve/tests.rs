@@ -11,7 +11,7 @@ fn world() -> (World, Vec<AllocId>) {
 }
 
 fn one(world: &World, text: &str) -> Result<AllocId, Error> {
-    one_alloc(&world.state, &Caller::operator(), "", text).map(|alloc| alloc.id)
+    one_alloc(&world.state, &Caller::admin(), "", text).map(|alloc| alloc.id)
 }
 
 #[test]
@@ -75,9 +75,9 @@ fn other_namespace_is_suggested_only_if_accessible() {
     other.key.namespace = "shop".into();
     world.put(&other);
     let key = JobKey::new("default", "cache");
-    let hint = no_job(&world.state, &Caller::operator(), &key).hint;
+    let hint = no_job(&world.state, &Caller::admin(), &key).hint;
     assert_eq!(hint, "namespace `shop` has a job `cache`");
-    let bound = Caller { namespace: Some("shop".into()), ..Caller::operator() };
+    let bound = Caller { scopes: vec!["shop".parse().unwrap()], ..Caller::admin() };
     let seen = |text: &str| one_alloc(&world.state, &bound, "", text).map(|alloc| alloc.id);
     assert_eq!(seen(&ids[0].to_string()).map_err(|error| error.kind), Err(Kind::NotFound));
     assert_eq!(seen(&ids[0].to_string()[..7]).map_err(|error| error.kind), Err(Kind::NotFound));

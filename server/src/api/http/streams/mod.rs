@@ -1,6 +1,9 @@
-//! HTTP endpoints for events and logs, optionally streamed.
+//! HTTP endpoints for events, logs and the audit log, optionally streamed.
 
+mod audit;
 mod sse;
+
+pub(crate) use audit::audit;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -11,7 +14,7 @@ use futures::{Stream, StreamExt};
 use http::{HeaderMap, header};
 use proto::error::{Error, Kind};
 use proto::ids::Revision;
-use proto::view::EventList;
+use proto::view::List;
 use serde::Deserialize;
 
 use super::HttpError;
@@ -98,7 +101,7 @@ pub(crate) async fn events(
     list.map(|list| Json(list).into_response()).ok_or_else(none)
 }
 
-fn lines(list: &EventList) -> Bytes {
+fn lines(list: &List<impl serde::Serialize>) -> Bytes {
     let mut text = Vec::new();
     for event in &list.items {
         // Serializing an event cannot fail.

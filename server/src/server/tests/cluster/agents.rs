@@ -1,25 +1,42 @@
 //! An agent finds the leader through any of three servers.
 
-use pki::enroll_client::{self, Enrolled};
+use pki::{PendingIdentity, enroll_client};
 use proto::wire::v1::agent_client::AgentClient;
 use proto::wire::v1::server_message::Kind;
 
 use super::*;
+
+impl TestCluster {
+    /// Enrolls the agent `n1` through a follower.
+    pub(super) async fn enroll_agent(&self) -> Credentials {
+        let leader = self.leader().await;
+        let own = Member { role: Role::Agent, name: "n1".into(), id: 1 };
+        let file = self.dirs[leader].path().join("join-token");
+        let deadline = Instant::now() + TIMEOUT;
+        // A follower names the leader, which then issues the certificate.
+        let (identity, trust) = loop {
+            let (addr, key) = (self.addrs[(leader + 1) % 3].to_string(), PendingIdentity::new().unwrap());
+            if let Ok(token) = std::fs::read_to_string(&file).unwrap_or_default().parse()
+                && let Ok(joined) = enroll_client::join(&addr, &token, &own, &key).await
+            {
+                break joined;
+            }
+            assert!(Instant::now() < deadline, "the agent enrolls through a follower");
+            sleep(Duration::from_millis(50)).await;
+        };
+        Credentials::for_member(identity, trust)
+    }
+}
 
 /// A follower redirects an agent immediately instead of waiting for a leader epoch, because the node's lease
 /// is expiring meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_redirects_agent_immediately() {
     let cluster = TestCluster::formed().await;
-    let leader = cluster.leader().await;
     for number in 0..3 {
         cluster.wait_enrolled(number).await;
     }
-    let own = Member { role: Role::Agent, name: "n1".into(), id: 1 };
-    let (addr, secrets) = (cluster.addrs[leader].to_string(), [cluster.key.secret(pki::purpose::ENROLL)]);
-    let Enrolled { identity, trust, .. } =
-        enroll_client::enroll(&addr, &secrets, &[], &own, &[]).await.unwrap();
-    let credentials = Credentials::for_member(identity, trust);
+    let credentials = cluster.enroll_agent().await;
     // Retry, because a busy host may delay the response or cause an election.
     for _ in 0..10 {
         let leader = cluster.leader().await;

@@ -20,9 +20,11 @@ use tonic::{Code, Request, Response, Status};
 use super::*;
 use crate::raft::Purpose;
 
+mod access;
 mod agents;
 mod forwarding;
 mod restore;
+mod secrets;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -412,6 +414,8 @@ async fn a_new_key_takes_over_when_every_server_has_it() {
         assert!(Instant::now() < deadline, "the CA is encrypted with the new key");
         sleep(Duration::from_millis(50)).await;
     }
+    let state = cluster.servers[0].as_ref().unwrap().cluster().snapshot();
+    assert!(state.audit.after(0).any(|entry| entry.action == "key rotate"));
     assert!(cluster.put(0, "web").await.changed);
 }
 

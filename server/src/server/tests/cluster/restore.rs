@@ -18,6 +18,8 @@ async fn save(cluster: &TestCluster, number: usize) -> Vec<u8> {
 async fn restore(cluster: &TestCluster, number: usize, file: &[u8]) -> Result<v1::WriteReply, Error> {
     let request_id = random_request_id().0.to_be_bytes().to_vec();
     let part = |(at, data): (usize, &[u8])| v1::RestoreSnapshotRequest {
+        old_keys: Vec::new(),
+        discard_secrets: false,
         request_id: if at == 0 { request_id.clone().into() } else { Default::default() },
         force: false,
         data: data.to_vec().into(),

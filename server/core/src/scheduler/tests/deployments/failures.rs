@@ -183,7 +183,7 @@ fn restart_halts_instead_of_rolling_back() {
 }
 
 /// Adds a step whose specification stays the same as long as `program` does.
-fn with_step(job: Job, program: &str) -> Job {
+pub(super) fn with_step(job: Job, program: &str) -> Job {
     let dependency = Dependency { job: None, group: Some("migrate".into()), condition: Condition::Completed };
     let mut job = with(job, |group| group.depends_on.push(dependency));
     let step = with(web(program, 1), |group| group.kind = JobType::Batch).groups.remove("web").unwrap();
@@ -303,4 +303,24 @@ fn failing_template_restart_halts_and_says_so() {
     let (state, record) = (&cluster.world.state, cluster.record());
     let message = job_health(state, record, &group_counts(state, record), state.now).message;
     assert!(message.starts_with("web cannot be restarted for a changed template"), "{message}");
+}
+
+#[test]
+fn scoped_token_reverts_only_to_a_version_with_the_default_priority() {
+    use proto::model::access::{Role, Scope};
+
+    use crate::state::{Command, TokenSpec};
+
+    let mut cluster = Cluster::new(1, Job { priority: 90, ..web("first", 1) });
+    let scopes = vec![Scope { namespace: "default".into(), jobs: None }];
+    let spec = TokenSpec { name: "ci".into(), role: Role::Deployer, scopes, ttl: None };
+    cluster.world.apply(Kind::CreateToken { hash: [1; 32], spec });
+    for (program, is_allowed) in [("second", false), ("third", true)] {
+        cluster.put(web(program, 1));
+        cluster.run(60);
+        let state = &mut cluster.world.state;
+        let revert = Command::internal(state.steady_time(), Kind::RevertJob { key: key(), to: None });
+        let outcome = state.apply(Command { actor: "ci".into(), ..revert }).outcome;
+        assert_eq!(matches!(outcome, Outcome::Written { .. }), is_allowed, "{outcome:?}");
+    }
 }

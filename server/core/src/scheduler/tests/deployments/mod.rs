@@ -3,6 +3,7 @@
 mod failures;
 mod kept_volumes;
 mod orders;
+mod secrets;
 mod services;
 
 use std::time::Duration;

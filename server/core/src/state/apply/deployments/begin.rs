@@ -7,6 +7,7 @@ use proto::ids::{JobVersion, Revision};
 use proto::model::{DeploymentStatus, Group};
 
 use crate::state::deployment::{is_same_spec, steps_of};
+use crate::state::secrets::is_same_program;
 use crate::state::{Alloc, Deployment, GroupDeployment, JobRecord, State, VersionRecord};
 
 /// The command that creates a version.
@@ -19,6 +20,8 @@ pub(in crate::state::apply) enum Origin {
     Revert,
     /// The current deployment has failed.
     Rollback,
+    /// A secret changes and its older values are destroyed, so a rollback of that change is pointless.
+    RevokedSecret,
 }
 
 impl State {
@@ -36,7 +39,9 @@ impl State {
         let mut deployment = next.deployment.clone();
         deployment.rollback_of = (origin == Origin::Rollback).then_some(previous.version);
         let Some(base) = self.base_version(record).filter(|_| !record.stopped) else { return deployment };
-        let is_restart = origin == Origin::Rollback || is_same_spec(&base.job, &next.job);
+        let is_restart = origin == Origin::Rollback
+            || is_same_spec(&base.job, &next.job)
+            || (origin == Origin::RevokedSecret && is_same_program(&base.job, &next.job));
         let fallback = Some(base).filter(|_| !is_restart);
         deployment.has_written_data =
             !is_same_spec(&base.job, &previous.job) && self.has_written_data(record);

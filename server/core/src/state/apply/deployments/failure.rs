@@ -12,6 +12,7 @@ use super::Origin;
 use crate::state::apply::statuses::{failed_task, last_exit};
 use crate::state::deployment::{crash_tolerance, steps, with_counts_of};
 use crate::state::events::EventDraft;
+use crate::state::secrets::without_pins;
 use crate::state::volume_bindings::has_run;
 use crate::state::{Alloc, Cause, Changes, JobRecord, PlanStop, State};
 
@@ -276,7 +277,11 @@ fn may_upgrade_data(record: &JobRecord, alloc: &Alloc) -> bool {
     let fallback = record.current().deployment.fallback.and_then(|version| record.version(version));
     let Some(good) = fallback.or_else(|| record.last_stable()) else { return false };
     let mut volumes = good.job.groups.values().flat_map(|group| group.volumes.values());
-    let is_same_program = good.job.groups.get(&*alloc.group).is_some_and(|old| old.can_update_in_place(spec));
+    let is_same_program = good
+        .job
+        .groups
+        .get(&*alloc.group)
+        .is_some_and(|old| without_pins(old).can_update_in_place(&without_pins(spec)));
     let shares_declared = spec.has_writable_volume()
         && volumes.any(|old| spec.volumes.values().any(|new| new.source == old.source));
     let shares_kept = record.uses_kept_volumes(alloc)

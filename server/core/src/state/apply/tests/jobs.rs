@@ -34,6 +34,7 @@ fn duplicate_write_is_applied_once_with_same_outcome() {
         now: Timestamp(5),
         request: RequestId(42),
         actor: "me".into(),
+        source: String::new(),
         kind: Kind::PutJob { job: Box::new(job("web", count)), expected: None, message: String::new() },
     };
     let first = world.state.apply(command(1)).outcome;
@@ -42,6 +43,8 @@ fn duplicate_write_is_applied_once_with_same_outcome() {
         matches!(world.state.apply(command(2)).outcome, Outcome::Rejected(_)),
         "the same id with another body"
     );
+    let audited: Vec<_> = world.state.audit.after(0).map(|it| [&it.actor, &it.action, &it.target]).collect();
+    assert_eq!(audited, [["me", "job run", "default/web"]]);
     assert_eq!(world.state.jobs.len(), 1);
 }
 

@@ -7,7 +7,7 @@ use crate::state::{Authority, Kind, MAX_REVOKED_MEMBERS, OperatorToken, Outcome,
 use crate::testing::World;
 
 fn authority(sealed: u8, trust: &str) -> Kind {
-    Kind::PutAuthority(Authority { sealed: vec![sealed], trust: trust.into() })
+    Kind::PutAuthority(Authority { sealed: vec![sealed], sealed_with: sealed.into(), trust: trust.into() })
 }
 
 fn revoke(id: u64, until: u64) -> Kind {

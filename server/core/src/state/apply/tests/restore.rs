@@ -48,7 +48,13 @@ fn stage(world: &mut World, upload: u64, file: &[u8]) {
 
 fn restore_as(world: &mut World, upload: u64, file: &[u8], epoch: u64, force: bool) -> Applied {
     let bytes = file.len() as u64;
-    world.apply(Kind::Restore { upload, bytes, cluster_epoch: ClusterEpoch(epoch), force })
+    world.apply(Kind::Restore {
+        upload,
+        bytes,
+        cluster_epoch: ClusterEpoch(epoch),
+        force,
+        secrets: Default::default(),
+    })
 }
 
 fn restore(world: &mut World, file: &[u8], epoch: u64) -> Applied {
@@ -269,6 +275,22 @@ fn restore_is_deterministic_across_a_mid_upload_snapshot() {
 }
 
 #[test]
+fn restore_keeps_the_audit_entries_of_both_states() {
+    let stop_as = |world: &mut World, actor: &str| {
+        let kind = Kind::StopJob { key: JobKey::new("default", "none"), purge: false };
+        world.state.apply(Command { actor: actor.into(), ..Command::internal(Timestamp(1), kind) });
+    };
+    let (mut original, mut other) = (World::new(1), empty());
+    stop_as(&mut original, "before");
+    let file = backup_of(&original.state);
+    for world in [&mut original, &mut other] {
+        stop_as(world, "after");
+        restore(world, &file, 9);
+        assert_eq!(world.state.audit.after(0).map(|it| &it.actor).collect::<Vec<_>>(), ["before", "after"]);
+    }
+}
+
+#[test]
 fn retried_restore_is_not_applied_twice() {
     let (_, file) = saved();
     let mut world = empty();
@@ -276,7 +298,10 @@ fn retried_restore_is_not_applied_twice() {
     let (bytes, cluster_epoch) = (file.len() as u64, ClusterEpoch(9));
     let command = Command {
         request: RequestId(1),
-        ..Command::internal(Timestamp(50), Kind::Restore { upload: 9, bytes, cluster_epoch, force: false })
+        ..Command::internal(
+            Timestamp(50),
+            Kind::Restore { upload: 9, bytes, cluster_epoch, force: false, secrets: Default::default() },
+        )
     };
     let first = world.state.apply(command.clone()).outcome;
     world.put(job("since", 1));
@@ -333,16 +358,46 @@ fn recovery_keeps_allocations_and_skips_the_ids_of_the_lost_servers() {
     assert_eq!(world.state.restored.map(|restored| restored.at), Some(later), "the grace period starts now");
 }
 
+fn authority(trust: &str, sealed_with: u64) -> Kind {
+    Kind::PutAuthority(Authority { sealed: vec![1], sealed_with, trust: trust.into() })
+}
+
 #[test]
-fn restore_keeps_cluster_id_ca_and_token() {
+fn only_new_servers_take_the_ca_and_the_tokens_of_a_backup() {
+    let create = |name: &str, hash: u8| {
+        let role = proto::model::access::Role::Viewer;
+        let spec = crate::state::TokenSpec { name: name.into(), role, scopes: Vec::new(), ttl: None };
+        Kind::CreateToken { hash: [hash; 32], spec }
+    };
     let mut old = saved().0;
-    let authority = |trust: &str| Kind::PutAuthority(Authority { sealed: vec![1], trust: trust.into() });
-    old.apply(authority("of the lost servers"));
+    for kind in [authority("old", 1), create("ci", 1), create("ann", 2)] {
+        old.apply(kind);
+    }
+    let file = backup_of(&old.state);
+    old.apply(Kind::RevokeToken { name: "ci".into() });
+    let (mut new, mut busy) = (empty(), empty());
+    for world in [&mut new, &mut busy] {
+        world.apply(authority("new", 1));
+        world.apply(create("ann", 3));
+    }
+    busy.put(job("other", 1));
+    for (mut world, ca, tokens) in [(old, "old", vec![2]), (new, "old", vec![1, 3]), (busy, "new", vec![3])] {
+        stage(&mut world, 9, &file);
+        assert!(is_written(&restore_as(&mut world, 9, &file, 9, true).outcome));
+        assert_eq!(world.state.authority.as_ref().unwrap().trust, ca);
+        assert_eq!(world.state.tokens.keys().map(|hash| hash[0]).collect::<Vec<_>>(), tokens);
+    }
+}
+
+#[test]
+fn restore_with_another_key_keeps_cluster_id_ca_and_token() {
+    let mut old = saved().0;
+    old.apply(authority("of the lost servers", 1));
     let token = |hash: u8| OperatorToken { hash: [hash; 32], initial: false };
     old.apply(Kind::PutOperatorToken(token(1)));
     let file = backup_of(&old.state);
     let mut world = empty();
-    world.apply(authority("of these servers"));
+    world.apply(authority("of these servers", 2));
     world.apply(Kind::PutOperatorToken(token(2)));
     for epoch in [99, 100] {
         assert!(is_written(&restore(&mut world, &file, epoch).outcome));

@@ -45,7 +45,10 @@ fn retry_after_clock_jump_returns_cached_outcome() {
             expected: Some(JobVersion(0)),
             message: String::new(),
         };
-        world.state.apply(Command { now, request: RequestId(7), actor: "ann".into(), kind }).outcome
+        world
+            .state
+            .apply(Command { request: RequestId(7), actor: "ann".into(), ..Command::internal(now, kind) })
+            .outcome
     };
     let first = put(0);
     assert!(matches!(first, Outcome::Written { changed: true, .. }), "{first:?}");

@@ -13,12 +13,12 @@ use proto::model::{
 
 use super::*;
 use crate::state::{
-    Authority, COMMAND_BYTES_MAX, DecidingScore, DrainStep, Gc, LivenessChange, MAX_CLUSTER_VERSION,
-    OperatorToken, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, Revocation,
-    RunnerUp, Setting, SettingChange, SettingValue,
+    COMMAND_BYTES_MAX, DecidingScore, DrainStep, Gc, LivenessChange, MAX_CLUSTER_VERSION, Outcome,
+    PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, RunnerUp, Setting, SettingChange,
+    SettingValue,
 };
 
-fn millis() -> impl Strategy<Value = Duration> {
+pub(super) fn millis() -> impl Strategy<Value = Duration> {
     (0u64..10_000_000).prop_map(Duration::from_millis)
 }
 
@@ -92,7 +92,7 @@ fn group() -> impl Strategy<Value = Group> {
     )
 }
 
-fn key() -> impl Strategy<Value = JobKey> {
+pub(super) fn key() -> impl Strategy<Value = JobKey> {
     ("[a-z]{1,5}", "[a-z]{1,5}").prop_map(|(namespace, name)| JobKey::new(namespace, name))
 }
 
@@ -351,34 +351,12 @@ fn kind() -> impl Strategy<Value = Kind> {
         vec(setting_change(), 0..4).prop_map(Kind::SetSettings),
         ids().prop_map(|allocs| Kind::Gc(Gc { allocs })),
         vec((1u64..).prop_map(NodeId), 0..4).prop_map(Kind::PauseRescheduling),
+        proptest::sample::select(super::enrollment_commands(7)),
         Just(Kind::ResumeRescheduling),
         Just(Kind::Tick),
         any::<u64>().prop_map(|ms| Kind::StepClock { to: Timestamp(ms) }),
         (0..=MAX_CLUSTER_VERSION).prop_map(Kind::RaiseClusterVersion),
-        (vec(any::<u8>(), 0..5), "\\PC{0,9}")
-            .prop_map(|(sealed, trust)| Kind::PutAuthority(Authority { sealed, trust })),
-        (any::<u64>(), option::of(("\\PC{0,9}", any::<u64>()))).prop_map(|(id, revoked)| {
-            Kind::RevokeMember {
-                id,
-                revoked: revoked.map(|(name, until)| Revocation {
-                    role: "agent".into(),
-                    name,
-                    until: Timestamp(until),
-                }),
-            }
-        }),
-        (any::<[u8; 32]>(), any::<bool>())
-            .prop_map(|(hash, initial)| Kind::PutOperatorToken(OperatorToken { hash, initial })),
-        (0u64..3, 0u64..9, vec(any::<u8>(), 0..9)).prop_map(|(upload, offset, data)| Kind::RestoreChunk {
-            upload,
-            offset,
-            data: data.into()
-        }),
-        (0u64..3, 0u64..9, any::<u64>(), any::<bool>()).prop_map(|(upload, bytes, cluster_epoch, force)| {
-            Kind::Restore { upload, bytes, cluster_epoch: ClusterEpoch(cluster_epoch), force }
-        }),
-        (1u64..9)
-            .prop_map(|epoch| Kind::Recover { cluster_epoch: ClusterEpoch(epoch), survivor: "s1".into() }),
+        super::admin_commands::kind(),
     ]
 }
 
@@ -423,6 +401,7 @@ fn command() -> impl Strategy<Value = Command> {
     (any::<u64>(), any::<u128>(), "\\PC{0,9}", kind()).prop_map(|(now, request, actor, kind)| Command {
         now: Timestamp(now),
         request: RequestId(request),
+        source: actor.to_uppercase(),
         actor,
         kind,
     })

@@ -1,5 +1,6 @@
 //! Snapshots round-trip, and invalid input never causes a panic.
 
+mod admin_commands;
 mod commands;
 mod rolling_upgrade;
 
@@ -92,12 +93,37 @@ fn world_of(ops: Vec<Op>) -> World {
 
 /// Updates the CA, the revoked members and the operator token.
 fn change_members(world: &mut World, id: u64, revoked: bool) {
-    let authority = Authority { sealed: vec![id as u8], trust: "ca".into() };
+    let authority = Authority { sealed: vec![id as u8], sealed_with: 7, trust: "ca".into() };
     world.apply(Kind::PutAuthority(authority));
     let until = Timestamp(world.state.now.0 + 50_000);
     let revoked = revoked.then(|| Revocation { role: "agent".into(), name: format!("n{id}"), until });
     world.apply(Kind::RevokeMember { id, revoked });
+    enrollment_commands(id).into_iter().for_each(|kind| drop(world.state.apply_at(world.state.now, kind)));
     world.apply(Kind::PutOperatorToken(OperatorToken { hash: [id as u8; 32], initial: id == 0 }));
+    let (role, scopes) = (proto::model::access::Role::Deployer, vec!["shop/web-*".parse().expect("a scope")]);
+    let spec = crate::state::TokenSpec {
+        name: format!("t{id}"),
+        role,
+        scopes,
+        ttl: Some(std::time::Duration::from_secs(9)),
+    };
+    world.apply(Kind::CreateToken { hash: [id as u8; 32], spec });
+}
+
+/// Returns commands that create a join token, use it, and revoke the next one.
+fn enrollment_commands(number: u64) -> Vec<Kind> {
+    use crate::state::EnrollmentChange::{Certify, CreateToken, RevokeToken};
+    let (id, hash, name) = (number.to_string(), [number as u8; 32], format!("new{number}"));
+    let credential = crate::state::AgentCredential::JoinToken { id: id.clone(), hash };
+    let request = crate::state::Certification {
+        node: proto::ids::NodeId(!number),
+        name: name.clone(),
+        key: hash,
+        credential,
+    };
+    let create =
+        CreateToken { id, hash, node: Some(name), uses: Some(2), ttl: std::time::Duration::from_secs(60) };
+    [create, Certify(request), RevokeToken { id: (number + 1).to_string() }].map(Kind::Enrollment).into()
 }
 
 fn apply_op(world: &mut World, number: u128, op: Op) {
@@ -118,7 +144,13 @@ fn apply_op(world: &mut World, number: u128, op: Op) {
             }
             let kind = Kind::PutJob { job: Box::new(spec), expected: None, message: "why not".into() };
             let request = proto::ids::RequestId(number + 1);
-            world.state.apply(Command { now: world.state.now, request, actor: "me".into(), kind });
+            world.state.apply(Command {
+                now: world.state.now,
+                request,
+                actor: "me".into(),
+                source: "::1".into(),
+                kind,
+            });
         }
         Op::Stop { name: at, purge } => {
             world.apply(Kind::StopJob { key: JobKey::new("default", name(at)), purge });

@@ -1,0 +1,160 @@
+//! Sets and removes secrets, and deploys the jobs that use them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use proto::error::Kind as ErrorKind;
+use proto::ids::JobVersion;
+
+use super::deployments::Origin;
+use crate::state::secrets::{
+    DataKey, RestoredSecrets, SealedValue, SecretId, SecretRecord, SecretVersion, referenced, service_pins,
+};
+use crate::state::{Changes, JobRecord, Outcome, Rejection, State};
+
+/// The number of versions that a secret retains, apart from older ones that jobs still need.
+const VERSIONS_RETAINED: usize = 10;
+const SECRETS_PER_NAMESPACE: usize = 1000;
+/// Maximum size of all retained values of a namespace.
+const BYTES_PER_NAMESPACE: usize = 16 << 20;
+
+impl State {
+    /// Stores the data key. A key that encrypts any value can only be replaced by itself, wrapped by another key.
+    pub(super) fn put_data_key(&mut self, key: DataKey, replaces: Option<u64>) -> Outcome {
+        let present = self.secrets.key.as_ref().map(|present| present.id);
+        if present != replaces || self.data_key_in_use().is_some_and(|used| used.id != key.id) {
+            return Outcome::Rejected(key_changed());
+        }
+        self.secrets.key = Some(key);
+        Outcome::Done
+    }
+
+    /// Stores a value unless it is the current one, and deploys the jobs that are behind.
+    pub(super) fn put_secret(
+        &mut self,
+        id: &SecretId,
+        value: SealedValue,
+        no_rollback: bool,
+        actor: &str,
+        changes: &mut Changes,
+    ) -> Outcome {
+        if self.secrets.key.as_ref().is_none_or(|key| key.id != value.key_id) {
+            return Outcome::Rejected(key_changed());
+        }
+        let (before, users) = (self.secrets.all.get(id).cloned().unwrap_or_default(), self.secret_users(id));
+        let mut secret = before.as_ref().clone();
+        if secret.digest.replace(value.digest) != Some(value.digest) {
+            let (version, sealed) = (secret.latest() + 1, Some(value.sealed));
+            secret.versions.push(SecretVersion { version, at: self.now, actor: actor.to_owned(), sealed });
+        }
+        if no_rollback {
+            secret.versions.iter_mut().rev().skip(1).for_each(|older| older.sealed = None);
+        }
+        prune(&mut secret, users.iter().flat_map(|(_, pins)| pins).copied());
+        if let Some(rejection) = self.reject_if_over_quota(id, &secret) {
+            return Outcome::Rejected(rejection);
+        }
+        let (latest, mut changed) = (secret.latest(), secret != *before);
+        if changed {
+            self.secrets.all.insert(id.clone(), Arc::new(secret));
+            // Batch allocations and those whose value was destroyed get the new value for their next start.
+            let live =
+                users.iter().flat_map(|(record, _)| &record.live).filter_map(|id| self.allocs.get(*id));
+            live.for_each(|alloc| changes.nodes.alloc(alloc.node, alloc.id));
+            if self.alerts_use_secret(id) {
+                self.alerts.config_revision = self.current_revision();
+            }
+        }
+        let origin = if no_rollback { Origin::RevokedSecret } else { Origin::Submit };
+        for (record, _) in users {
+            changed |= self.deploy_secret(&record, (&id.name, latest), origin, actor, changes);
+        }
+        Outcome::Written { changed, version: JobVersion(latest), revision: self.current_revision() }
+    }
+
+    /// Pins a job to a version of a secret and keeps its other pins. Returns whether a deployment began.
+    fn deploy_secret(
+        &mut self,
+        record: &JobRecord,
+        (name, version): (&str, u64),
+        origin: Origin,
+        actor: &str,
+        changes: &mut Changes,
+    ) -> bool {
+        let Some(pinned) = service_pins(&record.current().job).get(name).copied() else { return false };
+        if record.stopped || self.secret_deployment_blocker(record).is_some() {
+            return false;
+        }
+        let mut job = record.current().job.as_ref().clone();
+        let services = job.groups.values_mut().filter(|group| !group.kind.is_batch());
+        let tasks = services.flat_map(|group| group.tasks.values_mut());
+        tasks.filter_map(|task| task.secret_versions.get_mut(name)).for_each(|pin| *pin = version);
+        let message = match pinned == version {
+            true => format!("secret {name}: version {version} retried"),
+            false => format!("secret {name}: version {pinned} -> {version}"),
+        };
+        let outcome = self.put_job(record, job, origin, actor.to_owned(), message, changes);
+        matches!(outcome, Outcome::Written { changed: true, .. })
+    }
+
+    fn reject_if_over_quota(&self, id: &SecretId, secret: &SecretRecord) -> Option<Rejection> {
+        let others = self.secrets.in_namespace(&id.namespace).filter(|(other, _)| *other != id);
+        let all: Vec<&SecretRecord> = others.map(|(_, other)| other.as_ref()).chain([secret]).collect();
+        let values = all.iter().flat_map(|it| &it.versions).filter_map(|it| it.sealed.as_ref());
+        let bytes: usize = values.map(bytes::Bytes::len).sum();
+        (all.len() > SECRETS_PER_NAMESPACE || bytes > BYTES_PER_NAMESPACE).then(|| {
+            let message = format!(
+                "cannot set secret `{id}`: a namespace holds at most {SECRETS_PER_NAMESPACE} secrets and {} MiB of values",
+                BYTES_PER_NAMESPACE >> 20
+            );
+            Rejection::new(ErrorKind::Refused, message).hint("remove unused secrets with `minijob secret rm`")
+        })
+    }
+
+    pub(super) fn remove_secret(&mut self, id: &SecretId) -> Outcome {
+        let mut users: Vec<String> =
+            self.secret_users(id).iter().map(|(it, _)| format!("job `{}`", it.key)).collect();
+        users.extend(self.alerts_use_secret(id).then(|| "the alert configuration".to_owned()));
+        if !users.is_empty() {
+            let message = format!("secret `{id}` is in use by {}", users.join(", "));
+            let hint = "deploy each user without the secret, or remove a job with `minijob stop --purge`";
+            return Outcome::Rejected(Rejection::new(ErrorKind::Refused, message).hint(hint));
+        }
+        if self.secrets.all.remove(id).is_none() {
+            return Outcome::Rejected(Rejection::new(
+                ErrorKind::NotFound,
+                format!("secret `{id}` not found"),
+            ));
+        }
+        Outcome::Written { changed: true, version: JobVersion(0), revision: self.current_revision() }
+    }
+
+    /// Adapts the secrets of a backup to the keys of the cluster that restores it.
+    pub(super) fn adopt_secrets(&mut self, restored: RestoredSecrets) {
+        match restored {
+            RestoredSecrets::Unchanged => {}
+            RestoredSecrets::Rewrapped(key) => self.secrets.key = Some(key),
+            RestoredSecrets::Discarded => {
+                for (id, secret) in std::mem::take(&mut self.secrets).all {
+                    let destroy = |it: &SecretVersion| SecretVersion { sealed: None, ..it.clone() };
+                    let versions = secret.versions.iter().map(destroy).collect();
+                    self.secrets.all.insert(id, Arc::new(SecretRecord { versions, digest: None }));
+                }
+                Arc::make_mut(&mut self.alerts.secrets).retain(|_, stored| referenced(stored).is_some());
+            }
+        }
+    }
+}
+
+/// Drops the old versions that none of the `pins` receives.
+fn prune(secret: &mut SecretRecord, pins: impl Iterator<Item = u64>) {
+    let recent = secret.versions.iter().rev().take(VERSIONS_RETAINED);
+    let retained: BTreeSet<u64> =
+        pins.filter_map(|pin| secret.resolve(pin)).chain(recent).map(|it| it.version).collect();
+    secret.versions.retain(|it| retained.contains(&it.version));
+}
+
+fn key_changed() -> Rejection {
+    Rejection::new(ErrorKind::Conflict, "the key that encrypts secrets was changed concurrently")
+        .hint("try again")
+}

@@ -1,0 +1,46 @@
+//! API tokens. The state holds only their hashes.
+
+use std::time::Duration;
+
+use proto::model::access::{Role, Scope};
+use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::state::codec::stored;
+
+/// Maximum number of API tokens. All of them are stored in one snapshot record.
+pub const MAX_TOKENS: usize = 1_000;
+
+/// The name and the permissions of a token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenSpec {
+    pub name: String,
+    pub role: Role,
+    /// Empty means all jobs.
+    pub scopes: Vec<Scope>,
+    /// `None` if the token never expires.
+    #[serde(with = "stored")]
+    pub ttl: Option<Duration>,
+}
+
+/// A stored token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ApiToken {
+    pub spec: TokenSpec,
+    pub created_by: String,
+    /// For a clock step, this is a record and not a timer, so the downtime of the servers counts toward the TTL.
+    #[serde(with = "stored")]
+    pub created_at: Timestamp,
+}
+
+impl ApiToken {
+    #[must_use]
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        self.spec.ttl.map(|ttl| self.created_at.plus(ttl))
+    }
+
+    #[must_use]
+    pub fn has_expired(&self, now: Timestamp) -> bool {
+        self.expires_at().is_some_and(|at| at <= now)
+    }
+}

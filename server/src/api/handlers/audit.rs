@@ -1,0 +1,67 @@
+//! Lists and follows the audit log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt as _, stream};
+use proto::error::{Error, Kind};
+use proto::time::Timestamp;
+use proto::view::{AuditEntry, AuditList};
+use proto::wire::v1::AuditRequest;
+use server_core::state::State;
+
+use super::{Caller, Capability};
+use crate::cluster::Cluster;
+
+/// Maximum entries per list, so that a list fits in a message even if JSON escapes every character.
+const ENTRIES_PER_LIST: usize = 500;
+/// How soon a stream notices that this server has lost its leadership.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Streams audit entries, oldest first, in at least one list. The `next` of each list is the `after` with which
+/// a client continues. A stream that follows the leader ends with `unavailable` when the leader steps down,
+/// because a partitioned server would deliver nothing more.
+///
+/// # Errors
+/// `forbidden`.
+pub fn list_audit(
+    cluster: &Cluster,
+    caller: &Caller,
+    query: AuditRequest,
+) -> Result<impl Stream<Item = Result<AuditList, Error>> + Send + use<>, Error> {
+    caller.require(Capability::Admin)?;
+    let (state, was_leader) = (cluster.snapshot(), cluster.leadership().borrow().is_leader);
+    let since = Timestamp(query.last_ms.map_or(0, |last| cluster.now().0.saturating_sub(last)));
+    let stored = lists(&state, &query, since);
+    let start = query.follow.then(|| (cluster.clone(), state, AuditRequest { limit: 0, ..query }));
+    let new = stream::unfold(start, move |position| async move {
+        let (cluster, mut state, mut query) = position?;
+        query.after = state.audit.last_id();
+        while state.audit.last_id() == query.after {
+            if was_leader && !cluster.leadership().borrow().is_leader {
+                return Some((vec![Err(Error::new(Kind::Unavailable, "the leader has changed"))], None));
+            }
+            state = cluster.wait_for(state.revision, LEADER_CHECK_INTERVAL).await;
+        }
+        Some((lists(&state, &query, Timestamp(0)), Some((cluster, state, query))))
+    });
+    Ok(stream::iter(stored).chain(new.flat_map(stream::iter)))
+}
+
+fn lists(state: &State, query: &AuditRequest, since: Timestamp) -> Vec<Result<AuditList, Error>> {
+    let name = &query.actor;
+    let actors =
+        [name.clone(), format!("agent `{name}`"), format!("server `{name}`"), format!("join token {name}")];
+    let is_selected =
+        |entry: &&Arc<AuditEntry>| entry.time >= since && (name.is_empty() || actors.contains(&entry.actor));
+    let mut entries: Vec<_> = state.audit.after(query.after).filter(is_selected).collect();
+    if query.limit > 0 {
+        entries.drain(..entries.len().saturating_sub(query.limit as usize));
+    }
+    let list = |entries: &[&Arc<AuditEntry>]| {
+        let next = entries.last().map_or(state.audit.last_id(), |entry| entry.id).to_string();
+        let items = entries.iter().map(|entry| AuditEntry::clone(entry)).collect();
+        Ok(AuditList { items, next: Some(next), revision: state.revision, warnings: Vec::new() })
+    };
+    if entries.is_empty() { vec![list(&[])] } else { entries.chunks(ENTRIES_PER_LIST).map(list).collect() }
+}

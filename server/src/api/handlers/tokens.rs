@@ -1,0 +1,114 @@
+//! Creates, lists and revokes API tokens.
+
+use std::time::Duration;
+
+use proto::error::{Error, Kind as ErrorKind};
+use proto::ids::RequestId;
+use proto::model::access::{ADMIN_TOKEN, Role, only_namespace};
+use proto::view::{NewToken, TokenList, TokenView, WriteResult};
+use proto::{names, token};
+use server_core::state::{ApiToken, Kind, State, TokenSpec};
+
+use super::jobs::write_result;
+use super::{Caller, Capability};
+use crate::cluster::Cluster;
+
+/// The actors in events and in the audit log that are not created tokens.
+const RESERVED_NAMES: [&str; 6] = [ADMIN_TOKEN, "server", "agent", "anonymous", "unknown", "telegram"];
+const MAX_SCOPES: usize = 32;
+const MIN_TTL: Duration = Duration::from_secs(1);
+const MAX_TTL: Duration = Duration::from_secs(3650 * 24 * 3600);
+
+/// Creates a token. Without `secret`, generates one. Repeating the call with the same secret changes nothing.
+///
+/// # Errors
+/// `forbidden`, `invalid`, `conflict` if the name is taken, `refused` if there are too many tokens, or an error of
+/// [`Cluster::write`].
+pub async fn create(
+    cluster: &Cluster,
+    caller: &Caller,
+    request: RequestId,
+    spec: TokenSpec,
+    secret: Option<String>,
+) -> Result<NewToken, Error> {
+    caller.require(Capability::Admin)?;
+    let secret = secret.unwrap_or_else(|| token::generate(only_namespace(&spec.scopes)));
+    check(&spec, &secret)
+        .map_err(|problem| Error::new(ErrorKind::Invalid, format!("cannot create the token: {problem}")))?;
+    let name = spec.name.clone();
+    cluster.write(caller, request, Kind::CreateToken { hash: token::hash(secret.as_bytes()), spec }).await?;
+    Ok(NewToken { token: secret, view: find(cluster, &name)? })
+}
+
+fn check(TokenSpec { name, role, scopes, ttl }: &TokenSpec, secret: &str) -> Result<(), String> {
+    let prefix = token::prefix(only_namespace(scopes));
+    let is_random = |digits: &str| digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    Err(if !names::is_name(name) {
+        format!("the name is invalid; {}", names::rule_hint(names::RULE, name))
+    } else if RESERVED_NAMES.contains(&name.as_str()) {
+        format!("the name `{name}` is reserved; name the person or program that uses the token")
+    } else if *role == Role::Admin && !scopes.is_empty() {
+        "an admin can create any token, so it cannot have a scope; use the role operator".to_owned()
+    } else if scopes.len() > MAX_SCOPES {
+        format!("it has more than {MAX_SCOPES} scopes")
+    } else if ttl.is_some_and(|ttl| !(MIN_TTL..=MAX_TTL).contains(&ttl)) {
+        "the TTL must be between 1s and 3650d; omit it for a token that never expires".to_owned()
+    } else if !secret.strip_prefix(&prefix).is_some_and(is_random) {
+        format!("the secret must be `{prefix}` followed by 32 random hexadecimal digits")
+    } else {
+        return Ok(());
+    })
+}
+
+/// Lists all tokens, including expired ones.
+///
+/// # Errors
+/// `forbidden`.
+pub fn list(cluster: &Cluster, caller: &Caller) -> Result<TokenList, Error> {
+    caller.require(Capability::Admin)?;
+    let state = cluster.snapshot();
+    let mut items: Vec<TokenView> = all(&state).collect();
+    items[1..].sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(TokenList { items, next: None, revision: state.revision, warnings: Vec::new() })
+}
+
+/// Returns the token with the given name. Checks no permission.
+///
+/// # Errors
+/// `forbidden` if the token has been revoked since the caller learned its name.
+pub fn find(cluster: &Cluster, name: &str) -> Result<TokenView, Error> {
+    let found = all(&cluster.snapshot()).find(|token| token.name == name);
+    found.ok_or_else(|| Error::new(ErrorKind::Forbidden, format!("token `{name}` has been revoked")))
+}
+
+/// Revokes a token, which also ends its open requests.
+///
+/// # Errors
+/// `forbidden`, `not_found`, `refused` for the token `admin`, or an error of [`Cluster::write`].
+pub async fn revoke(
+    cluster: &Cluster,
+    caller: &Caller,
+    request: RequestId,
+    name: String,
+) -> Result<WriteResult, Error> {
+    caller.require(Capability::Admin)?;
+    if name == ADMIN_TOKEN {
+        let error = Error::new(ErrorKind::Refused, "the token `admin` cannot be revoked");
+        return Err(error.hint("replace it with `minijob operator token rotate`"));
+    }
+    write_result(cluster.write(caller, request, Kind::RevokeToken { name }).await?)
+}
+
+fn all(state: &State) -> impl Iterator<Item = TokenView> {
+    let (name, role, scopes) = (ADMIN_TOKEN.to_owned(), Role::Admin, Vec::new());
+    let admin = TokenView { name, role, scopes, created_by: None, created_at: None, expires_at: None };
+    let view = |token: &ApiToken| TokenView {
+        name: token.spec.name.clone(),
+        role: token.spec.role,
+        scopes: token.spec.scopes.clone(),
+        created_by: Some(token.created_by.clone()),
+        created_at: Some(token.created_at),
+        expires_at: token.expires_at(),
+    };
+    std::iter::once(admin).chain(state.tokens.values().map(move |token| view(token)))
+}
