@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use proto::key::ClusterKey;
 use proto::model::Resources;
 
 use crate::clock::Clock;
 use crate::discovery;
 use crate::discovery::registrator;
 use crate::drivers::docker;
+use crate::enrollment::JoinTokenSource;
 use crate::node::disk_usage::DiskUsage;
+use crate::runner::tasks::node_settings::Permissions;
 use crate::runner::tasks::user::DefaultUser;
-use crate::runner::tasks::volumes::VolumePolicy;
 use crate::session::address::AddressSource;
 
 /// Default interval for reconciling running tasks with their records.
@@ -31,17 +31,15 @@ pub struct Config {
     pub servers: Vec<String>,
     /// Token that authenticates the agent to servers that run without TLS.
     pub token: Option<String>,
-    /// Cluster key for enrollment. Not needed if the agent is already enrolled or the servers run without
-    /// TLS.
-    pub key: Option<ClusterKey>,
+    /// Not needed if the agent is already enrolled or the servers run without TLS.
+    pub join_token: Option<JoinTokenSource>,
     /// Address at which clients reach this node's tasks.
     pub address: String,
     /// Decides whether the agent replaces `address` when the network changes.
     pub address_source: AddressSource,
     /// The user for tasks that do not set `user`.
     pub default_user: DefaultUser,
-    /// Whether tasks may run as root.
-    pub allow_root: bool,
+    pub permissions: Permissions,
     /// Metadata for constraints, exposed as `meta.<key>` attributes.
     pub meta: BTreeMap<String, String>,
     /// Failure domain of the node. `None` means that the node fails independently of all others.
@@ -50,11 +48,11 @@ pub struct Config {
     pub capacity: Option<Resources>,
     /// Resources reserved for the host. Tasks may use the rest.
     pub reserve: Resources,
-    /// Host paths that tasks may mount. Host volumes are exposed as `volume.<name>` attributes.
-    pub volumes: VolumePolicy,
     /// Status of the Docker daemon, exposed as the attribute `driver.docker` if it is up and `docker.error`
     /// otherwise. `None` if Docker is not configured.
     pub docker_attribute: Option<docker::Status>,
+    /// The Docker socket, if the agent has a Docker driver.
+    pub docker_socket: Option<PathBuf>,
     /// Additional named addresses of the node, exposed as `network.<name>` attributes.
     pub networks: BTreeMap<String, String>,
     /// Registries in which the services of tasks are registered.
@@ -71,8 +69,15 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns the files whose owners control this agent, Docker or a server on this host.
+    pub(crate) fn protected_paths(&self) -> Vec<PathBuf> {
+        let installed = ["/etc/minijob", "/var/lib/minijob/server", "/etc/docker", "/var/lib/docker"];
+        let own = [Some(self.data_dir.clone()), self.docker_socket.clone(), std::env::current_exe().ok()];
+        installed.map(PathBuf::from).into_iter().chain(own.into_iter().flatten()).collect()
+    }
+
     /// Returns the default configuration: the host name as node name, no servers, and the loopback address.
-    /// If the agent runs as root, tasks run as `nobody`.
+    /// If the agent runs as root, each job runs with its own UID.
     #[must_use]
     pub fn new(data_dir: PathBuf) -> Self {
         Self {
@@ -80,17 +85,17 @@ impl Config {
             name: None,
             servers: Vec::new(),
             token: None,
-            key: None,
+            join_token: None,
             address: "127.0.0.1".into(),
             address_source: AddressSource::Configured,
             default_user: DefaultUser::for_this_process(),
-            allow_root: false,
+            permissions: Permissions::default(),
             meta: BTreeMap::new(),
             failure_domain: None,
             capacity: None,
             reserve: Resources::default(),
-            volumes: VolumePolicy::default(),
             docker_attribute: None,
+            docker_socket: None,
             networks: BTreeMap::new(),
             registries: Vec::new(),
             registrator_config: None,

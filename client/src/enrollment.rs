@@ -1,18 +1,36 @@
-//! Obtains the agent's certificate with the cluster key, stores it in the data directory, and renews it
+//! Obtains the agent's certificate with a join token, stores it in the data directory, and renews it
 //! before it expires.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use pki::enroll_client::{self, Enrolled};
+use pki::enroll_client;
 use pki::files::{self, PkiDir};
-use pki::proof::Secret;
 use pki::renew::{self, Renewal};
 use pki::tls::{Credentials, Trust};
-use pki::{Identity, Member, purpose};
-use proto::key::ClusterKey;
+use pki::{Identity, JoinToken, Member};
 use proto::time::{Timestamp, now};
 use tokio::sync::Mutex;
+
+/// Where an agent gets its join token.
+#[derive(Clone, Debug)]
+pub enum JoinTokenSource {
+    Value(JoinToken),
+    /// Read for each enrollment. The file may be created or replaced while the agent runs.
+    File(PathBuf),
+}
+
+impl JoinTokenSource {
+    fn read(&self) -> Result<JoinToken, EnrollmentError> {
+        let path = match self {
+            Self::Value(token) => return Ok(token.clone()),
+            Self::File(path) => path,
+        };
+        let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+        let token = text.and_then(|text| text.parse::<JoinToken>().map_err(|error| error.to_string()));
+        token.map_err(|reason| EnrollmentError::TokenFile { path: path.clone(), reason })
+    }
+}
 
 /// The agent's cluster credentials. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -23,7 +41,7 @@ pub struct Membership {
 struct Shared {
     dir: PkiDir,
     member: Member,
-    secrets: Vec<Secret>,
+    token: Option<JoinTokenSource>,
     credentials: Credentials,
     /// Serializes enrollment, so that a second caller reuses the certificate that the first obtained.
     enroll_lock: Mutex<()>,
@@ -35,7 +53,7 @@ impl std::fmt::Debug for Shared {
     }
 }
 
-/// Returns whether the data directory holds a certificate, in which case the agent needs no key or token.
+/// Returns whether the data directory holds a certificate, in which case the agent needs no token.
 #[must_use]
 pub fn has_enrolled(data_dir: &Path) -> bool {
     matches!(PkiDir::new(data_dir).member(), Ok(Some(_)))
@@ -50,40 +68,42 @@ pub enum EnrollmentError {
     /// The server did not issue a certificate.
     #[error(transparent)]
     Request(enroll_client::Error),
-    /// The certificate has expired, and the server did not replace it without the cluster key.
+    /// The certificate has expired, and the server did not replace it without a join token.
     #[error(
-        "the agent's certificate expired on {at}, and the local time is {now}: check the clocks of this node and the servers; if they are right, start the agent once with --key-file"
+        "the agent's certificate expired on {at}, and the local time is {now}: check the clocks of this node and the servers; if they are right, start the agent with a new token from `minijob join-token create`, which keeps its identity and its volumes"
     )]
     Expired { at: Timestamp, now: Timestamp, source: Box<enroll_client::Error> },
     /// A renewal would have shortened the validity.
     #[error("the server issued a certificate that expires on {0}, before the current one: check its clock")]
     Shorter(Timestamp),
-    /// A new certificate is needed, but the cluster key is not available.
+    #[error("waiting for a join token in {}: {reason}", path.display())]
+    TokenFile { path: PathBuf, reason: String },
+    /// A new certificate is needed, but no join token is configured.
     #[error(
-        "the agent's certificate {problem}, and enrolling again requires the cluster key: start the agent once with --key-file"
+        "the agent's certificate {problem}, and enrolling again requires a join token: create one with `minijob join-token create`, and start the agent with --join-token"
     )]
-    NoKey {
+    NoToken {
         /// The problem with the current certificate.
         problem: &'static str,
     },
 }
 
 impl Membership {
-    /// Loads the credentials from the data directory. The key is not needed once the agent has enrolled.
+    /// Loads the credentials from the data directory. The token is not needed once the agent has enrolled.
     ///
-    /// Returns `None` if there is neither a key nor a certificate. The agent then connects without TLS.
+    /// Returns `None` if there is neither a join token nor a certificate. The agent then connects without TLS.
     ///
     /// # Errors
     /// [`EnrollmentError::Files`] if the stored files cannot be read.
     pub fn open(
         data_dir: &Path,
         member: Member,
-        key: Option<&ClusterKey>,
+        token: Option<JoinTokenSource>,
     ) -> Result<Option<Self>, EnrollmentError> {
         let dir = PkiDir::new(data_dir);
         let (identity, trust) =
             (dir.member().map_err(EnrollmentError::Files)?, dir.trust().map_err(EnrollmentError::Files)?);
-        if key.is_none() && identity.is_none() {
+        if token.is_none() && identity.is_none() {
             return Ok(None);
         }
         let credentials = match (identity, trust) {
@@ -93,8 +113,7 @@ impl Membership {
             }
             _ => Credentials::for_client(Trust::empty()),
         };
-        let secrets = key.map(|key| key.secret(purpose::ENROLL)).into_iter().collect();
-        let shared = Shared { dir, member, secrets, credentials, enroll_lock: Mutex::default() };
+        let shared = Shared { dir, member, token, credentials, enroll_lock: Mutex::default() };
         Ok(Some(Self { shared: Arc::new(shared) }))
     }
 
@@ -109,25 +128,25 @@ impl Membership {
     /// # Errors
     /// See [`EnrollmentError`].
     pub async fn ensure(&self, addr: &str) -> Result<(), EnrollmentError> {
-        let shared = &self.shared;
-        let _guard = shared.enroll_lock.lock().await;
-        let problem = match self.renewal(now()) {
-            Some(Renewal::Fresh(_) | Renewal::Due(_)) => return Ok(()),
-            Some(Renewal::Expired(_)) if !self.has_key() => return self.renew_expired(addr).await,
-            Some(Renewal::Expired(_)) => "has expired",
-            None => "is missing or belongs to another node",
-        };
-        if shared.secrets.is_empty() {
-            return Err(EnrollmentError::NoKey { problem });
+        let _guard = self.shared.enroll_lock.lock().await;
+        match self.renewal(now()) {
+            Some(Renewal::Fresh(_) | Renewal::Due(_)) => Ok(()),
+            // The token is often the one from the first enrollment, which has expired too.
+            Some(Renewal::Expired(_)) => match self.renew_expired(addr).await {
+                Err(error) if self.has_join_token() => {
+                    self.enroll(addr).await.inspect_err(|_| tracing::warn!("{error}"))
+                }
+                renewed => renewed,
+            },
+            None => self.enroll(addr).await,
         }
-        self.enroll(addr).await
     }
 
     async fn renew_expired(&self, addr: &str) -> Result<(), EnrollmentError> {
         let dir = &self.shared.dir;
         let stored = dir.member().map_err(EnrollmentError::Files)?;
         let Some((expired, trust)) = stored.zip(dir.trust().map_err(EnrollmentError::Files)?) else {
-            return Err(EnrollmentError::NoKey { problem: "is missing" });
+            return Err(EnrollmentError::NoToken { problem: "is missing" });
         };
         let at = expired.info().expires_at;
         let (identity, trust) = enroll_client::renew_expired(addr, &expired, trust)
@@ -150,7 +169,7 @@ impl Membership {
     }
 
     /// Enrolls again even though the certificate is valid. This is needed when the server has a different CA,
-    /// for example because it replaces lost servers. The server is trusted because it has the cluster key.
+    /// for example because it replaces lost servers. The server is trusted only if the join token pins its CA.
     /// Whether the agent belongs to its cluster is checked at registration.
     ///
     /// # Errors
@@ -160,16 +179,18 @@ impl Membership {
         self.enroll(addr).await
     }
 
-    /// Returns whether the cluster key is available for enrollment.
     #[must_use]
-    pub fn has_key(&self) -> bool {
-        !self.shared.secrets.is_empty()
+    pub fn has_join_token(&self) -> bool {
+        self.shared.token.is_some()
     }
 
     async fn enroll(&self, addr: &str) -> Result<(), EnrollmentError> {
-        let shared = &self.shared;
-        let enrolled = enroll_client::enroll(addr, &shared.secrets, &[], &shared.member, &[]).await;
-        let Enrolled { identity, trust, .. } = enrolled.map_err(EnrollmentError::Request)?;
+        let Shared { dir, member, token, .. } = &*self.shared;
+        let problem = "is missing or belongs to another node";
+        let token = token.as_ref().ok_or(EnrollmentError::NoToken { problem })?.read()?;
+        let key = dir.enrollment_key(member.id).map_err(EnrollmentError::Files)?;
+        let joined = enroll_client::join(addr, &token, member, &key).await;
+        let (identity, trust) = joined.map_err(EnrollmentError::Request)?;
         tracing::info!(server = addr, "enrolled and received a certificate");
         self.install(&identity, trust)
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::ids::JobVersion;
-use proto::model::{Group, JobType};
+use proto::model::{Group, JOB_UIDS, JobType};
 use proto::time::millis;
 use proto::wire::{BadMessage, job, v1};
 
@@ -31,6 +31,8 @@ pub struct Spec {
     pub fence: Option<Fence>,
     /// Whether the agent only prepares the allocation. See [`crate::hold`].
     pub hold: bool,
+    /// The UID and GID of the job, in [`JOB_UIDS`]. `None` without servers.
+    pub uid: Option<u32>,
 }
 
 /// Prevents two allocations of the same slot from running at the same time.
@@ -83,6 +85,7 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
         fence_ms: spec.fence.map_or(0, |fence| millis(fence.after)),
         fence_token: spec.fence.map_or(0, |fence| fence.token),
         hold: spec.hold,
+        uid: spec.uid.unwrap_or(0),
         dependencies: spec.dependencies.iter().cloned().collect(),
     }
 }
@@ -99,6 +102,7 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
     let spec = Spec {
         fence: (!after.is_zero()).then_some(Fence { after, token: spec.fence_token }),
         hold: spec.hold,
+        uid: Some(spec.uid).filter(|uid| JOB_UIDS.contains(uid)),
         kind,
         namespace: spec.namespace,
         job: spec.job,
@@ -135,6 +139,7 @@ mod tests {
         let spec = Spec {
             fence,
             hold: true,
+            uid: Some(JOB_UIDS.start),
             dependencies: ["db".to_owned()].into(),
             ports: BTreeMap::new(),
             ..spec(JobType::Batch, &["web", "log-shipper"])

@@ -25,6 +25,7 @@ pub fn spec(kind: JobType, tasks: &[&str]) -> Spec {
         ports: BTreeMap::from([("http".to_owned(), 20_001)]),
         fence: None,
         dependencies: Default::default(),
+        uid: None,
         hold: false,
     }
 }

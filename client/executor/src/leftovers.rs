@@ -7,6 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::Read as _;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -205,9 +208,14 @@ fn is_supervisor(command: &str) -> bool {
 
 fn sees(pid: u32, data_dir: &Path, name: &str) -> bool {
     let path = format!("/proc/{pid}/root{}/executor/name", data_dir.display());
-    // Check the size first, because the process controls what is at that path.
-    fs::metadata(&path).is_ok_and(|file| file.is_file() && file.len() == name.len() as u64)
-        && fs::read_to_string(&path).is_ok_and(|found| found == name)
+    // The process controls what is at that path, and may replace or enlarge it at any time.
+    let read = || {
+        let handle = fs::File::options().read(true).custom_flags(libc::O_PATH).open(path).ok()?;
+        handle.metadata().ok().filter(|file| file.is_file() && file.len() == name.len() as u64)?;
+        let file = fs::File::open(format!("/proc/self/fd/{}", handle.as_raw_fd())).ok()?;
+        std::io::read_to_string(file.take(name.len() as u64)).ok()
+    };
+    read().is_some_and(|found| found == name)
 }
 
 fn has_open(pid: u32, path: &Path) -> bool {
@@ -245,7 +253,7 @@ fn key_from_cgroups(cgroups: &str) -> Option<String> {
 }
 
 fn environment(pid: u32) -> Vec<u8> {
-    fs::read(format!("/proc/{pid}/environ")).unwrap_or_default()
+    tree::read_environ(pid).unwrap_or_default()
 }
 
 fn variable(environment: &[u8], name: &str) -> Option<String> {

@@ -41,6 +41,8 @@
 #[forbid(unsafe_code)]
 mod cgroup;
 pub mod clock;
+#[forbid(unsafe_code)]
+pub mod credentials;
 mod isolation;
 mod launch;
 #[forbid(unsafe_code)]
@@ -60,5 +62,5 @@ pub use cgroup::CgroupMode;
 pub use launch::{Config, Connector, EnsureError, ensure, shut_down};
 pub use process::reset_signals;
 pub use process::stdio_pipe;
-pub use process::tree::{all as processes, start_ticks};
+pub use process::tree::{all as processes, read_environ, start_ticks};
 pub use service::{Removal, with_short_path};

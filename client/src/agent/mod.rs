@@ -9,7 +9,7 @@ use std::time::Duration;
 use pki::{Member, Role};
 use proto::ids::{AllocId, NodeId};
 use proto::model::{BlockedStarts, NodeIdentity, Resources};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -29,7 +29,7 @@ use crate::runner::allocs::shutdown::ShutdownReason;
 use crate::runner::allocs::view::View;
 use crate::runner::checks::CheckRunner;
 use crate::runner::tasks::node_settings::NodeSettings;
-use crate::runner::tasks::perform::{Context, MAX_DISK_OPS};
+use crate::runner::tasks::perform::Context;
 use crate::runner::tasks::user::UserPolicy;
 use crate::runner::tasks::variables::{NodeVariables, inherited};
 use crate::session::address::{AddressSource, NodeAddress};
@@ -117,9 +117,7 @@ impl Agent {
         let (outbox, exits) = (Arc::new(Outbox::default()), driver.exits());
         let (settings_sender, settings) = watch::channel(Arc::new(node_settings(&config, &identity)));
         let lookup = Resolver::new(consul_config(&config), tracker.clone(), cancel.clone());
-        let (disk, conditions) = (Semaphore::new(MAX_DISK_OPS), driver.conditions());
-        let tasks =
-            Arc::new(Context { driver, store, settings, tracker: tracker.clone(), lookup, disk, conditions });
+        let tasks = Arc::new(Context::new(driver, store, settings, tracker.clone(), lookup));
         let services = desired_services(&config, &tasks);
         let shared = Shared {
             tasks: tasks.clone(),
@@ -204,7 +202,7 @@ fn load_identity(
 
 fn open_membership(config: &Config, identity: &NodeIdentity) -> Result<Option<Membership>, EnrollmentError> {
     let member = Member { role: Role::Agent, name: identity.name.clone(), id: identity.id.0 };
-    Membership::open(&config.data_dir, member, config.key.as_ref())
+    Membership::open(&config.data_dir, member, config.join_token.clone())
 }
 
 /// Returns the Consul registry, which templates also use for lookups.
@@ -225,7 +223,7 @@ fn spawn_monitors(
     let (monitored, tracker) = (Observations::default(), &tasks.tracker);
     tracker
         .spawn(stop.clone().run_until_cancelled_owned(tasks.conditions.clone().publish(monitored.clone())));
-    let named = config.volumes.named.values().chain(&config.volumes.allowed).cloned();
+    let named = config.permissions.directories();
     let needed = [config.data_dir.clone(), tasks.store.root()].map(|path| (path, Some(BlockedStarts::All)));
     let fixed: conditions::Paths = named.chain(["/".into()]).map(|path| (path, None)).collect();
     let driver = tasks.driver.clone();
@@ -389,9 +387,7 @@ fn node_identity(config: &Config, id: NodeId) -> NodeIdentity {
     let host = fingerprint::read();
     let meta = config.meta.iter().map(|(key, value)| (format!("meta.{key}"), value.clone()));
     let networks = config.networks.iter().map(|(name, address)| (format!("network.{name}"), address.clone()));
-    let allowed = config.volumes.allowed.iter().map(|path| path.display().to_string());
-    let volumes = config.volumes.named.keys().cloned().chain(allowed);
-    let volumes = volumes.map(|volume| (format!("volume.{volume}"), "1".to_owned()));
+    let volumes = config.permissions.attributes();
     let docker_attribute = config.docker_attribute.clone().map(|status| match status {
         docker::Status::Up { version } => ("driver.docker".to_owned(), version),
         docker::Status::Unavailable { message } => ("docker.error".to_owned(), message),
@@ -439,8 +435,12 @@ fn node_settings(config: &Config, identity: &NodeIdentity) -> NodeSettings {
             attributes: identity.attributes.clone(),
             inherited: inherited(variables),
         },
-        users: UserPolicy { default_user: config.default_user.clone(), allow_root: config.allow_root },
-        volumes: config.volumes.clone(),
+        users: UserPolicy {
+            protected: config.protected_paths(),
+            ..UserPolicy::new(config.default_user.clone())
+        },
+        volumes: Default::default(),
+        permissions: config.permissions.clone(),
     }
 }
 

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use proto::model::{self, Protocol, Pull};
 
+use super::volume_policy::VolumePolicy;
+
 /// A container to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
@@ -28,6 +30,10 @@ pub struct Container {
     pub networks: Vec<Attachment>,
     /// The container whose network namespace this one shares. `None` if it has its own.
     pub sandbox: Option<Box<Container>>,
+    /// Whether the job's namespace has `allow_root`.
+    pub allow_root: bool,
+    /// The host paths that the job's namespace may mount.
+    pub volume_policy: VolumePolicy,
 }
 
 /// A container's connection to a named network. The endpoint lists all host names.
@@ -35,6 +41,11 @@ pub struct Container {
 pub struct Attachment {
     pub network: model::NamedNetwork,
     pub endpoint: model::Endpoint,
+}
+
+impl Attachment {
+    /// The start of the name of a namespace's own network, which takes the place of Docker's default bridge.
+    pub const NAMESPACE_PREFIX: &str = "minijob.";
 }
 
 /// A host port that is published to a container.
@@ -106,6 +117,8 @@ impl Container {
             job: String::new(),
             networks: Vec::new(),
             sandbox: None,
+            allow_root: false,
+            volume_policy: VolumePolicy::default(),
         }
     }
 }

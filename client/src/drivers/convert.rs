@@ -57,6 +57,7 @@ pub(super) fn to_start_request(spec: StartSpec) -> Result<protocol::Start, Start
         fence_grace_ms: spec.fence_grace.as_millis() as u64,
         isolation: to_protocol_isolation(spec.limits, spec.isolation, binds, folders),
         external: None,
+        secrets_file: spec.secrets_file.map(|path| text("secrets", path)).transpose()?,
     })
 }
 

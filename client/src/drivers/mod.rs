@@ -14,6 +14,7 @@ pub mod process;
 pub mod router;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod volume_policy;
 
 use std::convert::Infallible;
 use std::fmt;
@@ -24,6 +25,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 pub use container::Container;
+use docker::exec::{Exec, ExecRequest};
+pub use executor::credentials::UserIds;
 use executor::leftovers::TaskFacts;
 pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
 pub use exits::ExitStream;
@@ -60,15 +63,6 @@ impl fmt::Display for AttemptId {
     }
 }
 
-/// The user and groups that a task runs as, resolved by the agent.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UserIds {
-    pub uid: u32,
-    pub gid: u32,
-    /// The complete list of supplementary groups.
-    pub groups: Vec<u32>,
-}
-
 /// Everything that a driver needs to start an attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StartSpec {
@@ -88,6 +82,8 @@ pub struct StartSpec {
     pub logs: LogPolicy,
     /// Additional log destinations.
     pub log_sinks: LogSinks,
+    /// The file with the secrets to redact in the output. See [`executor::logs::redact`].
+    pub secrets_file: Option<PathBuf>,
     /// Signal sent to processes that outlive the main process.
     pub stop_signal: i32,
     /// Time between the stop signal and SIGKILL for those processes.
@@ -124,6 +120,7 @@ impl StartSpec {
             log_dir: log_dir.into(),
             logs: LogPolicy::default(),
             log_sinks: LogSinks::default(),
+            secrets_file: None,
             stop_signal: libc::SIGTERM,
             stop_timeout: Duration::from_secs(10),
             deadline_boot_ms: None,
@@ -444,11 +441,10 @@ pub trait Driver: Send + Sync {
         None
     }
 
-    /// Returns a command that an operator can run on the node to open a shell in the attempt without the
-    /// agent, if there is one.
-    fn shell_hint(&self, id: &AttemptId) -> Option<String> {
-        let _ = id;
-        None
+    /// Starts a command in the attempt's container. Each call starts another command.
+    fn exec(&self, id: AttemptId, request: ExecRequest) -> BoxFuture<'_, Reply<Exec, StartFailure>> {
+        let _ = (id, request);
+        Box::pin(async { Err(Unavailable { message: "Docker is not available on this node".into() }) })
     }
 
     /// Returns the result of the attempt's built-in health check.

@@ -12,6 +12,7 @@ use proto::model::Auth;
 use proto::view::ImagePull;
 
 use super::docker::DockerDriver;
+use super::docker::exec::{Exec, ExecRequest};
 use super::exits::ExitStream;
 use super::process::ProcessDriver;
 use super::{
@@ -159,8 +160,8 @@ impl Driver for DriverRouter {
         self.driver_for(id).container_name(id)
     }
 
-    fn shell_hint(&self, id: &AttemptId) -> Option<String> {
-        self.driver_for(id).shell_hint(id)
+    fn exec(&self, id: AttemptId, request: ExecRequest) -> BoxFuture<'_, Reply<Exec, StartFailure>> {
+        self.containers.exec(id, request)
     }
 
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {

@@ -206,7 +206,7 @@ mod tests {
     async fn follower_continues_whatever_happens_to_the_files() {
         let accidents: [fn(&Path, &Path); 5] = [
             |_, file| std::fs::remove_file(file).unwrap(),
-            |dir, _| std::fs::remove_dir_all(dir).unwrap(),
+            |dir, _| proto::fs::remove_tree(dir).unwrap(),
             |_, file| std::fs::write(file, "").unwrap(),
             |dir, file| std::fs::rename(file, dir.join("old")).unwrap(),
             |dir, file| {

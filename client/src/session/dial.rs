@@ -71,7 +71,7 @@ impl Dialer {
                     |source| DialError::Enroll { server: server.to_owned(), source: Box::new(source) };
                 membership.ensure(addr).await.map_err(not_enrolled)?;
                 match connect_tls(membership, endpoint(addr)?, addr).await {
-                    Err(TlsError { is_unknown_ca: true, .. }) if membership.has_key() => {
+                    Err(TlsError { is_unknown_ca: true, .. }) if membership.has_join_token() => {
                         membership.reenroll(addr).await.map_err(not_enrolled)?;
                         connect_tls(membership, endpoint(addr)?, addr).await
                     }

@@ -45,11 +45,10 @@ impl Disconnect {
         if status.source().is_some() { Self::Broken(error) } else { Self::Refused(error) }
     }
 
-    /// Classifies a gRPC status before registration. An agent without a key gets no useful error from a TLS
+    /// Classifies a gRPC status before registration. An agent without a certificate gets no useful error from a TLS
     /// port, so this adds a hint.
     pub(super) fn from_opening_status(status: &tonic::Status, dialer: &Dialer) -> Self {
-        let hint =
-            "if the servers have a key file, they require TLS: pass the key to this agent with --key-file";
+        let hint = "if the servers have a key file, they require TLS: start this agent with --join-token";
         match Self::from_status(status) {
             Self::Broken(error) if !dialer.uses_tls() => Self::Broken(error.hint(hint)),
             reason => reason,
@@ -89,9 +88,9 @@ mod tests {
     }
 
     #[test]
-    fn agent_without_key_gets_key_file_hint() {
+    fn agent_without_certificate_gets_join_token_hint() {
         let text = Disconnect::from_opening_status(&broken(), &Dialer::default()).explain();
-        assert!(text.ends_with("--key-file"), "{text}");
+        assert!(text.ends_with("--join-token"), "{text}");
     }
 
     #[tokio::test]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client_core::spec::Spec;
 use proto::error::{Error, Kind};
 use proto::ids::AllocId;
 use proto::wire::v1::{
@@ -23,11 +24,12 @@ use tonic::Streaming;
 use super::dial::Dialer;
 use super::task_ops::{TaskOps, error_to_wire, not_running};
 use crate::async_fd::register;
-use crate::drivers::{AttemptInfo, AttemptState};
+use crate::drivers::docker::exec::{ExecProcess, ExecRequest};
+use crate::drivers::{AttemptId, AttemptInfo, AttemptState};
 use crate::runner::exec::EXEC_IDLE_TIMEOUT;
 use crate::runner::exec::context::{ExecContext, ExecContextError, open_pidfd};
 use crate::runner::exec::pipe::Pipe;
-use crate::runner::exec::spawn::{CommandExit, CommandSpec, Running, SpawnError, Streams, spawn};
+use crate::runner::exec::spawn::{CommandExit, CommandSpec, Running, SpawnError, Streams, container, spawn};
 use crate::runner::tasks::environment::TaskEnvironment;
 use crate::runner::tasks::user;
 
@@ -107,7 +109,7 @@ async fn run(
         Ok(started) => started,
         Err(failure) => return failure,
     };
-    let exited = CancellationToken::new();
+    let (exited, in_container) = (CancellationToken::new(), running.in_container());
     let Streams { stdin, stdout, stderr, exit: exit_rx } = running.streams();
     let output = async {
         let stderr = async {
@@ -124,93 +126,112 @@ async fn run(
     };
     let end = tokio::select! {
         (end, ()) = async { futures::join!(exit, output) } => end,
-        () = forward_input(stdin, has_terminal, down) => return aborted("the caller disconnected"),
+        () = forward_input(stdin, has_terminal, in_container.as_deref(), down) => {
+            return aborted("the caller disconnected");
+        }
         _ = task_exit.readable() => return aborted("the task exited"),
     };
-    running.release();
-    match end {
+    let end = match end {
         CommandExit::Code(code) => exec_end::Kind::Code(code),
         CommandExit::Signal(signal) => exec_end::Kind::Signal(signal),
-        CommandExit::Unknown => aborted("the exit status is unknown"),
-    }
+        CommandExit::Unknown if in_container.is_some() => return aborted("the connection to Docker broke"),
+        CommandExit::Unknown => return aborted("the exit status is unknown"),
+    };
+    running.release();
+    end
 }
 
 /// Starts the command. Also returns a descriptor that becomes readable when the task exits.
 async fn start(ops: &TaskOps, request: OpenExec) -> Result<(AsyncFd<OwnedFd>, Running), exec_end::Kind> {
-    let command = request.command.unwrap_or_default();
+    let (id, task, command) = (AllocId(request.alloc_id), &request.task, request.command.unwrap_or_default());
     let refuse = |error: Error| not_started(0, error);
-    let context =
-        task_context(ops, AllocId(request.alloc_id), &request.task, &command).await.map_err(refuse)?;
-    let watch_error =
-        |error: std::io::Error| Error::new(Kind::Internal, format!("cannot watch the task: {error}"));
-    let pidfd = context.pidfd.try_clone().map_err(watch_error).map_err(refuse)?;
-    let task_exit = register(pidfd, Interest::READABLE).map_err(watch_error).map_err(refuse)?;
-    let size = |terminal: Terminal| terminal.window.as_ref().map_or(TERMINAL_SIZE, window_size);
-    let spec = CommandSpec { argv: command.argv, stdin: command.stdin, terminal: command.terminal.map(size) };
-    let running = spawn(spec, context).await.map_err(|error| {
-        let hint = match &error {
-            SpawnError::Exec { .. } => "the program is looked up in the task's file system and PATH",
-            SpawnError::Enter { .. } => "run the agent as root so that it can enter any task",
+    let attempt = ops.attempt(id, task).await.map_err(refuse)?;
+    let view = ops.view(id).await.map_err(refuse)?;
+    let pid = view.status.tasks.iter().find(|status| status.name == *task).map_or(0, |status| status.pid);
+    let pidfd = open_pidfd(pid).map_err(|_| refuse(not_running(task, id)))?;
+    let task_exit = pidfd.try_clone().and_then(|pidfd| register(pidfd, Interest::READABLE));
+    let task_exit = task_exit
+        .map_err(|error| refuse(Error::new(Kind::Internal, format!("cannot watch the task: {error}"))))?;
+    let size = |terminal: &Terminal| terminal.window.as_ref().map_or(TERMINAL_SIZE, window_size);
+    let (argv, stdin, terminal) = (command.argv.clone(), command.stdin, command.terminal.as_ref().map(size));
+    let started = if TaskEnvironment::new(&ops.tasks, &view.spec).is_container(&attempt) {
+        let env = term(&command).map(|term| format!("TERM={term}")).into_iter().collect();
+        let user = Some(command.user).filter(|user| !user.is_empty());
+        let request = ExecRequest { argv, user, env, stdin, terminal, is_check: false };
+        container::spawn(ops.driver(), attempt, request).await
+    } else {
+        let context = task_context(ops, &view.spec, &attempt, pid, pidfd, &command).await.map_err(refuse)?;
+        spawn(CommandSpec { argv, stdin, terminal }, context).await
+    };
+    let running = started.map_err(|error| {
+        let (kind, hint) = match &error {
+            SpawnError::Exec { .. } => {
+                (Kind::Refused, "the program is looked up in the task's file system and PATH")
+            }
+            SpawnError::Enter { .. } => {
+                (Kind::Refused, "run the agent as root so that it can enter any task")
+            }
+            SpawnError::Container(_) => {
+                (Kind::Refused, "the program and the user must exist in the container")
+            }
+            SpawnError::DockerUnavailable(_) => {
+                (Kind::Unavailable, "run `docker info` on the node, and try again")
+            }
         };
-        not_started(error.code(), Error::new(Kind::Refused, error.to_string()).hint(hint))
+        not_started(error.code(), Error::new(kind, error.to_string()).hint(hint))
     })?;
-    tracing::info!(alloc = %AllocId(request.alloc_id), task = request.task, pid = running.pid(), "exec command started");
+    tracing::info!(alloc = %id, task, pid = running.pid(), "exec command started");
     Ok((task_exit, running))
 }
 
-/// Captures a task's context, and applies the command's terminal and user settings.
+/// Returns the value of `TERM` for a command with a terminal.
+fn term(command: &ExecCommand) -> Option<&str> {
+    command.terminal.as_ref().map(|terminal| if terminal.term.is_empty() { "xterm" } else { &terminal.term })
+}
+
+/// Captures the context of a process task, and applies the command's terminal and user settings.
 async fn task_context(
     ops: &TaskOps,
-    id: AllocId,
-    task: &str,
+    spec: &Arc<Spec>,
+    attempt: &AttemptId,
+    pid: u32,
+    pidfd: OwnedFd,
     command: &ExecCommand,
 ) -> Result<ExecContext, Error> {
-    let attempt = ops.attempt(id, task).await?;
-    let view = ops.view(id).await?;
-    let pid = view
-        .status
-        .tasks
-        .iter()
-        .find(|status| status.name == task)
-        .map(|status| status.pid)
-        .filter(|pid| *pid != 0);
-    let pid = pid.ok_or_else(|| not_running(task, id))?;
-    let context_error = |error: ExecContextError| match error {
-        ExecContextError::Exited { .. } => not_running(task, id),
-        error => {
-            let shell_hint = ops.driver().shell_hint(&attempt);
-            let alternative = shell_hint.map(|command| format!(", or run this on the node: {command}"));
-            let hint = format!("run the node's agent as root{}", alternative.unwrap_or_default());
-            Error::new(Kind::Refused, error.to_string()).hint(hint)
-        }
-    };
-    // Open the pidfd first. If the attempt is still running afterward, the pidfd refers to the right process.
-    let pidfd = open_pidfd(pid).map_err(context_error)?;
+    let exited = || not_running(&attempt.task, AllocId(attempt.alloc));
+    // The pidfd is already open. If the attempt is still running, the pidfd refers to the right process.
     let listed = ops.driver().list().await;
     let listed =
         listed.map_err(|error| Error::new(Kind::Unavailable, error.to_string()).hint("try again"))?;
     let is_running = |info: &AttemptInfo| {
-        info.id == attempt && info.pid == pid && matches!(info.state, AttemptState::Running { .. })
+        info.id == *attempt && info.pid == pid && matches!(info.state, AttemptState::Running { .. })
     };
     if !listed.iter().any(is_running) {
-        return Err(not_running(task, id));
+        return Err(exited());
     }
-    let mut context = ExecContext::capture(pid, pidfd).map_err(context_error)?;
+    let mut context = ExecContext::capture(pid, pidfd).map_err(|error| match error {
+        ExecContextError::Exited { .. } => exited(),
+        error => Error::new(Kind::Refused, error.to_string()).hint("run the node's agent as root"),
+    })?;
     if context.has_lost_environment() {
-        context.env =
-            TaskEnvironment::new(&ops.tasks, &view.spec).rebuild(&attempt).await.unwrap_or(context.env);
+        context.env = TaskEnvironment::new(&ops.tasks, spec).rebuild(attempt).await.unwrap_or(context.env);
     }
-    if let Some(terminal) = &command.terminal {
-        context.set_env("TERM", if terminal.term.is_empty() { "xterm" } else { &terminal.term });
+    if let Some(term) = term(command) {
+        context.set_env("TERM", term);
     }
     if !command.user.is_empty() {
-        change_user(ops, &mut context, command.user.clone()).await?;
+        change_user(ops, &mut context, &spec.namespace, command.user.clone()).await?;
     }
     Ok(context)
 }
 
-async fn change_user(ops: &TaskOps, context: &mut ExecContext, name: String) -> Result<(), Error> {
-    let policy = ops.tasks.settings.borrow().users.clone();
+async fn change_user(
+    ops: &TaskOps,
+    context: &mut ExecContext,
+    namespace: &str,
+    name: String,
+) -> Result<(), Error> {
+    let policy = ops.tasks.settings.borrow().for_namespace(namespace).users;
     let found = ops.tasks.run_blocking(move || user::resolve_for_exec(&name, &policy)).await;
     let found = found.map_err(|error| Error::new(Kind::Internal, format!("internal error: {error}")))?;
     let identity = found.map_err(|error| {
@@ -249,7 +270,12 @@ async fn forward_output(
 }
 
 /// Forwards input to a command until the server closes the stream.
-async fn forward_input(stdin: &mut Option<Pipe>, has_terminal: bool, down: &mut Streaming<ExecInput>) {
+async fn forward_input(
+    stdin: &mut Option<Pipe>,
+    has_terminal: bool,
+    in_container: Option<&ExecProcess>,
+    down: &mut Streaming<ExecInput>,
+) {
     while let Ok(Some(input)) = down.message().await {
         let Some(pipe) = stdin else { continue };
         let written = match input.kind {
@@ -261,7 +287,10 @@ async fn forward_input(stdin: &mut Option<Pipe>, has_terminal: bool, down: &mut 
             }
             Some(exec_input::Kind::Window(window)) => {
                 let (rows, columns) = window_size(&window);
-                pipe.resize(rows, columns);
+                match in_container {
+                    Some(process) => process.resize(rows, columns).await,
+                    None => pipe.resize(rows, columns),
+                }
                 continue;
             }
             // A message kind that a newer server has added.

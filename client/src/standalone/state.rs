@@ -70,6 +70,7 @@ impl State {
             base: None,
             more: false,
             desired: desired_statuses,
+            secrets: BTreeMap::new(),
             released,
         }
     }

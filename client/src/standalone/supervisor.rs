@@ -167,9 +167,9 @@ impl Supervisor {
         let mut agent_config = crate::config::Config::new(config.data_dir.clone());
         // Tasks run as the invoking user, because a container may have no other user.
         agent_config.default_user = DefaultUser::SameAsAgent;
-        agent_config.allow_root = true;
+        agent_config.permissions.root = proto::model::Namespaces::All;
         // The invoking user wrote the job files, so tasks may mount any path that this user can access.
-        agent_config.volumes.allowed = vec![PathBuf::from("/")];
+        agent_config.permissions.paths = vec![proto::model::Grant::to_all("/")];
         let agent = Agent::start(agent_config, driver.clone()).await?;
         let manager = agent.manager();
         let registration = manager.registration().await?;

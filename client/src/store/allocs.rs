@@ -127,12 +127,8 @@ impl AllocStore {
     /// # Errors
     /// Fails on an I/O error. Calling it again resumes the removal.
     pub fn remove(&self, id: AllocId) -> io::Result<()> {
-        let ignore_missing = |result: io::Result<()>| match result {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other,
-        };
-        ignore_missing(std::fs::remove_file(self.path(id)))?;
-        ignore_missing(std::fs::remove_dir_all(self.dir.alloc(id)))
+        proto::fs::remove_tree(&self.path(id))?;
+        proto::fs::remove_tree(&self.dir.alloc(id))
     }
 
     /// Removes only the logs of an allocation.
@@ -140,10 +136,7 @@ impl AllocStore {
     /// # Errors
     /// Fails on an I/O error. Calling it again resumes the removal.
     pub fn remove_logs(&self, id: AllocId) -> io::Result<()> {
-        match std::fs::remove_dir_all(self.dir.alloc(id).join("logs")) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other,
-        }
+        proto::fs::remove_tree(&self.dir.alloc(id).join("logs"))
     }
 
     /// Returns the directory that contains all allocations.
@@ -163,7 +156,7 @@ impl AllocStore {
     }
 }
 
-fn create_alloc_dir(dir: &Path) -> io::Result<()> {
+pub(super) fn create_alloc_dir(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     // The parent is not synced. Only a power failure could lose the new directory, and that also ends all of
     // its tasks.
@@ -250,6 +243,24 @@ mod tests {
         assert!(error.contains("format 2, but this version supports only formats up to 1"), "{error}");
         assert_eq!(std::fs::read(&path).expect("the file exists"), bytes);
         assert!(store.path(AllocId(1)).exists(), "a failed load must not move any record");
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn removal_stops_at_a_mount_point_as_root() {
+        use nix::mount::{MsFlags, mount, umount};
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("this test needs root");
+        let none = None::<&str>;
+        mount(none, "/", none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none).expect("make mounts private");
+        let (dir, store) = store();
+        let (volume, target) =
+            (dir.path().join("volume"), store.alloc_dir(AllocId(1)).join("tasks/web/data"));
+        std::fs::create_dir_all(volume.join("kept")).expect("create directory");
+        std::fs::create_dir_all(&target).expect("create directory");
+        mount(Some(&volume), &target, none, MsFlags::MS_BIND, none).expect("mount");
+        let removed = store.remove(AllocId(1));
+        umount(&target).expect("unmount");
+        assert!(removed.is_err() && volume.join("kept").exists());
     }
 
     #[test]

@@ -6,4 +6,5 @@ pub mod data_dir;
 pub mod file;
 pub mod position;
 pub mod record;
+pub mod secrets;
 pub mod standing;

@@ -95,7 +95,10 @@ async fn start(host: &Host, server: &str) -> Handle {
         name: Some("vm7".into()),
         servers: vec![server.to_owned()],
         default_user: DefaultUser::SameAsAgent,
-        allow_root: true,
+        permissions: client::runner::tasks::node_settings::Permissions {
+            root: proto::model::Namespaces::All,
+            ..Default::default()
+        },
         ..Config::new(host.data())
     };
     Agent::start(config, Arc::new(host.connect())).await.expect("the agent starts")
@@ -157,7 +160,7 @@ fn assignment(id: u64, kind: JobType, task: Task) -> v1::Assignment {
         alloc_id: id,
         desired_status: v1::DesiredStatus::Run.into(),
         spec: Some(spec),
-        default_shutdown_delay_ms: 0,
+        ..v1::Assignment::default()
     }
 }
 

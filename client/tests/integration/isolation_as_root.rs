@@ -341,7 +341,7 @@ async fn unprivileged_task_can_traverse_created_mount_points() {
         spec.dirs = vec![dir.clone()];
         spec.binds = vec![Bind::new(&data, dir.join("deep/data"))];
         assert_eq!(output(&host, spec).await, format!("{}\n165534\n", dir.display()), "{own_tmp}");
-        fs::remove_dir_all(dir.join("deep")).unwrap();
+        proto::fs::remove_tree(&dir.join("deep")).unwrap();
     }
 }
 
@@ -377,7 +377,7 @@ async fn volumes_are_mounted_at_their_targets_with_correct_access() {
     assert!(!std::path::Path::new("/mnt/row").exists(), "the mount is not visible on the host");
     // A symlink left by a task must not redirect the mounts of its next start.
     let driver = host.connect();
-    fs::remove_dir_all(dir.join("deep")).unwrap();
+    proto::fs::remove_tree(&dir.join("deep")).unwrap();
     std::os::unix::fs::symlink("/etc", dir.join("deep")).unwrap();
     let redirected = StartSpec { binds: spec.binds[..1].to_vec(), ..host.script("exit 0") };
     let failure = start_failure(&driver, &StartSpec { dirs: spec.dirs.clone(), ..redirected }).await;

@@ -150,7 +150,7 @@ async fn tasks_of_a_deleted_data_directory_are_found(cgroups: &'static str) {
     assert!(find(&old).is_empty());
     drop(driver);
     old.kill_agent();
-    fs::remove_dir_all(old.data()).unwrap();
+    proto::fs::remove_tree(&old.data()).unwrap();
 
     let new = Host::at(Arc::clone(&old.dir), cgroups).expect("a new executor");
     let found = find(&new);
@@ -449,7 +449,7 @@ async fn socket_and_directory_are_private() {
 async fn idle_executor_exits_when_data_directory_is_removed() {
     let mut host = Host::persistent();
     host.kill_agent();
-    fs::remove_dir_all(host.data()).unwrap();
+    proto::fs::remove_tree(&host.data()).unwrap();
     wait_for("the reaper and the executor to exit", || {
         (!alive(host.executor) && !alive(host.reaper)).then_some(())
     })

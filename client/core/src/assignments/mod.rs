@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::ids::{AllocId, ClusterEpoch, Revision};
+use proto::model::SecretValues;
 use proto::wire::{BadMessage, v1};
 
 use crate::spec::{self, Spec};
@@ -89,6 +90,16 @@ pub struct AssignmentUpdate {
     pub desired: BTreeMap<AllocId, DesiredStatus>,
     /// Terminal allocations whose final status the servers have recorded.
     pub released: BTreeSet<AllocId>,
+    /// The secrets of the allocations that have any.
+    pub secrets: BTreeMap<AllocId, Secrets>,
+}
+
+/// The secrets of one allocation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Secrets {
+    pub values: SecretValues,
+    /// The reasons why the servers cannot provide a secret, by its name.
+    pub errors: BTreeMap<String, String>,
 }
 
 /// An allocation that exists on this node.
@@ -226,9 +237,14 @@ pub fn increment_from_wire(increment: v1::Increment) -> Result<AssignmentUpdate,
 fn update_from_wire(
     position: Option<v1::Position>,
     base: Option<Revision>,
-    assignments: Vec<v1::Assignment>,
+    mut assignments: Vec<v1::Assignment>,
     released: Vec<u64>,
 ) -> Result<AssignmentUpdate, BadMessage> {
+    let secrets = assignments.iter_mut().map(|item| {
+        let values = SecretValues(std::mem::take(&mut item.secrets));
+        (AllocId(item.alloc_id), Secrets { values, errors: std::mem::take(&mut item.secret_errors) })
+    });
+    let secrets = secrets.filter(|(_, secrets)| *secrets != Secrets::default()).collect();
     let status = |assignment: v1::Assignment| match (
         v1::DesiredStatus::try_from(assignment.desired_status),
         assignment.spec,
@@ -247,6 +263,7 @@ fn update_from_wire(
         position: position_from_wire(position)?,
         base,
         more: false,
+        secrets,
         desired: assignments.into_iter().map(|item| (AllocId(item.alloc_id), status(item))).collect(),
         released: released.into_iter().map(AllocId).collect(),
     })

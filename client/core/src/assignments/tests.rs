@@ -28,7 +28,14 @@ fn local_allocs(ids: &[(u64, bool)]) -> BTreeMap<AllocId, LocalAlloc> {
 
 fn complete(at: Position, desired: Vec<(u64, DesiredStatus)>) -> AssignmentUpdate {
     let desired = desired.into_iter().map(|(id, status)| (AllocId(id), status)).collect();
-    AssignmentUpdate { position: at, base: None, more: false, desired, released: BTreeSet::new() }
+    AssignmentUpdate {
+        position: at,
+        base: None,
+        more: false,
+        desired,
+        released: BTreeSet::new(),
+        secrets: [].into(),
+    }
 }
 
 fn increment(at: Position, base: u64, desired: Vec<(u64, DesiredStatus)>) -> AssignmentUpdate {
@@ -128,8 +135,8 @@ fn unreadable_assignment_does_not_affect_others() {
             v1::Assignment {
                 alloc_id: 2,
                 desired_status: v1::DesiredStatus::Stop.into(),
-                spec: None,
                 default_shutdown_delay_ms: 20_000,
+                ..v1::Assignment::default()
             },
         ],
         released: vec![],

@@ -54,6 +54,7 @@ pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
                     // Standalone mode has no servers that could start a replacement, so it needs no fence.
                     fence: None,
                     hold: false,
+                    uid: None,
                 };
                 slots.insert(Slot::of(&spec), spec);
             }

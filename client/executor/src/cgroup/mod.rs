@@ -265,7 +265,7 @@ mod tests {
             let base = mount.path().join("minijob/0000000000000001");
             let failed = (0..300).find_map(|_| {
                 let outcome = join(&base.join("executor"));
-                fs::remove_dir_all(&base).ok();
+                proto::fs::remove_tree(&base).ok();
                 outcome.err()
             });
             done.store(true, Ordering::Relaxed);

@@ -3,6 +3,7 @@
 //! The executor prepares everything. The functions for the child run in the executor's address space and only
 //! make system calls.
 
+mod id_map;
 mod mounts;
 pub(crate) mod pid_namespace;
 
@@ -29,6 +30,8 @@ pub(crate) enum Step {
     Proc,
     /// The index of the bind mount, and whether the error concerns its source rather than its target.
     Bind(u32, bool),
+    /// The index of the bind mount that the job's user cannot access, because its owner cannot be mapped.
+    IdMap(u32),
     /// The index of the resource limit.
     Rlimit(u32),
     Nice,
@@ -216,6 +219,16 @@ impl PreparedIsolation {
                 };
                 let text = format!("mount {path}: {cause}{hint}{}", root_hint(error.errno));
                 return failed("mount", error.errno, &text);
+            }
+            Step::IdMap(number) => {
+                let source = isolation.binds.get(number as usize).map_or("", |bind| &bind.source);
+                let uid = start.user.as_ref().map_or(0, |user| user.uid);
+                let text = format!(
+                    "mount {source}: the job's UID {uid} has no access, and this kernel or file system does not \
+                     support an ID-mapped mount ({cause}); set `user` to the owner of the volume, or run \
+                     `chown -R {uid}:{uid} {source}` on the node"
+                );
+                return failed("mount", libc::EACCES, &text);
             }
             _ => ("privileges", "no_new_privs".into()),
         };

@@ -1,13 +1,19 @@
 //! Sets up a task's mount namespace: a private `/tmp`, a `/proc` for its pid namespace, and volumes.
 //!
 //! All sources are opened before the new `/tmp` hides them, and are mounted through descriptors. Symbolic
-//! links below the task's directories are not followed: this code runs as root, and an earlier attempt could
-//! have created them.
+//! links in the paths of sources and of the task's directories are not followed: this code runs as root, and a
+//! task could have created them.
 
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, OsStr};
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path};
 
-use super::{ChildError, Step, check};
+use proto::model::JOB_UIDS;
+
+use super::{ChildError, Step, check, id_map};
 use crate::protocol::{Bind, Isolation, StartFailed, failed};
 
 /// The mounts of one task.
@@ -21,23 +27,26 @@ pub(crate) struct Mounts {
     binds: Vec<BindMount>,
 }
 
-/// A mount target, split into a trusted prefix and components that the task could have modified.
+/// A path, split into a trusted prefix and components that the task could have modified.
 #[derive(Debug)]
 struct MountPoint {
     path: CString,
     /// The trusted prefix, which must exist.
     root: CString,
-    /// The remaining components. They are opened without following symbolic links, and created if missing.
+    /// The remaining components. They are opened without following symbolic links.
     parts: Vec<CString>,
+    /// The number of leading `parts` that must exist. The others are created if missing.
+    existing: usize,
     fd: i32,
 }
 
 #[derive(Debug)]
 struct BindMount {
-    source: CString,
-    source_fd: i32,
+    source: MountPoint,
     target: MountPoint,
     read_only: bool,
+    /// The user namespace that maps the source's owner to the job's UID, or the errno of its creation.
+    id_map: Option<Result<File, i32>>,
 }
 
 const TMP: &str = "/tmp";
@@ -69,8 +78,8 @@ impl Mounts {
             validate_path(&bind.source)?;
             validate_path(&bind.target)?;
             Ok(BindMount {
-                source: c_string(&bind.source)?,
-                source_fd: -1,
+                source: MountPoint { existing: usize::MAX, ..mount_point(&bind.source, &["/"])? },
+                id_map: None,
                 target: mount_point(&bind.target, &task_dirs)?,
                 read_only: bind.read_only,
             })
@@ -83,15 +92,28 @@ impl Mounts {
         }))
     }
 
-    /// Performs the mounts in the child's new mount namespace.
+    /// Makes a job's UID the owner of its volumes as the task sees them. Nothing changes on the disk, and files
+    /// that the task creates belong to the volume's real owner. Does nothing for other users.
+    pub(crate) fn grant_volumes(&mut self, uid: u32) {
+        for bind in self.binds.iter_mut().filter(|_| JOB_UIDS.contains(&uid)) {
+            let source = std::fs::metadata(OsStr::from_bytes(bind.source.path.as_bytes()));
+            let owner = source.ok().map(|meta| (meta.uid(), meta.gid())).filter(|owner| owner.0 != uid);
+            let errno = |error: std::io::Error| error.raw_os_error().unwrap_or(libc::EIO);
+            bind.id_map = owner.map(|owner| id_map::swapping(owner, uid).map_err(errno));
+        }
+    }
+
+    /// Performs the mounts in the child's new mount namespace, and leaves `/` as the working directory.
     pub(crate) fn enter(&mut self) -> Result<(), ChildError> {
         // Later mounts and unmounts on the host propagate into this namespace, but not the other way.
         mount(None, c"/", None, libc::MS_REC | libc::MS_SLAVE, None, Step::Isolate(libc::CLONE_NEWNS))?;
+        // `FdPath` is relative to this directory, because a volume could be mounted over `/proc`.
+        change_dir(c"/proc/self/fd")?;
         for task_dir in &mut self.preserved {
             task_dir.fd = open(libc::AT_FDCWD, &task_dir.path, OPEN | libc::O_DIRECTORY, Step::Tmp)?;
         }
         for (number, bind) in (0..).zip(&mut self.binds) {
-            bind.source_fd = open(libc::AT_FDCWD, &bind.source, OPEN, Step::Bind(number, true))?;
+            bind.source.fd = bind.source.walk(false, Step::Bind(number, true))?;
         }
         if self.tmp {
             let flags = libc::MS_NOSUID | libc::MS_NODEV;
@@ -106,39 +128,64 @@ impl Mounts {
             mount(Some(c"proc"), c"/proc", Some(c"proc"), flags, None, Step::Proc)?;
         }
         for (number, bind) in (0..).zip(&self.binds) {
-            bind.mount(Step::Bind(number, false))?;
+            bind.mount(number)?;
         }
-        Ok(())
+        change_dir(c"/")
     }
 }
 
 impl BindMount {
-    fn mount(&self, step: Step) -> Result<(), ChildError> {
-        let is_dir = file_type(self.source_fd, step)? == libc::S_IFDIR;
+    fn mount(&self, number: u32) -> Result<(), ChildError> {
+        let step = Step::Bind(number, false);
+        let is_dir = file_mode(self.source.fd, step)? & libc::S_IFMT == libc::S_IFDIR;
         let target = self.target.walk(is_dir, step)?;
-        bind(self.source_fd, target, libc::MS_REC, step)?;
+        if let Some(id_map) = &self.id_map {
+            let attach = |namespace| self.attach(target, Some(namespace), step).map_err(|error| error.errno);
+            let Err(errno) = id_map.as_ref().map_err(|errno| *errno).and_then(attach) else { return Ok(()) };
+            // A volume that is open to all users needs no mapping.
+            let needed = if self.read_only { 0o4 } else { 0o6 };
+            if file_mode(self.source.fd, step)? & needed != needed {
+                return Err(ChildError { step: Step::IdMap(number), errno });
+            }
+        }
         if !self.read_only {
-            return Ok(());
+            return bind(self.source.fd, target, libc::MS_REC, step);
         }
+        match self.attach(target, None, step) {
+            Err(ChildError { errno: libc::ENOSYS, .. }) => {}
+            outcome => return outcome,
+        }
+        // Before Linux 5.12, a read-only remount is not recursive. Bind without submounts so that none stays
+        // writable.
+        bind(self.source.fd, target, 0, step)?;
         // Open the target again, because the first descriptor refers to the directory hidden by the mount.
-        let mounted = self.target.walk(is_dir, step)?;
-        let errno = match set_read_only(mounted, step) {
-            Ok(()) => return Ok(()),
-            Err(error) => error.errno,
-        };
-        if errno != libc::ENOSYS {
-            return Err(ChildError { step, errno });
-        }
-        // Before Linux 5.12, a read-only remount is not recursive. Bind again without submounts so that none
-        // stays writable.
-        let path = FdPath::new(mounted);
-        // SAFETY: The path is a valid C string.
-        check(unsafe { libc::umount2(path.as_c_str().as_ptr(), libc::MNT_DETACH) }.into(), step)?;
-        bind(self.source_fd, target, 0, step)?;
         let mounted = self.target.walk(is_dir, step)?;
         let kept = flags(mounted, step)?;
         let remount = libc::MS_REMOUNT | libc::MS_BIND | libc::MS_RDONLY | kept;
         mount(None, FdPath::new(mounted).as_c_str(), None, remount, None, step)
+    }
+
+    /// Copies the source's mount tree, sets its attributes, and only then attaches it to `target`. Needs Linux
+    /// 5.12.
+    fn attach(&self, target: i32, id_map: Option<&File>, step: Step) -> Result<(), ChildError> {
+        const OPEN_TREE_CLONE: i32 = 1;
+        const MOUNT_ATTR_IDMAP: u64 = 0x10_0000;
+        /// `MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH`
+        const BY_DESCRIPTORS: u32 = 0x44;
+        let (map_flag, namespace) = id_map.map_or((0, 0), |file| (MOUNT_ATTR_IDMAP, file.as_raw_fd() as u64));
+        // The fields of `struct mount_attr`: flags to set, flags to clear, propagation and user namespace.
+        let attributes: [u64; 4] = [u64::from(self.read_only) | map_flag, 0, 0, namespace];
+        let (empty, recursive) = (c"".as_ptr(), libc::AT_EMPTY_PATH | libc::AT_RECURSIVE);
+        // SAFETY: The paths are static C strings, and `attributes` has the layout of `struct mount_attr` and the
+        // size that is passed.
+        unsafe {
+            let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC | recursive;
+            let tree = libc::syscall(libc::SYS_open_tree, self.source.fd, empty, flags);
+            check(tree, step)?;
+            let (fields, size) = (attributes.as_ptr(), size_of_val(&attributes));
+            check(libc::syscall(libc::SYS_mount_setattr, tree, empty, recursive, fields, size), step)?;
+            check(libc::syscall(libc::SYS_move_mount, tree, empty, target, empty, BY_DESCRIPTORS), step)
+        }
     }
 }
 
@@ -152,7 +199,7 @@ impl MountPoint {
             for (number, part) in self.parts.iter().enumerate() {
                 let made_as_dir = is_dir || number + 1 < self.parts.len();
                 let found = match open(at, part, OPEN | libc::O_NOFOLLOW, step) {
-                    Err(ChildError { errno: libc::ENOENT, .. }) => {
+                    Err(ChildError { errno: libc::ENOENT, .. }) if number >= self.existing => {
                         let created = if made_as_dir {
                             libc::mkdirat(at, part.as_ptr(), 0o755)
                         } else {
@@ -165,7 +212,7 @@ impl MountPoint {
                 };
                 libc::close(at);
                 at = found;
-                if file_type(at, step)? == libc::S_IFLNK {
+                if file_mode(at, step)? & libc::S_IFMT == libc::S_IFLNK {
                     return Err(ChildError { step, errno: libc::ELOOP });
                 }
             }
@@ -174,18 +221,20 @@ impl MountPoint {
     }
 }
 
-/// Splits `path` at the first directory in `task_dirs` that contains it.
+/// Splits `path` so that only the components below the first directory in `task_dirs` that contains it are
+/// created.
 fn mount_point(path: &str, task_dirs: &[&str]) -> Result<MountPoint, StartFailed> {
-    let below = |root: &&str| Path::new(path).strip_prefix(root).ok().filter(|rest| *rest != Path::new(""));
-    let found = task_dirs.iter().find_map(|root| Some((*root, below(root)?)));
-    let (root, rest) = found.unwrap_or((path, Path::new("")));
-    let parts = rest.components().map(|part| c_string(&part.as_os_str().to_string_lossy()));
-    Ok(MountPoint {
-        path: c_string(path)?,
-        root: c_string(root)?,
-        parts: parts.collect::<Result<_, _>>()?,
-        fd: -1,
-    })
+    let whole = Path::new(path);
+    let (root, existing) =
+        match task_dirs.iter().find(|dir| whole.starts_with(dir) && whole != Path::new(dir)) {
+            None => (path, 0),
+            Some(&TMP) => (TMP, 0),
+            // An earlier mount may cover an ancestor of the directory with a volume that contains links.
+            Some(dir) => ("/", Path::new(dir).components().count() - 1),
+        };
+    let rest = whole.components().skip(Path::new(root).components().count());
+    let parts = rest.map(|part| c_string(&part.as_os_str().to_string_lossy())).collect::<Result<_, _>>()?;
+    Ok(MountPoint { path: c_string(path)?, root: c_string(root)?, parts, existing, fd: -1 })
 }
 
 fn validate_path(path: &str) -> Result<(), StartFailed> {
@@ -208,12 +257,17 @@ fn open(at: i32, path: &CStr, flags: i32, step: Step) -> Result<i32, ChildError>
     check(fd.into(), step).map(|()| fd)
 }
 
-fn file_type(fd: i32, step: Step) -> Result<libc::mode_t, ChildError> {
+fn change_dir(path: &CStr) -> Result<(), ChildError> {
+    // SAFETY: `path` is a valid C string.
+    check(unsafe { libc::chdir(path.as_ptr()) }.into(), Step::Isolate(libc::CLONE_NEWNS))
+}
+
+fn file_mode(fd: i32, step: Step) -> Result<libc::mode_t, ChildError> {
     // SAFETY: All-zero bytes are a valid `stat`, and the pointer refers to that local.
     unsafe {
         let mut found: libc::stat = std::mem::zeroed();
         check(libc::fstat(fd, &raw mut found).into(), step)?;
-        Ok(found.st_mode & libc::S_IFMT)
+        Ok(found.st_mode)
     }
 }
 
@@ -237,27 +291,6 @@ fn bind(source: i32, target: i32, recursive: libc::c_ulong, step: Step) -> Resul
     mount(Some(source.as_c_str()), target.as_c_str(), None, libc::MS_BIND | recursive, None, step)
 }
 
-/// Makes a mount and all below it read-only (`mount_setattr`, Linux 5.12).
-fn set_read_only(mounted: i32, step: Step) -> Result<(), ChildError> {
-    // The fields of `struct mount_attr`: flags to set, flags to clear, propagation and user namespace.
-    let attributes: [u64; 4] = [1, 0, 0, 0];
-    const MOUNT_SETATTR: libc::c_long = 442;
-    const AT_RECURSIVE: i32 = 0x8000;
-    // SAFETY: The path is a static C string, and `attributes` has the layout of `struct mount_attr` and the
-    // size that is passed.
-    let result = unsafe {
-        libc::syscall(
-            MOUNT_SETATTR,
-            mounted,
-            c"".as_ptr(),
-            libc::AT_EMPTY_PATH | AT_RECURSIVE,
-            attributes.as_ptr(),
-            size_of_val(&attributes),
-        )
-    };
-    check(result, step)
-}
-
 /// Returns the mount flags that a remount would clear unless they are passed again.
 fn flags(mounted: i32, step: Step) -> Result<libc::c_ulong, ChildError> {
     // SAFETY: All-zero bytes are a valid `statvfs`, and the pointer refers to that local.
@@ -276,18 +309,13 @@ fn flags(mounted: i32, step: Step) -> Result<libc::c_ulong, ChildError> {
     Ok(pairs.into_iter().filter(|(has, _)| found & has != 0).fold(0, |all, (_, flag)| all | flag))
 }
 
-/// The path `/proc/self/fd/N`, built without allocating.
+/// The name of a descriptor in `/proc/self/fd`, built without allocating.
 struct FdPath([u8; 32]);
 
 impl FdPath {
     fn new(fd: i32) -> FdPath {
         let mut bytes = [0u8; 32];
-        let head = b"/proc/self/fd/";
         let (mut at, mut scale) = (0, 1_000_000_000);
-        for byte in head {
-            bytes[at] = *byte;
-            at += 1;
-        }
         while scale > 1 && fd / scale == 0 {
             scale /= 10;
         }
@@ -300,7 +328,7 @@ impl FdPath {
     }
 
     fn as_c_str(&self) -> &CStr {
-        // At most 24 of the 32 bytes are written, so there is always a NUL.
+        // At most 10 of the 32 bytes are written, so there is always a NUL.
         CStr::from_bytes_until_nul(&self.0).unwrap_or_default()
     }
 }
@@ -312,16 +340,13 @@ mod tests {
     fn parts(path: &str, own: &[&str]) -> (String, Vec<String>) {
         let point = mount_point(path, own).unwrap();
         let word = |text: &CString| text.to_str().unwrap().to_owned();
-        (word(&point.root), point.parts.iter().map(word).collect())
+        (word(&point.root), point.parts[point.existing..].iter().map(word).collect())
     }
 
     #[test]
     fn path_is_split_at_the_task_directory() {
         let own = ["/data/tasks/web", "/tmp"];
-        assert_eq!(
-            parts("/data/tasks/web/a/b", &own),
-            ("/data/tasks/web".into(), vec!["a".into(), "b".into()])
-        );
+        assert_eq!(parts("/data/tasks/web/a/b", &own), ("/".into(), vec!["a".into(), "b".into()]));
         assert_eq!(parts("/srv/pg", &own), ("/srv/pg".into(), vec![]));
         assert_eq!(parts("/tmp", &own), ("/tmp".into(), vec![]));
         assert_eq!(parts("/data/tasks/website", &own), ("/data/tasks/website".into(), vec![]));
@@ -345,7 +370,7 @@ mod tests {
     #[test]
     fn fd_path_formats_any_descriptor() {
         for fd in [0, 7, 10, 1024, i32::MAX] {
-            assert_eq!(FdPath::new(fd).as_c_str().to_str().unwrap(), format!("/proc/self/fd/{fd}"));
+            assert_eq!(FdPath::new(fd).as_c_str().to_str().unwrap(), fd.to_string());
         }
     }
 }

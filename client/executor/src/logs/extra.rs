@@ -5,13 +5,14 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use nix::unistd::{Gid, Uid, setfsgid, setfsuid};
+use rustix::fs::OFlags;
 
 use super::files::{self, Stream};
 use super::journald::Journal;
+use crate::credentials::{self, UserIds};
 
 /// The destinations for task output in addition to the log files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,15 +21,8 @@ pub struct Destinations {
     pub file: Option<PathBuf>,
     /// The syslog identifier under which both streams are sent to journald.
     pub journal: Option<String>,
-}
-
-/// The credentials with which the output file is opened.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Owner {
-    pub uid: u32,
-    pub gid: u32,
-    /// The complete list of supplementary groups.
-    pub groups: Vec<u32>,
+    /// The user whose permissions apply to `file`. `None` means the user of this process.
+    pub owner: Option<UserIds>,
 }
 
 /// Writes to the additional destinations. Writes never fail for the caller, and only disk I/O can block.
@@ -41,7 +35,8 @@ pub struct ExtraWriter {
 impl ExtraWriter {
     /// Creates the writer. Destinations are opened on first use.
     #[must_use]
-    pub fn new(destinations: Destinations, owner: Option<Owner>) -> Self {
+    pub fn new(destinations: Destinations) -> Self {
+        let owner = destinations.owner;
         let file =
             destinations.file.map(|path| AppendFile { path, owner, file: None, unreported: 0, dropped: 0 });
         Self { file, journal: destinations.journal.map(Journal::new) }
@@ -86,7 +81,7 @@ impl ExtraWriter {
 #[derive(Debug)]
 struct AppendFile {
     path: PathBuf,
-    owner: Option<Owner>,
+    owner: Option<UserIds>,
     file: Option<File>,
     dropped: u64,
     /// Dropped bytes that are not yet noted in the file.
@@ -128,7 +123,7 @@ impl AppendFile {
         if current.as_ref().zip(found).is_some_and(|(current, found)| files::is_same_file(current, &found)) {
             return Ok(());
         }
-        match self.as_owner(|| self.create()) {
+        match self.create() {
             Ok(file) => self.file = Some(file),
             Err(_) if current.is_some_and(|current| current.nlink() > 0) => {}
             Err(error) => return Err(error),
@@ -139,39 +134,18 @@ impl AppendFile {
     fn create(&self) -> io::Result<File> {
         // A directory that is missing at the first open is probably a mistake in the job, so it is not created.
         if let Some(dir) = self.path.parent().filter(|_| self.file.is_some()) {
-            std::fs::create_dir_all(dir)?;
+            credentials::as_user(self.owner.as_ref(), || std::fs::create_dir_all(dir))?;
         }
-        // Use `O_NONBLOCK`, so that a FIFO without a reader cannot block the logs of all tasks.
-        File::options().append(true).create(true).mode(0o640).custom_flags(libc::O_NONBLOCK).open(&self.path)
+        credentials::open(self.owner.as_ref(), &self.path, OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE)
     }
-
-    /// Runs `open` with the owner's file system UID and GID. These IDs affect only this thread and only file
-    /// access.
-    fn as_owner(&self, open: impl FnOnce() -> io::Result<File>) -> io::Result<File> {
-        let Some(owner) = self.owner.as_ref().filter(|_| Uid::effective().is_root()) else { return open() };
-        let ours = nix::unistd::getgroups()?;
-        set_groups(owner.groups.iter().copied())?;
-        setfsgid(Gid::from_raw(owner.gid));
-        setfsuid(Uid::from_raw(owner.uid));
-        let opened = open();
-        setfsuid(Uid::effective());
-        setfsgid(Gid::effective());
-        set_groups(ours.into_iter().map(Gid::as_raw))?;
-        opened
-    }
-}
-
-fn set_groups(groups: impl Iterator<Item = u32>) -> io::Result<()> {
-    let groups: Vec<_> = groups.map(rustix::fs::Gid::from_raw).collect();
-    Ok(rustix::thread::set_thread_groups(&groups)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn extra(path: &std::path::Path, owner: Option<Owner>) -> ExtraWriter {
-        ExtraWriter::new(Destinations { file: Some(path.to_owned()), journal: None }, owner)
+    fn extra(path: &std::path::Path, owner: Option<UserIds>) -> ExtraWriter {
+        ExtraWriter::new(Destinations { file: Some(path.to_owned()), journal: None, owner })
     }
 
     #[test]
@@ -202,7 +176,7 @@ mod tests {
         write("one\n");
         std::fs::write(&path, "").expect("truncate file");
         assert_eq!(write("two\n"), "two\n");
-        std::fs::remove_dir_all(&logs).expect("remove directory");
+        proto::fs::remove_tree(&logs).expect("remove directory");
         assert_eq!(write("three\n"), "three\n");
         std::fs::remove_file(&path).expect("remove file");
         std::os::unix::fs::symlink("/dev/full", &path).expect("create link");
@@ -231,7 +205,7 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn file_is_opened_with_task_user_permissions_as_root() {
-        assert!(Uid::effective().is_root(), "this test needs root");
+        assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         let dir = tempfile::tempdir().expect("create temp dir");
         let set = |mode| {
             use std::os::unix::fs::PermissionsExt;
@@ -239,7 +213,7 @@ mod tests {
                 .expect("set permissions");
         };
         let path = dir.path().join("x.log");
-        let nobody = || Some(Owner { uid: 65534, gid: 65534, groups: vec![] });
+        let nobody = || Some(UserIds::with_own_group(65534));
         set(0o755);
         let mut closed = extra(&path, nobody());
         let (_, error) = closed.try_open().expect_err("only root can write to the directory");

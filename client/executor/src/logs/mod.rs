@@ -7,6 +7,7 @@
 pub mod extra;
 pub mod files;
 pub mod journald;
+pub mod redact;
 pub mod times;
 pub mod writer;
 

@@ -4,8 +4,9 @@
 //! attempt whose session, process group or environment mark it carries. A process that starts a new session,
 //! clears its environment and loses its parents cannot be attributed. Cgroups do not have this gap.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::{self, Read as _};
 
 use procfs::FromRead as _;
 use procfs::process::Stat;
@@ -39,13 +40,10 @@ pub(crate) fn members(root: Root<'_>, reaper: u32, is_other: impl Fn(u32) -> boo
         }
     }
     // Breadth-first search: the list grows during the iteration.
+    let mut seen: BTreeSet<u32> = found.iter().copied().collect();
     let mut next = 0;
     while let Some(&pid) = found.get(next) {
-        for child in table.children(pid) {
-            if !found.contains(&child) {
-                found.push(child);
-            }
-        }
+        found.extend(table.children(pid).into_iter().filter(|child| seen.insert(*child)));
         next += 1;
     }
     found.retain(|&pid| is_running(pid));
@@ -82,7 +80,7 @@ fn has_mark(pid: u32, mark: &str) -> bool {
     // The environment reads as empty for a moment during `exec`, so retry. Kernel threads never have one, and
     // are recognized by their missing executable.
     for _ in 0..10 {
-        environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+        environment = read_environ(pid).unwrap_or_default();
         if !environment.is_empty() || fs::read_link(format!("/proc/{pid}/exe")).is_err() {
             break;
         }
@@ -95,6 +93,18 @@ fn has_mark(pid: u32, mark: &str) -> bool {
             .and_then(|rest| rest.strip_prefix(b"="))
             .is_some_and(|value| value.split(|&byte| byte == b' ').next() == Some(mark.as_bytes()))
     })
+}
+
+/// Reads `/proc/PID/environ`, up to the kernel's limit for `exec`. With `PR_SET_MM_MAP`, any process can make the
+/// file as large as its address space.
+///
+/// # Errors
+/// If the process is gone, or this process may not inspect it.
+pub fn read_environ(pid: u32) -> io::Result<Vec<u8>> {
+    const MAX_BYTES: u64 = 6 << 20;
+    let mut bytes = Vec::new();
+    fs::File::open(format!("/proc/{pid}/environ"))?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Reads `/proc/PID/stat`. Returns `None` if the process does not exist.

@@ -158,6 +158,9 @@ pub struct Start {
     /// isolation are ignored.
     #[prost(message, optional, tag = "32")]
     pub external: Option<ExternalProcess>,
+    /// The path of the file with the secrets to redact in the output.
+    #[prost(string, optional, tag = "40")]
+    pub secrets_file: Option<String>,
 }
 
 /// A process that another program started, such as the init of a container.

@@ -4,8 +4,10 @@ use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use super::record::Record;
+use crate::credentials::UserIds;
 use crate::logs::Destinations;
-use crate::logs::extra::{ExtraWriter, Owner};
+use crate::logs::extra::ExtraWriter;
+use crate::logs::redact::OutputFilter;
 use crate::logs::writer::Sink;
 use crate::protocol::{self, Cause, Exited, TAIL_BYTES_MAX};
 
@@ -28,6 +30,7 @@ pub(super) struct Attempt {
     pub(super) sinks: [Sink; 2],
     /// Output destinations in addition to the log files.
     pub(super) extra: ExtraWriter,
+    pub(super) filter: OutputFilter,
     /// The most recent output of both streams, in arrival order.
     tail: Vec<u8>,
     /// Whether the main process still exists, so that its PID is safe to signal.
@@ -65,6 +68,7 @@ impl Attempt {
     pub(super) fn new(record: Record, pipes: [Option<OwnedFd>; 2], main_alive: bool) -> Attempt {
         Attempt {
             extra: extra_writer(record.extra_output.as_ref(), record.user.as_ref()),
+            filter: OutputFilter::open(record.secrets_file.as_deref().map(AsRef::as_ref)),
             record,
             pipes,
             sinks: [Sink::default(), Sink::default()],
@@ -200,14 +204,12 @@ pub(super) fn extra_writer(
 ) -> ExtraWriter {
     let Some(extra_output) = extra_output else { return ExtraWriter::default() };
     let non_empty = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
-    let owner = user.map(|user| Owner { uid: user.uid, gid: user.gid, groups: user.groups.clone() });
-    ExtraWriter::new(
-        Destinations {
-            file: non_empty(&extra_output.file).map(Into::into),
-            journal: non_empty(&extra_output.journal),
-        },
+    let owner = user.map(|user| UserIds { uid: user.uid, gid: user.gid, groups: user.groups.clone() });
+    ExtraWriter::new(Destinations {
+        file: non_empty(&extra_output.file).map(Into::into),
+        journal: non_empty(&extra_output.journal),
         owner,
-    )
+    })
 }
 
 fn cause(status: Option<i32>, killed: Option<i32>, oom: impl FnOnce() -> bool) -> (Cause, i32) {

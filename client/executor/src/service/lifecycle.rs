@@ -380,6 +380,7 @@ pub(super) fn new_record(start: &Start, slot: u64, now: u64) -> Record {
         fence_grace_ms: start.fence_grace_ms,
         user: start.extra_output.as_ref().and(start.user.clone()),
         extra_output: start.extra_output.clone(),
+        secrets_file: start.secrets_file.clone(),
         ..Record::default()
     }
 }

@@ -67,7 +67,7 @@ impl Removal {
     /// Removes the path. Errors are ignored, because no process is left to report them to.
     pub(crate) fn perform(&self) {
         let Some(text) = &self.if_contains else {
-            let _ = fs::remove_dir_all(&self.path);
+            let _ = proto::fs::remove_tree(&self.path);
             return;
         };
         if fs::read_to_string(&self.path).is_ok_and(|content| content.contains(text)) {

@@ -13,8 +13,12 @@ use crate::process::log_line;
 use crate::protocol::TAIL_BYTES_MAX;
 
 impl Attempt {
-    /// Writes output from one stream to all destinations and appends it to the tail.
-    pub(super) fn write_output(&mut self, stream_index: usize, bytes: &[u8]) {
+    /// Redacts output from one stream, writes it to all destinations and appends it to the tail.
+    fn write_output(&mut self, stream_index: usize, bytes: &[u8], is_last: bool) {
+        let bytes = &*self.filter.apply(stream_index, bytes, is_last);
+        if bytes.is_empty() {
+            return;
+        }
         let record = &self.record;
         let target = LogTarget {
             dir: record.log_dir.as_ref(),
@@ -80,7 +84,7 @@ impl Executor {
                 }
                 Ok(bytes) => {
                     taken += bytes;
-                    attempt.write_output(stream_index, &buffer[..bytes]);
+                    attempt.write_output(stream_index, &buffer[..bytes], false);
                 }
                 Err(nix::errno::Errno::EINTR) => {}
                 Err(_) => return,
@@ -88,9 +92,11 @@ impl Executor {
         }
     }
 
-    /// Stops reading both streams.
+    /// Writes the output that redaction has held back, and stops reading both streams.
     pub(super) fn close_output(&mut self, slot: u64) {
         let Some(attempt) = self.attempts.get_mut(&slot) else { return };
+        (0..2).for_each(|stream_index| attempt.write_output(stream_index, &[], true));
+        attempt.filter = Default::default();
         for pipe in &mut attempt.pipes {
             if let Some(pipe) = pipe.take() {
                 let _ = self.epoll.delete(&pipe);

@@ -83,6 +83,9 @@ pub struct Record {
     /// The user as whom the extra output file is opened. Defaults to the executor's user.
     #[prost(message, optional, tag = "31")]
     pub user: Option<User>,
+    /// The path of the file with the secrets to redact in the output.
+    #[prost(string, optional, tag = "40")]
+    pub secrets_file: Option<String>,
 }
 
 impl Record {

@@ -89,7 +89,10 @@ impl Prepared {
         let workdir = if start.workdir.is_empty() { "/" } else { &start.workdir };
         let programs =
             candidates(start).iter().map(|path| c_string("args", path)).collect::<Result<_, _>>()?;
-        let isolated = PreparedIsolation::new(&start.isolation)?;
+        let mut isolated = PreparedIsolation::new(&start.isolation)?;
+        if let Some((mounts, user)) = isolated.mounts.as_mut().zip(start.user.as_ref()) {
+            mounts.grant_volumes(user.uid);
+        }
         Ok(Prepared { programs, argv, env, workdir: c_string("workdir", workdir)?, isolated })
     }
 
@@ -256,6 +259,9 @@ unsafe fn enter(child: &mut Child) -> Result<(), ChildError> {
         libc::setrlimit(libc::RLIMIT_NOFILE, &child.nofile);
         isolated.set_limits()?;
         isolated.set_credentials(child.user.as_ref(), child.is_root)?;
+        // This comes first, because the working directory could be `/proc/self/fd/N`.
+        // Before Linux 5.9 this fails, and only CLOEXEC keeps the executor's descriptors from leaking.
+        libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, 0u32);
         check(libc::chdir(child.workdir).into(), Step::Workdir)?;
         let mut none: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&mut none);
@@ -272,8 +278,6 @@ unsafe fn enter(child: &mut Child) -> Result<(), ChildError> {
             );
         }
         libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut());
-        // Before Linux 5.9 this fails, and only CLOEXEC keeps the executor's descriptors from leaking.
-        libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, 0u32);
     }
     Ok(())
 }

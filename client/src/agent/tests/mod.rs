@@ -162,6 +162,7 @@ impl Fixture {
             more,
             desired: orders.into_iter().map(|(id, order)| (AllocId(id), order)).collect(),
             released: released.into_iter().map(AllocId).collect(),
+            secrets: BTreeMap::new(),
         };
         let outcome = self.manager().apply(assignments, None).await.expect("agent is running");
         assert!(matches!(outcome, ApplyOutcome::Applied(_)), "{outcome:?}");
@@ -313,7 +314,7 @@ async fn missing_host_volume_fails_with_hint() {
     assert_eq!((step.as_str(), message.contains("volumes: {pg: ")), ("volume", true), "{message}");
     let mut config = Config::new(fixture.dir.path().to_owned());
     config.default_user = DefaultUser::SameAsAgent;
-    config.volumes.named.insert("pg".into(), fixture.dir.path().to_owned());
+    config.permissions.volumes.insert("pg".into(), proto::model::Grant::to_all(fixture.dir.path()));
     fixture.agent.as_ref().expect("agent is running").reload(&config);
     fixture.run(2, spec).await;
     fixture.until(2, "running", |status| status.state == AllocState::Running).await;
@@ -625,6 +626,7 @@ async fn unwritable_position_does_not_block_stops() {
         more: false,
         desired: BTreeMap::new(),
         released: [].into(),
+        secrets: BTreeMap::new(),
     };
     let outcome = fixture.manager().apply(assignments, None).await.expect("agent is running");
     assert!(matches!(outcome, ApplyOutcome::NeedFullSync), "{outcome:?}");

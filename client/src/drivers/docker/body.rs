@@ -179,6 +179,10 @@ fn mounts(spec: &StartSpec, container: &Container) -> Vec<Mount> {
         source: Some(volume.name.clone()).filter(|name| !name.is_empty()),
         target: Some(volume.target.display().to_string()),
         read_only: Some(volume.read_only),
+        volume_options: volume.name.is_empty().then(|| bollard::models::MountVolumeOptions {
+            labels: Some([super::namespaces::label(&container.job)].into()),
+            ..Default::default()
+        }),
         ..Mount::default()
     });
     binds.chain(volumes).collect()

@@ -11,7 +11,7 @@ use bollard::query_parameters::{
 
 use super::error::DockerError;
 use super::network_settings::JOB;
-use super::{COLLECT_OUTPUT_TIMEOUT, Shared, label, lock, state};
+use super::{COLLECT_OUTPUT_TIMEOUT, Shared, label, lock, namespaces, state};
 use crate::drivers::{AttemptId, Container};
 
 /// The container of a task.
@@ -132,6 +132,9 @@ impl Shared {
         container: &Container,
     ) -> Result<Option<ContainerInspectResponse>, DockerError> {
         let Some(name) = &container.settings.name else { return Ok(None) };
+        if self.owner.is_reserved(name) {
+            return Err(DockerError::ReservedName { name: name.clone() });
+        }
         // Docker also resolves prefixes of container IDs, such as `db`.
         let holder = self.inspect_container(client, name).await?.filter(|holder| name_of(holder) == name);
         let is_owned = |holder| label::of(holder).is_some_and(|labels| self.owner.owns(labels));
@@ -150,7 +153,10 @@ impl Shared {
         let labels = label::of(&holder).cloned().unwrap_or_default();
         let Some(name) = label::generated_name(&labels).filter(|_| is_stopped_in(&holder, &container.job))
         else {
-            let task = labels.get(label::NAME).cloned().unwrap_or_default();
+            let is_visible =
+                labels.get(JOB).is_some_and(|job| namespaces::of(job) == namespaces::of(&container.job));
+            let task = labels.get(label::NAME).filter(|_| is_visible);
+            let task = task.cloned().unwrap_or_else(|| "a job of another namespace".to_owned());
             return Err(DockerError::NameInUse { name: name_of(&holder).to_owned(), task });
         };
         self.rename(client, holder.id.as_deref().unwrap_or_default(), name).await

@@ -51,7 +51,7 @@ pub struct Unavailable {
 /// A connection to one Docker daemon.
 #[derive(Debug)]
 pub struct Daemon {
-    socket: PathBuf,
+    pub(super) socket: PathBuf,
     /// A client with a negotiated API version. `None` if the last request found the daemon unavailable.
     client: Mutex<Option<Docker>>,
     status: watch::Sender<Status>,

@@ -40,6 +40,8 @@ pub(super) enum DockerError {
         "the name {name} belongs to a container that this agent did not create: rename it with `docker rename {name} {name}-old`, or change `docker.name` (`container_name` in a Compose file)"
     )]
     ForeignName { name: String },
+    #[error("the name {name} is reserved for the names that the agent generates: change `docker.name`")]
+    ReservedName { name: String },
     /// The container of another task has the task's `docker.name`.
     #[error(
         "the name {name} belongs to the container of {task}: stop that job with `minijob stop`, or change `docker.name` (`container_name` in a Compose file)"
@@ -111,7 +113,9 @@ impl DockerError {
             }
             Self::NetworkSettings(message) => failure("network", None, message, true),
             Self::Network(message) => failure("network", None, message, false),
-            Self::ForeignName { .. } => failure("docker", None, self.to_string(), true),
+            Self::ForeignName { .. } | Self::ReservedName { .. } => {
+                failure("docker", None, self.to_string(), true)
+            }
             Self::Canceled | Self::NameInUse { .. } | Self::RunFile(_) => {
                 failure("docker", None, self.to_string(), false)
             }

@@ -81,6 +81,11 @@ impl Owner {
         format!("{}_sandbox", self.network(alloc))
     }
 
+    /// Returns whether a name could be one that the agent generates for a container or a network.
+    pub(super) fn is_reserved(&self, name: &str) -> bool {
+        name.contains(&format!("-{}-", self.prefix))
+    }
+
     /// Parses the allocation ID from a network name. Returns `None` if the network is not this agent's.
     pub(super) fn alloc_of_network(&self, name: &str) -> Option<u64> {
         let id: AllocId = name.strip_prefix(&format!("minijob-{}-", self.prefix))?.parse().ok()?;
@@ -150,10 +155,11 @@ pub(super) fn has_request(inspected: &ContainerInspectResponse, fingerprint: &st
     of(inspected).and_then(|labels| labels.get(REQUEST)).is_some_and(|label| label == fingerprint)
 }
 
-/// Removes the attempt label, for a container that belongs to the agent but is not a task.
+/// Marks a container as one that belongs to the agent but is not a task. The labels are emptied, because the
+/// image could supply missing ones.
 pub(super) fn remove_attempt(labels: &mut Option<HashMap<String, String>>) {
     if let Some(labels) = labels {
-        labels.remove(ATTEMPT);
+        labels.extend([ATTEMPT, super::volumes::KEPT_LABEL].map(|key| (key.to_owned(), String::new())));
     }
 }
 

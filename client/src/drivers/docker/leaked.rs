@@ -28,7 +28,10 @@ pub(super) async fn kill_all(container: &str) -> bool {
         if scan == 0 {
             tracing::warn!(container, "killing processes of a container that Docker lost track of");
         }
-        remaining.into_iter().for_each(|pid| kill(pid, container));
+        for pid in remaining {
+            // If this fails, the next scan finds the process again.
+            let _ = signal(pid, container, Signal::KILL);
+        }
         tokio::time::sleep(SCAN_INTERVAL).await;
     }
     false
@@ -41,7 +44,7 @@ fn members(container: &str) -> Vec<Pid> {
 
 /// Returns whether a live process is in one of the container's cgroups, which Docker names after the
 /// container ID.
-fn is_member(pid: Pid, container: &str) -> bool {
+pub(super) fn is_member(pid: Pid, container: &str) -> bool {
     let proc_path = |name: &str| format!("/proc/{}/{name}", pid.as_raw_nonzero());
     let has_ended =
         || fs::read_link(proc_path("exe")).is_err_and(|error| error.kind() == ErrorKind::NotFound);
@@ -50,14 +53,11 @@ fn is_member(pid: Pid, container: &str) -> bool {
         && !has_ended()
 }
 
-fn kill(pid: Pid, container: &str) {
-    // The PID may have been reused, so check again while holding the pidfd.
-    if let Ok(pidfd) = pidfd_open(pid, PidfdFlags::empty())
-        && is_member(pid, container)
-    {
-        // If this fails, the next scan finds the process again.
-        let _ = pidfd_send_signal(pidfd, Signal::KILL);
-    }
+/// Signals a process if it belongs to the container.
+pub(super) fn signal(pid: Pid, container: &str, signal: Signal) -> rustix::io::Result<()> {
+    // The PID may have been reused, so check while holding the pidfd.
+    let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
+    if is_member(pid, container) { pidfd_send_signal(pidfd, signal) } else { Ok(()) }
 }
 
 #[cfg(test)]

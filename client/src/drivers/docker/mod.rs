@@ -11,17 +11,20 @@ mod cursor;
 pub mod daemon;
 mod dangling;
 mod error;
+pub mod exec;
 mod health;
 pub mod images;
 mod init;
 mod label;
 mod leaked;
 mod named_networks;
+mod namespaces;
 mod network_settings;
 mod networks;
 mod orphans;
 mod output;
 mod pause;
+mod pinned_mounts;
 mod ports;
 mod pull;
 mod runs;
@@ -46,6 +49,7 @@ use bollard::query_parameters::KillContainerOptions;
 pub use config::{Config, DEFAULT_SOCKET};
 use daemon::Daemon;
 pub use daemon::Status;
+use exec::{Exec, ExecRequest};
 use executor::leftovers::TaskFacts;
 use images::Images;
 pub use network_settings::difference as network_difference;
@@ -347,8 +351,8 @@ impl Driver for DockerDriver {
         Box::pin(self.shared.remove_containers_of(executor))
     }
 
-    fn shell_hint(&self, id: &AttemptId) -> Option<String> {
-        Some(format!("docker exec -it {} sh", self.container_name(id)?))
+    fn exec(&self, id: AttemptId, request: ExecRequest) -> BoxFuture<'_, Reply<Exec, StartFailure>> {
+        Box::pin(self.shared.clone().exec(id, request))
     }
 
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {

@@ -22,7 +22,7 @@ use super::containers::listed_name;
 use super::daemon::Status;
 use super::error::DockerError;
 use super::network_settings::{self as settings, JOB, SETTINGS, attachments};
-use super::{Shared, label};
+use super::{Shared, label, namespaces};
 use crate::drivers::Container;
 use crate::drivers::container::Attachment;
 
@@ -33,6 +33,9 @@ const PASS_INTERVAL: Duration = Duration::from_secs(30);
 /// The label in which docker-compose stores the project name.
 const COMPOSE_PROJECT_LABEL: &str = "com.docker.compose.project";
 
+/// The length of a network's ID, which Docker prefers to an equal name.
+const ID_CHARS: usize = 64;
+
 /// What has to happen before a container can join a network.
 enum Step {
     /// The network with this ID can be used as it is.
@@ -42,14 +45,17 @@ enum Step {
 }
 
 impl Shared {
-    /// Fails if a start would fail because of a missing or conflicting network. Changes nothing.
+    /// Fails if a start would fail because of a missing, conflicting or forbidden network. Changes nothing.
     pub(super) async fn check_networks(
         &self,
         client: &Docker,
         container: &Container,
     ) -> Result<(), DockerError> {
         for Attachment { network, .. } in &container.sandbox.as_deref().unwrap_or(container).networks {
-            self.next_step(client, &container.job, network).await?;
+            let step = self.next_step(client, &container.job, network, container.allow_root).await?;
+            if !container.allow_root && !matches!(step, Step::Use(_)) {
+                check_routes(network)?;
+            }
         }
         Ok(())
     }
@@ -62,7 +68,10 @@ impl Shared {
         client: &Docker,
         container: &Container,
     ) -> Result<Option<MutexGuard<'_, ()>>, DockerError> {
-        let first = container.networks.first().filter(|it| it.endpoint.addresses().next().is_some());
+        // Docker would take the name of a missing network for the prefix of another network's ID.
+        let is_needed =
+            |it: &&Attachment| it.endpoint.addresses().next().is_some() || is_hex(&it.network.name);
+        let first = container.networks.first().filter(is_needed);
         let Some(Attachment { network, .. }) = first else { return Ok(None) };
         let guard = self.networks.named.lock().await;
         self.ensure_network(client, &container.job, network).await?;
@@ -98,12 +107,15 @@ impl Shared {
         client: &Docker,
         job: &str,
         wanted: &NamedNetwork,
+        allow_unlabeled: bool,
     ) -> Result<Step, DockerError> {
         let name = &wanted.name;
         let fail = |message| Err(DockerError::NetworkSettings(message));
         if ["host", "none", "bridge", "default"].contains(&name.as_str())
             || name.contains(':')
-            || self.owner.alloc_of_network(name).is_some()
+            || self.owner.is_reserved(name)
+            || (name.len() == ID_CHARS && is_hex(name))
+            || name.strip_prefix(Attachment::NAMESPACE_PREFIX).is_some_and(|it| it != namespaces::of(job))
         {
             return fail(format!(
                 "the name {name} is reserved; use `docker.network`, or choose another name"
@@ -117,6 +129,8 @@ impl Shared {
             }
             return Ok(Step::Create);
         };
+        namespaces::check("network", name, found.labels.as_ref(), job, allow_unlabeled)
+            .map_err(DockerError::NetworkSettings)?;
         let Some(difference) = settings::difference(job, wanted, &found) else {
             return Ok(Step::Use(found.id.unwrap_or_default()));
         };
@@ -150,7 +164,8 @@ impl Shared {
         job: &str,
         wanted: &NamedNetwork,
     ) -> Result<String, DockerError> {
-        let step = self.next_step(client, job, wanted).await?;
+        // Only an operator creates a network without a label, and `check_networks` has checked for one.
+        let step = self.next_step(client, job, wanted, true).await?;
         let request = settings::create_request(job, wanted, &self.owner);
         let is_recreated = matches!(step, Step::Recreate(_));
         let outcome = match step {
@@ -346,6 +361,29 @@ impl Shared {
             Err(DockerError::Network(format!("{context}: {}", self.daemon.classify(error)?)))
         })
     }
+}
+
+fn is_hex(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Fails if a subnet would receive traffic that the node sends elsewhere. Docker checks only its own networks.
+fn check_routes(network: &NamedNetwork) -> Result<(), DockerError> {
+    let name = &network.name;
+    for subnet in &network.subnets {
+        let routes = procfs::net::route()
+            .map_err(|error| DockerError::Network(format!("cannot read the node's routes: {error}")))?;
+        for route in routes.iter().filter(|it| it.iface != "docker0" && !it.iface.starts_with("br-")) {
+            let (start, bits) = (route.destination, route.mask.to_bits().count_ones());
+            if bits > 0 && subnet.overlaps(start, bits) {
+                return Err(DockerError::NetworkSettings(format!(
+                    "subnet {} of {name} overlaps the node's route to {start}/{bits}; choose other `subnets`",
+                    subnet.subnet
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn connect(client: &Docker, network: &str, container: &str, endpoint: &Endpoint) -> Result<(), Error> {

@@ -61,7 +61,7 @@ pub(super) fn create_request(job: &str, network: &NamedNetwork, owner: &Owner) -
         enable_ipv6: network.ipv6.then_some(true),
         ipam: Some(Ipam { driver: Some("default".into()), config, options: None }),
         options: Some(network.options.clone().into_iter().collect()),
-        labels: Some(labels.collect()),
+        labels: Some(labels.chain([super::namespaces::label(job)]).collect()),
         // Containers can join an overlay network only if it is attachable.
         attachable: Some(driver(network) == "overlay"),
         ..NetworkCreateRequest::default()

@@ -58,6 +58,7 @@ impl Networks {
         daemon: &Daemon,
         client: &Docker,
         alloc: u64,
+        job: &str,
         owner: &Owner,
     ) -> Result<(), DockerError> {
         let _guard = self.starting.lock().await;
@@ -68,7 +69,10 @@ impl Networks {
         let request = NetworkCreateRequest {
             name,
             driver: Some("bridge".into()),
-            labels: Some(HashMap::from([(label::OWNER.to_owned(), owner.dir.clone())])),
+            labels: Some(HashMap::from([
+                (label::OWNER.to_owned(), owner.dir.clone()),
+                super::namespaces::label(job),
+            ])),
             ..NetworkCreateRequest::default()
         };
         daemon.check(client.create_network(request).await).map(drop)

@@ -9,6 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bollard::container::LogOutput;
 use bollard::query_parameters::LogsOptions;
 use executor::logs::extra::ExtraWriter;
+use executor::logs::redact::OutputFilter;
 use executor::logs::writer::{LogTarget, Sink};
 use executor::logs::{Destinations, Policy, Stream, files};
 use executor::protocol::TAIL_BYTES_MAX;
@@ -21,7 +22,7 @@ use super::cursor::Cursor;
 use super::daemon::Daemon;
 use super::label;
 use crate::drivers::monitor::output_dropped;
-use crate::drivers::{AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, StartSpec};
+use crate::drivers::{AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, StartSpec, UserIds};
 use crate::node::problems::{Conditions, Problem};
 
 /// Maximum number of log entries per write.
@@ -37,17 +38,25 @@ pub(super) struct OutputTarget {
     pub(super) dir: PathBuf,
     pub(super) policy: Policy,
     pub(super) sinks: Destinations,
+    /// The file with the secrets to redact.
+    pub(super) secrets: Option<PathBuf>,
 }
 
 impl OutputTarget {
     pub(super) fn from_spec(spec: &StartSpec) -> OutputTarget {
-        OutputTarget { dir: spec.log_dir.clone(), policy: spec.logs, sinks: spec.log_sinks.clone() }
+        OutputTarget {
+            dir: spec.log_dir.clone(),
+            policy: spec.logs,
+            secrets: spec.secrets_file.clone(),
+            sinks: spec.log_sinks.clone(),
+        }
     }
 
     /// Serializes the target as a label value.
     pub(super) fn to_label(&self) -> String {
-        let OutputTarget { dir, policy, sinks } = self;
-        json!({ "dir": dir, "files": policy.files, "bytes": policy.file_bytes, "file": sinks.file, "journal": sinks.journal })
+        let OutputTarget { dir, policy, secrets, sinks } = self;
+        let owner = sinks.owner.as_ref().map(|owner| owner.uid);
+        json!({ "owner": owner, "dir": dir, "secrets": secrets, "files": policy.files, "bytes": policy.file_bytes, "file": sinks.file, "journal": sinks.journal })
             .to_string()
     }
 
@@ -56,8 +65,14 @@ impl OutputTarget {
         let text: Value = serde_json::from_str(labels.get(label::LOGS)?).ok()?;
         let field = |key: &str| text[key].as_str().map(str::to_owned);
         let policy = Policy { files: text["files"].as_u64()? as u32, file_bytes: text["bytes"].as_u64()? };
-        let sinks = Destinations { file: field("file").map(Into::into), journal: field("journal") };
-        Some(OutputTarget { dir: field("dir")?.into(), policy, sinks })
+        let owner = text["owner"].as_u64().map(|id| UserIds::with_own_group(id as u32));
+        let sinks = Destinations { file: field("file").map(Into::into), journal: field("journal"), owner };
+        Some(OutputTarget {
+            dir: field("dir")?.into(),
+            secrets: field("secrets").map(Into::into),
+            policy,
+            sinks,
+        })
     }
 }
 
@@ -96,7 +111,8 @@ async fn copy(
     let mut writer = Writer {
         cursor,
         sinks: Default::default(),
-        extra: ExtraWriter::new(target.sinks.clone(), None),
+        filter: OutputFilter::open(target.secrets.as_deref()),
+        extra: ExtraWriter::new(target.sinks.clone()),
         target,
         id: id.clone(),
     };
@@ -131,8 +147,7 @@ async fn copy(
             failures = if reached_eof { 0 } else { failures + 1 };
             // An exited container produces no new output, so give up after a few failed reads.
             if has_exited && (reached_eof || failures >= MAX_READ_ATTEMPTS) {
-                writer.extra.finish();
-                return Ok(());
+                return tokio::task::spawn_blocking(move || writer.finish()).await.map_err(io::Error::other);
             }
             // Docker may end a followed stream at the exit, before it has sent everything. Read once more.
             if !has_exited && !is_running(&client, source).await {
@@ -205,6 +220,7 @@ struct Writer {
     cursor: Cursor,
     sinks: [Sink; 2],
     extra: ExtraWriter,
+    filter: OutputFilter,
 }
 
 impl Writer {
@@ -214,32 +230,44 @@ impl Writer {
 
     fn write(mut self, entries: Vec<LogOutput>) -> Writer {
         // Consecutive entries of a stream are joined, because each write costs several system calls.
-        let mut runs: Vec<(usize, Stream, Vec<u8>)> = Vec::new();
+        let mut runs: Vec<(usize, Vec<u8>)> = Vec::new();
         for entry in entries {
-            let (index, stream, message) = match entry {
-                LogOutput::StdErr { message } => (1, Stream::Stderr, message),
+            let (index, message) = match entry {
+                LogOutput::StdErr { message } => (1, message),
                 // A TTY has only one stream.
-                LogOutput::StdOut { message } | LogOutput::Console { message } => {
-                    (0, Stream::Stdout, message)
-                }
+                LogOutput::StdOut { message } | LogOutput::Console { message } => (0, message),
                 LogOutput::StdIn { .. } => continue,
             };
             let Some(text) = self.cursor.advance(index, &message) else { continue };
             match runs.last_mut() {
-                Some((last, _, run)) if *last == index => run.extend_from_slice(&text),
-                _ => runs.push((index, stream, text.to_vec())),
+                Some((last, run)) if *last == index => run.extend_from_slice(&text),
+                _ => runs.push((index, text.to_vec())),
             }
         }
-        for (index, stream, text) in runs {
-            let log_target =
-                LogTarget { dir: &self.target.dir, task: &self.id.task, stream, policy: self.target.policy };
-            self.sinks[index].write(log_target, &text);
-            if let Some(note) = self.extra.write(stream, &text) {
-                self.sinks[1].write(LogTarget { stream: Stream::Stderr, ..log_target }, note.as_bytes());
-            }
+        for (index, text) in runs {
+            self.write_stream(index, &text, false);
         }
         self.cursor.save();
         self
+    }
+
+    /// Writes the output that is held back.
+    fn finish(mut self) {
+        (0..2).for_each(|index| self.write_stream(index, &[], true));
+        self.extra.finish();
+    }
+
+    fn write_stream(&mut self, index: usize, text: &[u8], is_last: bool) {
+        let (stream, text) = (Stream::ALL[index], self.filter.apply(index, text, is_last));
+        if text.is_empty() {
+            return;
+        }
+        let log_target =
+            LogTarget { dir: &self.target.dir, task: &self.id.task, stream, policy: self.target.policy };
+        self.sinks[index].write(log_target, &text);
+        if let Some(note) = self.extra.write(stream, &text) {
+            self.sinks[1].write(LogTarget { stream: Stream::Stderr, ..log_target }, note.as_bytes());
+        }
     }
 }
 
@@ -266,7 +294,9 @@ mod tests {
     #[test]
     fn output_target_round_trips_through_label() {
         let mut spec = StartSpec::new(id(), "", "/data/logs");
-        spec.log_sinks = Destinations { file: Some("/var/log/web.log".into()), journal: None };
+        let owner = Some(UserIds::with_own_group(7));
+        spec.log_sinks = Destinations { file: Some("/var/log/web.log".into()), journal: None, owner };
+        spec.secrets_file = Some("/data/secrets/web/values".into());
         let target = OutputTarget::from_spec(&spec);
         let labels = HashMap::from([(label::LOGS.to_owned(), target.to_label())]);
         assert_eq!(OutputTarget::from_labels(&labels), Some(target));

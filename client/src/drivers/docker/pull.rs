@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::error::DockerError;
 use super::images::{ImageError, PullRequest};
-use super::{Shared, lock};
+use super::{Shared, lock, namespaces};
 use crate::drivers::{AttemptId, Container};
 
 /// Publishes the progress of a pull until it is dropped.
@@ -41,12 +41,20 @@ impl Shared {
         let Some(image) = self.daemon.optional(client.inspect_image(&settings.reference()).await)? else {
             return Ok(false);
         };
+        if !self.may_use(&image, container).await {
+            return Ok(false);
+        }
         if let Some(id) = &image.id {
             self.images.mark_used(id).await;
         }
         // Architectures have several names, so only Docker can reject an image that cannot be pulled again.
         let platform = settings.platform.as_ref().filter(|_| settings.pull != Pull::Never);
         Ok(platform.zip(image.architecture).is_none_or(|(platform, found)| platform.contains(&found)))
+    }
+
+    /// Returns whether the job may use a local image without a pull, which would prove its access to it.
+    pub(super) async fn may_use(&self, image: &bollard::models::ImageInspect, container: &Container) -> bool {
+        self.images.is_open_to(image.id.as_deref().unwrap_or_default(), namespaces::of(&container.job)).await
     }
 
     pub(super) async fn pull(
@@ -75,7 +83,14 @@ impl Shared {
         lock(&self.pulling).insert(id.clone(), pull.progress());
         let _shown = ShownProgress(self, id);
         match token.run_until_cancelled(pull.outcome()).await.ok_or(DockerError::Canceled)? {
-            Ok(_) => Ok(()),
+            Ok(pulled) => {
+                let image = self.daemon.optional(client.inspect_image(&settings.reference()).await)?;
+                if let Some(id) = image.and_then(|image| image.id) {
+                    let is_private = pulled.is_new && settings.auth.is_some();
+                    self.images.open_to(&id, namespaces::of(&container.job), is_private).await;
+                }
+                Ok(())
+            }
             Err(ImageError::Unavailable(message)) => Err(self.daemon.mark_unavailable(&message).into()),
             Err(error) => Err(DockerError::Image(error)),
         }

@@ -82,7 +82,8 @@ impl Runs {
     /// Removes the files of an allocation. If that fails, [`Self::allocs`] still lists it.
     pub(super) async fn forget(&self, alloc: u64) {
         let _guard = self.write_lock.lock().await;
-        tokio::fs::remove_dir_all(self.alloc_dir(alloc)).await.ok();
+        let dir = self.alloc_dir(alloc);
+        tokio::task::spawn_blocking(move || proto::fs::remove_tree(&dir)).await.ok();
     }
 
     fn alloc_dir(&self, alloc: u64) -> PathBuf {

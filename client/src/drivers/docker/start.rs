@@ -105,8 +105,9 @@ impl Shared {
         let name = container.settings.name.clone().unwrap_or_else(generated);
         // The sandbox whose network namespace the container joins, if any.
         let sandbox = container.sandbox.as_deref();
+        self.check_networks(client, container).await?;
         if has_own_network(sandbox.unwrap_or(container)) {
-            self.networks.ensure(&self.daemon, client, spec.id.alloc, &self.owner).await?;
+            self.networks.ensure(&self.daemon, client, spec.id.alloc, &container.job, &self.owner).await?;
         }
         let mut removed = None;
         for _ in 0..MAX_CREATE_ATTEMPTS {
@@ -116,8 +117,8 @@ impl Shared {
             if let Some(found) = found.as_ref().filter(|found| found.attempt.as_ref() == Some(&spec.id)) {
                 return Ok(found.inspected.clone());
             }
-            let (container, _claim) = &self.prepare_volumes(client, spec, container, existing, token).await?;
-            self.check_volumes_unused(client, container).await?;
+            let prepared = self.prepare_volumes(client, spec, container, existing, token).await?;
+            let (spec, container) = (&prepared.spec, &prepared.container);
             let sandbox_result = match sandbox {
                 Some(sandbox) => self.ensure_sandbox(client, spec.id.alloc, sandbox).await.map(Some),
                 None => Ok(None),
@@ -203,6 +204,12 @@ impl Shared {
             Ok(inspected) => Ok(Some(inspected)),
             // The container, one of its networks, or the container of `network_of` no longer exists.
             Err(DockerError::Api(it)) if it.is_not_found() || it.message.contains("No such container") => {
+                Ok(None)
+            }
+            // After a crash of Docker, containerd can keep a stale task that blocks every start of the container.
+            Err(DockerError::Api(it))
+                if it.message.contains(&format!("task {docker_id}: already exists")) =>
+            {
                 Ok(None)
             }
             // Docker may still start the attempt, which must then be found.

@@ -4,6 +4,7 @@
 //! volume in its place, called a *kept volume*, which every later container of the slot finds by its name.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -12,19 +13,24 @@ use bollard::models::{ContainerInspectResponse, ContainerSummary, Volume, Volume
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions};
 use proto::error::{Error, Kind};
 use proto::ids::AllocId;
-use proto::model::{DockerVolumeOptions, VOLUME_ALIAS_LABEL, anonymous_volume_name, clean_container_path};
+use proto::model::{
+    DockerVolumeOptions, VOLUME_ALIAS_LABEL, anonymous_volume_name, clean_container_path,
+    is_anonymous_volume_name,
+};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::containers::listed_name;
 use super::error::DockerError;
-use super::{Shared, label, lock};
+use super::pinned_mounts::Pinned;
+use super::{Shared, label, lock, namespaces};
 use crate::drivers::container::{DockerVolume, Slot};
-use crate::drivers::{AttemptId, Container, Driver as _, StartSpec};
+use crate::drivers::volume_policy::resolve_links;
+use crate::drivers::{AttemptId, Bind, Container, Driver as _, StartSpec};
 use crate::node::problems::Problem;
 
 /// The container label that lists the container's kept volumes, separated by commas.
-const KEPT_LABEL: &str = "minijob.kept_volumes";
+pub(super) const KEPT_LABEL: &str = "minijob.kept_volumes";
 /// Where alias volumes are mounted. `docker volume prune` would delete an alias that no container mounts.
 const ALIAS_DIR: &str = "/minijob/volume-aliases";
 /// How long a start waits for another container to let go of a kept volume. Docker notices an exit later than
@@ -37,6 +43,13 @@ pub(super) type Claims = Mutex<HashSet<String>>;
 
 /// Reserves kept volumes for one start until it is dropped.
 pub(super) struct Claim<'a>(&'a Claims, Vec<String>);
+
+/// A start request with its final mounts. It must be held until the container has started.
+pub(super) struct Prepared<'a> {
+    pub(super) spec: StartSpec,
+    pub(super) container: Container,
+    _guards: (Claim<'a>, Option<Pinned>),
+}
 
 impl<'a> Claim<'a> {
     fn try_new(claims: &'a Claims, names: &[String]) -> Option<Self> {
@@ -56,8 +69,8 @@ impl Drop for Claim<'_> {
 }
 
 impl Shared {
-    /// Creates the missing volumes, and returns the container with its anonymous volumes added. The caller
-    /// must hold the claim until the container has started. `existing` is the container of an earlier attempt.
+    /// Creates the missing volumes, checks the existing ones, and adds the anonymous ones.
+    /// `existing` is the container of an earlier attempt.
     pub(super) async fn prepare_volumes(
         &self,
         client: &Docker,
@@ -65,19 +78,19 @@ impl Shared {
         container: &Container,
         existing: Option<&ContainerInspectResponse>,
         token: &CancellationToken,
-    ) -> Result<(Container, Claim<'_>), DockerError> {
+    ) -> Result<Prepared<'_>, DockerError> {
         let declared = match existing.and_then(|existing| existing.config.as_ref()) {
             // A restart must not depend on the image's tag, which may have been moved or removed.
             Some(config) => config.volumes.clone().unwrap_or_default(),
             None => self.image_volumes(client, &spec.id, container, token).await?,
         };
-        self.create_named_volumes(client, spec.id.alloc, container).await?;
+        let binds = self.create_named_volumes(client, spec.id.alloc, container).await?;
         let (mut prepared, mut kept) = (container.clone(), Vec::new());
         for path in uncovered_paths(declared, spec, container) {
             let mut name = String::new();
             if let Some(slot) = &container.slot {
                 let own = anonymous_volume_name(&slot.job, &slot.group, slot.index, &spec.id.task, &path);
-                name = self.ensure_kept_volume(client, &own, slot, &path).await?;
+                name = self.ensure_kept_volume(client, container, &own, slot, &path).await?;
                 if name != own {
                     let target = format!("{ALIAS_DIR}/{own}");
                     prepared.volumes.push(DockerVolume { read_only: true, ..DockerVolume::new(own, target) });
@@ -89,7 +102,10 @@ impl Shared {
         // Set even if empty, because an image from `docker commit` has the label too.
         prepared.settings.labels.insert(KEPT_LABEL.to_owned(), kept.join(","));
         let claim = token.run_until_cancelled(self.claim(client, &spec.id, &kept)).await;
-        Ok((prepared, claim.ok_or(DockerError::Canceled)??))
+        let claim = claim.ok_or(DockerError::Canceled)??;
+        self.check_volumes_unused(client, &prepared).await?;
+        let (spec, pinned) = self.pin_mounts(spec, &mut prepared, binds).await?;
+        Ok(Prepared { spec, container: prepared, _guards: (claim, pinned) })
     }
 
     /// Returns the `VOLUME` paths of the image, which is pulled if it is missing.
@@ -102,8 +118,8 @@ impl Shared {
     ) -> Result<Vec<String>, DockerError> {
         let reference = container.settings.reference();
         let image = match self.daemon.optional(client.inspect_image(&reference).await)? {
-            Some(image) => image,
-            None => {
+            Some(image) if self.may_use(&image, container).await => image,
+            _ => {
                 self.pull(client, id, container, token).await?;
                 self.daemon.check(client.inspect_image(&reference).await)?
             }
@@ -111,22 +127,29 @@ impl Shared {
         Ok(image.config.and_then(|config| config.volumes).unwrap_or_default())
     }
 
-    /// Creates the named volumes that are missing. An existing volume is never changed.
+    /// Creates the named volumes that are missing. An existing volume is never changed. Returns the bind
+    /// mounts to use in place of the volumes whose host path a task could replace.
     pub(super) async fn create_named_volumes(
         &self,
         client: &Docker,
         alloc: u64,
         container: &Container,
-    ) -> Result<(), DockerError> {
-        for DockerVolume { name, settings, .. } in &container.volumes {
-            match self.daemon.optional(client.inspect_volume(name).await)? {
+    ) -> Result<Vec<Bind>, DockerError> {
+        let mut binds = Vec::new();
+        for DockerVolume { name, settings, target, read_only, .. } in &container.volumes {
+            let found = match self.find_volume(client, container, name).await? {
                 None if settings.external => {
                     let message = format!(
                         "external volume {name} does not exist on this node; create it with `docker volume create {name}`"
                     );
                     return Err(DockerError::Volume { message, job_fault: true });
                 }
-                None => self.create_volume(client, name, settings).await?,
+                None if is_anonymous_volume_name(name) => {
+                    return Err(refused(format!(
+                        "the name {name} is reserved for anonymous volumes; choose another name"
+                    )));
+                }
+                None => self.create_volume(client, container, name, settings).await?,
                 Some(found) if !settings.external && !has_settings(&found, settings) => {
                     // The messages omit the options, which may contain passwords.
                     if !settings.options.is_empty()
@@ -144,30 +167,54 @@ impl Shared {
                          set `external: true` to accept that, or delete the volume and its data with `minijob volume rm`",
                     );
                     self.executor.conditions().of(AllocId(alloc)).raise(&format!("volume {name}"), problem);
+                    found
                 }
-                Some(_) => {}
+                Some(found) => found,
+            };
+            let is_read_only =
+                found.options.get("o").is_some_and(|it| it.split(',').any(|flag| flag == "ro"));
+            if let Some(source) = check_options(container, found).await? {
+                binds.push(Bind { read_only: *read_only || is_read_only, ..Bind::new(source, target) });
             }
         }
-        Ok(())
+        Ok(binds)
+    }
+
+    /// Inspects a volume. Fails if it belongs to another namespace.
+    async fn find_volume(
+        &self,
+        client: &Docker,
+        container: &Container,
+        name: &str,
+    ) -> Result<Option<Volume>, DockerError> {
+        let found = self.daemon.optional(client.inspect_volume(name).await)?;
+        found.map(|found| check_namespace(container, found)).transpose()
     }
 
     /// Returns the volume to mount for the kept volume `name`: the volume itself, or the one it is an alias of.
     async fn ensure_kept_volume(
         &self,
         client: &Docker,
+        container: &Container,
         name: &str,
         slot: &Slot,
         path: &str,
     ) -> Result<String, DockerError> {
-        let Some(mut found) = self.daemon.optional(client.inspect_volume(name).await)? else {
+        let Some(mut found) = self.find_volume(client, container, name).await? else {
             let labels =
                 [("job", slot.job.to_string()), ("group", slot.group.clone()), ("path", path.to_owned())];
             let labels = labels.map(|(key, value)| (format!("minijob.{key}"), value)).into();
-            self.create_volume(client, name, &DockerVolumeOptions { labels, ..Default::default() }).await?;
+            self.create_volume(
+                client,
+                container,
+                name,
+                &DockerVolumeOptions { labels, ..Default::default() },
+            )
+            .await?;
             return Ok(name.to_owned());
         };
         let Some(other) = found.labels.remove(VOLUME_ALIAS_LABEL) else { return Ok(name.to_owned()) };
-        if self.daemon.optional(client.inspect_volume(&other).await)?.is_none() {
+        if self.find_volume(client, container, &other).await?.is_none() {
             let message = format!(
                 "volume {other}, which holds the data of {path}, no longer exists; restore it, or start with an empty volume after `docker volume rm {name}`"
             );
@@ -179,18 +226,24 @@ impl Shared {
     async fn create_volume(
         &self,
         client: &Docker,
+        container: &Container,
         name: &str,
         settings: &DockerVolumeOptions,
-    ) -> Result<(), DockerError> {
+    ) -> Result<Volume, DockerError> {
         let request = VolumeCreateRequest {
             name: Some(name.to_owned()),
             driver: settings.driver.clone(),
             driver_opts: Some(settings.options.clone().into_iter().collect()),
-            labels: Some(settings.labels.clone().into_iter().collect()),
+            labels: Some(
+                settings.labels.clone().into_iter().chain([namespaces::label(&container.job)]).collect(),
+            ),
             ..VolumeCreateRequest::default()
         };
-        let Err(error) = client.create_volume(request).await else { return Ok(()) };
-        let rejection = self.daemon.classify(error)?;
+        let rejection = match client.create_volume(request).await {
+            // If another job has just created the volume, Docker returns that one.
+            Ok(created) => return check_namespace(container, created),
+            Err(error) => self.daemon.classify(error)?,
+        };
         let message = format!("cannot create volume {name}: {}", rejection.message);
         Err(DockerError::Volume { message, job_fault: rejection.status == 400 })
     }
@@ -273,6 +326,40 @@ impl Shared {
         }
         Ok(())
     }
+}
+
+fn refused(message: String) -> DockerError {
+    DockerError::Volume { message, job_fault: true }
+}
+
+fn check_namespace(container: &Container, found: Volume) -> Result<Volume, DockerError> {
+    namespaces::check("volume", &found.name, Some(&found.labels), &container.job, container.allow_root)
+        .map(|()| found)
+        .map_err(refused)
+}
+
+/// Fails if the options of a volume bind a host path that `allow_paths` does not cover. Returns the resolved
+/// path if a task could redirect the one that Docker has stored.
+async fn check_options(container: &Container, found: Volume) -> Result<Option<PathBuf>, DockerError> {
+    let Volume { name, driver, options, .. } = found;
+    let settings = DockerVolumeOptions {
+        driver: Some(driver),
+        options: options.into_iter().collect(),
+        ..Default::default()
+    };
+    let Some(path) = settings.bind_path().map(str::to_owned) else { return Ok(None) };
+    let policy = container.volume_policy.clone();
+    let check = move || match resolve_links(Path::new(&path)) {
+        Ok((real, links)) if path.starts_with('/') && policy.allows(&real) => {
+            let is_direct = links.is_empty() && real == Path::new(&path);
+            Ok((!is_direct || policy.is_replaceable(&real)).then_some(real))
+        }
+        _ => Err(format!(
+            "volume {name} binds {path}, which is not allowed for this namespace on this node; add `{}` to its agent.yml",
+            proto::model::Permission::Paths(&[&path]).setting(&policy.namespace)
+        )),
+    };
+    tokio::task::spawn_blocking(check).await.unwrap_or_else(|error| Err(error.to_string())).map_err(refused)
 }
 
 /// Returns the kept volumes that a container mounts.

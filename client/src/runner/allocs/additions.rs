@@ -11,6 +11,7 @@ use super::alloc::Shared;
 use crate::node::problems::Problem;
 use crate::runner::tasks::additions::{Stamp, read, stamp};
 use crate::runner::tasks::dirs::TaskDirs;
+use crate::runner::tasks::secrets::redactor;
 
 /// How often `service.json` is polled, so that changes reach the registry within a second.
 const ADDITIONS_POLL: Duration = Duration::from_millis(500);
@@ -40,8 +41,8 @@ pub(super) async fn poll(shared: Arc<Shared>) {
             let found = found.filter_map(|(stamp, key)| Some((key, stamp?)));
             let found: BTreeMap<_, _> = found.collect();
             let is_new = |(key, stamp): &(&(AllocId, String), &Stamp)| previous.get(*key) != Some(*stamp);
-            let read: Vec<_> =
-                found.iter().filter(is_new).map(|(key, _)| (key.clone(), read(&dir(key)))).collect();
+            let read = |key: &(AllocId, String)| read(&dir(key), &redactor(&store.alloc_dir(key.0), &key.1));
+            let read: Vec<_> = found.iter().filter(is_new).map(|(key, _)| (key.clone(), read(key))).collect();
             (found, read)
         };
         if !is_idle || !seen.is_empty() {

@@ -399,7 +399,8 @@ impl Alloc {
         decision.commands
     }
 
-    async fn step(&mut self, name: &str, event: TaskEvent) {
+    async fn step(&mut self, name: &str, mut event: TaskEvent) {
+        self.redact(name, &mut event);
         log::task_event(self.record.id, name, &event);
         let (spec, timed_out) = (self.spec.clone(), self.record.flags.timed_out);
         let rules = TaskPolicy::for_task(self.record.id, name, spec.kind, &spec.group, timed_out);

@@ -13,6 +13,7 @@ impl Manager {
     /// Removes terminal allocations whose retention has expired. If disk space is low, also removes the logs
     /// of the oldest ones.
     pub(super) async fn collect_garbage(&mut self) {
+        self.sync_secrets(Default::default()).await;
         let mut candidates: Vec<TerminalAlloc> =
             self.allocs.values().filter_map(|handle| handle.view().gc_candidate()).collect();
         let (wall, boot) = (self.shared.clock.wall(), self.shared.clock.boot());

@@ -4,7 +4,7 @@ use client_core::hold::{self, PrepareFailure};
 use proto::model::ExitReason;
 
 use super::alloc::{Alloc, Message};
-use crate::runner::tasks::preflight;
+use crate::runner::tasks::{preflight, secrets};
 
 impl Alloc {
     /// Starts the preparation if it is needed, and cancels it when the allocation stops. A release does not
@@ -24,6 +24,7 @@ impl Alloc {
             // After a reboot, the allocation may no longer be wanted, and Docker and Consul may still be
             // starting.
             if shared.may_start.clone().wait_for(|may| *may).await.is_ok() {
+                secrets::wait_until_received(&shared.tasks, &spec, id, "").await;
                 let mut result = preflight::run(&shared.tasks, &spec, id, is_pulled).await;
                 if result.is_ok() {
                     result = super::ports::check_on_hold(&shared, id, &spec.group).await;

@@ -79,6 +79,7 @@ pub(super) struct Manager {
     pub(super) logs_removed: BTreeSet<AllocId>,
     pub(super) release_ages: client_core::retention::ReleaseAges,
     pub(super) allocs: BTreeMap<AllocId, alloc::Handle>,
+    pub(super) secrets: super::secrets::ReceivedSecrets,
     /// The orphaned attempts that were already asked to stop. Bounded by the driver's attempts.
     pub(super) seen_orphans: BTreeSet<AttemptId>,
     /// The allocations whose orphaned tasks are being stopped.
@@ -140,6 +141,7 @@ pub fn spawn(parts: ManagerConfig, exits: ExitStream) -> Handle {
         logs_removed: BTreeSet::new(),
         release_ages: Default::default(),
         allocs,
+        secrets: Default::default(),
         seen_orphans: BTreeSet::new(),
         orphans: stopping_orphans,
         unchecked_executors: 0,
@@ -167,7 +169,7 @@ impl Manager {
         let mut driver_alive = true;
         loop {
             tokio::select! {
-                () = token.cancelled() => return,
+                () = token.cancelled() => return self.sync_secrets(BTreeSet::new()).await,
                 message = self.inbox.recv() => match message {
                     Some(message) => self.handle_message(message).await,
                     None => return,
@@ -258,9 +260,10 @@ impl Manager {
         Ok(())
     }
 
-    async fn apply(&mut self, assignments: AssignmentUpdate, base: Option<Revision>) -> ApplyOutcome {
+    async fn apply(&mut self, mut assignments: AssignmentUpdate, base: Option<Revision>) -> ApplyOutcome {
         let Some(newest) = self.newest else { return ApplyOutcome::Ignored };
         let (position, completes) = (assignments.position, assignments.is_complete());
+        let secrets = std::mem::take(&mut assignments.secrets);
         let named = assignments.desired.keys().chain(&assignments.released);
         let existing = named
             .filter_map(|id| self.allocs.get(id).map(|handle| (*id, handle.view().to_existing())))
@@ -271,6 +274,7 @@ impl Manager {
             Decision::Resync => return ApplyOutcome::NeedFullSync,
             Decision::Ignore => return ApplyOutcome::Ignored,
         };
+        self.receive_secrets(secrets, &actions).await;
         // Save the position before stopping anything (see `store::position`). Starts do not need to wait for
         // the disk. If the save fails, the stops still proceed (see `update_position`).
         let stops = |action: &Action| matches!(action, Action::Stop(..) | Action::ReportAbsent(_));

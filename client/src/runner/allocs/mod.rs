@@ -15,6 +15,7 @@ pub mod outbox;
 mod ports;
 mod problems;
 pub mod reattach;
+mod secrets;
 mod services;
 pub mod shutdown;
 mod stop_order;

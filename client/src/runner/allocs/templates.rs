@@ -18,9 +18,9 @@ use crate::node::problems::{Problem, Scoped};
 use crate::runner::checks::Target;
 use crate::runner::tasks::dirs::TaskDirs;
 use crate::runner::tasks::environment::TaskEnvironment;
-use crate::runner::tasks::files;
+use crate::runner::tasks::files::WriteFileError;
 use crate::runner::tasks::perform::attempt_id;
-use crate::runner::tasks::renderings::LastRendering;
+use crate::runner::tasks::secrets::TaskSecrets;
 use crate::runner::tasks::templates::{LOOKUP_FAILED, render_all};
 
 /// Timeout of the command that notifies a task of a changed file.
@@ -94,7 +94,8 @@ impl TemplateWatcher {
             loop {
                 match render_all(&self.shared.tasks, &self.spec, &self.target.id).await {
                     Ok(mut rendered) => {
-                        self.lookup_problem.set(rendered.lookup_error().map(Problem::new));
+                        let error = rendered.lookup_error().map(|error| self.target.redactor().text(&error));
+                        self.lookup_problem.set(error.map(Problem::new));
                         let applied = self.apply(templates, &rendered.files, rendered.user.as_ref()).await;
                         self.render_problem
                             .set(applied.as_ref().err().map(|error| stale(&error.to_string())));
@@ -119,7 +120,7 @@ impl TemplateWatcher {
 
     fn report_failure(&self, reason: &ExitReason) {
         let message = match reason {
-            ExitReason::StartFailed { message, .. } => message.clone(),
+            ExitReason::StartFailed { message, .. } => self.target.redactor().text(message),
             other => other.to_string(),
         };
         let is_lookup = message.starts_with(LOOKUP_FAILED);
@@ -137,20 +138,24 @@ impl TemplateWatcher {
         user: Option<&UserIds>,
     ) -> io::Result<()> {
         let id = &self.target.id;
-        let dirs = TaskDirs::new(&self.shared.tasks.store.alloc_dir(AllocId(id.alloc)), &id.task);
+        let root = self.shared.tasks.store.alloc_dir(AllocId(id.alloc));
         let mut needs_restart = false;
         let mut actions: Vec<&OnChange> = Vec::new();
         let (mut updated, mut written) = (Vec::new(), Ok(()));
         for (index, (template, file)) in templates.iter().zip(rendered).enumerate() {
             let restarts = template.on_change == OnChange::Restart;
-            let (last, file) = (LastRendering::new(&dirs, index), file.clone());
-            let (dir, user) = (dirs.task.clone(), user.cloned());
+            let (spec, root, name) = (self.spec.clone(), root.clone(), id.task.clone());
+            let (file, user) = (file.clone(), user.cloned());
             let sync = move || {
+                let secrets = TaskSecrets::load(&spec, &root, &name);
+                let last = secrets.last_rendering(index)?;
                 let is_changed = last.differs_from(&file.content)?;
                 if is_changed && !restarts {
                     last.clear()?;
-                    files::write_all(&dir, std::slice::from_ref(&file), user.as_ref())
-                        .map_err(io::Error::other)?;
+                    let written = secrets.write_rendered(index, &file, user.as_ref());
+                    written.map_err(|source| {
+                        io::Error::other(WriteFileError::Write { to: file.to.clone(), source })
+                    })?;
                 }
                 io::Result::Ok(is_changed.then_some((last, file)))
             };
@@ -197,9 +202,16 @@ impl TemplateWatcher {
                     Err(error) => Err(error.to_string()),
                 }
             }
-            OnChange::Reload(argv) => {
-                self.shared.check_runner.run(&self.target, argv.clone(), RELOAD_TIMEOUT).await
-            }
+            OnChange::Reload(argv) => loop {
+                match self.shared.check_runner.run(&self.target, argv.clone(), RELOAD_TIMEOUT).await {
+                    Ok(result) => break result,
+                    Err(error) => self.notify_problem.set(Some(Problem::new(format!(
+                        "the task uses its old configuration until Docker can run the reload command: {}",
+                        error.message
+                    )))),
+                }
+                tokio::time::sleep(TEMPLATE_RETRY).await;
+            },
         }
     }
 

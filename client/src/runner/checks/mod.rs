@@ -10,9 +10,11 @@ mod ttl;
 use std::future::Future;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use executor::logs::redact::Redactor;
 use proto::model::{Check, Probe};
 use proto::time::BootTime;
 use proto::units::show_duration;
@@ -22,7 +24,7 @@ use tokio::time::timeout;
 
 use self::script::Background;
 use crate::clock::Clock;
-use crate::drivers::{AttemptId, Driver, Health};
+use crate::drivers::{AttemptId, Driver, Health, Reply};
 use crate::runner::tasks::environment::TaskEnvironment;
 
 /// Maximum number of concurrent network and Docker checks.
@@ -70,7 +72,10 @@ pub struct Target {
     environment: Option<TaskEnvironment>,
     /// A pidfd of the main process, opened by the first script check.
     pidfd: OnceCell<OwnedFd>,
+    /// Whether Docker provided no result for the last script check.
+    is_script_skipped: AtomicBool,
     heartbeat: ttl::Heartbeat,
+    redactor: OnceLock<Redactor>,
 }
 
 /// The host and port at which a task's service is reached.
@@ -79,7 +84,14 @@ pub type Address = (String, u16);
 impl Target {
     #[must_use]
     pub fn new(id: AttemptId, pid: u32, dir: PathBuf) -> Self {
-        Self { id, pid, dir, environment: None, pidfd: OnceCell::new(), heartbeat: ttl::Heartbeat::default() }
+        let (pidfd, is_script_skipped, heartbeat, redactor) = Default::default();
+        Self { id, pid, dir, environment: None, pidfd, is_script_skipped, heartbeat, redactor }
+    }
+
+    /// Returns the redactor for the attempt's secrets.
+    pub fn redactor(&self) -> &Redactor {
+        self.redactor
+            .get_or_init(|| self.environment.as_ref().map(|it| it.redactor(&self.id)).unwrap_or_default())
     }
 
     #[must_use]
@@ -111,7 +123,8 @@ impl CheckRunner {
         let started_at = self.clock.boot();
         let outcome = self.run_probe(target, check, address).await;
         drop(permit);
-        let with_name = |message| sanitize(&format!("{}: {message}", check.probe));
+        let with_name =
+            |message: String| sanitize(&format!("{}: {}", check.probe, target.redactor().text(&message)));
         let outcome = match outcome {
             CheckOutcome::Failed(message) => CheckOutcome::Failed(with_name(message)),
             CheckOutcome::Starting(message) => CheckOutcome::Starting(with_name(message)),
@@ -123,17 +136,13 @@ impl CheckRunner {
     /// Runs a command in a task's context once a concurrency slot is free, and waits for it to exit.
     ///
     /// # Errors
-    /// If the command cannot start, times out or exits with a failure. The message includes its last line of
-    /// output.
-    pub async fn run(&self, target: &Target, argv: Vec<String>, limit: Duration) -> Result<(), String> {
+    /// The inner error means that the command could not start, timed out or failed, and includes its last line of
+    /// output. The outer error means that Docker has not provided a result.
+    pub async fn run(&self, target: &Target, argv: Vec<String>, limit: Duration) -> Reply<(), String> {
         // The semaphore is never closed, so acquiring cannot fail.
-        let permit = self.scripts.acquire().await;
-        let outcome = with_timeout(limit, script::run(&*self.driver, target, argv, Background::Keep)).await;
-        drop(permit);
-        match outcome {
-            CheckOutcome::Failed(message) => Err(sanitize(&message)),
-            _ => Ok(()),
-        }
+        let _permit = self.scripts.acquire().await;
+        let result = script::run(&*self.driver, target, argv, Background::Keep, limit).await?;
+        Ok(result.map_err(|message| sanitize(&message)))
     }
 
     async fn run_probe(&self, target: &Target, check: &Check, address: Option<Address>) -> CheckOutcome {
@@ -151,7 +160,14 @@ impl CheckRunner {
                 with_timeout(limit, connect).await
             }
             (Probe::Script(argv), _) => {
-                with_timeout(limit, script::run(&*self.driver, target, argv.clone(), Background::Kill)).await
+                let reply = script::run(&*self.driver, target, argv.clone(), Background::Kill, limit).await;
+                let was_skipped = target.is_script_skipped.swap(reply.is_err(), Ordering::Relaxed);
+                if let (Err(error), false) = (&reply, was_skipped) {
+                    tracing::warn!(attempt = %target.id, %error, "script check keeps its last result");
+                }
+                reply.map_or(CheckOutcome::Unknown, |it| {
+                    it.map_or_else(CheckOutcome::Failed, |()| CheckOutcome::Passed)
+                })
             }
             (Probe::Docker, _) => match self.driver.health(target.id.clone()).await {
                 Ok(Ok(Health::Healthy)) => CheckOutcome::Passed,

@@ -1,4 +1,4 @@
-//! Captures the context that a command inherits from a task's main process.
+//! Captures the context that a command inherits from the main process of a process task.
 
 use std::fs::{self, File};
 use std::io;
@@ -58,12 +58,8 @@ pub struct ExecContext {
 }
 
 /// Namespaces that a task may have separately, by their names in `/proc/PID/ns`.
-const NAMESPACES: [(&str, CloneFlags); 4] = [
-    ("ipc", CloneFlags::CLONE_NEWIPC),
-    ("uts", CloneFlags::CLONE_NEWUTS),
-    ("net", CloneFlags::CLONE_NEWNET),
-    ("mnt", CloneFlags::CLONE_NEWNS),
-];
+const NAMESPACES: [(&str, CloneFlags); 3] =
+    [("ipc", CloneFlags::CLONE_NEWIPC), ("net", CloneFlags::CLONE_NEWNET), ("mnt", CloneFlags::CLONE_NEWNS)];
 
 impl ExecContextError {
     /// Returns a function that converts an error from reading `/proc`.
@@ -109,13 +105,15 @@ impl ExecContext {
         for (name, flag) in NAMESPACES {
             namespaces.extend(foreign_namespace(pid, name)?.map(|file| (flag, file)));
         }
+        // Any process can get all capabilities in a user namespace of its own. The command does not enter it.
+        let capability_mask = if foreign_namespace(pid, "user")?.is_some() { 0 } else { u64::MAX };
         let context = Self {
             env: proc::environment(&environ),
             user: UserIds { uid: status.euid, gid: status.egid, groups: status.groups },
             pid,
             workdir,
-            bounding: status.capbnd.unwrap_or(0),
-            ambient: status.capamb.unwrap_or(0),
+            bounding: status.capbnd.unwrap_or(0) & capability_mask,
+            ambient: status.capamb.unwrap_or(0) & capability_mask,
             no_new_privileges: status.nonewprivs == Some(1),
             cgroups,
             namespaces,
@@ -150,7 +148,9 @@ impl ExecContext {
 
     /// Runs the command as another user, without the task's ambient capabilities. `login` holds the
     /// environment variables that describe that user.
-    pub fn switch_user(&mut self, user: UserIds, login: impl IntoIterator<Item = (String, String)>) {
+    pub fn switch_user(&mut self, mut user: UserIds, login: impl IntoIterator<Item = (String, String)>) {
+        // The job's group gives access to the allocation's directory.
+        user.groups.extend(self.user.groups.iter().filter(|gid| proto::model::JOB_UIDS.contains(gid)));
         (self.user, self.ambient) = (user, 0);
         for (name, value) in login {
             self.set_env(&name, &value);
@@ -163,13 +163,13 @@ impl ExecContext {
 fn environ(pid: u32) -> io::Result<Vec<u8>> {
     const MAX_ATTEMPTS: u32 = 40;
     for _ in 1..MAX_ATTEMPTS {
-        let bytes = fs::read(format!("/proc/{pid}/environ"))?;
+        let bytes = executor::read_environ(pid)?;
         if !bytes.is_empty() {
             return Ok(bytes);
         }
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
-    fs::read(format!("/proc/{pid}/environ"))
+    executor::read_environ(pid)
 }
 
 /// Opens a namespace of a process. Returns `None` if the agent is in the same namespace.

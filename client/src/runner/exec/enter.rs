@@ -1,13 +1,17 @@
 //! Enters a task's context between `fork` and `exec`. The parent has several threads, so this code only makes
 //! system calls and does not allocate.
+//!
+//! This code must never enter a container. A command that runs as root there could reach the agent's binary through
+//! `/proc/self/exe` (CVE-2019-5736).
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use nix::sched::CloneFlags;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Mode, OFlags};
-use rustix::io::{Errno, write};
+use rustix::fs::{FileType, Mode, OFlags, RawDir};
+use rustix::io::{Errno, FdFlags, write};
 use rustix::process::{self, Gid, Signal, Uid};
 use rustix::thread::{self, CapabilitySet, CapabilitySets};
 
@@ -22,10 +26,10 @@ pub(super) enum Step {
     Cgroup,
     Limits,
     Ipc,
-    Uts,
     Network,
     Mounts,
     Workdir,
+    Descriptors,
     Capabilities,
     User,
     Privileges,
@@ -39,10 +43,10 @@ impl Step {
         Self::Cgroup,
         Self::Limits,
         Self::Ipc,
-        Self::Uts,
         Self::Network,
         Self::Mounts,
         Self::Workdir,
+        Self::Descriptors,
         Self::Capabilities,
         Self::User,
         Self::Privileges,
@@ -61,10 +65,10 @@ impl Step {
             Self::Cgroup => "enter the task's cgroup",
             Self::Limits => "apply the task's limits",
             Self::Ipc => "enter the task's ipc namespace",
-            Self::Uts => "enter the task's uts namespace",
             Self::Network => "enter the task's network namespace",
             Self::Mounts => "enter the task's mount namespace",
             Self::Workdir => "change to the task's working directory",
+            Self::Descriptors => "close the agent's file descriptors",
             Self::Capabilities => "apply the task's capabilities",
             Self::User => "switch user",
             Self::Privileges => "set no_new_privs",
@@ -75,7 +79,6 @@ impl Step {
     fn for_namespace(flag: CloneFlags) -> Self {
         match flag {
             CloneFlags::CLONE_NEWIPC => Self::Ipc,
-            CloneFlags::CLONE_NEWUTS => Self::Uts,
             CloneFlags::CLONE_NEWNET => Self::Network,
             _ => Self::Mounts,
         }
@@ -124,11 +127,16 @@ impl Entry {
             write(group, b"0").map_err(at(Step::Cgroup))?;
         }
         self.apply_limits().map_err(at(Step::Limits))?;
+        // The task's mount namespace may have a different `/proc`.
+        let descriptors =
+            rustix::fs::open(c"/proc/self/fd", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+                .map_err(at(Step::Descriptors))?;
         for (flag, namespace) in &context.namespaces {
             let failed = |errno| (Step::for_namespace(*flag), Errno::from_raw_os_error(errno as i32));
             nix::sched::setns(namespace, *flag).map_err(failed)?;
         }
         process::fchdir(&context.workdir).map_err(at(Step::Workdir))?;
+        close_descriptors(descriptors).map_err(at(Step::Descriptors))?;
         if self.is_root {
             self.switch_identity()?;
         }
@@ -189,6 +197,29 @@ impl Entry {
         let _ = poll(&mut report, Some(&Timespec::default()));
         if report[0].revents().contains(PollFlags::ERR) { Err(Errno::PIPE) } else { Ok(()) }
     }
+}
+
+/// Closes the agent's descriptors, which `listing` names. Close-on-exec is not enough, because the kernel first
+/// resolves a program or interpreter such as `/proc/self/fd/N/../file`.
+///
+/// Pipes and sockets lead to no file and stay open until `exec`, because errors are reported through them.
+fn close_descriptors(listing: OwnedFd) -> Result<(), Errno> {
+    let mut buffer = [MaybeUninit::uninit(); 2048];
+    let mut entries = RawDir::new(&listing, &mut buffer);
+    while let Some(entry) = entries.next() {
+        let number = entry?.file_name().to_str().ok().and_then(|name| name.parse::<RawFd>().ok());
+        let Some(number) = number.filter(|number| *number > 2 && *number != listing.as_raw_fd()) else {
+            continue;
+        };
+        // SAFETY: The descriptor is listed, and this process has no other thread that could close it.
+        let fd = unsafe { BorrowedFd::borrow_raw(number) };
+        match rustix::fs::fstat(fd).map(|stat| FileType::from_raw_mode(stat.st_mode)) {
+            Ok(FileType::Fifo | FileType::Socket) => rustix::io::fcntl_setfd(fd, FdFlags::CLOEXEC)?,
+            // SAFETY: The child ends in `exec` or `_exit`, so the descriptor's owner never uses it again.
+            _ => unsafe { rustix::io::close(number) },
+        }
+    }
+    Ok(())
 }
 
 fn at(step: Step) -> impl Fn(Errno) -> Failure {

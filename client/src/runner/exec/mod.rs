@@ -1,15 +1,15 @@
 //! Runs commands in the context of a running task (`minijob exec`).
 //!
-//! The commands are children of the agent, so the executor stays small and they exit with the agent. The
-//! context is read from the task's main process instead of the job, so it is correct even if the job has
-//! changed since the task started.
+//! Docker runs the commands of containers. The commands of process tasks are children of the agent, so the
+//! executor stays small and they exit with the agent. Their context is read from the task's main process instead
+//! of the job, so it is correct even if the job has changed since the task started.
 
 pub mod context;
-#[expect(unsafe_code, reason = "two system calls have no suitable safe wrapper")]
+#[expect(unsafe_code, reason = "some system calls have no suitable safe wrapper")]
 mod enter;
 mod hang_up;
 pub mod pipe;
-mod proc;
+pub(super) mod proc;
 pub mod spawn;
 
 use std::time::Duration;

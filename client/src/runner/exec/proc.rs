@@ -35,7 +35,7 @@ fn procs_path(line: &str, mountinfo: &str) -> Option<PathBuf> {
 
 /// Parses `/proc/PID/limits`, which lists the resources in numeric order and fixed columns. The file is used
 /// instead of prlimit(2), which needs an extra capability for another user's process.
-pub(super) fn rlimits(text: &str) -> Vec<(u32, libc::rlimit)> {
+pub(crate) fn rlimits(text: &str) -> Vec<(u32, libc::rlimit)> {
     const SOFT: std::ops::Range<usize> = 26..46;
     const HARD: std::ops::Range<usize> = 47..67;
     let parse = |line: &str, columns: std::ops::Range<usize>| match line.get(columns)?.trim() {

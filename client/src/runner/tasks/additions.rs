@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use executor::logs::redact::Redactor;
 use proto::error::{Error, Kind};
 use proto::ids::AllocId;
 use proto::model::{ServiceOverlay, ServiceOverlays, TaskFile, service_overlay};
@@ -31,14 +32,14 @@ pub fn stamp(dir: &Path) -> Option<Stamp> {
     meta.is_file().then(|| Stamp(meta.mtime(), meta.mtime_nsec(), meta.len(), meta.ino()))
 }
 
-/// Reads a task's `service.json`. A missing file counts as empty.
+/// Reads a task's `service.json`, and redacts its secrets. A missing file counts as empty.
 ///
 /// # Errors
 /// If the file is unreadable, too large or invalid.
-pub fn read(dir: &Path) -> Result<ServiceOverlays, String> {
+pub fn read(dir: &Path, redactor: &Redactor) -> Result<ServiceOverlays, String> {
     match files::read(dir, ServiceOverlay::FILE, ADDITIONS_BYTES + 1) {
         Ok(text) if text.len() > ADDITIONS_BYTES => Err(format!("file exceeds {ADDITIONS_BYTES} bytes")),
-        Ok(text) => service_overlay::parse(&text),
+        Ok(text) => service_overlay::parse(&redactor.push(&mut Vec::new(), &text, true)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(ServiceOverlays::new()),
         Err(error) => Err(error.to_string()),
     }
@@ -65,7 +66,7 @@ pub async fn replace(
         error.hint("use `minijob exec` to fix or remove the file in the task directory")
     };
     let work = move || {
-        let mut all = read(&dir)?;
+        let mut all = read(&dir, &Redactor::default())?;
         match entry.is_empty() {
             true => all.remove(&service),
             false => all.insert(service, entry),
@@ -92,13 +93,13 @@ mod tests {
         std::fs::create_dir(&task).expect("set up test files");
         std::fs::write(&elsewhere, r#"{"web": {"tags": ["secret"]}}"#).expect("set up test files");
         assert_eq!(
-            (stamp(&task), read(&task)),
+            (stamp(&task), read(&task, &Redactor::default())),
             (None, Ok(ServiceOverlays::new())),
             "the file does not exist yet"
         );
         std::os::unix::fs::symlink(&elsewhere, task.join(ServiceOverlay::FILE)).expect("set up test files");
         assert_eq!(stamp(&task), None);
-        assert!(read(&task).is_err());
+        assert!(read(&task, &Redactor::default()).is_err());
     }
 
     #[test]
@@ -106,6 +107,6 @@ mod tests {
         let dir = tempfile::tempdir().expect("create temp dir");
         std::fs::write(dir.path().join(ServiceOverlay::FILE), " ".repeat(ADDITIONS_BYTES + 2))
             .expect("set up test files");
-        assert!(read(dir.path()).expect_err("too long").contains("exceeds"));
+        assert!(read(dir.path(), &Redactor::default()).expect_err("too long").contains("exceeds"));
     }
 }

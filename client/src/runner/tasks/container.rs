@@ -7,6 +7,7 @@ use client_core::spec::Spec;
 use proto::model::{self, Endpoint, Group, Mount, Network, Task, TaskFile, VolumeSource};
 
 use super::dirs::TaskDirs;
+use super::node_settings::NodeSettings;
 use crate::drivers::container::{Attachment, DockerVolume, Publish, Slot};
 use crate::drivers::{Bind, Container};
 
@@ -15,25 +16,26 @@ pub const TASK_DIR: &str = "/minijob/task";
 /// Mount point of the allocation's shared directory in a container.
 pub const ALLOC_DIR: &str = "/minijob/alloc";
 
-/// A container requests root-equivalent access on a node that does not allow it.
+/// A Docker setting needs root-equivalent access, which the node does not give to the job's namespace.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "docker.{key}: requires root access, which this node does not allow; add `allow_root: true` to its agent.yml, or run the job on a node that allows it"
+    "{key}: requires root access, which this node does not allow; add `{}` to its agent.yml, or run the job on a node that allows it",
+    model::Permission::Root.setting(namespace)
 )]
 pub struct RootNotAllowed {
-    /// The offending key of the `docker` section.
-    pub key: &'static str,
+    key: String,
+    namespace: String,
 }
 
-/// Checks that a container requests no root-equivalent access, unless `allow_root` is set.
+/// Checks that no container, volume or network of a group needs `allow_root`.
 ///
 /// # Errors
-/// Names the first key that requests such access.
-pub fn check(settings: &model::Container, allow_root: bool) -> Result<(), RootNotAllowed> {
-    match settings.root_settings().find(|_| !allow_root) {
-        Some(key) => Err(RootNotAllowed { key }),
-        None => Ok(()),
-    }
+/// Names the first key that needs it.
+pub fn check(namespace: &str, group: &Group) -> Result<(), RootNotAllowed> {
+    let containers = group.tasks.values().filter_map(|task| task.container());
+    let keys = containers.flat_map(model::Container::root_settings).map(|key| format!("docker.{key}"));
+    let first = keys.chain(group.root_settings()).next();
+    first.map_or(Ok(()), |key| Err(RootNotAllowed { key, namespace: namespace.to_owned() }))
 }
 
 /// Builds the container settings of a task.
@@ -43,8 +45,7 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
     let task = &group.tasks[task_name];
     let is_shared = settings.network == Network::Shared;
     let publish = if settings.network == Network::Bridge { publish(spec, task_name) } else { Vec::new() };
-    Container {
-        settings: settings.clone(),
+    let container = Container {
         user: task.user.clone(),
         publish,
         volumes: task.mounts.iter().filter_map(|mount| docker_volume(group, mount)).collect(),
@@ -58,7 +59,34 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
         networks: if is_shared { Vec::new() } else { attachments(group, [task_name]) },
         sandbox: is_shared.then(|| Box::new(sandbox(spec, settings, label.clone()))),
         label,
+        ..Container::from_settings(settings.clone())
+    };
+    leave_default_bridge(container, &spec.namespace, task_name)
+}
+
+/// Passes the permissions of the job's namespace to the driver.
+pub fn apply_permissions(container: &mut Container, node: &NodeSettings) {
+    container.allow_root = node.users.allow_root;
+    container.volume_policy = node.volumes.clone();
+    if !container.allow_root {
+        container.settings.cap_drop.push("mknod".to_owned());
     }
+}
+
+/// Docker's default bridge belongs to the default namespace. Each other namespace has a network in its place.
+fn leave_default_bridge(mut container: Container, namespace: &str, hostname: &str) -> Container {
+    let is_on_default = container.settings.network == Network::Bridge
+        && container.networks.is_empty()
+        && !container.has_siblings;
+    if is_on_default && namespace != model::DEFAULT_NAMESPACE {
+        let name = format!("{}{namespace}", Attachment::NAMESPACE_PREFIX);
+        let network = model::NamedNetwork { name, ..Default::default() };
+        container.networks.push(Attachment { network, endpoint: Endpoint::default() });
+        if container.settings.uts.is_none() {
+            container.settings.hostname.get_or_insert_with(|| hostname.to_owned());
+        }
+    }
+    container
 }
 
 /// Returns whether the group has more than one container address, so that its containers need name
@@ -133,14 +161,15 @@ fn sandbox(spec: &Spec, base: &model::Container, label: String) -> Container {
         settings.sysctls.extend(member.sysctls.clone());
         settings.domainname = settings.domainname.take().or_else(|| member.domainname.clone());
     }
-    Container {
+    let sandbox = Container {
         publish: names().flat_map(|name| publish(spec, name)).collect(),
         has_siblings: has_siblings(group),
         job: format!("{}/{}", spec.namespace, spec.job),
         networks,
         label,
         ..Container::from_settings(settings)
-    }
+    };
+    leave_default_bridge(sandbox, &spec.namespace, &spec.group_name)
 }
 
 fn docker_volume(group: &Group, mount: &Mount) -> Option<DockerVolume> {
@@ -204,15 +233,6 @@ mod tests {
         assert!(web.has_siblings && db.has_siblings && db.publish.is_empty() && web.volumes.is_empty());
         assert_eq!((web.publish[0].host_port, web.publish[0].container_port), (20_001, 80));
         assert_eq!((db.volumes[0].name.as_str(), db.volumes[0].read_only), ("pg", true));
-    }
-
-    #[test]
-    fn privileged_container_requires_allow_root() {
-        let settings = model::Container { privileged: true, ..model::Container::new("a") };
-        assert!(check(&settings, true).is_ok());
-        let error = check(&settings, false).unwrap_err().to_string();
-        assert!(error.starts_with("docker.privileged: ") && error.contains("allow_root: true"), "{error}");
-        assert!(check(&model::Container::new("a"), false).is_ok());
     }
 
     #[test]

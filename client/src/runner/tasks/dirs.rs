@@ -8,7 +8,25 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
+use client_core::spec::Spec;
+
 use crate::drivers::UserIds;
+
+/// Closes an allocation's directory to other users, which protects the world-writable directories and the files
+/// of containers in it. Processes that do not run as the agent's user enter it through the job's group.
+///
+/// # Errors
+/// If the owner or the mode cannot be changed.
+pub fn restrict(alloc: &Path, spec: &Spec) -> io::Result<()> {
+    let job_gid = super::user::job_uid(spec);
+    let has_process = spec.group.tasks.values().any(|task| task.container().is_none());
+    if job_gid.is_none() && has_process && nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    std::fs::create_dir_all(alloc)?;
+    chown(alloc, None, job_gid)?;
+    std::fs::set_permissions(alloc, PermissionsExt::from_mode(if job_gid.is_some() { 0o710 } else { 0o700 }))
+}
 
 /// The directories of one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +58,7 @@ impl TaskDirs {
     }
 
     /// Creates the directories for a container. The task directory is world-writable, because the image
-    /// decides which users exist. On the host, the permissions of the parent directories protect it.
+    /// decides which users exist. On the host, [`restrict`] protects it.
     ///
     /// # Errors
     /// Returns the directory that could not be created.
@@ -62,7 +80,10 @@ impl TaskDirs {
         for path in [&self.task, &self.shared, &self.logs] {
             with_path(path, std::fs::create_dir_all(path))?;
         }
-        for (path, mode) in [(&self.task, 0o700), (&self.shared, 0o1777), (&self.logs, 0o700)] {
+        let tasks = self.task.parent().unwrap_or(&self.task).to_owned();
+        for (path, mode) in
+            [(&tasks, 0o755), (&self.task, 0o700), (&self.shared, 0o1777), (&self.logs, 0o700)]
+        {
             with_path(path, std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)))?;
         }
         if let Some(user) = user {

@@ -3,9 +3,7 @@
 //! An agent that runs as root reads only files that the task's user may read, unless tasks may run as root.
 //! Otherwise a job could read any file on the node through its environment.
 
-use std::fs::{File, Metadata};
 use std::io::{self, Read};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use jobspec::envfile::{self, MAX_BYTES};
@@ -30,7 +28,7 @@ pub enum EnvErrorKind {
     #[error("cannot read file: {0}")]
     Read(io::Error),
     /// The task's user has no permission to read the file.
-    #[error("not readable by the task's user {0}: grant that user read access, or set another `user`")]
+    #[error("not readable by the task's UID {0}: grant access with `setfacl -m u:{0}:r`, or use a secret")]
     NotReadableByUser(u32),
     /// The path is a directory, device or pipe.
     #[error("not a regular file")]
@@ -83,28 +81,15 @@ pub fn read(
 }
 
 fn read_text(path: &Path, user: Option<&UserIds>) -> Result<String, EnvErrorKind> {
-    let to_kind = |error: io::Error| match error.kind() {
-        io::ErrorKind::NotFound => EnvErrorKind::Missing,
+    let to_kind = |error: io::Error| match (error.kind(), user) {
+        (io::ErrorKind::NotFound, _) => EnvErrorKind::Missing,
+        (io::ErrorKind::PermissionDenied, Some(user)) => EnvErrorKind::NotReadableByUser(user.uid),
         _ => EnvErrorKind::Read(error),
     };
-    if let Some(user) = user {
-        let path = path.canonicalize().map_err(to_kind)?;
-        for parent in path.ancestors().skip(1) {
-            let meta = parent.metadata().map_err(to_kind)?;
-            if !has_permission(user, &meta, 0o1) {
-                return Err(EnvErrorKind::NotReadableByUser(user.uid));
-            }
-        }
-    }
-    // Without `O_NONBLOCK`, a pipe with no writer would block the start forever.
-    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path).map_err(to_kind)?;
+    let file = executor::credentials::open(user, path, rustix::fs::OFlags::RDONLY).map_err(to_kind)?;
     let meta = file.metadata().map_err(EnvErrorKind::Read)?;
     if !meta.is_file() {
         return Err(EnvErrorKind::NotRegular);
-    }
-    // Check the open file, because the path may have been replaced in the meantime.
-    if let Some(user) = user.filter(|user| !has_permission(user, &meta, 0o4)) {
-        return Err(EnvErrorKind::NotReadableByUser(user.uid));
     }
     let mut bytes = Vec::new();
     file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(EnvErrorKind::Read)?;
@@ -114,18 +99,6 @@ fn read_text(path: &Path, user: Option<&UserIds>) -> Result<String, EnvErrorKind
     String::from_utf8(bytes).map_err(|_| EnvErrorKind::NotText)
 }
 
-/// Returns whether the mode bits give `user` a permission: 4 for read, or 1 for search.
-fn has_permission(user: &UserIds, meta: &Metadata, permission: u32) -> bool {
-    let shift = if meta.uid() == user.uid {
-        6
-    } else if meta.gid() == user.gid || user.groups.contains(&meta.gid()) {
-        3
-    } else {
-        0
-    };
-    user.uid == 0 || meta.mode() & (permission << shift) != 0
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
@@ -133,11 +106,11 @@ mod tests {
     use super::super::user::DefaultUser;
     use super::*;
 
-    const ALLOW_ROOT: UserPolicy = UserPolicy { default_user: DefaultUser::SameAsAgent, allow_root: true };
+    const NO_ROOT: UserPolicy = UserPolicy::new(DefaultUser::SameAsAgent);
 
     fn read_at(path: &Path, optional: bool) -> Result<Vec<(String, String)>, ReadEnvError> {
         let path = path.display().to_string();
-        read(&NodeEnvFile { path: path.clone(), optional }, &path, None, &ALLOW_ROOT)
+        read(&NodeEnvFile { path: path.clone(), optional }, &path, None, &NO_ROOT)
     }
 
     #[test]
@@ -173,7 +146,7 @@ mod tests {
         let set = |path: &Path, mode| {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).expect("set permissions");
         };
-        let no_root = UserPolicy { allow_root: false, ..ALLOW_ROOT };
+        let (no_root, allow_root) = (NO_ROOT, UserPolicy { allow_root: true, ..NO_ROOT });
         let nobody = UserIds { uid: 65534, gid: 65534, groups: vec![] };
         let text = path.display().to_string();
         let file = NodeEnvFile { path: text.clone(), optional: false };
@@ -186,7 +159,7 @@ mod tests {
             matches!(error.kind, EnvErrorKind::NotReadableByUser(65534)) && error.is_job_fault(),
             "{error}"
         );
-        assert_eq!(for_nobody(&ALLOW_ROOT).expect("allow_root skips the check").len(), 1);
+        assert_eq!(for_nobody(&allow_root).expect("allow_root skips the check").len(), 1);
         set(&path, 0o644);
         assert_eq!(for_nobody(&no_root).expect("the file is world-readable").len(), 1);
         set(dir.path(), 0o700);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use client_core::spec::Spec;
+use executor::logs::redact::Redactor;
 use proto::ids::AllocId;
 
 use super::perform::{Context, with_node};
@@ -28,13 +29,29 @@ impl TaskEnvironment {
         Self { context: context.clone(), spec: spec.clone() }
     }
 
+    #[must_use]
+    pub fn is_container(&self, id: &AttemptId) -> bool {
+        self.spec.group.tasks.get(&id.task).is_some_and(|task| task.container().is_some())
+    }
+
+    /// Returns the redactor for the output of commands that run alongside a task.
+    #[must_use]
+    pub fn redactor(&self, id: &AttemptId) -> Redactor {
+        match self.spec.group.has_secrets() {
+            true => super::secrets::redactor(&self.context.store.alloc_dir(AllocId(id.alloc)), &id.task),
+            false => Redactor::default(),
+        }
+    }
+
     /// Returns the environment that the task would get if it started now, or `None` if it could not start.
-    /// The variables of a container's image are not included.
     pub async fn rebuild(&self, id: &AttemptId) -> Option<Vec<(String, String)>> {
         let (alloc, task, spec) = (AllocId(id.alloc), id.task.clone(), self.spec.clone());
-        let env = with_node(&self.context, alloc, move |node_settings, dir| {
-            with_task_context(alloc, &spec, &task, node_settings, dir, |task| Ok(task.env))
-                .map_err(|error| error.reason())
+        let env = with_node(&self.context, alloc, spec.namespace.clone(), move |node_settings, dir| {
+            with_task_context(alloc, &spec, &task, node_settings, dir, |mut task| {
+                task.env.extend(task.secrets.environment()?);
+                Ok(task.env)
+            })
+            .map_err(|error| error.reason())
         });
         Some(env.await.ok()?.into_iter().collect())
     }

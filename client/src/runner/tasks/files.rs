@@ -51,6 +51,22 @@ pub fn write_all(dir: &Path, files: &[TaskFile], user: Option<&UserIds>) -> Resu
     Ok(())
 }
 
+/// Creates or replaces the symbolic link `to` below `dir`. `user` owns new parent directories.
+///
+/// # Errors
+/// As for [`write_all`].
+pub fn link(dir: &Path, to: &str, target: &Path, user: Option<&UserIds>) -> io::Result<()> {
+    let create = || {
+        let (dirs, name) = split(to).ok_or(io::ErrorKind::InvalidInput)?;
+        let (parent, temp_name) = (parent(dir, &dirs, user)?, ".minijob-link");
+        // If a leftover cannot be removed, the next call fails.
+        let _ = rustix::fs::unlinkat(&parent, temp_name, AtFlags::empty());
+        rustix::fs::symlinkat(target, &parent, temp_name)?;
+        io::Result::Ok(rustix::fs::renameat(&parent, temp_name, &parent, name)?)
+    };
+    create().map_err(|error| io::Error::new(error.kind(), format!("cannot create the link `{to}`: {error}")))
+}
+
 /// Reads at most `limit` bytes of a file below `dir`. Anything other than a regular file reads as empty.
 ///
 /// # Errors

@@ -1,5 +1,10 @@
 //! The node's settings that affect how tasks start.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use proto::model::{Grant, Namespaces};
+
 use super::user::UserPolicy;
 use super::variables::NodeVariables;
 use super::volumes::VolumePolicy;
@@ -10,4 +15,57 @@ pub struct NodeSettings {
     pub node: NodeVariables,
     pub users: UserPolicy,
     pub volumes: VolumePolicy,
+    /// The permissions of all namespaces. `users` and `volumes` allow nothing before [`Self::for_namespace`].
+    pub permissions: Permissions,
+}
+
+/// The access to the node that the agent's configuration grants to jobs.
+#[derive(Clone, Debug, Default)]
+pub struct Permissions {
+    /// The setting `allow_root`.
+    pub root: Namespaces,
+    /// Host volumes by name.
+    pub volumes: BTreeMap<String, Grant<PathBuf>>,
+    /// The setting `allow_paths`.
+    pub paths: Vec<Grant<PathBuf>>,
+    /// The setting `allow_users`.
+    pub users: Vec<Grant<String>>,
+}
+
+impl Permissions {
+    /// Returns the directories that any namespace may mount.
+    pub fn directories(&self) -> impl Iterator<Item = PathBuf> {
+        self.volumes.values().chain(&self.paths).map(|grant| grant.value.clone())
+    }
+
+    /// Returns the `volume.` attributes, by which the scheduler finds the nodes that allow a job's volumes.
+    pub fn attributes(&self) -> impl Iterator<Item = (String, String)> {
+        let named = self.volumes.iter().map(|(name, grant)| (name.clone(), grant));
+        let mut all = BTreeMap::<String, Namespaces>::new();
+        for (name, grant) in named.chain(self.paths.iter().map(|it| (it.value.display().to_string(), it))) {
+            all.entry(format!("volume.{name}")).or_default().add(&grant.namespaces);
+        }
+        all.into_iter().map(|(key, namespaces)| (key, namespaces.to_attribute()))
+    }
+}
+
+impl NodeSettings {
+    /// Returns the settings for the jobs of one namespace.
+    #[must_use]
+    pub fn for_namespace(&self, namespace: &str) -> Self {
+        let (mut settings, all) = (self.clone(), &self.permissions);
+        let allow_root = all.root.contains(namespace);
+        let get = |grant: &Grant<PathBuf>| grant.get(namespace).cloned();
+        settings.users.namespace = namespace.to_owned();
+        settings.users.allow_root = allow_root;
+        settings.users.allow_users =
+            all.users.iter().filter_map(|user| user.get(namespace).cloned()).collect();
+        settings.volumes = VolumePolicy {
+            namespace: namespace.to_owned(),
+            named: all.volumes.iter().filter_map(|(name, it)| Some((name.clone(), get(it)?))).collect(),
+            allowed: all.paths.iter().filter_map(get).collect(),
+            writable_by_jobs: all.directories().filter(|_| !allow_root).collect(),
+        };
+        settings
+    }
 }

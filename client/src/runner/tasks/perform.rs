@@ -1,6 +1,7 @@
 //! Sends requests to the driver and retries until it answers. Every request names its attempt, so retries are
 //! safe.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use super::node_settings::NodeSettings;
 use super::prepare::prepare;
+use super::secrets::{self, TaskSecrets};
 use super::templates;
 use crate::discovery::lookup::Resolver;
 use crate::drivers::{
@@ -29,7 +31,7 @@ use crate::store::allocs::AllocStore;
 
 /// Maximum number of concurrent blocking disk operations. Bounds the thread count when many allocations
 /// arrive at once.
-pub(crate) const MAX_DISK_OPS: usize = 32;
+const MAX_DISK_OPS: usize = 32;
 
 /// Dependencies shared by all tasks of the agent.
 pub struct Context {
@@ -47,9 +49,24 @@ pub struct Context {
     pub disk: Semaphore,
     /// Reports problems to the user.
     pub conditions: Conditions,
+    /// The allocations whose secrets this agent process has received, even if it could not store them.
+    pub secrets_received: watch::Sender<BTreeSet<AllocId>>,
 }
 
 impl Context {
+    #[must_use]
+    pub fn new(
+        driver: Arc<dyn Driver>,
+        store: AllocStore,
+        settings: watch::Receiver<Arc<NodeSettings>>,
+        tracker: TaskTracker,
+        lookup: Resolver,
+    ) -> Self {
+        let (disk, conditions) = (Semaphore::new(MAX_DISK_OPS), driver.conditions());
+        let secrets_received = watch::Sender::default();
+        Self { driver, store, settings, tracker, lookup, disk, conditions, secrets_received }
+    }
+
     /// Runs blocking disk I/O on another thread, with limited concurrency.
     ///
     /// # Errors
@@ -80,6 +97,19 @@ pub async fn start(
     cancel: CancellationToken,
 ) -> TaskEvent {
     let attempt = id.attempt;
+    if spec.group.has_secrets() {
+        tokio::select! {
+            () = secrets::wait_until_received(&context, &spec, AllocId(id.alloc), &id.task) => {}
+            () = cancel.cancelled() => return find(&context, &id).await,
+        }
+        let (spec, task) = (spec.clone(), id.task.clone());
+        let refreshed = with_node(&context, AllocId(id.alloc), spec.namespace.clone(), move |_, dir| {
+            TaskSecrets::load(&spec, dir, &task).refresh().map_err(|error| error.reason())
+        });
+        if let Err(reason) = refreshed.await {
+            return TaskEvent::StartFailed { attempt, reason };
+        }
+    }
     let rendered = tokio::select! {
         rendered = templates::render_all(&context, &spec, &id) => rendered,
         () = cancel.cancelled() => return find(&context, &id).await,
@@ -87,7 +117,7 @@ pub async fn start(
     let prepared = match rendered {
         Ok(rendered) => {
             let (alloc, task) = (AllocId(id.alloc), id.task.clone());
-            with_node(&context, alloc, move |node_settings, dir| {
+            with_node(&context, alloc, spec.namespace.clone(), move |node_settings, dir| {
                 let start = prepare(alloc, &spec, &task, attempt, node_settings, dir, &rendered.files);
                 start.map(Box::new).map_err(|error| error.reason())
             })
@@ -135,15 +165,19 @@ pub async fn start(
     }
 }
 
-/// Runs blocking work with the node's settings and the allocation's directory.
+/// Runs blocking work with the node's settings for a namespace, and with the allocation's directory.
 pub(super) async fn with_node<T: Send + 'static>(
     context: &Context,
     alloc: AllocId,
+    namespace: String,
     work: impl FnOnce(&NodeSettings, &Path) -> Result<T, ExitReason> + Send + 'static,
 ) -> Result<T, ExitReason> {
-    let (node_settings, dir) = (context.settings.borrow().clone(), context.store.alloc_dir(alloc));
-    context.run_blocking(move || work(&node_settings, &dir)).await.unwrap_or_else(|error| {
-        let message = format!("internal error: {error}");
+    let node_settings = context.settings.borrow().for_namespace(&namespace);
+    let dir = context.store.alloc_dir(alloc);
+    // The work depends on the job, so a panic must not stop the agent: the job would stop the next agent too.
+    let result = context.run_blocking(move || proto::panic::contain(|| work(&node_settings, &dir))).await;
+    result.ok().flatten().unwrap_or_else(|| {
+        let message = "internal error; see the agent's log".to_owned();
         Err(ExitReason::StartFailed { step: "prepare".into(), errno: 0, message, job_fault: false })
     })
 }

@@ -50,6 +50,12 @@ async fn prepare_task(
     let Some(settings) = spec.group.tasks[&id.task].container() else { return Ok(()) };
     // A sandbox runs the image of its task, so it needs no pull of its own.
     let mut container = container::container(spec, &id.task, settings, String::new());
+    container::apply_permissions(&mut container, &context.settings.borrow().for_namespace(&spec.namespace));
+    // The driver creates the volumes, even if `check_start` has stopped at an error that a task may fix.
+    if !container.allow_root {
+        let checked = container::check(&spec.namespace, &spec.group);
+        checked.map_err(|error| prepare::PrepareError::Container(error).reason())?;
+    }
     if is_pulled {
         container.mark_pulled();
     }
@@ -60,7 +66,7 @@ async fn check_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Res
     templates::render_all(context, spec, id).await?;
     let (spec, name) = (spec.clone(), id.task.clone());
     let alloc = AllocId(id.alloc);
-    with_node(context, alloc, move |node_settings, root| {
+    with_node(context, alloc, spec.namespace.clone(), move |node_settings, root| {
         let start =
             prepare::resolve(alloc, &spec, &name, 0, node_settings, root).map_err(|error| error.reason())?;
         let paths = TaskPaths::new(&start, &spec.group.tasks[&name], &TaskDirs::new(root, &name));
@@ -124,7 +130,10 @@ impl<'a> TaskPaths<'a> {
         if self.is_provided(path) {
             return Ok(());
         }
-        test(&path.metadata().map_err(|error| error.raw_os_error().map_or(Errno::EINVAL, Errno::from_raw))?)
+        // A capability may give the task more access than its user has.
+        let user = self.start.user.as_ref().filter(|_| self.start.isolation.capabilities.unwrap_or(0) == 0);
+        let meta = executor::credentials::as_user(user, || path.metadata());
+        test(&meta.map_err(|error| error.raw_os_error().map_or(Errno::EINVAL, Errno::from_raw))?)
     }
 
     /// Returns whether the start itself may provide the path, by creating it or by mounting a volume.

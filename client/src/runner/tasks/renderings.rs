@@ -9,8 +9,6 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use super::dirs::TaskDirs;
-
 /// The last rendering of one template. All methods block on the disk.
 #[derive(Clone, Debug)]
 pub struct LastRendering {
@@ -21,8 +19,8 @@ pub struct LastRendering {
 impl LastRendering {
     /// `index` is the position of the template in its task.
     #[must_use]
-    pub fn new(dirs: &TaskDirs, index: usize) -> Self {
-        Self { dir: dirs.renderings.clone(), file: dirs.renderings.join(index.to_string()) }
+    pub fn new(dir: PathBuf, index: usize) -> Self {
+        Self { file: dir.join(index.to_string()), dir }
     }
 
     /// Returns whether `content` is a change. Any content is a change if there is no copy.

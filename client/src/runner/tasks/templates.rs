@@ -10,7 +10,7 @@ use futures::future::select_all;
 use jobspec::template::{self, Lookup, LookupResults};
 use proto::ids::AllocId;
 use proto::model::{ExitReason, TaskFile};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::node_settings::NodeSettings;
@@ -21,6 +21,14 @@ use crate::drivers::{AttemptId, UserIds};
 
 /// How long a task start waits for the data that its templates need.
 const TEMPLATE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum number of different lookups of a task, and the maximum size of a name or key. Each lookup is a request that
+/// stays open in Consul.
+const MAX_LOOKUPS: usize = 500;
+const LOOKUP_BYTES: usize = 1024;
+
+/// Renderings wait here and not on a blocking thread, so slow templates do not delay tasks that have none.
+static RENDERINGS: Semaphore = Semaphore::const_new(jobspec::sandbox::MAX_CHILDREN);
 
 /// The start of the message for a failed Consul lookup.
 pub const LOOKUP_FAILED: &str = "cannot look up";
@@ -74,24 +82,41 @@ pub async fn render_all(
     spec: &Arc<Spec>,
     id: &AttemptId,
 ) -> Result<RenderedFiles, ExitReason> {
-    let until = Instant::now() + TEMPLATE_TIMEOUT;
+    let mut until = Instant::now() + TEMPLATE_TIMEOUT;
     let mut result = RenderedFiles::default();
     if spec.group.tasks.get(&id.task).is_none_or(|task| task.templates.is_empty()) {
         return Ok(result);
     }
     loop {
+        let queued_at = Instant::now();
+        let permit = RENDERINGS.acquire().await;
+        until += queued_at.elapsed();
         let watches = result.watched.iter_mut();
         let lookups = watches
             .filter_map(|(need, state)| Some((need.clone(), state.borrow_and_update().value.clone()?)));
-        let (lookups, spec, id) = (Arc::new(lookups.collect::<LookupResults>()), spec.clone(), id.clone());
+        let (lookups, spec, id) = (lookups.collect::<LookupResults>(), spec.clone(), id.clone());
         let RenderPass { files, user, needs } =
-            with_node(context, AllocId(id.alloc), move |node_settings, dir| {
+            with_node(context, AllocId(id.alloc), spec.namespace.clone(), move |node_settings, dir| {
                 render(&spec, &id, node_settings, dir, &lookups).map_err(|error| error.reason())
             })
             .await?;
+        drop(permit);
         if let Some(files) = files {
             result.watched.retain(|need, _| needs.contains(need));
             return Ok(RenderedFiles { files, user, ..result });
+        }
+        let is_long = |(Lookup::Service(name) | Lookup::Key(name)): &Lookup| name.len() > LOOKUP_BYTES;
+        let new = needs.iter().filter(|need| !result.watched.contains_key(need)).count();
+        if result.watched.len() + new > MAX_LOOKUPS || needs.iter().any(is_long) {
+            let message = format!(
+                "the templates exceed the limit of {MAX_LOOKUPS} lookups of {LOOKUP_BYTES} bytes each"
+            );
+            return Err(ExitReason::StartFailed {
+                step: "templates".into(),
+                errno: 0,
+                message,
+                job_fault: true,
+            });
         }
         for need in needs {
             let state = match result.watched.remove(&need) {
@@ -127,7 +152,7 @@ fn render(
     id: &AttemptId,
     node_settings: &NodeSettings,
     alloc_root: &Path,
-    lookups: &Arc<LookupResults>,
+    lookups: &LookupResults,
 ) -> Result<RenderPass, PrepareError> {
     with_task_context(
         AllocId(id.alloc),
@@ -135,14 +160,17 @@ fn render(
         &id.task,
         node_settings,
         alloc_root,
-        |TaskContext { vars, env, identity }| {
-            let context = vars.template_context(&env);
+        |TaskContext { vars, env, secrets, identity }| {
+            let (templates, mut sources) = (&vars.task.templates, Vec::new());
+            for template in templates {
+                sources.push((template.source.as_str(), secrets.for_template(&template.source)?));
+            }
+            let rendered = template::render_all(&sources, &vars.template_context(&env), lookups).map_err(
+                |(index, diagnostic)| PrepareError::Template { to: templates[index].to.clone(), diagnostic },
+            )?;
             let mut files = Some(Vec::new());
             let mut needs = BTreeSet::new();
-            for template in &vars.task.templates {
-                let rendered = template::render(&template.source, &context, lookups);
-                let rendered = rendered
-                    .map_err(|diagnostic| PrepareError::Template { to: template.to.clone(), diagnostic })?;
+            for (template, rendered) in templates.iter().zip(rendered) {
                 needs.extend(rendered.lookups);
                 files = files.zip(rendered.text).map(|(mut files, text)| {
                     files.push(TaskFile {

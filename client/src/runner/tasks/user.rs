@@ -1,10 +1,13 @@
 //! Resolves the user that a task runs as.
 
 use std::ffi::CString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use client_core::spec::Spec;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, getgroups};
+use proto::model::{Permission, Task};
 
+use super::privileges;
 use crate::drivers;
 
 /// The user for tasks that do not set `user`.
@@ -12,25 +15,52 @@ use crate::drivers;
 pub enum DefaultUser {
     /// The user that runs the agent.
     SameAsAgent,
+    /// The UID that the servers have allocated to the job.
+    PerJob,
     /// A user on this host.
     Named(String),
 }
 
 impl DefaultUser {
-    /// Returns `nobody` if this process runs as root, and the agent's own user otherwise.
+    /// Returns [`Self::PerJob`] if this process runs as root, and the agent's own user otherwise.
     #[must_use]
     pub fn for_this_process() -> Self {
-        if Uid::effective().is_root() { Self::Named("nobody".into()) } else { Self::SameAsAgent }
+        if Uid::effective().is_root() { Self::PerJob } else { Self::SameAsAgent }
     }
 }
 
 /// The node's rules for the users that tasks run as.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserPolicy {
+    /// The namespace that the rules apply to, for error messages.
+    pub namespace: String,
     /// The user for tasks that do not set `user`.
     pub default_user: DefaultUser,
     /// Whether tasks may run as root when the agent does.
     pub allow_root: bool,
+    /// The names or UIDs of the users that tasks may run as, in addition to `nobody`.
+    pub allow_users: Vec<String>,
+    /// The files of minijob and Docker. Users with privileged access to them need `allow_root`.
+    pub protected: Vec<PathBuf>,
+}
+
+impl UserPolicy {
+    /// Returns a policy that allows only the default user and `nobody`.
+    #[must_use]
+    pub const fn new(default_user: DefaultUser) -> Self {
+        let allow_users = Vec::new();
+        let protected = Vec::new();
+        Self { namespace: String::new(), default_user, allow_root: false, allow_users, protected }
+    }
+
+    /// Returns the user whose permissions apply to the host files that a task names. `identity` is that of a
+    /// process task. `None` means the agent's user.
+    #[must_use]
+    pub fn for_host_files(&self, spec: &Spec, identity: Option<&Identity>) -> Option<drivers::UserIds> {
+        let of_job = || drivers::UserIds::with_own_group(job_uid(spec).unwrap_or(privileges::NOBODY));
+        let is_restricted = Uid::effective().is_root() && !self.allow_root;
+        identity.map(|identity| identity.user.clone()).or_else(|| is_restricted.then(of_job))
+    }
 }
 
 /// A resolved user on this host.
@@ -89,12 +119,66 @@ pub enum UserError {
     /// The agent cannot switch users, because it is not root.
     #[error("the agent does not run as root and cannot start a task as user `{name}`")]
     NotRoot { name: String },
-    /// The agent's configuration does not allow root.
-    #[error("user `{name}` is root, which this agent does not allow (allow_root)")]
-    RootNotAllowed { name: String },
+    /// The user is root, or has privileges that lead to root or to other jobs.
+    #[error("user `{name}` {privilege}; choose another `user`, or add `{grant}` to this node's agent.yml")]
+    RootNotAllowed { name: String, privilege: String, grant: String },
+    #[error(
+        "user `{name}` is not allowed on this node; remove `user` to run with the job's own UID, or add `{grant}` to this node's agent.yml"
+    )]
+    NotAllowed { name: String, grant: String },
+    /// A setting of the task would give its user privileges.
+    #[error(
+        "{key}: requires root access, which this node does not allow; remove the setting, or add `{grant}` to the node's agent.yml"
+    )]
+    Setting { key: String, grant: String },
+    #[error(
+        "the job's own UID is not available on this node, which may be an unprivileged container; set `user` in the job, or `default_user` in the node's agent.yml"
+    )]
+    NoJobUid,
 }
 
-/// Resolves the user that a task runs as. Returns `None` for the agent's own user. Blocks on the user
+/// Returns the job's UID and GID, if the agent can use them. In a user namespace, they may not be mapped.
+#[must_use]
+pub fn job_uid(spec: &Spec) -> Option<u32> {
+    let is_mapped = |id: &u32| {
+        let Ok(map) = std::fs::read_to_string("/proc/self/uid_map") else { return true };
+        let numbers: Vec<u32> = map.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        let covers = |line: &[u32]| id.checked_sub(line[0]).is_some_and(|offset| offset < line[2]);
+        numbers.chunks_exact(3).any(covers)
+    };
+    spec.uid.filter(|_| Uid::effective().is_root()).filter(is_mapped)
+}
+
+/// Checks that a task gains no privileges, and resolves the user of a process. Returns `None` for the agent's own
+/// user and for a container. Every other user also gets the job's group. Blocks on the user database.
+///
+/// # Errors
+/// See [`UserError`].
+pub fn for_task(
+    spec: &Spec,
+    task: &Task,
+    task_dir: &Path,
+    policy: &UserPolicy,
+) -> Result<Option<Identity>, UserError> {
+    // The kernel already restricts the processes of an agent that is not root.
+    let is_restricted = !policy.allow_root && (Uid::effective().is_root() || task.container().is_some());
+    if let Some(key) = is_restricted.then(|| privileges::root_setting(task)).flatten() {
+        return Err(UserError::Setting { key, grant: Permission::Root.setting(&policy.namespace) });
+    }
+    if task.container().is_some() {
+        return Ok(None);
+    }
+    if task.user.is_none() && policy.default_user == DefaultUser::PerJob {
+        let uid = job_uid(spec).ok_or(UserError::NoJobUid)?;
+        let login = Login { name: uid.to_string(), home: task_dir.to_owned() };
+        return Ok(Some(Identity { user: drivers::UserIds::with_own_group(uid), login }));
+    }
+    let mut identity = resolve(task.user.as_deref(), policy)?;
+    identity.iter_mut().for_each(|identity| identity.user.groups.extend(job_uid(spec)));
+    Ok(identity)
+}
+
+/// Resolves a user of this node. Returns `None` for the agent's own user. Blocks on the user
 /// database.
 ///
 /// `requested` is `USER` or `USER:GROUP`, as names or numbers. The group replaces the user's primary group,
@@ -103,11 +187,12 @@ pub enum UserError {
 ///
 /// # Errors
 /// If the user or group is unknown or not allowed. See [`UserError`].
-pub fn resolve(requested: Option<&str>, policy: &UserPolicy) -> Result<Option<Identity>, UserError> {
+fn resolve(requested: Option<&str>, policy: &UserPolicy) -> Result<Option<Identity>, UserError> {
     let text = match (requested, &policy.default_user) {
         (Some(text), _) => text,
         (None, DefaultUser::Named(name)) => name.as_str(),
         (None, DefaultUser::SameAsAgent) => return Ok(None),
+        (None, DefaultUser::PerJob) => return Err(UserError::NoJobUid),
     };
     let (name, group) = match text.split_once(':') {
         Some((name, group)) => (name, Some(find_group(group)?)),
@@ -124,8 +209,14 @@ pub fn resolve(requested: Option<&str>, policy: &UserPolicy) -> Result<Option<Id
     if uid == agent && same_group && (!agent.is_root() || policy.allow_root) {
         return Ok(None);
     }
+    let grant = |permission: Permission<'_>| permission.setting(&policy.namespace);
+    let privileged = |privilege| UserError::RootNotAllowed {
+        name: text.into(),
+        privilege,
+        grant: grant(Permission::Root),
+    };
     if uid.is_root() && !policy.allow_root {
-        return Err(UserError::RootNotAllowed { name: text.into() });
+        return Err(privileged("is root".into()));
     }
     if !agent.is_root() {
         return Err(UserError::NotRoot { name: text.into() });
@@ -136,16 +227,25 @@ pub fn resolve(requested: Option<&str>, policy: &UserPolicy) -> Result<Option<Id
         (None, Some(user)) => user.gid,
         (None, None) => return Err(UserError::NoGroup { number: uid.as_raw() }),
     };
-    // The root group owns much of what root owns. A user who is already a member gains nothing.
-    if gid.as_raw() == 0 && !groups.contains(&gid) && !policy.allow_root {
-        return Err(UserError::RootNotAllowed { name: text.into() });
-    }
-    let others = groups.into_iter().filter(|other| *other != gid);
+    let others = groups.iter().copied().filter(|other| *other != gid);
     let ids = drivers::UserIds {
         uid: uid.as_raw(),
         gid: gid.as_raw(),
         groups: std::iter::once(gid).chain(others).map(Gid::as_raw).collect(),
     };
+    // The operator has chosen the default user.
+    let is_default = matches!(&policy.default_user, DefaultUser::Named(default) if default == text);
+    if !policy.allow_root && !is_default {
+        let lookup = |errno| UserError::Lookup { name: text.into(), errno };
+        if let Some(privilege) = privileges::of_user(&ids, &groups, &policy.protected).map_err(lookup)? {
+            return Err(privileged(privilege));
+        }
+        // Even a UID without an account may be that of another job's container.
+        let names = [uid.to_string(), Login::new(uid, found.clone()).name];
+        if uid.as_raw() != privileges::NOBODY && !names.iter().any(|name| policy.allow_users.contains(name)) {
+            return Err(UserError::NotAllowed { name: name.into(), grant: grant(Permission::User(name)) });
+        }
+    }
     Ok(Some(Identity { user: ids, login: Login::new(uid, found) }))
 }
 
@@ -176,11 +276,10 @@ fn groups_of(user: &User) -> Result<Vec<Gid>, UserError> {
     getgrouplist(&c_name, user.gid).map_err(|errno| UserError::Lookup { name: user.name.clone(), errno })
 }
 
-/// Resolves the user for an exec command. Unlike [`resolve`], it also returns an identity for the agent's own
-/// user.
+/// Resolves the user for an exec command. It also returns an identity for the agent's own user.
 ///
 /// # Errors
-/// See [`resolve`].
+/// See [`UserError`].
 pub fn resolve_for_exec(name: &str, policy: &UserPolicy) -> Result<Identity, UserError> {
     if let Some(identity) = resolve(Some(name), policy)? {
         return Ok(identity);
@@ -196,7 +295,12 @@ pub fn resolve_for_exec(name: &str, policy: &UserPolicy) -> Result<Identity, Use
 mod tests {
     use super::*;
 
-    const ALLOW_ROOT: UserPolicy = UserPolicy { default_user: DefaultUser::SameAsAgent, allow_root: true };
+    const NO_ROOT: UserPolicy = UserPolicy::new(DefaultUser::SameAsAgent);
+    const ALLOW_ROOT: UserPolicy = {
+        let mut policy = NO_ROOT;
+        policy.allow_root = true;
+        policy
+    };
 
     #[test]
     fn task_without_user_runs_as_agent_by_default() {
@@ -207,12 +311,6 @@ mod tests {
     fn unknown_user_is_named() {
         let error = resolve(Some("no-such-user-here"), &ALLOW_ROOT).expect_err("the user does not exist");
         assert_eq!(error.to_string(), "no user `no-such-user-here` on this node");
-    }
-
-    #[test]
-    fn root_is_rejected_unless_allowed() {
-        let no_root = UserPolicy { allow_root: false, ..ALLOW_ROOT };
-        assert!(matches!(resolve(Some("root"), &no_root), Err(UserError::RootNotAllowed { .. })));
     }
 
     #[test]
@@ -279,12 +377,11 @@ mod tests {
 
     #[test]
     fn root_is_rejected_in_every_spelling() {
-        let no_root = UserPolicy { allow_root: false, ..ALLOW_ROOT };
         for max_id in ["4294967295:1", "nobody:4294967295"] {
             assert!(resolve(Some(max_id), &ALLOW_ROOT).is_err(), "the kernel treats this ID as unchanged");
         }
         for requested in ["root", "0", "0:12", "root:nogroup"] {
-            let rejection = resolve(Some(requested), &no_root);
+            let rejection = resolve(Some(requested), &NO_ROOT);
             assert!(
                 matches!(rejection, Err(UserError::RootNotAllowed { .. } | UserError::UnknownGroup { .. })),
                 "{requested}"
@@ -294,9 +391,38 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn root_group_is_rejected_unless_allowed_as_root() {
+    fn privileged_users_are_rejected_unless_allowed_as_root() {
         assert!(Uid::effective().is_root(), "this test needs root");
-        let no_root = UserPolicy { allow_root: false, ..ALLOW_ROOT };
-        assert!(matches!(resolve(Some("nobody:0"), &no_root), Err(UserError::RootNotAllowed { .. })));
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let socket = dir.path().join("docker.sock");
+        proto::fs::write_atomic(&socket, b"", 0o660).expect("write file");
+        std::os::unix::fs::chown(&socket, Some(4712), Some(4713)).expect("change owner");
+        std::os::unix::fs::chown(dir.path(), Some(4714), None).expect("change owner");
+        let policy = UserPolicy {
+            namespace: "shop".into(),
+            protected: vec![socket],
+            allow_users: vec!["daemon".into(), "4711".into()],
+            ..NO_ROOT
+        };
+        for (requested, expected) in [
+            ("nobody:0", "privileged group `root`"),
+            ("4711:shadow", "privileged group `shadow`"),
+            ("nobody:daemon", "not a member of the group `daemon`"),
+            ("1879048193:4711", "reserved for jobs"),
+            ("nobody:1879048193", "reserved for jobs"),
+            ("4712:4711", "docker.sock"),
+            ("nobody:4713", "docker.sock"),
+            ("4714:4711", "docker.sock"),
+            ("bin", "`allow_users: [{user: bin, namespaces: [shop]}]`"),
+            ("4715:4711", "`allow_users: [{user: 4715, namespaces: [shop]}]`"),
+            ("root", "`allow_root: [shop]`"),
+        ] {
+            let error = resolve(Some(requested), &policy).expect_err(requested).to_string();
+            assert!(error.contains(expected), "{error}");
+            resolve(Some(requested), &ALLOW_ROOT).expect(requested);
+        }
+        for requested in ["nobody:nogroup", "daemon", "4711:4711"] {
+            resolve(Some(requested), &policy).expect(requested);
+        }
     }
 }

@@ -3,18 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
-use proto::model::{ExitReason, Volume, VolumeSource};
+use proto::model::{ExitReason, Permission, Volume, VolumeSource};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-/// The host paths that the node offers to jobs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VolumePolicy {
-    /// Host volumes by name.
-    pub named: BTreeMap<String, PathBuf>,
-    /// Directories that jobs may mount by path, including everything below them.
-    pub allowed: Vec<PathBuf>,
-}
+pub use crate::drivers::volume_policy::VolumePolicy;
+use crate::drivers::volume_policy::resolve_links;
 
 /// A volume that is resolved to an allowed host path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,31 +23,25 @@ pub struct HostVolume {
 pub enum VolumeError {
     /// The node declares no host volume with this name.
     #[error(
-        "volume `{volume}`: this node declares no host volume `{name}`; add `volumes: {{{name}: /a/directory}}` to its agent.yml, or run the job where it is declared"
+        "volume `{volume}`: this node declares no host volume `{name}` for this namespace; add `{grant}` to its agent.yml, or run the job where it is declared"
     )]
     Undeclared {
         /// The volume's name in the group.
         volume: String,
         /// The name of the host volume.
         name: String,
+        grant: String,
     },
     /// The path is not in `allow_paths`.
     #[error(
-        "volume `{volume}`: path {} is not allowed on this node; add `allow_paths: [{}]` to its agent.yml", path.display(), path.display()
+        "volume `{volume}`: path {} is not allowed for this namespace on this node; add `{grant}` to its agent.yml", path.display()
     )]
     NotAllowed {
         /// The volume's name in the group.
         volume: String,
         /// The path after resolving symbolic links.
         path: PathBuf,
-    },
-    /// The driver options would mount a device.
-    #[error(
-        "volume `{volume}`: its options mount a device, which requires root access; add `allow_root: true` to this node's agent.yml"
-    )]
-    DeviceNotAllowed {
-        /// The volume's name in the group.
-        volume: String,
+        grant: String,
     },
     /// The path is relative or contains `..`.
     #[error("volume `{volume}`: {} must be absolute and must not contain `..`", path.display())]
@@ -94,15 +82,11 @@ impl VolumeError {
 pub fn resolve(
     volumes: &BTreeMap<String, Volume>,
     policy: &VolumePolicy,
-    allow_root: bool,
 ) -> Result<BTreeMap<String, HostVolume>, VolumeError> {
     let resolve_one = |(name, volume): (&String, &Volume)| {
         let path = match &volume.source {
             VolumeSource::Host(host) => declared(name, host, policy)?,
             VolumeSource::Path(path) => allowed(name, Path::new(path), volume.create, policy)?,
-            VolumeSource::Docker(_) if volume.docker.mounts_device() && !allow_root => {
-                return Err(VolumeError::DeviceNotAllowed { volume: name.clone() });
-            }
             VolumeSource::Docker(_) => {
                 if let Some(path) = volume.docker.bind_path() {
                     allowed(name, Path::new(path), false, policy)?;
@@ -118,8 +102,13 @@ pub fn resolve(
 /// Resolves a declared host volume. It is not checked against `allow_paths`, because the operator configured
 /// it.
 fn declared(volume: &str, name: &str, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
-    let undeclared = || VolumeError::Undeclared { volume: volume.to_owned(), name: name.to_owned() };
-    canonical_path(volume, policy.named.get(name).ok_or_else(undeclared)?)
+    let undeclared = || {
+        let grant = Permission::HostVolumes(&[name]).setting(&policy.namespace);
+        VolumeError::Undeclared { volume: volume.to_owned(), name: name.to_owned(), grant }
+    };
+    let path = policy.named.get(name).ok_or_else(undeclared)?;
+    let found = policy.resolve_configured(path).and_then(|found| found.metadata().map(|_| found));
+    found.map_err(|source| VolumeError::Unreachable { volume: volume.to_owned(), path: path.clone(), source })
 }
 
 fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
@@ -127,33 +116,26 @@ fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Re
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(VolumeError::InvalidPath { volume: volume_name(), path: path.to_owned() });
     }
+    let not_allowed = |path: PathBuf| {
+        let grant = Permission::Paths(&[&path.to_string_lossy()]).setting(&policy.namespace);
+        VolumeError::NotAllowed { volume: volume_name(), path, grant }
+    };
     // Check the path as written first, so that a job cannot probe which paths exist outside the allowed ones.
     let below = |path: &Path, allowed: &Path| path.starts_with(allowed);
     if !policy.allowed.iter().any(|allowed| below(path, allowed)) {
-        return Err(VolumeError::NotAllowed { volume: volume_name(), path: path.to_owned() });
+        return Err(not_allowed(path.to_owned()));
     }
     let unreachable =
         |source| VolumeError::Unreachable { volume: volume_name(), path: path.to_owned(), source };
-    let found =
-        if create { resolve_links(path) } else { std::fs::canonicalize(path) }.map_err(unreachable)?;
-    let mut real_roots = policy.allowed.iter().filter_map(|allowed| resolve_links(allowed).ok());
-    if !real_roots.any(|allowed| below(&found, &allowed)) {
-        return Err(VolumeError::NotAllowed { volume: volume_name(), path: found });
+    let (found, _) = resolve_links(path).map_err(unreachable)?;
+    if !policy.allows(&found) {
+        return Err(not_allowed(found));
     }
     if create && !found.symlink_metadata().is_ok_and(|meta| !meta.is_symlink()) {
         create_dirs(&found).map_err(|errno| unreachable(errno.into()))?;
     }
+    found.metadata().map_err(unreachable)?;
     Ok(found)
-}
-
-/// Resolves the symbolic links in the part of an absolute path that exists.
-fn resolve_links(path: &Path) -> std::io::Result<PathBuf> {
-    match (std::fs::canonicalize(path), path.parent().zip(path.file_name())) {
-        (Err(error), Some((parent, name))) if error.kind() == std::io::ErrorKind::NotFound => {
-            Ok(resolve_links(parent)?.join(name))
-        }
-        (result, _) => result,
-    }
 }
 
 /// Creates a directory and its parents with mode 0755. Fails at any symbolic link, so that a task cannot
@@ -176,12 +158,6 @@ fn create_dirs(path: &Path) -> Result<(), Errno> {
     Ok(())
 }
 
-fn canonical_path(volume: &str, path: &Path) -> Result<PathBuf, VolumeError> {
-    let unreachable =
-        |source| VolumeError::Unreachable { volume: volume.to_owned(), path: path.to_owned(), source };
-    std::fs::canonicalize(path).map_err(unreachable)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,7 +165,7 @@ mod tests {
     fn resolve_source(source: VolumeSource, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
         let volumes =
             BTreeMap::from([("data".to_owned(), Volume { read_only: true, ..Volume::new(source) })]);
-        let found = resolve(&volumes, policy, false)?;
+        let found = resolve(&volumes, policy)?;
         assert!(found["data"].read_only);
         Ok(found["data"].path.clone())
     }
@@ -209,11 +185,14 @@ mod tests {
     fn declared_volume_resolves_and_undeclared_gives_hint() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
-        let policy = VolumePolicy { named: BTreeMap::from([("pg".into(), dir.clone())]), ..<_>::default() };
+        let named = BTreeMap::from([("pg".into(), dir.clone())]);
+        let policy = VolumePolicy { namespace: "shop".into(), named, ..<_>::default() };
         assert_eq!(resolve_source(VolumeSource::Host("pg".into()), &policy).unwrap(), dir);
         let error = resolve_source(VolumeSource::Host("disk".into()), &policy).unwrap_err();
         assert!(
-            error.to_string().contains("add `volumes: {disk: /a/directory}` to its agent.yml"),
+            error
+                .to_string()
+                .contains("add `volumes: {disk: {path: DIR, namespaces: [shop]}}` to its agent.yml"),
             "{error}"
         );
         assert!(is_job_fault(&error));
@@ -253,7 +232,7 @@ mod tests {
         let policy = VolumePolicy { allowed: vec![dir.join("srv")], ..<_>::default() };
         let create = |name: &str| {
             let volume = Volume { create: true, ..Volume::new(path(&dir.join(name))) };
-            resolve(&[("data".to_owned(), volume)].into(), &policy, false).is_ok()
+            resolve(&[("data".to_owned(), volume)].into(), &policy).is_ok()
         };
         assert!(
             create("srv/a/b") && dir.join("srv/a/b").is_dir(),
@@ -271,18 +250,15 @@ mod tests {
     #[test]
     fn driver_options_cannot_bypass_the_policy() {
         let policy = VolumePolicy { allowed: vec!["/usr".into()], ..<_>::default() };
-        for (kind, flags, device, allow_root, expected) in [
-            ("none", "bind", "/usr", false, true),
-            ("none", "bind", "/etc", true, false),
-            ("tmpfs", "ro,rbind", "/etc", false, false),
-            ("nfs", "addr=10.0.0.1", ":/export", false, true),
-            ("ext4", "rw", "/dev/sda1", false, false),
-            ("ext4", "rw", "/dev/sda1", true, true),
+        for (kind, flags, device, expected) in [
+            ("none", "bind", "/usr", true),
+            ("none", "bind", "/etc", false),
+            ("tmpfs", "ro,rbind", "/etc", false),
         ] {
             let mut volume = Volume::new(VolumeSource::Docker("data".into()));
             let options = [("type", kind), ("o", flags), ("device", device)];
             volume.docker.options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-            let result = resolve(&[("data".to_owned(), volume)].into(), &policy, allow_root);
+            let result = resolve(&[("data".to_owned(), volume)].into(), &policy);
             assert_eq!(result.is_ok(), expected, "{kind} {flags} {device}: {result:?}");
         }
     }
@@ -314,5 +290,15 @@ mod tests {
             srv.join("real"),
             "a link within the allowed directory works"
         );
+        // A job with access to `srv` has replaced a directory that the configuration names.
+        let (named, allowed) = ([("pg".into(), srv.join("out"))].into(), vec![srv.join("out")]);
+        let nested = VolumePolicy { named, allowed, writable_by_jobs: vec![srv.clone()], ..<_>::default() };
+        for source in [VolumeSource::Host("pg".into()), path(&srv.join("out"))] {
+            assert!(resolve_source(source.clone(), &nested).is_err());
+            assert!(
+                resolve_source(source, &VolumePolicy { writable_by_jobs: Vec::new(), ..nested.clone() })
+                    .is_ok()
+            );
+        }
     }
 }

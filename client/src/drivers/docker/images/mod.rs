@@ -79,6 +79,17 @@ impl Images {
         Self(Arc::new(Inner { config, own_tags: record, pulls: Mutex::default() }))
     }
 
+    /// Returns whether a namespace may run the image with this Docker ID. An image that was downloaded with the
+    /// credentials of a job is private to the namespaces that have pulled it.
+    pub async fn is_open_to(&self, id: &str, namespace: &str) -> bool {
+        self.0.own_tags.is_open_to(id, namespace).await
+    }
+
+    /// Records a successful pull by a namespace. `is_private` makes the image private.
+    pub async fn open_to(&self, id: &str, namespace: &str, is_private: bool) {
+        self.0.own_tags.open_to(id, namespace, is_private).await;
+    }
+
     /// Records that a container uses the image with this Docker ID.
     pub async fn mark_used(&self, id: &str) {
         self.0.own_tags.mark_used(id, proto::time::now()).await;

@@ -26,6 +26,9 @@ struct Entry {
     /// image.
     tags: BTreeSet<String>,
     used_ms: u64,
+    /// The only namespaces that may run the image. Empty if all may.
+    #[serde(default)]
+    private_to: BTreeSet<String>,
 }
 
 #[derive(Debug)]
@@ -56,6 +59,21 @@ impl Record {
         entry.tags.extend(tag);
         entry.used_ms = now.0;
         self.save(&entries).await;
+    }
+
+    pub(super) async fn is_open_to(&self, id: &str, namespace: &str) -> bool {
+        let entries = self.entries.lock().await;
+        entries
+            .get(id)
+            .is_none_or(|entry| entry.private_to.is_empty() || entry.private_to.contains(namespace))
+    }
+
+    pub(super) async fn open_to(&self, id: &str, namespace: &str, is_private: bool) {
+        let mut entries = self.entries.lock().await;
+        let entry = entries.get_mut(id).filter(|entry| is_private || !entry.private_to.is_empty());
+        if entry.is_some_and(|entry| entry.private_to.insert(namespace.to_owned())) {
+            self.save(&entries).await;
+        }
     }
 
     /// Updates the last-used time of a recorded image. It is saved with the next change, so that a start does

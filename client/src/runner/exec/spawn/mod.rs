@@ -1,15 +1,17 @@
-//! Spawns a command from a dedicated thread.
+//! Spawns a command: in a container through Docker, and otherwise from a dedicated thread.
 //!
 //! The thread is needed for three reasons. Entering a pid namespace affects only the calling thread's
 //! children. The parent-death signal is tied to the creating thread. And the exit must be awaited without
 //! reaping, so that the pid cannot be reused before the session is killed.
+
+pub mod container;
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
@@ -22,6 +24,7 @@ use super::context::ExecContext;
 use super::enter::{Entry, Step};
 use super::hang_up::{hang_up, kill_session};
 use super::pipe::Pipe;
+use crate::drivers::docker::exec::ExecProcess;
 
 /// Time between SIGHUP and SIGKILL for a command whose caller disconnected.
 pub const HANGUP_GRACE: Duration = Duration::from_secs(2);
@@ -50,6 +53,12 @@ pub enum SpawnError {
         step: &'static str,
         source: io::Error,
     },
+    /// The container cannot run the command, for example because the user does not exist.
+    #[error("{0}")]
+    Container(String),
+    /// Docker failed, which says nothing about the container.
+    #[error("Docker did not start the command: {0}")]
+    DockerUnavailable(String),
 }
 
 impl SpawnError {
@@ -60,7 +69,7 @@ impl SpawnError {
         match self {
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => 127,
             Self::Exec { .. } => 126,
-            Self::Enter { .. } => 0,
+            Self::Enter { .. } | Self::Container(_) | Self::DockerUnavailable(_) => 0,
         }
     }
 }
@@ -83,9 +92,16 @@ pub struct Running {
     stdout: Pipe,
     stderr: Option<Pipe>,
     exit: oneshot::Receiver<CommandExit>,
-    /// Dropping this sender allows the process to be reaped.
-    reap_guard: Option<mpsc::Sender<()>>,
+    process: Process,
     pid: u32,
+}
+
+#[derive(Debug)]
+enum Process {
+    /// A child of the agent. Dropping the sender allows it to be reaped.
+    Child(mpsc::Sender<()>),
+    Container(Arc<ExecProcess>),
+    Released,
 }
 
 /// The standard streams and exit status of a command.
@@ -95,7 +111,7 @@ pub struct Streams<'a> {
     /// resizing uses it.
     pub stdin: &'a mut Option<Pipe>,
     pub stdout: &'a Pipe,
-    /// `None` for a terminal, which has a single output stream.
+    /// `None` or empty for a terminal, which has a single output stream.
     pub stderr: Option<&'a Pipe>,
     /// Resolves when the command exits.
     pub exit: &'a mut oneshot::Receiver<CommandExit>,
@@ -108,7 +124,7 @@ struct StdioFds {
     stderr: Option<OwnedFd>,
 }
 
-/// Starts a command in a task's context, and returns once the program is executing.
+/// Starts a command in the context of a process task, and returns once the program is executing.
 ///
 /// # Errors
 /// See [`SpawnError`]. No process remains in that case.
@@ -131,7 +147,7 @@ pub async fn spawn(spec: CommandSpec, context: ExecContext) -> Result<Running, S
         stdout: read(fds.stdout)?,
         stderr: fds.stderr.map(read).transpose()?,
         exit,
-        reap_guard: Some(reap_guard),
+        process: Process::Child(reap_guard),
         pid,
     })
 }
@@ -148,8 +164,17 @@ impl Running {
         self.pid
     }
 
-    /// Kills the processes that remain in the command's process group.
+    /// Returns the handle of a command that runs in a container.
+    #[must_use]
+    pub fn in_container(&self) -> Option<Arc<ExecProcess>> {
+        if let Process::Container(process) = &self.process { Some(process.clone()) } else { None }
+    }
+
+    /// Kills the processes that remain in the command's process group, or in its session in a container.
     pub fn kill_group(&self) {
+        if let Process::Container(process) = &self.process {
+            return process.signal(rustix::process::Signal::KILL);
+        }
         // The PID still identifies the group, because the command is reaped only after `release` or a drop.
         let _ = nix::sys::signal::killpg(Pid::from_raw(self.pid as i32), nix::sys::signal::Signal::SIGKILL);
     }
@@ -157,13 +182,19 @@ impl Running {
     /// Releases an exited command without killing its session, so its background processes keep running with
     /// the task.
     pub fn release(mut self) {
-        self.reap_guard = None;
+        if let Process::Container(process) = std::mem::replace(&mut self.process, Process::Released) {
+            process.release();
+        }
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        let Some(reap_guard) = self.reap_guard.take() else { return };
+        let reap_guard = match std::mem::replace(&mut self.process, Process::Released) {
+            Process::Child(reap_guard) => reap_guard,
+            Process::Container(process) => return process.hang_up(HANGUP_GRACE),
+            Process::Released => return,
+        };
         let pid = self.pid;
         hang_up(pid);
         // The PID cannot be reused until `reap_guard` is dropped, which happens after its last use here.

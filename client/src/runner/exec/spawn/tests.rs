@@ -108,6 +108,14 @@ async fn spawn_errors_use_shell_exit_codes() {
 }
 
 #[tokio::test]
+async fn command_cannot_use_descriptors_of_agent() {
+    let task = Task::new();
+    let directory = std::fs::File::open("/bin").unwrap();
+    let program = format!("/proc/self/fd/{}/true", std::os::fd::AsRawFd::as_raw_fd(&directory));
+    assert_eq!(task.run(&[&program], |_| {}).await.map(drop).unwrap_err().code(), 127);
+}
+
+#[tokio::test]
 async fn fatal_signal_is_reported() {
     let task = Task::new();
     let mut running = task.run(&["sh", "-c", "kill -9 $$"], |_| {}).await.unwrap();

@@ -37,10 +37,10 @@ fn run(id: u64) -> v1::Assignment {
     let mut spec = client_core::testing::spec(JobType::Service, &["web"]);
     spec.group.tasks.get_mut("web").expect("task exists").args = vec!["run forever".into()];
     v1::Assignment {
-        default_shutdown_delay_ms: 0,
         alloc_id: id,
         desired_status: v1::DesiredStatus::Run.into(),
         spec: Some(spec::to_wire(&spec)),
+        ..v1::Assignment::default()
     }
 }
 
@@ -124,7 +124,7 @@ async fn reload_registers_again_only_if_identity_changed() {
     }
     changed.meta.insert("rack".into(), "r1".into());
     changed.reserve = Resources { cpu_millis: 300, memory_bytes: 1 << 20 };
-    changed.volumes.named.insert("pg".into(), "/srv/pg".into());
+    changed.permissions.volumes.insert("pg".into(), proto::model::Grant::to_all("/srv/pg"));
     fixture.agent.reload(&changed);
     let (_peer, second) = fixture.server.registered(1, 10).await;
     let (first, second) =

@@ -14,11 +14,11 @@ use proto::model::{ExitReason, Mount, Program, Task, TaskFile};
 use proto::names::alloc_name;
 
 use super::container;
-use super::dirs::TaskDirs;
+use super::dirs::{self, TaskDirs};
 use super::env_files::{self, ReadEnvError};
 use super::files::{self, WriteFileError};
 use super::node_settings::NodeSettings;
-use super::renderings::LastRendering;
+use super::secrets::{SecretError, TaskSecrets};
 use super::user::{self, Identity, Login, UserError, UserPolicy};
 use super::variables::TaskVariables;
 use super::volumes::{self, HostVolume, VolumeError};
@@ -41,6 +41,9 @@ pub enum PrepareError {
         field: &'static str,
         unknown: interpolate::UnknownName,
     },
+    /// The values that a field interpolates are too large.
+    #[error("{field}: the values of `${{...}}` exceed the limit of {limit} bytes")]
+    Expansion { field: &'static str, limit: usize },
     /// A host path is invalid after interpolation.
     #[error("{field}: {path:?} is {problem}")]
     Path {
@@ -62,12 +65,17 @@ pub enum PrepareError {
     /// A directory could not be created.
     #[error("cannot create {}: {source}", path.display())]
     CreateDir { path: PathBuf, source: std::io::Error },
+    /// The job's UID cannot open the `logs.file` of a container.
+    #[error("logs.file {}: {source}; UID {uid} must be able to append to it", path.display())]
+    LogFile { path: PathBuf, uid: u32, source: std::io::Error },
     /// An environment file on the node cannot be used.
     #[error("{0}")]
     EnvFile(ReadEnvError),
     /// An embedded file cannot be written.
     #[error("{0}")]
     File(WriteFileError),
+    #[error(transparent)]
+    Secret(#[from] SecretError),
     /// A template cannot be rendered.
     #[error("template for `{to}`: {diagnostic}")]
     Template {
@@ -84,14 +92,16 @@ impl PrepareError {
         let (step, errno, job_fault) = match self {
             Self::User(UserError::Lookup { errno, .. }) => ("user", *errno as i32, false),
             Self::User(_) => ("user", 0, true),
-            Self::Interpolate { .. } | Self::Path { .. } => ("interpolate", 0, true),
+            Self::Interpolate { .. } | Self::Expansion { .. } | Self::Path { .. } => ("interpolate", 0, true),
             Self::Container(_) => ("docker", 0, true),
             Self::Isolation(_) => ("isolation", 0, true),
             Self::Mount(_) => ("volume", 0, true),
             Self::HostVolume(error) => return error.reason(),
             Self::CreateDir { source, .. } => ("directory", source.raw_os_error().unwrap_or(0), false),
+            Self::LogFile { source, .. } => ("logs.file", source.raw_os_error().unwrap_or(0), true),
             Self::EnvFile(error) => ("env_files", error.errno(), error.is_job_fault()),
-            Self::Template { .. } => ("templates", 0, true),
+            Self::Secret(error) => return error.reason(),
+            Self::Template { diagnostic, .. } => ("templates", 0, !diagnostic.is_transient()),
             Self::File(WriteFileError::Outside { .. }) => ("files", 0, true),
             Self::File(WriteFileError::Write { source, .. }) => {
                 ("files", source.raw_os_error().unwrap_or(0), false)
@@ -105,8 +115,9 @@ impl PrepareError {
 pub(super) struct TaskContext<'a> {
     /// Variables that the task may interpolate.
     pub(super) vars: TaskVariables<'a>,
-    /// The complete environment.
+    /// The environment, without the values of secrets.
     pub(super) env: BTreeMap<String, String>,
+    pub(super) secrets: &'a TaskSecrets<'a>,
     /// The user on this node. `None` means the agent's user, or for a container, the image's user.
     pub(super) identity: Option<&'a Identity>,
 }
@@ -125,21 +136,19 @@ pub(super) fn with_task_context<T>(
     let task = &spec.group.tasks[task_name];
     let dirs = TaskDirs::new(alloc_root, task_name);
     let settings = task.container();
-    if let Some(settings) = settings {
-        container::check(settings, users.allow_root).map_err(PrepareError::Container)?;
+    if settings.is_some() && !users.allow_root {
+        container::check(&spec.namespace, &spec.group).map_err(PrepareError::Container)?;
     }
-    let identity = match settings {
-        Some(_) => None,
-        None => user::resolve(task.user.as_deref(), users).map_err(PrepareError::User)?,
-    };
+    let identity = user::for_task(spec, task, &dirs.task, users).map_err(PrepareError::User)?;
     // The paths as the task sees them.
     let (task_dir, alloc_dir) = match settings {
         Some(_) => (Path::new(container::TASK_DIR), Path::new(container::ALLOC_DIR)),
         None => (dirs.task.as_path(), dirs.shared.as_path()),
     };
     let vars = TaskVariables { node, alloc, spec, task_name, task, task_dir, alloc_dir };
-    let env = environment(&vars, identity.as_ref(), users)?;
-    f(TaskContext { vars, env, identity: identity.as_ref() })
+    let secrets = &TaskSecrets::load(spec, alloc_root, task_name);
+    let env = environment(&vars, secrets, identity.as_ref(), users)?;
+    f(TaskContext { vars, env, secrets, identity: identity.as_ref() })
 }
 
 /// Creates a task's directories and files, and returns the start request for the driver. `rendered` holds the
@@ -157,9 +166,18 @@ pub fn prepare(
     rendered: &[TaskFile],
 ) -> Result<StartSpec, PrepareError> {
     let start = resolve(alloc, spec, task_name, attempt, node_settings, alloc_root)?;
-    create_files(
-        &spec.group.tasks[task_name],
-        &TaskDirs::new(alloc_root, task_name),
+    dirs::restrict(alloc_root, spec)
+        .map_err(|source| PrepareError::CreateDir { path: alloc_root.into(), source })?;
+    // The executor does this check for a process.
+    if spec.group.tasks[task_name].container().is_some()
+        && let Some(owner) = &start.log_sinks.owner
+    {
+        let opened = executor::logs::extra::ExtraWriter::new(start.log_sinks.clone()).try_open();
+        opened.map_err(|(path, source)| PrepareError::LogFile { path, uid: owner.uid, source })?;
+    }
+    create_files(&spec.group.tasks[task_name], &TaskDirs::new(alloc_root, task_name), start.user.as_ref())?;
+    write_secrets_and_templates(
+        &TaskSecrets::load(spec, alloc_root, task_name),
         start.user.as_ref(),
         rendered,
     )?;
@@ -176,11 +194,16 @@ pub(super) fn resolve(
     alloc_root: &Path,
 ) -> Result<StartSpec, PrepareError> {
     let NodeSettings { volumes: policy, users, .. } = node_settings;
-    let host_volumes =
-        volumes::resolve(&spec.group.volumes, policy, users.allow_root).map_err(PrepareError::HostVolume)?;
+    let host_volumes = volumes::resolve(&spec.group.volumes, policy).map_err(PrepareError::HostVolume)?;
     let dirs = TaskDirs::new(alloc_root, task_name);
     with_task_context(alloc, spec, task_name, node_settings, alloc_root, |context| {
-        build_start_spec(context, attempt, &host_volumes, dirs)
+        let secrets = context.secrets;
+        let mut start = build_start_spec(context, attempt, &host_volumes, dirs, users)?;
+        secrets.add_to(&mut start)?;
+        if let drivers::Program::Container(container) = &mut start.program {
+            container::apply_permissions(container, node_settings);
+        }
+        Ok(start)
     })
 }
 
@@ -189,14 +212,15 @@ fn build_start_spec(
     attempt: u32,
     host_volumes: &BTreeMap<String, HostVolume>,
     dirs: TaskDirs,
+    users: &UserPolicy,
 ) -> Result<StartSpec, PrepareError> {
-    let TaskContext { vars, env, identity } = context;
+    let TaskContext { vars, env, identity, .. } = context;
     let TaskVariables { alloc, spec, task_name, task, .. } = vars;
     let lookup = |name: &str| host_volumes.get(name).map(|volume| (volume.path.clone(), volume.read_only));
     let settings = task.container();
     let user = identity.map(|identity| &identity.user);
     let fill = |field, text: &str| expand_field(&vars, field, text, &env);
-    let args = task.args.iter().map(|arg| fill("args", arg)).collect::<Result<_, _>>()?;
+    let args = expand_all(&vars, "args", &task.args, &env, EXPANSION_BYTES)?;
     let workdir = task.workdir.as_deref().map(|workdir| fill("workdir", workdir)).transpose()?;
     let logs_file =
         task.logs.file.as_deref().map(|path| expand_path(&vars, "logs.file", path, &env)).transpose()?;
@@ -229,7 +253,12 @@ fn build_start_spec(
         user: user.cloned(),
         log_dir: dirs.logs,
         logs: LogPolicy { files: task.logs.max_files, file_bytes: task.logs.max_file_bytes },
-        log_sinks: LogSinks { file: logs_file.map(Into::into), journal: task.logs.journald.then_some(label) },
+        log_sinks: LogSinks {
+            owner: logs_file.as_ref().and_then(|_| users.for_host_files(spec, identity)),
+            file: logs_file.map(Into::into),
+            journal: task.logs.journald.then_some(label),
+        },
+        secrets_file: None,
         stop_signal: task.stop_signal,
         stop_timeout: task.stop_timeout,
         // Set by the caller after preparation.
@@ -244,13 +273,8 @@ fn build_start_spec(
     })
 }
 
-/// Creates a task's directories, embedded files and rendered templates.
-fn create_files(
-    task: &Task,
-    dirs: &TaskDirs,
-    user: Option<&UserIds>,
-    rendered: &[TaskFile],
-) -> Result<(), PrepareError> {
+/// Creates a task's directories and embedded files.
+fn create_files(task: &Task, dirs: &TaskDirs, user: Option<&UserIds>) -> Result<(), PrepareError> {
     let dir_error = |(path, source)| PrepareError::CreateDir { path, source };
     let write =
         |dir: &Path, files: &[TaskFile]| files::write_all(dir, files, user).map_err(PrepareError::File);
@@ -263,10 +287,19 @@ fn create_files(
         dirs.create(user).map_err(dir_error)?;
         write(&dirs.task, &task.files)?;
     }
-    write(&dirs.task, rendered)?;
+    Ok(())
+}
+
+fn write_secrets_and_templates(
+    secrets: &TaskSecrets<'_>,
+    user: Option<&UserIds>,
+    rendered: &[TaskFile],
+) -> Result<(), PrepareError> {
+    secrets.write_files(user)?;
     for (index, file) in rendered.iter().enumerate() {
-        let saved = LastRendering::new(dirs, index).set(&file.content);
-        saved.map_err(|source| dir_error((dirs.renderings.clone(), source)))?;
+        let written = secrets.write_rendered(index, file, user);
+        let saved = written.and_then(|()| secrets.last_rendering(index)?.set(&file.content));
+        saved.map_err(|source| PrepareError::File(WriteFileError::Write { to: file.to.clone(), source }))?;
     }
     Ok(())
 }
@@ -275,10 +308,12 @@ fn create_files(
 /// and the job's `env`.
 fn environment(
     vars: &TaskVariables<'_>,
+    secrets: &TaskSecrets<'_>,
     identity: Option<&Identity>,
     users: &UserPolicy,
 ) -> Result<BTreeMap<String, String>, PrepareError> {
     let mut env = vars.environment();
+    env.extend(secrets.files_dir().map(|dir| ("MINIJOB_SECRETS_DIR".to_owned(), dir)));
     let user = identity.map(|identity| &identity.user);
     if vars.task.container().is_none() {
         // A task that runs as the agent's user by default keeps the agent's `HOME`.
@@ -288,23 +323,46 @@ fn environment(
     }
     for file in &vars.task.env_files {
         let path = expand_path(vars, "env_files", &file.path, &env)?;
-        env.extend(env_files::read(file, &path, user, users).map_err(PrepareError::EnvFile)?);
+        let reader = users.for_host_files(vars.spec, identity);
+        env.extend(env_files::read(file, &path, reader.as_ref(), users).map_err(PrepareError::EnvFile)?);
     }
-    let base = env.clone();
-    for (name, value) in &vars.task.env {
-        env.insert(name.clone(), expand_field(vars, "env", value, &base)?);
-    }
+    let values = expand_all(vars, "env", vars.task.env.values(), &env, EXPANSION_BYTES)?;
+    env.extend(vars.task.env.keys().cloned().zip(values));
     Ok(env)
 }
 
+/// Maximum total size of the values that `args` or `env` interpolate. A small job can repeat a large value many times.
+const EXPANSION_BYTES: usize = 1 << 20;
+
+/// Interpolates strings. All substituted values together may have `limit` bytes.
+fn expand_all(
+    vars: &TaskVariables<'_>,
+    field: &'static str,
+    texts: impl IntoIterator<Item = impl AsRef<str>>,
+    env: &BTreeMap<String, String>,
+    limit: usize,
+) -> Result<Vec<String>, PrepareError> {
+    let bytes = std::cell::Cell::new(0);
+    let look_up = |name: &str| {
+        let value = vars.look_up(name, env)?;
+        bytes.set(bytes.get() + value.len());
+        (bytes.get() <= limit).then_some(value)
+    };
+    let expanded: Result<_, _> = texts.into_iter().map(|text| render(text.as_ref(), &look_up)).collect();
+    expanded.map_err(|unknown| match bytes.get() > limit {
+        true => PrepareError::Expansion { field, limit },
+        false => PrepareError::Interpolate { field, unknown },
+    })
+}
+
+/// Interpolates a string that is a path.
 fn expand_field(
     vars: &TaskVariables<'_>,
     field: &'static str,
     text: &str,
     env: &BTreeMap<String, String>,
 ) -> Result<String, PrepareError> {
-    render(text, &|name| vars.look_up(name, env))
-        .map_err(|unknown| PrepareError::Interpolate { field, unknown })
+    Ok(expand_all(vars, field, [text], env, jobspec::validate::PATH_CHARS)?.concat())
 }
 
 fn expand_path(
@@ -324,136 +382,4 @@ fn identifier(spec: &Spec, task: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use client_core::testing::spec;
-    use proto::model::{JobType, Volume, VolumeSource};
-
-    use super::super::user::{DefaultUser, UserPolicy};
-    use super::super::variables::tests::node;
-    use super::super::volumes::VolumePolicy;
-    use super::*;
-
-    fn node_settings(volumes: VolumePolicy) -> NodeSettings {
-        let users = UserPolicy { default_user: DefaultUser::SameAsAgent, allow_root: true };
-        NodeSettings { node: node(), users, volumes }
-    }
-
-    fn prepared(change: impl FnOnce(&mut Task)) -> Result<StartSpec, PrepareError> {
-        let dir = tempfile::tempdir().expect("create temp dir");
-        let mut spec = spec(JobType::Service, &["web"]);
-        change(spec.group.tasks.get_mut("web").expect("task exists"));
-        prepare(AllocId(5), &spec, "web", 2, &node_settings(VolumePolicy::default()), dir.path(), &[])
-    }
-
-    #[test]
-    fn host_volume_is_mounted_or_fails_start_if_undeclared() {
-        let dir = tempfile::tempdir().expect("create temp dir");
-        let mut spec = spec(JobType::Service, &["web"]);
-        let data = Volume { read_only: true, ..Volume::new(VolumeSource::Host("pg".into())) };
-        spec.group.volumes.insert("data".into(), data);
-        let mount =
-            Mount { volume: "data".into(), to: "/srv/data".into(), read_only: false, options: Vec::new() };
-        spec.group.tasks.get_mut("web").expect("task exists").mounts.push(mount);
-        let policy = VolumePolicy { named: [("pg".into(), dir.path().into())].into(), ..Default::default() };
-        let start = prepare(AllocId(5), &spec, "web", 1, &node_settings(policy), dir.path(), &[])
-            .expect("prepare succeeds");
-        let bind = &start.binds[0];
-        assert_eq!((bind.target.as_path(), bind.read_only), (Path::new("/srv/data"), true));
-        assert_eq!(bind.source, dir.path().canonicalize().expect("entry exists"));
-
-        let error =
-            prepare(AllocId(5), &spec, "web", 1, &node_settings(VolumePolicy::default()), dir.path(), &[]);
-        let reason = error.expect_err("the volume is not declared").reason();
-        let ExitReason::StartFailed { step, message, job_fault, .. } = reason else { panic!("{reason:?}") };
-        assert_eq!((step.as_str(), job_fault, message.contains("pg")), ("volume", true, true), "{message}");
-    }
-
-    #[test]
-    fn args_env_and_workdir_are_interpolated() {
-        let start = prepared(|task| {
-            task.env.insert("DB".into(), "pg-${alloc.index}".into());
-            task.args = vec!["--listen=${addr.http}".into(), "$${x}".into(), "${env.DB}".into()];
-            task.workdir = Some("sub".into());
-        })
-        .expect("prepare succeeds");
-        assert_eq!(start.args, ["--listen=10.0.0.7:20001", "${x}", "pg-0"]);
-        assert!(start.env.contains(&("DB".into(), "pg-0".into())), "{:?}", start.env);
-        let workdir = start.workdir.expect("workdir is set");
-        assert!(workdir.ends_with("tasks/web/sub"), "{workdir:?}");
-        assert_eq!(start.id.attempt, 2);
-    }
-
-    #[test]
-    fn env_overrides_env_files_and_later_files_override_earlier() {
-        let dir = tempfile::tempdir().expect("create temp dir");
-        let path = |name: &str| dir.path().join(name).display().to_string();
-        std::fs::write(path("1.env"), "A=1\nB=1\nC=1\nHOST=db\n").expect("write file");
-        std::fs::write(path("2.env"), "B='2'\nC=2\n").expect("write file");
-        let start = prepared(|task| {
-            let file = |name| proto::model::NodeEnvFile { path: path(name), optional: false };
-            task.env_files = vec![file("1.env"), file("2.env")];
-            task.env.insert("C".into(), "3".into());
-            task.env.insert("URL".into(), "pg://${env.HOST}".into());
-        })
-        .expect("prepare succeeds");
-        for (name, value) in [("A", "1"), ("B", "2"), ("C", "3"), ("URL", "pg://db")] {
-            assert!(start.env.contains(&(name.into(), value.into())), "{name}: {:?}", start.env);
-        }
-    }
-
-    #[test]
-    fn missing_env_file_is_job_fault_and_named() {
-        let error = prepared(|task| {
-            let path = "/etc/no-such-${job.name}.env".to_owned();
-            task.env_files = vec![proto::model::NodeEnvFile { path, optional: false }];
-        })
-        .expect_err("the file is missing");
-        let ExitReason::StartFailed { step, errno, message, job_fault } = error.reason() else {
-            panic!("{error}")
-        };
-        assert_eq!((step.as_str(), errno, job_fault), ("env_files", 2, true));
-        assert!(message.contains("/etc/no-such-shop.env"), "{message}");
-    }
-
-    #[test]
-    fn interpolated_path_with_parent_component_is_job_fault() {
-        let start = prepared(|task| task.logs.file = Some("/var/log/${alloc.index}.log".into()));
-        assert_eq!(start.expect("prepare succeeds").log_sinks.file, Some("/var/log/0.log".into()));
-        let error = prepared(|task| {
-            task.env.insert("WHERE".into(), "../../etc/x".into());
-            task.logs.file = Some("/var/log/${env.WHERE}".into());
-        })
-        .expect_err("the path contains `..`");
-        assert_eq!(
-            error.to_string(),
-            "logs.file: \"/var/log/../../etc/x\" is not normalized: it contains `..`"
-        );
-        assert!(matches!(error.reason(), ExitReason::StartFailed { job_fault: true, .. }));
-    }
-
-    #[test]
-    fn embedded_file_outside_task_directory_is_job_fault() {
-        let file = |to: &str| proto::model::TaskFile { to: to.into(), content: "x".into(), mode: 0o600 };
-        prepared(|task| task.files = vec![file("local/x.conf")]).expect("prepare succeeds");
-        let error = prepared(|task| task.files = vec![file("../x")])
-            .expect_err("the path escapes the task directory");
-        assert!(matches!(error.reason(), ExitReason::StartFailed { job_fault: true, .. }), "{error}");
-    }
-
-    #[test]
-    fn unknown_user_is_job_fault_and_named() {
-        let error = prepared(|task| task.user = Some("no-such-user-here".into()))
-            .expect_err("the user does not exist");
-        let reason = error.reason();
-        let ExitReason::StartFailed { step, message, job_fault, .. } = reason else { panic!("{reason:?}") };
-        assert_eq!((step.as_str(), job_fault, message.contains("no-such-user-here")), ("user", true, true));
-    }
-
-    #[test]
-    fn unknown_variable_is_job_fault_and_named() {
-        let error = prepared(|task| task.args = vec!["${port.nope}".into()])
-            .expect_err("the variable does not exist");
-        assert_eq!(error.to_string(), "args: unknown variable `${port.nope}`");
-        assert!(matches!(error.reason(), ExitReason::StartFailed { job_fault: true, .. }));
-    }
-}
+mod tests;

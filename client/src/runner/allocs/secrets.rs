@@ -1,0 +1,79 @@
+//! Stores the secrets of the allocations that have not ended, and removes those of the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client_core::assignments::{Action, Secrets};
+use client_core::task_machine::TaskEvent;
+use proto::ids::AllocId;
+use proto::model::ExitReason;
+
+use super::alloc::Alloc;
+use super::manager::Manager;
+use super::shutdown::ShutdownReason;
+use crate::node::problems::Problem;
+use crate::runner::tasks::secrets::redactor;
+use crate::store::secrets;
+
+/// The secrets that this agent process has received. Keeping them allows a failed write to be repeated.
+#[derive(Default)]
+pub(super) struct ReceivedSecrets {
+    by_alloc: BTreeMap<AllocId, Secrets>,
+    /// Whether the last sweep left no directory.
+    is_clean: bool,
+}
+
+impl Alloc {
+    /// Redacts the message of a failed start, which may quote a template's data.
+    pub(super) fn redact(&self, task: &str, event: &mut TaskEvent) {
+        if let TaskEvent::StartFailed { reason, .. } | TaskEvent::PrepareFailed { reason } = event
+            && let ExitReason::StartFailed { message, .. } = reason
+            && self.spec.group.has_secrets()
+        {
+            *message = redactor(&self.shared.tasks.store.alloc_dir(self.record.id), task).text(message);
+        }
+    }
+}
+
+impl Manager {
+    /// Stores the secrets of an assignment message. This precedes its `actions`, which may start tasks.
+    pub(super) async fn receive_secrets(
+        &mut self,
+        mut secrets: BTreeMap<AllocId, Secrets>,
+        actions: &[Action],
+    ) {
+        let mut starting = BTreeSet::new();
+        for action in actions {
+            match action {
+                Action::Start(id, _) if self.shutdown.is_none() => starting.extend([*id]),
+                Action::KeepConflicting(id) => drop(secrets.remove(id)),
+                _ => {}
+            }
+        }
+        self.secrets.by_alloc.extend(secrets);
+        self.sync_secrets(starting).await;
+    }
+
+    /// Brings the stored secrets in line with the allocations, and with those in `live` that are about to start.
+    pub(super) async fn sync_secrets(&mut self, mut live: BTreeSet<AllocId>) {
+        // The allocations that a host shutdown has halted resume if the host does not reboot after all.
+        let is_halted = self.shutdown == Some(ShutdownReason::HostShutdown);
+        if is_halted || (self.secrets.is_clean && self.secrets.by_alloc.is_empty()) {
+            return;
+        }
+        let running = self.allocs.iter().filter(|(_, handle)| !handle.view().status.state.is_terminal());
+        live.extend(running.map(|(id, _)| *id));
+        self.secrets.by_alloc.retain(|id, _| live.contains(id));
+        let (store, all) = (self.shared.tasks.store.clone(), self.secrets.by_alloc.clone());
+        let sync = move || {
+            let errors: Vec<_> =
+                all.iter().filter_map(|(id, it)| secrets::save(&store, *id, it).err()).collect();
+            (errors, secrets::sweep(&store, &live))
+        };
+        let Ok((errors, has_any)) = self.shared.tasks.run_blocking(sync).await else { return };
+        self.secrets.is_clean = !has_any;
+        self.shared.tasks.secrets_received.send_replace(self.secrets.by_alloc.keys().copied().collect());
+        let problem =
+            |error| Problem::new(format!("cannot store secrets, so their tasks cannot start: {error}"));
+        self.shared.tasks.conditions.set("secrets", errors.first().map(problem));
+    }
+}
