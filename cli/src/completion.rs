@@ -14,7 +14,6 @@ use crate::api_client::{Servers, read};
 use crate::args::parse_partial_globals;
 use crate::commands::Cli;
 use crate::commands::completion::COMPLETE_ENV;
-use crate::config::contexts;
 use crate::exit::Failure;
 use crate::global::Global;
 use crate::runtime;
@@ -47,6 +46,8 @@ struct NameKinds {
     service: bool,
     alloc: bool,
     node: bool,
+    token: bool,
+    secret: bool,
 }
 
 impl NameKinds {
@@ -59,18 +60,21 @@ impl NameKinds {
             service: contains_word("SERVICE"),
             alloc: contains_word("ALLOC"),
             node: contains_word("NODE"),
+            token: placeholder == "TOKEN-NAME",
+            secret: placeholder == "SECRET",
         };
-        (kinds.job || kinds.alloc || kinds.node).then_some(kinds)
+        (kinds.job || kinds.alloc || kinds.secret || kinds.node || kinds.token).then_some(kinds)
     }
 
     /// Returns the names that start with `typed`, or nothing if the servers do not respond in time.
     fn complete(self, typed: &OsStr) -> Vec<CompletionCandidate> {
         let line: Vec<OsString> = std::env::args_os().skip_while(|word| word != "--").skip(1).collect();
-        let selected = parse_partial_globals(&line).and_then(|global| contexts::apply(&global).ok());
+        let selected =
+            parse_partial_globals(&line).and_then(|global| crate::api_client::in_context(&global).ok());
         let (Some(global), Some(typed)) = (selected, typed.to_str()) else { return Vec::new() };
         let lookup = async { Ok(timeout(LOOKUP_TIMEOUT, self.fetch_names(&global, typed)).await) };
         let Ok(Ok(Ok(mut names))) = runtime::single_threaded(lookup) else { return Vec::new() };
-        names.retain(|name| name.starts_with(typed));
+        names.retain(|name| name.starts_with(typed) && *name == crate::output::sanitize(name));
         names.sort_unstable();
         // During a rollout, two allocations of a slot have the same name.
         names.dedup();
@@ -80,17 +84,26 @@ impl NameKinds {
     async fn fetch_names(self, global: &Global, typed: &str) -> Result<Vec<String>, Failure> {
         let servers = Servers::new(global)?;
         let mut names = Vec::new();
+        if self.token {
+            names.extend(
+                crate::commands::token::fetch(&servers).await?.view.items.into_iter().map(|token| token.name),
+            );
+        }
         if self.node {
             names.extend(read::nodes(&servers, None).await?.view.items.into_iter().map(|node| node.name));
-        }
-        if !self.job && !self.alloc {
-            return Ok(names);
         }
         let current_namespace = global.namespace().unwrap_or(DEFAULT_NAMESPACE);
         let display_name = |namespace: &str, name: &str| match namespace {
             _ if namespace == current_namespace => name.to_owned(),
             _ => format!("{namespace}/{name}"),
         };
+        if self.secret {
+            let secrets = read::secrets(&servers, "").await?.view.items;
+            names.extend(secrets.iter().map(|secret| display_name(&secret.namespace, &secret.name)));
+        }
+        if !self.job && !self.alloc {
+            return Ok(names);
+        }
         let jobs = read::jobs(&servers, "").await?.view.items;
         // If the argument also accepts a job, allocations are offered only after the user has typed a dot.
         if self.alloc && (!self.job || typed.contains('.')) {
@@ -146,7 +159,9 @@ mod tests {
             let arg = command.get_arguments().find(|arg| arg.get_id() == last);
             NameKinds::from_arg(arg.unwrap_or_else(|| panic!("no argument {last}")))
         };
-        let some = |job, alloc, node| Some(NameKinds { job, service: false, alloc, node });
+        let some = |job, alloc, node| {
+            Some(NameKinds { job, service: false, secret: false, token: false, alloc, node })
+        };
         assert!(kinds(&["logs", "target"]).is_some_and(|kinds| kinds.service));
         assert_eq!(kinds(&["stop", "jobs"]), some(true, false, false));
         assert_eq!(kinds(&["history", "job"]), some(true, false, false));

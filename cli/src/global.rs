@@ -28,7 +28,7 @@ pub struct Global {
     /// CA certificate for verifying the servers [default: the local server's ca.pem]
     #[arg(long, global = true, env = "MINIJOB_CA_FILE", value_name = "FILE", hide_env_values = true)]
     pub ca_file: Option<PathBuf>,
-    /// Namespace of the job [default: default]
+    /// Namespace of the job [default: the token's only namespace, or else default]
     #[arg(long, global = true, env = "MINIJOB_NAMESPACE", value_parser = parse_namespace, hide_env_values = true)]
     pub namespace: Option<String>,
     /// Print output and errors as JSON

@@ -22,7 +22,21 @@ pub fn multi_threaded<T>(future: impl Future<Output = Result<T, Failure>>) -> Re
     // Each agent, client and health check needs a descriptor, and the usual soft limit is only 1,024.
     let hard = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: hard, maximum: hard }).ok();
+    exit_on_panic();
     run(tokio::runtime::Builder::new_multi_thread(), future)
+}
+
+/// Makes the process exit at a panic outside [`proto::panic::contain`], so that its service manager restarts it.
+/// Tokio would keep running the other tasks, and a daemon that has lost one can look healthy and do nothing.
+#[allow(clippy::disallowed_methods, reason = "daemons are designed to recover from being killed")]
+pub fn exit_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        report(panic);
+        if !proto::panic::is_contained() {
+            std::process::exit(101);
+        }
+    }));
 }
 
 fn run<T>(
@@ -31,4 +45,27 @@ fn run<T>(
 ) -> Result<T, Failure> {
     let start_error = |cause| Error::new(Kind::Internal, format!("cannot start: {cause}"));
     builder.enable_all().build().map_err(start_error)?.block_on(future)
+}
+
+#[cfg(test)]
+mod tests {
+    /// Runs itself again as a daemon, because the exit would end the test process.
+    #[test]
+    fn daemon_exits_at_a_panic_that_is_not_contained() {
+        if std::env::var_os("AS_DAEMON").is_some() {
+            let _ = super::multi_threaded(async {
+                tokio::spawn(proto::panic::contain_future(async { panic!("in a request") })).await.ok();
+                tokio::spawn(async { panic!("in a loop") }).await.ok();
+                eprintln!("still running");
+                Ok(())
+            });
+            return;
+        }
+        let mut daemon = std::process::Command::new("/proc/self/exe");
+        let output =
+            daemon.args(["--nocapture", "daemon_exits_at_a_panic"]).env("AS_DAEMON", "1").output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr.contains("in a loop") && !stderr.contains("still running"), "{stderr}");
+        assert_eq!(output.status.code(), Some(101));
+    }
 }

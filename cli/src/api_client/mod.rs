@@ -6,6 +6,8 @@ pub mod token;
 
 mod ca;
 
+pub use token::in_context;
+
 use std::error::Error as _;
 use std::path::Path;
 use std::sync::Mutex;
@@ -48,8 +50,30 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the answer to a ping before the client tries the next server.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A gRPC client that authenticates each request.
-pub type Client = ControlClient<InterceptedService<Channel, Bearer>>;
+/// A connection that authenticates each request.
+pub type Transport = InterceptedService<Channel, Bearer>;
+
+/// A connection to one server. It dereferences to a client of the `Control` service.
+#[derive(Clone)]
+pub struct Client {
+    control: ControlClient<Transport>,
+    /// The connection, from which the clients of other services are made.
+    pub transport: Transport,
+}
+
+impl std::ops::Deref for Client {
+    type Target = ControlClient<Transport>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.control
+    }
+}
+
+impl std::ops::DerefMut for Client {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.control
+    }
+}
 
 /// A client for the servers of one cluster. Consecutive requests may go to different servers.
 pub struct Servers {
@@ -291,9 +315,11 @@ impl Servers {
             (None, None) => endpoint.connect().await?,
         };
         let bearer = Bearer { token: self.token.as_ref().map(Token::header), stale: self.stale };
-        let client = ControlClient::with_interceptor(channel, bearer)
+        let transport = InterceptedService::new(channel, bearer);
+        let control = ControlClient::new(transport.clone())
             .max_decoding_message_size(proto::wire::MESSAGE_BYTES)
             .max_encoding_message_size(proto::wire::MESSAGE_BYTES);
+        let client = Client { control, transport };
         *self.lock() = Some((index, client.clone()));
         Ok(client)
     }
@@ -304,9 +330,10 @@ impl Servers {
             return error;
         }
         let hint = match &self.token {
-            Some(token) => {
+            Some(token) if error.hint.is_empty() => {
                 format!("the token came from {}; check that it belongs to this cluster", token.source)
             }
+            Some(token) => format!("the token came from {}; {}", token.source, error.hint),
             None => token::missing_token_hint(),
         };
         error.hint(hint)

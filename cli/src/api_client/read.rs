@@ -105,6 +105,18 @@ pub async fn history(servers: &Servers, namespace: &str, name: &str) -> Result<D
     parse_document(servers.call(call).await?)
 }
 
+/// Lists secrets. An empty namespace selects all namespaces that the token may read.
+///
+/// # Errors
+/// See [`Servers::call`].
+pub async fn secrets(servers: &Servers, namespace: &str) -> Result<Document<proto::view::SecretList>, Error> {
+    let call = |client: Client| async move {
+        let request = v1::ListSecretsRequest { namespace: namespace.to_owned() };
+        v1::secrets_client::SecretsClient::new(client.transport).list_secrets(request).await
+    };
+    parse_document(servers.call(call).await?)
+}
+
 /// Returns the `wait` field of a blocking read and the maximum time that the server may block.
 fn wait_params(after: Option<Revision>) -> (Option<v1::Wait>, Duration) {
     let wait = after.map(|revision| v1::Wait { revision: revision.0, wait_ms: MAX_WAIT.as_millis() as u64 });

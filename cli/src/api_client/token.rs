@@ -9,7 +9,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 use super::dev_server::DevServer;
 use crate::address::Address;
-use crate::global::{Context, Credential};
+use crate::global::{Context, Credential, Global};
 use crate::host;
 
 /// Read limit for a token file.
@@ -138,6 +138,20 @@ fn new_token(text: &str, source: &str) -> Result<Token, tonic::metadata::errors:
         path: None,
         header,
     })
+}
+
+/// Applies the selected context. If that leaves no namespace selected, takes the one that the token is limited to.
+///
+/// # Errors
+/// See [`crate::config::contexts::apply`].
+pub fn in_context(global: &Global) -> Result<Global, Error> {
+    let mut global = crate::config::contexts::apply(global)?;
+    if global.namespace().is_none() {
+        // A command that needs the servers reports this error itself.
+        let token = super::Servers::new(&global).ok().and_then(|servers| servers.token);
+        global.namespace = token.and_then(|token| proto::token::namespace(&token.secret).map(str::to_owned));
+    }
+    Ok(global)
 }
 
 #[cfg(test)]

@@ -1,10 +1,8 @@
 //! `minijob agent`: runs this node's tasks. The tasks keep running when the agent exits.
 
-use std::path::Path;
-
 use client::discovery::{self, registrator};
+use client::enrollment::JoinTokenSource;
 use proto::error::{Error, Kind};
-use proto::key::ClusterKey;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -23,7 +21,7 @@ use super::server::listen;
 const EXAMPLES: &str = "\
 Examples:
   minijob agent --servers 10.0.0.1:4650,10.0.0.2:4650,10.0.0.3:4650
-  minijob agent --servers 10.0.0.1:4650 --key-file /etc/minijob/cluster.key
+  minijob agent --servers 10.0.0.1:4650 --join-token-file /etc/minijob/join-token
   minijob agent --name vm7 --meta rack=r1 --meta disks=ssd
   minijob agent --config agent.yml --print-config
 
@@ -59,8 +57,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if config.registrator.value.containers && registries.is_empty() {
         return Err(no_registry_error().into());
     }
-    let key = read_key(config.key_file.value.as_deref())?;
-    let is_member = key.is_some() || client::enrollment::has_enrolled(&config.data_dir.value);
+    let join_token = join_token(&args.flags, &config);
+    let is_member = join_token.is_some() || client::enrollment::has_enrolled(&config.data_dir.value);
     let token = match token::explicit(global.token.as_deref(), config.token_file.value.as_deref())? {
         Some(token) => Some(token),
         None => token::find(None, &config.servers.value, None)?,
@@ -84,7 +82,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             executor: executor_handle,
             servers,
             token: token.map(|token| token.secret),
-            key,
+            join_token,
             advertise: config.advertise.value.clone(),
             networks: config.networks.value.clone(),
             docker: config.docker.value.clone(),
@@ -116,6 +114,11 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         ended.and(stopped)?;
         Ok(Exit::SUCCESS)
     })
+}
+
+fn join_token(flags: &Flags, config: &Config) -> Option<JoinTokenSource> {
+    let from_file = config.join_token_file.value.clone().map(JoinTokenSource::File);
+    flags.join_token.clone().map(JoinTokenSource::Value).or(from_file)
 }
 
 fn no_registry_error() -> Error {
@@ -177,12 +180,6 @@ fn reload(
     }
 }
 
-/// Reads the cluster key, if a key file is configured.
-fn read_key(file: Option<&Path>) -> Result<Option<ClusterKey>, Error> {
-    let key = file.map(ClusterKey::read).transpose();
-    key.map_err(|error| Error::new(Kind::Refused, error.to_string()))
-}
-
 /// Waits for a local server to create its token file, since both daemons may start at the same time. Returns
 /// immediately if a token was found, the agent uses a certificate, or a server is remote.
 async fn wait_for_token(
@@ -196,7 +193,7 @@ async fn wait_for_token(
     }
     tracing::warn!(
         "waiting for the local server's token file; alternatively set --token, MINIJOB_TOKEN or token_file, or pass \
-         --key-file if the servers use a cluster key"
+         --join-token if the servers use a cluster key"
     );
     loop {
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;

@@ -79,7 +79,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     actions.extend(removed.iter().map(|path| format!("removed {}", path.display())));
     for data in &purge_dirs {
         let refused = |cause| Error::new(Kind::Refused, format!("cannot remove {}: {cause}", data.display()));
-        std::fs::remove_dir_all(data).map_err(refused)?;
+        proto::fs::remove_tree(data).map_err(refused)?;
         actions.push(format!("removed {}", data.display()));
     }
     let changed = !removed.is_empty() || !purge_dirs.is_empty();

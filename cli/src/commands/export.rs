@@ -46,7 +46,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if out.json {
         out.write_raw_json(&export.raw)
     } else {
-        out.bytes(strip_defaults(export.view.job_file).as_bytes())
+        out.document(&strip_defaults(export.view.job_file))
     }?;
     Ok(Exit::SUCCESS)
 }

@@ -6,6 +6,7 @@
 mod agent;
 mod alert;
 mod alloc;
+mod audit;
 pub mod completion;
 mod context;
 mod convert;
@@ -16,6 +17,7 @@ mod events;
 mod exec;
 mod export;
 mod history;
+mod join_token;
 mod logs;
 mod man;
 mod members;
@@ -28,6 +30,7 @@ mod revert;
 mod run;
 mod scale;
 mod schema;
+mod secret;
 mod server;
 mod service;
 mod signal;
@@ -35,6 +38,7 @@ mod start;
 mod status;
 mod stop;
 mod supervise;
+pub mod token;
 mod up;
 mod uptime;
 mod validate;
@@ -50,7 +54,6 @@ mod write_result;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 
-use crate::config::contexts;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 
@@ -89,11 +92,23 @@ pub struct Cli {
 pub const HELP_GROUPS: &[(&str, &[&str])] = &[
     (
         "Jobs",
-        &["run", "status", "stop", "start", "restart", "scale", "history", "revert", "deployment", "service"],
+        &[
+            "run",
+            "status",
+            "stop",
+            "start",
+            "restart",
+            "scale",
+            "history",
+            "revert",
+            "deployment",
+            "service",
+            "secret",
+        ],
     ),
     ("Job files", &["validate", "plan", "convert", "export", "schema"]),
-    ("Debugging", &["logs", "why", "events", "alloc", "exec", "signal", "uptime"]),
-    ("Cluster", &["node", "alert", "volume", "operator", "context"]),
+    ("Debugging", &["logs", "why", "events", "audit", "alloc", "exec", "signal", "uptime"]),
+    ("Cluster", &["node", "join-token", "alert", "volume", "operator", "token", "whoami", "context"]),
     ("Setup", &["dev", "up", "down", "server", "agent", "supervise", "registrator"]),
     ("Other", &["completion", "man", "version"]),
 ];
@@ -121,6 +136,8 @@ pub enum Command {
     Signal(signal::Args),
     /// Set extra tags and metadata on a task's service
     Service(service::Args),
+    /// Set, list, read and remove secrets
+    Secret(secret::Args),
     /// Stop jobs
     Stop(stop::Args),
     /// Start a stopped job
@@ -141,6 +158,8 @@ pub enum Command {
     Export(export::Args),
     /// Show job, node and cluster events
     Events(events::Args),
+    /// Show who changed what, and the denied requests
+    Audit(audit::Args),
     /// Run jobs on this host or in a container, without servers
     Supervise(supervise::Args),
     /// Explain the state of a job, an allocation or a node
@@ -153,10 +172,16 @@ pub enum Command {
     Alloc(alloc::Args),
     /// List, inspect, cordon and drain nodes
     Node(node::Args),
+    /// Create, list and revoke the tokens with which agents join
+    JoinToken(join_token::Args),
     /// List, move, release or delete node-local volumes
     Volume(volume::Args),
     /// Manage the cluster: settings, backups, Raft peers, keys
     Operator(operator::Args),
+    /// Create, list and revoke API tokens
+    Token(token::Args),
+    /// Show the name, role and scopes of the token in use
+    Whoami(token::WhoamiArgs),
     /// Run a server, or list the cluster's servers
     Server(server::Args),
     /// Run an agent, which runs tasks on this node
@@ -183,7 +208,7 @@ pub enum Command {
 /// The command's failure, or an invalid `contexts.yml` if the command sends requests to a cluster.
 pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
     // Only commands that send requests read the contexts. The others must work even if that file is invalid.
-    let in_context = || contexts::apply(global);
+    let in_context = || crate::api_client::in_context(global);
     if matches!(
         command,
         Command::Server(_) | Command::Agent(_) | Command::Dev(_) | Command::Supervise(_) | Command::Up(_)
@@ -201,6 +226,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Exec(args) => exec::main(&args, &in_context()?),
         Command::Signal(args) => signal::main(&args, &in_context()?),
         Command::Service(args) => service::main(&args, &in_context()?),
+        Command::Secret(args) => secret::main(&args, &in_context()?),
         Command::Stop(args) => stop::main(&args, &in_context()?),
         Command::Start(args) => start::main(&args, &in_context()?),
         Command::Restart(args) => restart::main(&args, &in_context()?),
@@ -211,13 +237,17 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Deployment(args) => deployment::main(&args, &in_context()?),
         Command::Export(args) => export::main(&args, &in_context()?),
         Command::Events(args) => events::main(&args, &in_context()?),
+        Command::Audit(args) => audit::main(&args, &in_context()?),
         Command::Supervise(args) => supervise::main(&args, global),
         Command::Why(args) => why::main(&args, &in_context()?),
         Command::Uptime(args) => uptime::main(&args, &in_context()?),
         Command::Alert(args) => alert::main(&args, &in_context()?),
         Command::Alloc(args) => alloc::main(&args, &in_context()?),
+        Command::JoinToken(args) => join_token::main(&args, &in_context()?),
         Command::Node(args) => node::main(&args, &in_context()?),
         Command::Volume(args) => volume::main(&args, &in_context()?),
+        Command::Token(args) => token::main(&args, &in_context()?),
+        Command::Whoami(_) => token::whoami(&in_context()?),
         Command::Operator(args) => operator::main(&args, &in_context()?),
         Command::Server(server::Args { command: Some(members::ServerCommand::Members), .. }) => {
             members::main(&in_context()?)

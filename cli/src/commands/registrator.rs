@@ -76,6 +76,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let consul = consul.resolve(|name| std::env::var(name).ok())?;
     let local_address = settings.advertise.value.unwrap_or_else(|| "127.0.0.1".into());
     let options = settings.registrator.value.resolve(&settings.docker.value.socket, &local_address);
+    runtime::exit_on_panic();
     let changes = runtime::single_threaded(async {
         let changes = registrator::preview(&options, consul).await;
         Ok(changes.map_err(|reason| Error::new(Kind::Refused, reason))?)

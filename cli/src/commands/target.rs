@@ -27,14 +27,16 @@ pub async fn find(servers: &Servers, global: &Global, text: &str) -> Result<Targ
     if name.contains('.') {
         return read::alloc(servers, namespace, name).await.map(Box::new).map(Target::Alloc);
     }
+    // As a job name, an allocation ID may be outside the token's scope.
+    let is_missing = |error: &Error| matches!(error.kind, Kind::NotFound | Kind::Forbidden);
     let missing = match read::job_status(servers, namespace, name, None).await {
         Ok(job) => return Ok(Target::Job(Box::new(job))),
-        Err(error) if error.kind == Kind::NotFound && may_be_id(name) => error,
+        Err(error) if is_missing(&error) && may_be_id(name) => error,
         Err(error) => return Err(error),
     };
     match read::alloc(servers, namespace, name).await {
         Ok(alloc) => Ok(Target::Alloc(Box::new(alloc))),
-        Err(error) if error.kind == Kind::NotFound => Err(missing),
+        Err(error) if is_missing(&error) => Err(missing),
         Err(error) => Err(error),
     }
 }

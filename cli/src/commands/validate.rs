@@ -74,7 +74,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if out.json {
         out.write_json(&json_output(&checked, args.explain))?;
     } else if args.explain {
-        out.bytes(to_job_file(&checked, jobspec::jobfile::explain).as_bytes())?;
+        out.document(&to_job_file(&checked, jobspec::jobfile::explain))?;
     } else {
         for file in &checked {
             if let Ok(jobs) = &file.result {

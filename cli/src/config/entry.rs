@@ -109,7 +109,7 @@ pub fn log_reload_error(error: &Error) {
 /// [`Failure::Output`] if writing fails.
 pub fn print_entries(entries: &[Entry], out: &mut Out) -> Result<(), Failure> {
     if !out.json {
-        return out.bytes(render(entries).as_bytes());
+        return out.document(&render(entries));
     }
     let item = |entry: &Entry| {
         let origin = entry.origin.to_string();

@@ -10,6 +10,7 @@ pub mod server;
 mod entry;
 mod file;
 mod flags;
+pub mod grants;
 pub mod networks;
 mod origin;
 mod registrator;

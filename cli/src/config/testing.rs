@@ -59,7 +59,7 @@ fn every_file_in_the_document_is_valid() {
         }
         seen.push(name);
     }
-    assert_eq!(seen, ["# server.yml", "# agent.yml", "# agent.yml", "# contexts.yml"]);
+    assert_eq!(seen, ["# server.yml", "# agent.yml", "# agent.yml", "# agent.yml", "# contexts.yml"]);
 }
 
 #[test]

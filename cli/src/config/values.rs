@@ -108,11 +108,6 @@ pub(super) fn join_servers(reader: &mut Reader<'_>, node: &Node) -> Option<Vec<A
     }
 }
 
-/// Decodes a list of absolute paths.
-pub(super) fn paths(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Vec<PathBuf>> {
-    list_items(reader, node, key)?.into_iter().map(|item| path(reader, item, key)).collect()
-}
-
 /// Decodes node metadata, a mapping of strings.
 pub(super) fn meta(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<BTreeMap<String, String>> {
     let mut entries = BTreeMap::new();
@@ -128,16 +123,6 @@ pub(super) fn meta(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<BT
         return reader.expected(node, key, &format!("at most {META_ENTRIES} entries"), "");
     }
     Some(entries)
-}
-
-/// Decodes host volumes, a mapping from name to directory.
-pub(super) fn volumes(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<BTreeMap<String, PathBuf>> {
-    let mut volumes = BTreeMap::new();
-    for (name, value) in pairs(reader, node, key, "write `volumes: {NAME: /a/directory}`") {
-        let name = reader.name(name, "volume")?;
-        volumes.insert(name, path(reader, value, key)?);
-    }
-    Some(volumes)
 }
 
 /// Decodes `{cpu: 500m, memory: 512MiB}`.

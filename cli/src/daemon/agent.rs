@@ -11,13 +11,13 @@ use client::discovery;
 use client::drivers::docker;
 use client::drivers::process::{ProcessDriver, Status};
 use client::drivers::router::DriverRouter;
+use client::enrollment::JoinTokenSource;
 use client::probes;
+use client::runner::tasks::node_settings::Permissions;
 use client::runner::tasks::user::DefaultUser;
-use client::runner::tasks::volumes::VolumePolicy;
 use client::session::address::{self, AddressSource};
 use executor::Connector;
 use proto::error::{Error, Kind};
-use proto::key::ClusterKey;
 use proto::model::Resources;
 use proto::units::show_duration;
 use tokio::sync::watch;
@@ -56,8 +56,7 @@ pub struct Options {
     pub servers: Vec<String>,
     /// The token for servers that do not use TLS.
     pub token: Option<String>,
-    /// The cluster key, used for enrollment.
-    pub key: Option<ClusterKey>,
+    pub join_token: Option<JoinTokenSource>,
     /// The address of this node's tasks. `None` means the `private` network, or else the local address that
     /// connects to the servers.
     pub advertise: Option<String>,
@@ -89,9 +88,14 @@ impl ReloadableSettings {
         config.reserve = with_overrides(self.reserve, Resources::default());
         config.meta = self.meta;
         config.failure_domain = self.failure_domain;
-        config.volumes = VolumePolicy { named: self.volumes, allowed: self.allow_paths };
-        config.allow_root = self.allow_root;
-        config.default_user = self.default_user.map_or(DefaultUser::SameAsAgent, DefaultUser::Named);
+        config.permissions = Permissions {
+            root: self.allow_root,
+            volumes: self.volumes,
+            paths: self.allow_paths,
+            users: self.allow_users,
+        };
+        config.default_user =
+            self.default_user.map_or_else(DefaultUser::for_this_process, DefaultUser::Named);
     }
 }
 
@@ -196,7 +200,7 @@ fn build_config(options: &Options) -> Result<Config, Error> {
             },
         };
     config.servers = options.servers.clone();
-    (config.token, config.key) = (options.token.clone(), options.key.clone());
+    (config.token, config.join_token) = (options.token.clone(), options.join_token.clone());
     config.registries = options.registries.clone();
     let registrator = options
         .registrator
@@ -204,10 +208,11 @@ fn build_config(options: &Options) -> Result<Config, Error> {
         .then(|| options.registrator.resolve(&options.docker.socket, &config.address));
     config.registrator_config = registrator;
     config.watch = options.watch.clone();
+    config.docker_socket = Some(options.docker.socket.clone());
     options.settings.clone().apply_to(&mut config);
     if options.dev_mode {
         config.default_user = DefaultUser::SameAsAgent;
-        config.allow_root = true;
+        config.permissions.root = proto::model::Namespaces::All;
     }
     Ok(config)
 }

@@ -99,7 +99,11 @@ impl<'a> MakeWriter<'a> for LogOutput {
 
 impl Write for Line<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.output.write_line(io::stderr().as_fd(), &[self.prefix.as_bytes(), bytes].concat());
+        let line = match self.output.format {
+            Format::Json => crate::output::escape(&String::from_utf8_lossy(bytes)).into_bytes(),
+            Format::Text | Format::Journal => [self.prefix.as_bytes(), bytes].concat(),
+        };
+        self.output.write_line(io::stderr().as_fd(), &line);
         Ok(bytes.len())
     }
 

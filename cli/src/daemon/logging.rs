@@ -3,13 +3,45 @@
 use std::io::IsTerminal;
 
 use proto::error::Error;
+use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::journal;
 use super::log_output::{Format, LogOutput};
 use crate::config::logging::filter;
 use crate::global::{Color, Global};
-use crate::output::Paint;
+use crate::output::{Paint, escape};
+
+/// The log targets of minijob's own code.
+const OWN_TARGETS: [&str; 10] = [
+    "audit",
+    "client",
+    "client_core",
+    "executor",
+    "jobspec",
+    "minijob",
+    "pki",
+    "proto",
+    "server",
+    "server_core",
+];
+
+/// Escapes the control characters in messages and fields. Further lines are indented, so that text from a job
+/// cannot forge a log line.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape(&text).replace('\n', "\n  "))
+    }
+}
 
 /// A handle for changing the log level at run time.
 pub struct LogLevelHandle(Box<dyn Fn(EnvFilter) -> bool + Send + Sync>);
@@ -30,13 +62,13 @@ impl LogLevelHandle {
 /// Fails if the log level is invalid.
 pub fn init(level: &str, json: bool, global: &Global) -> Result<LogLevelHandle, Error> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?);
-    // `try_init` fails if a subscriber is already installed, as happens in tests. That is harmless.
     if json {
         let builder = builder.json().with_writer(LogOutput::new(Format::Json)).with_filter_reloading();
         let handle = builder.reload_handle();
-        let _ = builder.try_init();
+        install(builder.finish());
         return Ok(LogLevelHandle(Box::new(move |filter| handle.reload(filter).is_ok())));
     }
+    let builder = builder.fmt_fields(EscapedFields);
     if journal::is_stderr() {
         let builder = builder
             .without_time()
@@ -44,7 +76,7 @@ pub fn init(level: &str, json: bool, global: &Global) -> Result<LogLevelHandle, 
             .with_writer(LogOutput::new(Format::Journal))
             .with_filter_reloading();
         let handle = builder.reload_handle();
-        let _ = builder.try_init();
+        install(builder.finish());
         return Ok(LogLevelHandle(Box::new(move |filter| handle.reload(filter).is_ok())));
     }
     let builder = builder
@@ -52,8 +84,19 @@ pub fn init(level: &str, json: bool, global: &Global) -> Result<LogLevelHandle, 
         .with_writer(LogOutput::new(Format::Text))
         .with_filter_reloading();
     let handle = builder.reload_handle();
-    let _ = builder.try_init();
+    install(builder.finish());
     Ok(LogLevelHandle(Box::new(move |filter| handle.reload(filter).is_ok())))
+}
+
+/// Limits libraries to warnings and errors, whatever the log level. Their other lines contain requests, responses
+/// and Raft entries, and therefore secrets and tokens.
+fn install(subscriber: impl Subscriber + Send + Sync + 'static) {
+    let is_allowed = |line: &Metadata<'_>| {
+        *line.level() <= Level::WARN
+            || line.target().split("::").next().is_some_and(|name| OWN_TARGETS.contains(&name))
+    };
+    // This fails if a subscriber is already installed, as happens in tests. That is harmless.
+    let _ = subscriber.with(filter_fn(is_allowed)).try_init();
 }
 
 fn use_color(choice: Color) -> bool {

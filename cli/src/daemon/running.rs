@@ -29,8 +29,7 @@ impl Running {
         self.finished = true;
         match result {
             Ok(Err(error)) => error,
-            Ok(Ok(())) => Error::new(Kind::Internal, format!("the {} exited unexpectedly", self.name)),
-            Err(panic) => Error::new(Kind::Internal, format!("the {} panicked: {panic}", self.name)),
+            _ => Error::new(Kind::Internal, format!("the {} exited unexpectedly", self.name)),
         }
     }
 
@@ -38,16 +37,14 @@ impl Running {
     /// returned.
     ///
     /// # Errors
-    /// The daemon's own error, or [`Kind::Internal`] if it panicked.
+    /// The daemon's own error.
     pub async fn stop(mut self) -> Result<(), Error> {
         self.stop.cancel();
         if self.finished {
             return Ok(());
         }
-        match (&mut self.task).await {
-            Ok(result) => result,
-            Err(panic) => Err(Error::new(Kind::Internal, format!("the {} panicked: {panic}", self.name))),
-        }
+        // A panic ends the process, so joining fails only if the runtime has canceled the task.
+        (&mut self.task).await.unwrap_or(Ok(()))
     }
 }
 

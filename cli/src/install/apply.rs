@@ -40,6 +40,23 @@ pub fn install_key(root: &Path, from: &Path, to: &Path) -> Result<bool, Error> {
     Ok(true)
 }
 
+/// Installs a join token for the agent, which reads the file whenever it must enroll. Returns whether the file
+/// changed.
+///
+/// # Errors
+/// [`Kind::Refused`] if the file cannot be written.
+pub fn install_join_token(token: &pki::JoinToken, to: &Path) -> Result<bool, Error> {
+    let text = format!("{}\n", token.reveal());
+    if std::fs::read_to_string(to).is_ok_and(|installed| installed == text) {
+        return Ok(false);
+    }
+    let created = to.parent().map_or(Ok(()), std::fs::create_dir_all);
+    let written = created.and_then(|()| proto::fs::write_atomic(to, text.as_bytes(), 0o600));
+    written
+        .map(|()| true)
+        .map_err(|cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", to.display())))
+}
+
 /// Writes missing or outdated files below `root`, then starts or restarts the units as needed. Returns the
 /// paths that were written.
 ///

@@ -9,7 +9,7 @@ use crate::config::SYSTEM_DIR;
 pub enum Setup {
     /// A single-node cluster whose server and agent use loopback.
     SingleNode,
-    /// A member of a cluster that authenticates with a cluster key.
+    /// A member of a cluster that uses TLS.
     Cluster {
         /// The server addresses, as `host:port`.
         servers: Vec<String>,
@@ -65,6 +65,17 @@ impl Setup {
         format!("{SYSTEM_DIR}/cluster.key")
     }
 
+    /// Returns the path of the agent's join token. A server writes the token for its own host.
+    #[must_use]
+    pub fn join_token_file(&self) -> String {
+        let is_server = matches!(self, Self::Cluster { local: Some(_), .. });
+        format!(
+            "{}/{}",
+            if is_server { "/var/lib/minijob/server" } else { SYSTEM_DIR },
+            pki::files::JOIN_TOKEN
+        )
+    }
+
     /// Returns the contents of server.yml, or `None` if this host runs no server.
     #[must_use]
     pub fn server_yml(&self) -> Option<String> {
@@ -92,7 +103,7 @@ impl Setup {
                 all.extend(
                     servers.iter().map(String::as_str).filter(|server| own.as_deref() != Some(*server)),
                 );
-                format!("servers: [{}]\nkey_file: {}\n", all.join(", "), Self::key_file())
+                format!("servers: [{}]\njoin_token_file: {}\n", all.join(", "), self.join_token_file())
             }
         };
         format!("{AGENT_HEAD}{servers}{AGENT_TAIL}")

@@ -66,7 +66,7 @@ impl Merger {
         if !self.prefixes {
             return String::new();
         }
-        self.paint.text(Tone::Dim, &format!("{}/{} | ", self.name(source), source.task))
+        super::printable(&self.paint.text(Tone::Dim, &format!("{}/{} | ", self.name(source), source.task)))
     }
 }
 

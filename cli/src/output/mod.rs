@@ -22,7 +22,7 @@ pub use out::Out;
 pub use paint::{Paint, Tone};
 pub use paragraph::wrap_after;
 pub use progress::{Progress, REDRAW_INTERVAL};
-pub use sanitize::sanitize;
+pub use sanitize::{escape, printable, sanitize};
 pub use shell::shell_quote;
 pub use size::size;
 pub use stderr::Stderr;

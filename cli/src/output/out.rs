@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write};
 use serde::Serialize;
 
 use super::paragraph::wrap_lines;
-use super::{Paint, Tone};
+use super::{Paint, Tone, escape, printable};
 use crate::exit::Failure;
 use crate::global::Global;
 
@@ -52,6 +52,7 @@ impl Out {
     }
 
     /// Writes human-readable text and a newline. Lines wider than [`Out::width`] are wrapped between words.
+    /// Escape sequences and control characters are removed.
     ///
     /// # Errors
     /// [`Failure::Output`] if the write fails.
@@ -67,7 +68,15 @@ impl Out {
     /// # Errors
     /// See [`Out::line`].
     pub fn verbatim(&mut self, text: &str) -> Result<(), Failure> {
-        self.bytes(format!("{text}\n").as_bytes())
+        self.bytes(format!("{}\n", printable(text)).as_bytes())
+    }
+
+    /// Writes a JSON or YAML document. Control characters are escaped, so its values stay the same.
+    ///
+    /// # Errors
+    /// See [`Out::line`].
+    pub fn document(&mut self, text: &str) -> Result<(), Failure> {
+        self.bytes(escape(text).as_bytes())
     }
 
     /// Writes `warning: TEXT`.
@@ -87,7 +96,8 @@ impl Out {
         self.line(&text)
     }
 
-    /// Writes raw bytes and flushes them.
+    /// Writes raw bytes, including escape sequences, and flushes them. Use it only for task logs, secret values
+    /// and text that is built into the program.
     ///
     /// # Errors
     /// See [`Out::line`].
@@ -100,9 +110,7 @@ impl Out {
     /// # Errors
     /// See [`Out::line`].
     pub fn write_json(&mut self, document: &impl Serialize) -> Result<(), Failure> {
-        let mut text = serde_json::to_vec(document).map_err(|cause| Failure::Output(cause.into()))?;
-        text.push(b'\n');
-        self.bytes(&text)
+        self.write_raw_json(&serde_json::to_vec(document).map_err(|cause| Failure::Output(cause.into()))?)
     }
 
     /// Writes a server's JSON response unmodified, which preserves fields unknown to this version of the CLI.
@@ -110,7 +118,7 @@ impl Out {
     /// # Errors
     /// See [`Out::line`].
     pub fn write_raw_json(&mut self, document: &[u8]) -> Result<(), Failure> {
-        self.bytes(&[document.trim_ascii_end(), b"\n"].concat())
+        self.document(&format!("{}\n", String::from_utf8_lossy(document.trim_ascii_end())))
     }
 }
 

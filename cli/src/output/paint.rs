@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 
 use anstyle::{AnsiColor, Style};
 
+use super::sanitize::keep_colors;
 use crate::global::Color;
 
 /// The semantic style of a piece of text, which determines its color.
@@ -53,11 +54,12 @@ impl Paint {
         })
     }
 
-    /// Returns `text` styled for `tone`, or unchanged if color is disabled.
+    /// Returns `text` styled for `tone`, or unchanged if color is disabled. Text that is not printed with `Out`,
+    /// `Stderr` or `Progress` must pass through [`super::printable`].
     #[must_use]
     pub fn text(self, tone: Tone, text: &str) -> String {
         let style = if self.0 { tone.style() } else { Style::new() };
-        format!("{style}{text}{style:#}")
+        format!("{}{text}{}", keep_colors(&style.to_string()), keep_colors(&format!("{style:#}")))
     }
 }
 
@@ -67,7 +69,7 @@ mod tests {
 
     #[test]
     fn color_is_applied_only_when_enabled() {
-        assert_eq!(Paint(true).text(Tone::Bad, "x"), "\x1b[31mx\x1b[0m");
+        assert_eq!(crate::output::printable(&Paint(true).text(Tone::Bad, "x")), "\x1b[31mx\x1b[0m");
         assert_eq!(Paint(true).text(Tone::Plain, "x"), "x");
         assert_eq!(Paint(false).text(Tone::Bad, "x"), "x");
     }

@@ -12,14 +12,14 @@ const NBSP: char = '\u{a0}';
 /// The minimum number of columns in which wrapped text is still readable.
 pub const MIN_TEXT_WIDTH: u16 = 20;
 
-/// Wraps text to `width` columns, indenting each line by `indent` spaces.
+/// Wraps uncolored text to `width` columns, indenting each line by `indent` spaces.
 #[must_use]
 pub fn paragraph(text: &str, width: u16, indent: u16) -> String {
     let available = width.saturating_sub(indent).max(1);
     let mut grid = comfy_table::Table::new();
     grid.load_style(comfy_table::presets::NOTHING);
     grid.set_content_arrangement(ContentArrangement::Dynamic).set_width(available.saturating_add(indent));
-    grid.add_row([protect_commands(text, available)]);
+    grid.add_row([protect_commands(&sanitize(text), available)]);
     if let Some(column) = grid.column_mut(0) {
         column.set_padding((indent, 0));
     }

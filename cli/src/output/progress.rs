@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::{Line, Out, Tone};
+use super::{Line, Out, Tone, printable};
 use crate::exit::Failure;
 use crate::global::Global;
 
@@ -76,7 +76,7 @@ impl Progress {
             bars.push(bar);
         }
         for (bar, line) in bars.iter().zip(lines) {
-            bar.set_message(paint.text(line.tone, &line.text));
+            bar.set_message(printable(&paint.text(line.tone, &line.text)));
             bar.tick();
         }
     }

@@ -5,7 +5,7 @@ use std::io::{IsTerminal as _, Write};
 use proto::error::Error;
 
 use super::paragraph::protect_commands;
-use super::{Paint, Tone, out, wrap_after};
+use super::{Paint, Tone, escape, out, printable, wrap_after};
 use crate::global::Global;
 
 /// Formats messages for standard error. Write errors are ignored.
@@ -40,7 +40,7 @@ impl Stderr {
     /// Prints an error as `error: message`, its details and `hint: next step`, or as JSON with `--json`.
     pub fn error(self, error: &Error) {
         let text = if self.json {
-            serde_json::to_string(error).unwrap_or_else(|_| error.to_string())
+            escape(&serde_json::to_string(error).unwrap_or_else(|_| error.to_string()))
         } else {
             self.render(error)
         };
@@ -81,7 +81,7 @@ impl Stderr {
 }
 
 fn print_line(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let _ = writeln!(std::io::stderr(), "{}", printable(text));
 }
 
 #[cfg(test)]

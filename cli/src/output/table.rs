@@ -3,7 +3,8 @@
 use comfy_table::{Attribute, Color, ColumnConstraint, ContentArrangement, Width};
 
 use super::paragraph::{MIN_TEXT_WIDTH, longest_command, paragraph, protect_commands, restore_spaces};
-use super::{Out, Paint, Tone};
+use super::sanitize::keep_colors;
+use super::{Out, Paint, Tone, sanitize};
 
 /// Spaces between two columns.
 const GAP: u16 = 2;
@@ -18,7 +19,7 @@ pub struct Cell {
 
 impl Cell {
     pub fn toned(tone: Tone, text: impl Into<String>) -> Self {
-        Self { text: text.into(), tone }
+        Self { text: sanitize(&text.into()), tone }
     }
 
     /// Returns the colored text, for use outside a table.
@@ -62,6 +63,11 @@ impl Table {
     /// values are labeled with their headings.
     #[must_use]
     pub fn render(self) -> String {
+        // The cells are sanitized, so every escape sequence is a color of the table.
+        keep_colors(&self.lay_out())
+    }
+
+    fn lay_out(&self) -> String {
         let total = self.headings.len();
         let mut grid = self.grid(total);
         let Some(width) = self.width else { return restore_spaces(&grid.trim_fmt()) };

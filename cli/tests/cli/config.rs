@@ -36,7 +36,7 @@ name: vm8                                # --name
 data_dir: /data/agent                    # agent.yml:2
 servers: [10.0.0.1:4650, 10.0.0.2:4650]  # agent.yml:3
 # token_file: not set                    # default
-# key_file: not set                      # default
+# join_token_file: not set               # default
 # advertise: not set                     # default
 # networks: not set                      # default
 http: 127.0.0.1:4651                     # --http-addr
@@ -47,6 +47,7 @@ reserve: {cpu: 500m, memory: 512MiB}     # agent.yml:5
 volumes: {pgdata: /srv/pg}               # agent.yml:6
 allow_paths: [/srv, /opt]                # MINIJOB_ALLOW_PATHS
 allow_root: true                         # agent.yml:8
+allow_users: []                          # default
 default_user: web                        # agent.yml:9
 # drain_on_shutdown: not set             # default
 docker: {socket: /var/run/docker.sock, keep_images: 7d}  # default
@@ -251,24 +252,28 @@ WantedBy=multi-user.target
 #[test]
 fn up_join_installs_a_server_only_on_listed_hosts() {
     let sandbox = Sandbox::new();
-    let output = sandbox.run(&["up", "--join", "10.0.0.1"]);
-    assert_eq!(output.code, Some(2), "{output:?}");
-    assert!(output.stderr.contains("--key-file <FILE>"), "{output:?}");
-    let dry_run = |join: &str| {
-        let output = sandbox.run(&["up", "--dry-run", "--join", join, "--key-file", "/k"]);
+    let token = format!("--join-token=mjjoin1-{0}-{0}", "a".repeat(32));
+    for (join, credential, advice) in
+        [("127.0.0.1", token.as_str(), "--key-file"), ("203.0.113.1", "--key-file=/k", "join-token create")]
+    {
+        let output = sandbox.run(&["up", "--dry-run", "--join", join, credential]);
+        assert!(output.code == Some(2) && output.stderr.contains(advice), "{output:?}");
+    }
+    let dry_run = |join: &str, credential: &str| {
+        let output = sandbox.run(&["up", "--dry-run", "--join", join, credential]);
         assert_eq!(output.code, Some(0), "{output:?}");
         output.stdout
     };
     // 203.0.113.0/24 is reserved for documentation, so these addresses are never local.
-    let server = dry_run("203.0.113.1,127.0.0.1,203.0.113.3");
+    let server = dry_run("203.0.113.1,127.0.0.1,203.0.113.3", "--key-file=/k");
     assert!(
         server.contains("join: [203.0.113.1:4650, 127.0.0.1:4650, 203.0.113.3:4650]\nbootstrap_expect: 3\n"),
         "{server}"
     );
     assert!(server.contains("servers: [127.0.0.1:4650, 203.0.113.1:4650, 203.0.113.3:4650]\n"), "{server}");
-    let agent = dry_run("203.0.113.1,203.0.113.2,203.0.113.3");
+    let agent = dry_run("203.0.113.1,203.0.113.2,203.0.113.3", &token);
     assert!(
-        !agent.contains("server.yml") && agent.contains("key_file: /etc/minijob/cluster.key\n"),
+        !agent.contains("server.yml") && agent.contains("join_token_file: /etc/minijob/join-token\n"),
         "{agent}"
     );
 }

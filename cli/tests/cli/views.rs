@@ -54,6 +54,7 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
         rolled_back: None,
         colocation: None,
         volume_note: None,
+        uid: None,
         warnings: Vec::new(),
         groups: BTreeMap::from([(name.to_owned(), group)]),
         allocs,

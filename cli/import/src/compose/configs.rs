@@ -1,9 +1,10 @@
-//! Converts `configs` and `secrets` to bind mounts or to files in the job.
+//! Converts `configs` and `secrets` to bind mounts, to files in the job, or to references to the cluster's secrets.
 
 use bytes::Bytes;
 use jobspec::validate::EMBEDDED_FILE_BYTES;
 use jobspec::yaml::{did_you_mean, nearest, quote};
-use proto::model::TaskFile;
+use proto::model::{SecretRef, TaskFile};
+use proto::names;
 
 use super::project::Project;
 use super::service::ServiceContext;
@@ -25,12 +26,13 @@ const KINDS: [Kind; 2] = [
 ];
 
 /// Returns the mounts for a service's configs and secrets. As in Compose, a `file` is bind-mounted, unless
-/// `embeds` is set.
+/// `embeds` is set. External secrets are added to `secrets` instead.
 pub(super) fn mounts(
     project: &mut Project<'_>,
     service: &Node,
     context: &ServiceContext<'_>,
     embeds: bool,
+    secrets: &mut Vec<SecretRef>,
 ) -> Vec<ResolvedMount> {
     let mut files: Vec<ResolvedMount> = Vec::new();
     for kind in &KINDS {
@@ -40,7 +42,7 @@ pub(super) fn mounts(
             continue;
         };
         for item in items {
-            let Some(file) = file(project, item, kind, context, embeds) else { continue };
+            let Some(file) = file(project, item, kind, context, embeds, secrets) else { continue };
             files.retain(|other| other.to != file.to);
             files.push(file);
         }
@@ -54,6 +56,7 @@ fn file(
     kind: &Kind,
     context: &ServiceContext<'_>,
     embeds: bool,
+    secrets: &mut Vec<SecretRef>,
 ) -> Option<ResolvedMount> {
     project.check_keys(item, kind.key, &["source", "target", "uid", "gid", "mode"]);
     let source = item.get("source").unwrap_or(item);
@@ -71,6 +74,11 @@ fn file(
     let target = project.optional_text(item, "target").unwrap_or(&name);
     let to =
         if target.starts_with('/') { target.to_owned() } else { format!("{}{target}", kind.default_dir) };
+    if kind.key == "secrets" && definition.get("external").is_some_and(|node| node.text() != Some("false")) {
+        secrets.retain(|other| other.file.as_ref() != Some(&to));
+        secrets.push(external_secret(project, item, definition, &name, to));
+        return None;
+    }
     let mount =
         |source| ResolvedMount { at: item.at, to: to.clone(), read_only: true, options: Vec::new(), source };
     if let Some(file) = definition.get("file") {
@@ -89,11 +97,17 @@ fn file(
     }
     if kind.key == "secrets" {
         let text = format!(
-            "the secret {} is stored in the job: anyone who can read the job can read it",
+            "the secret {} is stored in the job: anyone who can read the job can read it; \
+             use `external: true` and `minijob secret set` instead",
             quote(&name)
         );
         project.note(source.at, text);
     }
+    let mode = file_mode(project, item)?;
+    Some(mount(Source::Files(vec![TaskFile { to: to.clone(), content, mode }])))
+}
+
+fn file_mode(project: &mut Project<'_>, item: &Node) -> Option<u32> {
     if let Some((key, _)) = item.entry("uid").or_else(|| item.entry("gid")) {
         project.note(
             key.at,
@@ -106,14 +120,37 @@ fn file(
     let mode = project
         .optional_text(item, "mode")
         .map(|text| (text, u32::from_str_radix(text.trim_start_matches("0o"), 8)));
-    let mode = match mode {
+    Some(match mode {
         None => 0o444,
         Some((_, Ok(mode))) => mode & 0o777,
         Some((_, Err(_))) => {
             project.expected(item.get("mode")?, "mode", "permission bits such as `0440`", "")?
         }
-    };
-    Some(mount(Source::Files(vec![TaskFile { to: to.clone(), content, mode }])))
+    })
+}
+
+/// Converts a secret with `external: true` to a reference to a secret of the job's namespace.
+fn external_secret(
+    project: &mut Project<'_>,
+    item: &Node,
+    definition: &Node,
+    key: &str,
+    to: String,
+) -> SecretRef {
+    project.check_keys(definition, "secrets", &["external", "name", "labels"]);
+    // The legacy form is `external: {name: NAME}`.
+    let holder = definition.get("external").filter(|it| it.get("name").is_some()).unwrap_or(definition);
+    let name = names::suggest_name(project.optional_text(holder, "name").unwrap_or(key));
+    let text =
+        format!("{} is a secret of the cluster: create it with `minijob secret set {name}`", quote(key));
+    project.needs(definition.at, format!("the secret {name}"), text);
+    if let Some((key, _)) = ["uid", "gid", "mode"].into_iter().find_map(|key| item.entry(key)) {
+        project.note(
+            key.at,
+            format!("`{}` is ignored: every user of the container can read the file", key.text),
+        );
+    }
+    SecretRef { name, env: None, file: Some(to) }
 }
 
 fn content(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::interpolate::{Scope, interpolate};
+use super::interpolate::{MAX_BYTES, Scope, interpolate};
 
 /// Layers of variables. The first layer that has a variable wins.
 #[derive(Clone, Debug, Default)]
@@ -37,21 +37,23 @@ impl Environment {
 /// # Errors
 /// Returns a message with the line number. It never contains the value, which may be a secret.
 pub(super) fn parse_env_file(text: &str, env: &Environment) -> Result<BTreeMap<String, String>, String> {
-    let mut variables = BTreeMap::new();
+    let (mut variables, mut bytes) = (BTreeMap::new(), 0);
     let mut rest = text.trim_start_matches('\u{feff}').trim_start();
     while !rest.is_empty() {
         let line = || 1 + text[..text.len() - rest.len()].matches('\n').count();
-        let after = parse_definition(rest, env, &mut variables);
+        let after = parse_definition(rest, env, &mut variables, &mut bytes);
         rest = after.map_err(|reason| format!("line {}: {reason}", line()))?.trim_start();
     }
     Ok(variables)
 }
 
-/// Adds the definition at the start of `text` to `variables`, and returns the remaining text.
+/// Adds the definition at the start of `text` to `variables`, and returns the remaining text. `bytes`
+/// counts the size of the values.
 fn parse_definition<'t>(
     text: &'t str,
     env: &Environment,
     variables: &mut BTreeMap<String, String>,
+    bytes: &mut usize,
 ) -> Result<&'t str, &'static str> {
     let split_line = |text: &'t str| text.split_once('\n').unwrap_or((text, ""));
     if text.starts_with('#') {
@@ -82,6 +84,10 @@ fn parse_definition<'t>(
         value = interpolate(&value, &mut names).map_err(
             |_| "`${...}` is invalid or requires an unset variable: set it, or put the value in single quotes",
         )?;
+    }
+    *bytes += value.len();
+    if *bytes > MAX_BYTES {
+        return Err("the interpolated values exceed the limit of 1 MiB");
     }
     variables.insert(name, value);
     Ok(rest)

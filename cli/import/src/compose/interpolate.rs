@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 /// Maximum nesting depth of defaults, far above any practical use.
 const MAX_DEPTH: usize = 16;
+/// Maximum size of an interpolated string, and of all values of an environment file. Each line of such a file can
+/// double the previous one.
+pub(super) const MAX_BYTES: usize = 1 << 20;
 
 /// An invalid expression or a missing required variable.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +67,9 @@ fn interpolate_nested(text: &str, names: &mut Scope<'_>, depth: usize) -> Result
                 _ => out.push_str(&value(&after[..length], names).unwrap_or_default()),
             }
             rest = &after[length..];
+        }
+        if out.len() > MAX_BYTES {
+            return Err(error(from, "the interpolated value exceeds the limit of 1 MiB", ""));
         }
     }
     out.push_str(rest);

@@ -170,6 +170,8 @@ fn parse_file(
     base: Option<PathBuf>,
     env: &Environment,
 ) -> Option<Node> {
+    // Opening a file has a cost even if the file is small.
+    project.count_loaded(text.len() + (16 << 10))?;
     let file = project.add_file(name, text, base);
     let mut errors = Vec::new();
     let read = yaml::read_tagged(name, text, &TAGS, |_, root| {
@@ -196,6 +198,7 @@ fn parse_file(
         );
         return None;
     }
+    project.count_loaded(root.bytes())?;
     upgrade_v1(project, &mut root);
     let mut interpolator = Interpolator { env, unset: BTreeSet::new() };
     if let Value::Map(entries) = &mut root.value {
@@ -259,7 +262,9 @@ impl Interpolator<'_> {
                     }
                 }
                 match filled {
-                    Ok(filled) => *text = filled,
+                    Ok(filled) => {
+                        *text = project.count_loaded(filled.len()).map(|()| filled).unwrap_or_default()
+                    }
                     Err(error) => project.error(
                         node.at,
                         format!("{}: {}", quote(&error.part), error.message),
@@ -301,6 +306,7 @@ impl ExtendsResolver<'_> {
     /// Returns a service merged over the service that it extends.
     fn resolve(&mut self, project: &mut Project<'_>, services: &Node, name: &str) -> Option<Node> {
         let (_, service) = services.entry(name)?;
+        project.count_loaded(service.bytes())?;
         let Some((_, requested)) = service.entry("extends") else { return Some(service.clone()) };
         let step = (services.at.file, name.to_owned());
         if self.chain.contains(&step) || self.chain.len() >= MAX_DEPTH {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use client::runner::tasks::container;
-use proto::model::{Job, Volume, VolumeSource};
+use proto::model::{Job, Permission, Volume, VolumeSource};
 
 use super::project::Project;
 
@@ -23,17 +23,13 @@ pub(super) fn report(project: &mut Project<'_>, job: &Job) {
     }
     let is_covered =
         |path: &str| all.iter().any(|other| *other != path && Path::new(path).starts_with(other));
-    let paths: Vec<String> =
-        all.iter().filter(|path| !is_covered(path)).map(|path| yaml_string(path)).collect();
+    let namespace = &job.key.namespace;
+    let paths: Vec<&str> = all.iter().copied().filter(|path| !is_covered(path)).collect();
     if !paths.is_empty() {
-        project.needs_permission("allow_paths", &format!("[{}]", paths.join(", ")));
+        project.needs_permission(&Permission::Paths(&paths).setting(namespace));
     }
-    let tasks = job.groups.values().flat_map(|group| group.tasks.values());
-    let mut containers = tasks.filter_map(|task| task.container());
-    if containers.any(|it| container::check(it, false).is_err())
-        || volumes().any(|it| it.docker.mounts_device())
-    {
-        project.needs_permission("allow_root", "true");
+    if job.groups.values().any(|group| container::check(namespace, group).is_err()) {
+        project.needs_permission(&Permission::Root.setting(namespace));
     }
 }
 
@@ -43,9 +39,4 @@ pub(super) fn host_path(volume: &Volume) -> Option<&str> {
         VolumeSource::Path(path) => Some(path),
         _ => volume.docker.bind_path(),
     }
-}
-
-fn yaml_string(path: &str) -> String {
-    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
-    if is_plain { path.to_owned() } else { serde_json::Value::from(path).to_string() }
 }

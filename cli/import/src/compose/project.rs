@@ -43,6 +43,8 @@ pub(super) struct Project<'g> {
     notes: BTreeSet<(Span, usize, Note)>,
     /// Total size of the files embedded in the job.
     embedded_bytes: usize,
+    /// Total size of the loaded files, interpolated strings and extended services.
+    loaded_bytes: usize,
 }
 
 impl<'g> Project<'g> {
@@ -63,7 +65,22 @@ impl<'g> Project<'g> {
             syntax_errors: Vec::new(),
             notes: BTreeSet::new(),
             embedded_bytes: 0,
+            loaded_bytes: 0,
         }
+    }
+
+    /// Counts loaded data. Records an error and returns `None` once the project is too large, because `include`,
+    /// `extends` and variables can multiply the size of small files.
+    pub fn count_loaded(&mut self, bytes: usize) -> Option<()> {
+        const MAX_MIB: usize = 64;
+        self.loaded_bytes += bytes;
+        if self.loaded_bytes > MAX_MIB << 20 {
+            let message =
+                format!("with `include`, `extends` and variables, the project exceeds {MAX_MIB} MiB");
+            self.error(Self::start(), message, "split the project");
+            return None;
+        }
+        Some(())
     }
 
     /// Adds a file whose relative paths are resolved against `base`. Returns its index.
@@ -153,8 +170,9 @@ impl<'g> Project<'g> {
 
     /// Records a line that the agent's configuration must have. `minijob dev` and `minijob supervise` grant
     /// all permissions.
-    pub fn needs_permission(&mut self, key: &str, value: &str) {
-        let text = format!("the node's agent.yml needs this line: {key}: {value}");
+    pub fn needs_permission(&mut self, line: &str) {
+        let text = format!("the node's agent.yml needs this line: {line}");
+        let key = line.split(':').next().unwrap_or(line);
         let (note, needs) = (Note::new(Mark::START.line, text), Some(format!("`{key}`")));
         self.add_note(Self::start(), Note { differs: false, needs, in_cluster_only: true, ..note });
     }

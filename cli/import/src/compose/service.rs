@@ -73,7 +73,7 @@ pub(super) fn service(
     }
     keys::check_service(project, node);
     let mut task = Task::from_container(Container::new(image(project, name, node, context.env)));
-    task.env = variables::variables(project, node, context.env);
+    (task.env, task.sensitive_env) = variables::variables(project, node, context.env);
     let (network_of, links) = (network_of(project, node), links(project, node));
     let mut networks = BTreeMap::new();
     if let Program::Container(container) = &mut task.program {
@@ -95,7 +95,7 @@ pub(super) fn service(
     let embeds = project.options.embed_files || (is_global && project.options.project_directory.is_none());
     let mounts = MountContext { declared: context.root.get("volumes"), embeds };
     let mut volumes = node.get("volumes").map(|node| volumes(project, node, mounts)).unwrap_or_default();
-    for mount in configs::mounts(project, node, context, embeds) {
+    for mount in configs::mounts(project, node, context, embeds, &mut task.secrets) {
         volumes.retain(|other| other.to != mount.to);
         volumes.push(mount);
     }

@@ -12,6 +12,26 @@ fn texts(notes: &[crate::Note]) -> Vec<String> {
 }
 
 #[test]
+fn small_files_cannot_expand_without_limit() {
+    let doubling: String = (0..60).map(|n| format!("V{}=$V{n}$V{n}\n", n + 1)).collect();
+    let doubling = format!("V0=x\n{doubling}");
+    let large = format!("V={}", "x".repeat(200_000));
+    let includes: Vec<(String, String)> = (0..15)
+        .map(|n| (format!("{n}.yml"), format!("include: [{}]", format!("{}.yml,", n + 1).repeat(9))))
+        .collect();
+    let includes = includes.iter().map(|(name, text)| (name.as_str(), text.as_str()));
+    let repeated = format!("services: {{a: {{image: b, command: [{}]}}}}", "$V,".repeat(1000));
+    for (text, files, expected) in [
+        ("services: {a: {image: b}}", vec![(".env", doubling.as_str())], "limit of 1 MiB"),
+        (&repeated, vec![(".env", large.as_str())], "exceeds 64 MiB"),
+        ("include: [0.yml]", includes.chain([("15.yml", "services: {}")]).collect(), "exceeds 64 MiB"),
+    ] {
+        let errors = convert_with(text, &files, &Options::default()).jobs.expect_err(expected).to_string();
+        assert!(errors.contains(expected), "{errors}");
+    }
+}
+
+#[test]
 fn all_container_settings_are_converted() {
     let (group, task) = task(
         "services:
@@ -265,8 +285,19 @@ secrets: {key: {environment: KEY}}
         .collect();
     assert_eq!(files, [("/etc/app.conf", &b"a=1"[..], 0o440), ("/run/secrets/key", &b"geheim"[..], 0o444)]);
     assert!(converted.notes[0].text.contains("anyone who can read the job"), "{:?}", converted.notes);
-    let message = error_text("services: {web: {image: x, secrets: [key]}}\nsecrets: {key: {external: true}}");
+    let message = error_text("services: {web: {image: x, configs: [key]}}\nconfigs: {key: {external: true}}");
     assert!(message.contains("stored in Docker Swarm"), "{message}");
+}
+
+#[test]
+fn external_secrets_are_cluster_secrets() {
+    let text = "services: {web: {image: x, secrets: [db_password, {source: key, target: /etc/tls.key}]}}
+secrets: {db_password: {external: true}, key: {external: true, name: shop-tls}}";
+    let jobs = convert_with(text, &[], &Options::default()).jobs.expect("right");
+    let secrets = jobs[0].groups["web"].tasks["web"].secrets.iter();
+    let found: Vec<_> =
+        secrets.map(|it| (it.name.as_str(), it.file.as_deref().unwrap_or_default())).collect();
+    assert_eq!(found, [("db-password", "/run/secrets/db_password"), ("shop-tls", "/etc/tls.key")]);
 }
 
 #[test]

@@ -80,6 +80,17 @@ impl Node {
         }
     }
 
+    /// Estimates the memory that the tree uses.
+    pub fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match &self.value {
+                Value::Null => 0,
+                Value::Text(text) => text.len(),
+                Value::List(items) => items.iter().map(Self::bytes).sum(),
+                Value::Map(entries) => entries.iter().map(|(key, node)| key.text.len() + node.bytes()).sum(),
+            }
+    }
+
     /// Describes the value for an error message.
     pub fn describe(&self) -> String {
         match &self.value {

@@ -1,6 +1,6 @@
 //! `environment` and `env_file` of a service.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jobspec::validate::{EMBEDDED_FILE_BYTES, ENV_PER_TASK, rules};
 use jobspec::yaml::quote;
@@ -11,12 +11,12 @@ use super::project::Project;
 use super::value::{Node, Value};
 
 /// Reads the environment of a service. `environment` overrides `env_file`, and later files override earlier
-/// ones. The files are read during the conversion.
+/// ones. The files are read during the conversion. Also returns the names of the variables that come from files.
 pub(super) fn variables(
     project: &mut Project<'_>,
     service: &Node,
     env: &Environment,
-) -> BTreeMap<String, String> {
+) -> (BTreeMap<String, String>, BTreeSet<String>) {
     let mut inline = BTreeMap::new();
     if let Some(node) = service.get("environment") {
         if !matches!(node.value, Value::Map(_)) {
@@ -47,7 +47,8 @@ pub(super) fn variables(
         let message = format!("{} variables, at most {}", variables.len(), ENV_PER_TASK);
         project.error(service.at, message, "");
     }
-    variables.into_iter().map(|(name, value)| (name, escape_interpolation(&value))).collect()
+    let from_files = variables.keys().filter(|name| !inline.contains_key(*name)).cloned().collect();
+    (variables.into_iter().map(|(name, value)| (name, escape_interpolation(&value))).collect(), from_files)
 }
 
 /// Reads the files of `env_file` or `label_file`. A file can use the variables of earlier files.

@@ -94,7 +94,9 @@ impl LocalDocker {
         let options = ListContainersOptions { all: true, filters: Some(filters), ..Default::default() };
         let found = self.client().await?.list_containers(Some(options)).await;
         let found = found.map_err(|error| self.to_error(error))?;
-        Ok(found.into_iter().filter_map(|one| Some((one.id?, one.labels.unwrap_or_default()))).collect())
+        let all = found.into_iter().filter_map(|one| Some((one.id?, one.labels.unwrap_or_default())));
+        // The image of a job can supply the labels of docker-compose.
+        Ok(all.filter(|(_, labels)| label == AGENT_LABEL || !labels.contains_key(AGENT_LABEL)).collect())
     }
 
     /// Returns a message for each network of the job that is missing or has other settings. The agent cannot

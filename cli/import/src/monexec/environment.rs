@@ -1,7 +1,7 @@
 //! Converts the environment of a service. Environment files override inline variables, and later files
 //! override earlier ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jobspec::validate::{EMBEDDED_FILE_BYTES, ENV_FILES_PER_TASK, ENV_PER_TASK, JOB_STORED_BYTES, rules};
@@ -11,13 +11,14 @@ use proto::units::show_size;
 use super::super::escape_interpolation;
 use super::{Inputs, Note, key_text};
 
-/// Reads `environment` and `envFiles`.
+/// Reads `environment` and `envFiles`. Adds the names of the variables from files to `sensitive`.
 pub(super) fn environment(
     reader: &mut Reader<'_>,
     inline: Option<&Node>,
     files: Option<&Node>,
     given: &Inputs<'_>,
     notes: &mut Vec<Note>,
+    sensitive: &mut BTreeSet<String>,
 ) -> BTreeMap<String, String> {
     let mut env = BTreeMap::new();
     let inline = inline.map(|node| pairs(reader, node, "environment", "write `environment: {KEY: value}`"));
@@ -45,7 +46,10 @@ pub(super) fn environment(
         let Some(path) = reader.text(item, "envFiles") else { continue };
         let Some(text) = read_env_file(reader, item, path, given, notes) else { continue };
         let (variables, rejected) = parse_env_file(&text);
-        env.extend(variables);
+        for (name, value) in variables {
+            sensitive.insert(name.clone());
+            env.insert(name, value);
+        }
         if let Some((first, reason)) = rejected.first() {
             let rejected = match rejected.len() - 1 {
                 0 => String::new(),

@@ -97,7 +97,7 @@ pub(super) fn service(
     task.args = entries.get("args").map(|node| args(reader, node)).unwrap_or_default();
     task.workdir = workdir.as_deref().map(escape_interpolation);
     let (inline, files) = (entries.get("environment"), entries.get("envFiles"));
-    task.env = environment::environment(reader, inline, files, given, notes);
+    task.env = environment::environment(reader, inline, files, given, notes, &mut task.sensitive_env);
     task.stop_signal = SIGINT;
     task.stop_timeout = read_duration(reader, &entries, "stop_timeout", Duration::ZERO, notes)
         .unwrap_or(DEFAULT_STOP_TIMEOUT);

@@ -9,7 +9,7 @@ use proto::view::ChatList;
 use proto::wire::v1;
 use serde_json::{Value, json};
 
-use super::file::{fetch_alerts, invalid_file, put, read_secret};
+use super::file::{fetch_with_file, invalid_file, put, read_secret};
 use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
@@ -117,7 +117,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let servers = Servers::new(global)?;
         let definition = build_channel(&servers, &args.channel).await?;
         let name = args.name.clone().unwrap_or_else(|| definition.kind.to_owned());
-        let before = fetch_alerts(&servers).await?.view;
+        let before = fetch_with_file(&servers).await?.view;
         let channel = json!({ definition.kind: definition.config });
         let text = alertfile::with_channel(&before.file, &name, channel)
             .map_err(|diagnostics| invalid_file("alerts.yml", &diagnostics))?;

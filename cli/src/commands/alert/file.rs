@@ -33,7 +33,8 @@ pub(super) fn apply(path: &Path, check: bool, global: &Global) -> Result<Exit, F
     }
     let mut secrets = BTreeMap::new();
     for secret in file.secrets() {
-        secrets.insert(secret.name.clone(), resolve_secret(&secret.from, path.parent())?);
+        let value = resolve_secret(&secret.from, path.parent()).transpose()?;
+        secrets.extend(value.map(|value| (secret.name.clone(), value)));
     }
     let mut out = Out::new(global);
     let result =
@@ -75,8 +76,10 @@ pub(super) async fn put(
 }
 
 /// Reads a secret from a file or an environment variable. Relative paths are resolved against `base`.
-fn resolve_secret(from: &SecretSource, base: Option<&Path>) -> Result<String, Error> {
-    match from {
+/// Returns `None` for a secret that the servers already have.
+fn resolve_secret(from: &SecretSource, base: Option<&Path>) -> Option<Result<String, Error>> {
+    Some(match from {
+        SecretSource::Cluster(_) => return None,
         SecretSource::File(path) => {
             read_secret(&base.map_or_else(|| Path::new(path).to_owned(), |base| base.join(path)))
         }
@@ -84,7 +87,7 @@ fn resolve_secret(from: &SecretSource, base: Option<&Path>) -> Result<String, Er
             Error::new(Kind::Invalid, format!("environment variable {name} is not set or is not valid UTF-8"))
                 .hint("set it in this shell; the value is read now and stored encrypted on the servers")
         }),
-    }
+    })
 }
 
 /// Reads a secret from a file and strips trailing newlines. Fails if the result is empty.
@@ -117,7 +120,7 @@ pub(super) fn remove(channel: &str, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     let result = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        let before = fetch_alerts(&servers).await?.view;
+        let before = fetch_with_file(&servers).await?.view;
         let text = alertfile::without_channel(&before.file, channel)
             .map_err(|diagnostics| invalid_file("alerts.yml", &diagnostics))?;
         let text = text.ok_or_else(|| {
@@ -130,13 +133,23 @@ pub(super) fn remove(channel: &str, global: &Global) -> Result<Exit, Failure> {
 }
 
 pub(super) async fn fetch_alerts(servers: &Servers) -> Result<Document<AlertList>, Error> {
-    let call = |mut client: Client| async move { client.list_alerts(v1::ListAlertsRequest::default()).await };
+    fetch(servers, false).await
+}
+
+/// Like [`fetch_alerts`], but fails if the token may not read the alert file.
+pub(super) async fn fetch_with_file(servers: &Servers) -> Result<Document<AlertList>, Error> {
+    fetch(servers, true).await
+}
+
+async fn fetch(servers: &Servers, require_file: bool) -> Result<Document<AlertList>, Error> {
+    let call =
+        |mut client: Client| async move { client.list_alerts(v1::ListAlertsRequest { require_file }).await };
     parse_document::<AlertList>(servers.call(call).await?)
 }
 
 pub(super) fn export(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let list = runtime::single_threaded(async { Ok(fetch_alerts(&Servers::new(global)?).await?) })?;
+    let list = runtime::single_threaded(async { Ok(fetch_with_file(&Servers::new(global)?).await?) })?;
     if out.json {
         out.write_json(&serde_json::json!({"file": list.view.file, "version": list.view.version}))?;
     } else if list.view.file.trim().is_empty() {

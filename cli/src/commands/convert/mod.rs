@@ -117,7 +117,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if out.json {
         out.write_json(&JsonOutput { files: checked.iter().map(file_report).collect() })?;
     } else {
-        out.bytes(validate::to_job_file(&checked, jobspec::jobfile::brief).as_bytes())?;
+        out.document(&validate::to_job_file(&checked, jobspec::jobfile::brief))?;
     }
     files::print_notes(&checked, Stderr::new(global));
     Ok(Exit::SUCCESS)
@@ -141,7 +141,7 @@ fn alerts(paths: &[PathBuf], checked: &[CheckedFile], global: &Global) -> Result
     if out.json {
         out.write_json(&serde_json::json!({"file": messages.file, "notes": messages.notes}))?;
     } else {
-        out.bytes(messages.file.as_bytes())?;
+        out.document(&messages.file)?;
     }
     let stderr = Stderr::new(global);
     messages

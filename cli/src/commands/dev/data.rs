@@ -1,11 +1,9 @@
 //! The data directory of `minijob dev`. A temporary directory is removed on exit.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use executor::Removal;
 use proto::error::{Error, Kind};
-use tempfile::TempDir;
 
 use crate::api_client::dev_server;
 use crate::daemon;
@@ -13,7 +11,7 @@ use crate::daemon;
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
-    temporary: Option<TempDir>,
+    is_temporary: bool,
 }
 
 impl DataDir {
@@ -26,13 +24,13 @@ impl DataDir {
         let Some(path) = given else {
             let created = tempfile::Builder::new().prefix("minijob-dev-").tempdir();
             let temporary = created.map_err(|cause| failed(&std::env::temp_dir(), &cause))?;
-            return Ok(Self { path: temporary.path().to_owned(), temporary: Some(temporary) });
+            return Ok(Self { path: temporary.keep(), is_temporary: true });
         };
         daemon::check_data_dir(path)?;
         std::fs::create_dir_all(path).map_err(|cause| failed(path, &cause))?;
         // Tasks have a different working directory, so the path must be absolute.
         let path = path.canonicalize().map_err(|cause| failed(path, &cause))?;
-        Ok(Self { path, temporary: None })
+        Ok(Self { path, is_temporary: false })
     }
 
     pub(super) fn server(&self) -> PathBuf {
@@ -45,22 +43,26 @@ impl DataDir {
 
     /// Returns the paths that the executor must remove if this process is killed.
     pub(super) fn removals(&self) -> Vec<Removal> {
-        let directory = self.temporary.as_ref().map(|temporary| temporary.path().to_owned());
+        let directory = self.is_temporary.then(|| self.path.clone());
         let directory = directory.map(|path| Removal { path, if_contains: None });
         directory.into_iter().chain(dev_server::removal()).collect()
     }
 
     /// Removes the directory if it is temporary. Fails if it cannot be removed completely.
     pub(super) fn close(self) -> Result<(), Error> {
-        let Some(temporary) = self.temporary else { return Ok(()) };
         let remove_error = |cause| {
             let message = format!("cannot remove {}: {cause}", self.path.display());
             Error::new(Kind::Refused, message).hint("a task may have created files owned by another user")
         };
-        match temporary.close() {
-            // The executor also removes the directory if this process is slow to exit.
-            Err(cause) if cause.kind() == ErrorKind::NotFound => Ok(()),
-            closed => closed.map_err(remove_error),
+        if self.is_temporary { proto::fs::remove_tree(&self.path).map_err(remove_error) } else { Ok(()) }
+    }
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        if self.is_temporary {
+            // Only `close` reports errors.
+            let _ = proto::fs::remove_tree(&self.path);
         }
     }
 }

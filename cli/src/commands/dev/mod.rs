@@ -170,7 +170,7 @@ impl Cluster {
             executor: executor_handle,
             servers: vec![address.clone()],
             token: Some(serving.token.clone()),
-            key: None,
+            join_token: None,
             advertise: None,
             networks: BTreeMap::new(),
             docker: docker::Config::at(docker_socket),
@@ -180,8 +180,8 @@ impl Cluster {
             // These restrictions would protect nothing here. Tasks run as the invoking user, and containers
             // get no more access than that user already has through the Docker socket.
             settings: ReloadableSettings {
-                allow_paths: vec![PathBuf::from("/")],
-                allow_root: true,
+                allow_paths: vec![proto::model::Grant::to_all("/")],
+                allow_root: proto::model::Namespaces::All,
                 ..Default::default()
             },
             http: None,

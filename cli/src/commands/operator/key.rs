@@ -24,7 +24,7 @@ All servers need the same key file. An existing file is never overwritten.
 To rotate the key:
   1. Add a new key to the file: minijob operator key rotate ./cluster.key
   2. Copy the file to every server and run `systemctl reload minijob-server`
-     there. Use the new file for new agents too.
+     there.
   3. Wait until `minijob operator key status` shows that all servers have the
      new key and that the CA is sealed with it.
   4. Remove the old key: minijob operator key retire ./cluster.key
@@ -128,7 +128,7 @@ fn retire(file: &Path, force: bool, global: &Global) -> Result<Exit, Failure> {
     ClusterKey::replace(std::slice::from_ref(new), file).map_err(refused)?;
     let summary = format!(
         "Removed the old key from {display_path}. Copy the file to every server again and run `systemctl reload minijob-server` there. \
-         The old key is then rejected. To replace the administrator token too, run `minijob operator token rotate`."
+         The old key is then rejected. To replace the admin token too, run `minijob operator token rotate`."
     );
     report(&mut out, true, &display_path, &summary)
 }

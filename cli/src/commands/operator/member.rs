@@ -20,8 +20,9 @@ Examples:
 All servers immediately reject a revoked member and close its connections.
 A server is removed from the cluster before it is revoked.
 
-Anyone who has the member's key file can enroll again under a new ID. To prevent
-that, run `minijob operator key rotate`.";
+A host can enroll again under a new ID while it has a valid join token or the
+cluster key. Check `minijob join-token list`. If the host ran a server, also run
+`minijob operator key rotate`.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -100,7 +101,7 @@ fn revoke(member: &str, global: &Global) -> Result<Exit, Failure> {
     let result = write_result::parse_reply(&reply)?;
     let summary = if result.changed {
         format!(
-            "{member}: revoked; stop it, and run `minijob operator key rotate` if its key file may be compromised"
+            "{member}: revoked; stop it, and run `minijob operator key rotate` if its host had the cluster key"
         )
     } else {
         format!("{member}: nothing changed, already revoked")

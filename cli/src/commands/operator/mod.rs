@@ -42,7 +42,7 @@ pub enum OperatorCommand {
     Reschedule(reschedule::Args),
     /// List, revoke and reinstate servers and agents
     Member(member::Args),
-    /// Rotate the administrator token
+    /// Rotate the admin token
     Token(token::Args),
     /// Save, inspect and restore backups of the cluster state
     Snapshot(snapshot::Args),

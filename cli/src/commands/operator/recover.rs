@@ -47,7 +47,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let survivor = Survivor::open(&data_dir).await?;
         let others = survivor.check().await?;
         // A closed standard error is not a reason to refuse.
-        let _ = writeln!(io::stderr(), "{}", describe(&survivor, &others));
+        let _ = writeln!(io::stderr(), "{}", crate::output::sanitize(&describe(&survivor, &others)));
         if !args.yes {
             confirm()?;
             // A server may have returned in the meantime.

@@ -1,4 +1,4 @@
-//! `minijob operator token`: rotates the administrator token.
+//! `minijob operator token`: rotates the admin token.
 
 use std::path::{Path, PathBuf};
 
@@ -24,8 +24,8 @@ If the token is lost, authenticate with the cluster key:
     --key-file /etc/minijob/cluster.key
 
 The servers store only a hash of the new token. The previous token stops
-working, as does the one in each server's data directory. Distribute the new
-token to everyone who needs it.";
+working, as does the one in each server's data directory. Tokens from
+`minijob token create` stay valid.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -36,7 +36,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum TokenCommand {
-    /// Replace the administrator token and invalidate the old one
+    /// Replace the admin token and invalidate the old one
     Rotate {
         /// File for the new token, readable only by its owner, or `-` for standard output [default: the token
         /// file in use]
@@ -70,40 +70,50 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         );
         error.hint("pass --out FILE, or `--out -` to print it")
     })?;
-    let secret = token::random();
-    let to_stdout = path.as_os_str() == "-";
-    let staged = staging_path(&path);
-    if !to_stdout {
-        // Write the token first. If the servers accepted a token that was then lost, everyone would be locked
-        // out.
+    let (secret, to_stdout, staged) = (token::generate(None), path.as_os_str() == "-", staging_path(&path));
+    let mut out = Out::new(global);
+    // Write the token first. If the servers accepted a token that was then lost, everyone would be locked out.
+    if to_stdout {
+        out.verbatim(&secret)?;
+    } else if staged.exists() {
+        let message =
+            format!("{} is left from an earlier rotation and may hold the valid token", staged.display());
+        let hint = "try that token with `minijob whoami --token`, then move or delete the file";
+        return Err(Error::new(Kind::Refused, message).hint(hint).into());
+    } else {
         proto::fs::write_atomic(&staged, format!("{secret}\n").as_bytes(), 0o600)
             .map_err(|cause| write_error(&staged, &cause))?;
     }
     let hash = token::hash(secret.as_bytes());
     let request =
         v1::SetOperatorTokenRequest { request_id: write_result::request_id(), hash: hash.to_vec().into() };
+    let attempts = std::cell::Cell::new(0);
     let call = |mut client: Client| {
+        attempts.set(attempts.get() + 1);
         let request = request.clone();
         async move { client.set_operator_token(request).await }
     };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(servers.call(call).await) })?;
-    let reply = match reply {
+    let reply = match runtime::single_threaded(async { Ok(servers.call(call).await) })? {
         Ok(reply) => reply,
-        Err(error) if error.kind == Kind::Unavailable && !to_stdout => {
-            let text = format!("if the old token is now rejected, use the new one in {}", staged.display());
-            return Err(error.hint(text).into());
+        // If an earlier attempt succeeded, a retry is rejected because it presents the old token.
+        Err(error) if attempts.get() > u32::from(error.kind != Kind::Unavailable) => {
+            let place = if to_stdout { "standard output".to_owned() } else { staged.display().to_string() };
+            return Err(error
+                .hint(format!("if the old token is now rejected, use the new one in {place}"))
+                .into());
+        }
+        Err(error) if to_stdout => {
+            return Err(explain_key_mismatch(error)
+                .details(vec!["the printed token is not valid".to_owned()])
+                .into());
         }
         Err(error) => {
-            if !to_stdout {
-                std::fs::remove_file(&staged).ok();
-            }
-            return Err(error.into());
+            std::fs::remove_file(&staged).ok();
+            return Err(explain_key_mismatch(error).into());
         }
     };
     let result = write_result::parse_reply(&reply)?;
     if to_stdout {
-        out.verbatim(&secret)?;
         return Ok(Exit::SUCCESS);
     }
     std::fs::rename(&staged, &path).map_err(|cause| {
@@ -115,6 +125,16 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         path.display()
     );
     write_result::show(&mut out, &result, None, &summary)
+}
+
+/// A wrong key fails the handshake, which the client reports as an unreachable server.
+fn explain_key_mismatch(error: Error) -> Error {
+    let mismatch = pki::enroll::ProofError::WrongKey.to_string();
+    if !error.details.iter().chain([&error.message]).any(|text| text.contains(&mismatch)) {
+        return error;
+    }
+    Error::new(Kind::Forbidden, "cluster key mismatch: the servers do not accept the key in --key-file")
+        .hint("pass the `key_file` of a server of this cluster, usually /etc/minijob/cluster.key")
 }
 
 fn staging_path(path: &Path) -> PathBuf {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::units::parse_duration;
 
-use super::report;
+use super::report::{self, Report};
 use super::submit::Submitted;
 use super::watch::{FollowOptions, Timeout, watch};
 use crate::api_client::Servers;
@@ -51,6 +51,20 @@ impl FollowArgs {
         self.follow(servers, &[submission], self.options(), &mut progress, Stderr::new(global)).await
     }
 
+    /// Follows several deployments unless `--detach` is set. One that waits for a promotion is a failure.
+    ///
+    /// # Errors
+    /// See [`watch`].
+    pub async fn follow_all(
+        &self,
+        servers: &Servers,
+        submitted: &[Submitted],
+        global: &Global,
+    ) -> Result<Exit, Failure> {
+        let options = FollowOptions { needs_all_copies: true, ..self.options() };
+        self.follow(servers, submitted, options, &mut Progress::new(global), Stderr::new(global)).await
+    }
+
     /// Follows the submissions unless `--detach` is set, and reports the outcomes. Ctrl-C ends only the wait.
     pub(super) async fn follow(
         &self,
@@ -67,6 +81,10 @@ impl FollowArgs {
             reports = watch(servers, submitted, options, progress, stderr) => reports?,
             _ = tokio::signal::ctrl_c() => return report::interrupted(submitted, progress),
         };
-        report::finish(&reports, options.pass_exit_code, progress, stderr)
+        let exit = report::finish(&reports, options.pass_exit_code, progress, stderr)?;
+        let unpromoted = reports.iter().filter(|_| options.needs_all_copies).filter_map(Report::unpromoted);
+        let errors: Vec<_> = unpromoted.collect();
+        errors.iter().for_each(|error| stderr.error(error));
+        Ok(if errors.is_empty() { exit } else { Exit::FAILED })
     }
 }

@@ -95,7 +95,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut command = args.command.job(global, None, "run")?;
     command.iter_mut().for_each(|job| args.reading.pin(job));
     if let Some(job) = command.as_ref().filter(|_| args.generate) {
-        return Out::new(global).bytes(jobspec::jobfile::brief(job).as_bytes()).map(|()| Exit::SUCCESS);
+        return Out::new(global).document(&jobspec::jobfile::brief(job)).map(|()| Exit::SUCCESS);
     }
     let is_command = command.is_some();
     let loaded = match command {
@@ -180,6 +180,7 @@ impl Args {
             wait_for_completion: self.wait,
             skip_min_healthy_time: projects.len() == jobs.len() && !self.wait,
             pass_exit_code: self.exit_code && is_batch,
+            needs_all_copies: false,
         }
     }
 }

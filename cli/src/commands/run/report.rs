@@ -137,6 +137,15 @@ impl Report {
         }
     }
 
+    /// Returns an error if only the canaries run the new version.
+    pub(super) fn unpromoted(&self) -> Option<Error> {
+        let (key, version) = (&self.key, self.written.version);
+        (self.result == FollowResult::Finished(Outcome::AwaitingPromotion)).then(|| {
+            Error::new(Kind::Refused, format!("{key}: only the canaries run v{version}"))
+                .hint(format!("run `minijob deployment promote {key}` to replace the other copies"))
+        })
+    }
+
     fn failed(&self, failure: &AllocFailure) -> Error {
         Error::new(Kind::Refused, failure_message(failure))
             .details(quoted_output(&failure.tail))

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion, Revision};
 use proto::model::Job;
-use proto::view::{Health, Placement, Plan, WriteResult};
+use proto::view::{Health, Placement, Plan, TokenView, WriteResult};
 use proto::wire::v1;
 
 use crate::api_client::{Servers, read};
@@ -45,6 +45,11 @@ pub async fn submit(
     progress: &mut Progress,
 ) -> Result<Vec<Submitted>, Error> {
     let mut submitted: Vec<Submitted> = Vec::new();
+    // A missing secret or permission must be found before the first job changes.
+    let is_scoped = jobs.len() > 1 && is_token_scoped(servers).await;
+    for job in jobs.iter().skip(1).filter(|job| is_scoped || uses_secrets(job)) {
+        plan(servers, job).await.map_err(|error| with_job_context(error, job, &[], jobs.len()))?;
+    }
     for job in jobs {
         let request = v1::PutJobRequest {
             request_id: write_result::request_id(),
@@ -75,6 +80,27 @@ pub async fn submit(
     Ok(submitted)
 }
 
+/// Returns false if the request fails. The submission then reports the error.
+async fn is_token_scoped(servers: &Servers) -> bool {
+    let call = |client: crate::api_client::Client| async move {
+        v1::tokens_client::TokensClient::new(client.transport).who_am_i(v1::WhoAmIRequest {}).await
+    };
+    let own = servers.call(call).await.and_then(read::parse_document::<TokenView>);
+    own.is_ok_and(|own| !own.view.scopes.is_empty())
+}
+
+fn uses_secrets(job: &Job) -> bool {
+    let mut tasks = job.groups.values().flat_map(|group| group.tasks.values());
+    tasks.any(|task| !jobspec::template::task_secret_names(task).is_empty())
+}
+
+async fn plan(servers: &Servers, job: &Job) -> Result<Plan, Error> {
+    let call = |mut client: crate::api_client::Client| async move {
+        client.plan_job(v1::PlanJobRequest { job: Some(proto::wire::job::to_wire(job)) }).await
+    };
+    Ok(read::parse_document::<Plan>(servers.call(call).await?)?.view)
+}
+
 async fn put(servers: &Servers, request: v1::PutJobRequest) -> Result<WriteResult, Error> {
     let call = |mut client: crate::api_client::Client| {
         let request = request.clone();
@@ -103,12 +129,7 @@ async fn put_if_identical(
     job: &Job,
     mut request: v1::PutJobRequest,
 ) -> Result<WriteResult, Error> {
-    let plan_request = v1::PlanJobRequest { job: request.job.clone() };
-    let call = |mut client: crate::api_client::Client| {
-        let plan_request = plan_request.clone();
-        async move { client.plan_job(plan_request).await }
-    };
-    let plan = read::parse_document::<Plan>(servers.call(call).await?)?.view;
+    let plan = plan(servers, job).await?;
     if !plan.changes.is_empty() {
         return Err(name_taken(job));
     }

@@ -227,6 +227,8 @@ pub struct FollowOptions {
     pub skip_min_healthy_time: bool,
     /// Whether the command exits with the exit code of a failed task.
     pub pass_exit_code: bool,
+    /// Whether healthy canaries that wait for a promotion count as a failure.
+    pub needs_all_copies: bool,
 }
 
 /// The maximum time to follow a job.

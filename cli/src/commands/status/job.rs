@@ -76,7 +76,8 @@ fn show_head(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Failu
         _ => format!(" created {}, first", ago(now, job.submitted_at)),
     };
     let first = ago(now, job.created_at);
-    out.line(&format!("{}, version {}{version_age} submitted {first}", summary.kind, summary.version))?;
+    let uid = job.uid.map(|uid| format!(", job UID {uid}")).unwrap_or_default();
+    out.line(&format!("{}, version {}{version_age} submitted {first}{uid}", summary.kind, summary.version))?;
     if let Some(failed) = job.rolled_back.as_ref().filter(|failed| failed.message != summary.message) {
         out.toned(Tone::Warn, &failed.message)?;
     }

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use executor::Removal;
 use proto::error::{Error, Kind};
-use tempfile::TempDir;
 
 use crate::daemon;
 
@@ -15,7 +14,7 @@ const FALLBACK_TEMP_DIRS: [&str; 3] = ["/run", "/dev/shm", "/var/tmp"];
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
-    temporary: Option<TempDir>,
+    is_temporary: bool,
 }
 
 impl DataDir {
@@ -41,14 +40,14 @@ impl DataDir {
         std::fs::create_dir_all(&path).map_err(failed)?;
         // Tasks have a different working directory, so the path must be absolute.
         let path = path.canonicalize().map_err(failed)?;
-        Ok(Self { path, temporary: None })
+        Ok(Self { path, is_temporary: false })
     }
 
     fn temporary(parents: impl Iterator<Item = PathBuf>) -> Result<Self, Error> {
         let mut errors = Vec::new();
         for parent in parents {
             match tempfile::Builder::new().prefix("minijob-supervise-").tempdir_in(&parent) {
-                Ok(created) => return Ok(Self { path: created.path().to_owned(), temporary: Some(created) }),
+                Ok(created) => return Ok(Self { path: created.keep(), is_temporary: true }),
                 Err(cause) => {
                     let cause = cause.to_string();
                     let plain = cause.split(" at path").next().unwrap_or(&cause);
@@ -66,26 +65,30 @@ impl DataDir {
 
     /// Returns whether the directory is kept after exit.
     pub(super) const fn is_persistent(&self) -> bool {
-        self.temporary.is_none()
+        !self.is_temporary
     }
 
     /// Returns the paths that the executor must remove if this process is killed.
     pub(super) fn removals(&self) -> Vec<Removal> {
-        let directory = self.temporary.as_ref().map(|temporary| temporary.path().to_owned());
+        let directory = self.is_temporary.then(|| self.path.clone());
         directory.map(|path| Removal { path, if_contains: None }).into_iter().collect()
     }
 
     /// Removes the directory if it is temporary. Fails if it cannot be removed completely.
     pub(super) fn close(self) -> Result<(), Error> {
-        let Some(temporary) = self.temporary else { return Ok(()) };
         let remove_error = |cause| {
             let message = format!("cannot remove {}: {cause}", self.path.display());
             Error::new(Kind::Refused, message).hint("a task may have created files owned by another user")
         };
-        match temporary.close() {
-            // The executor may already have removed it.
-            Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => Ok(()),
-            result => result.map_err(remove_error),
+        if self.is_temporary { proto::fs::remove_tree(&self.path).map_err(remove_error) } else { Ok(()) }
+    }
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        if self.is_temporary {
+            // Only `close` reports errors.
+            let _ = proto::fs::remove_tree(&self.path);
         }
     }
 }

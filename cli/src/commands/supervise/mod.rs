@@ -95,6 +95,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let data = DataDir::open(args.data_dir.as_deref())?;
     let executor_handle = daemon::executor_process::ensure(data.path(), Some(data.removals()))?;
     logging::init(&args.log_level, false, global)?;
+    runtime::exit_on_panic();
     let result = runtime::single_threaded(supervise(args, global, source, &loaded, &data, executor_handle));
     // Remove the temporary data even after a failure.
     let removed = data.close();

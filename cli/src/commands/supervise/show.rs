@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::json::json_event;
 use crate::global::Global;
-use crate::output::{Paint, Stderr, Tone};
+use crate::output::{Paint, Stderr, Tone, escape, printable};
 
 /// Longer lines of output are split. Docker uses the same limit.
 const MAX_LINE_BYTES: usize = 16 << 10;
@@ -120,9 +120,8 @@ pub(super) fn print_notice(stderr: Stderr, text: &str) {
 
 fn write_json_event(line: &Line) {
     // Serialization cannot fail, and a closed pipe must not stop the tasks.
-    let mut bytes = serde_json::to_vec(&json_event(line, now())).unwrap_or_default();
-    bytes.push(b'\n');
-    let _ = write(io::stderr(), &bytes);
+    let json = serde_json::to_string(&json_event(line, now())).unwrap_or_default();
+    let _ = write(io::stderr(), (escape(&json) + "\n").as_bytes());
 }
 
 fn show_lines(mut lines: mpsc::Receiver<Line>, json: bool, stderr: Stderr, exits: &PrintedExits) {
@@ -155,7 +154,7 @@ impl Prefixer {
 
     /// Returns the bytes to print for a chunk of output. An empty chunk marks the end of its stream.
     fn push(&mut self, chunk: &Output) -> Vec<u8> {
-        let prefix = self.paint.text(Tone::Dim, &format!("{} | ", chunk.label));
+        let prefix = printable(&self.paint.text(Tone::Dim, &format!("{} | ", chunk.label)));
         let key = (chunk.label.clone(), chunk.stream);
         let mut partial = self.partial.remove(&key).unwrap_or_default();
         let mut written = Vec::with_capacity(chunk.bytes.len() + 64);

@@ -27,6 +27,16 @@ impl Source {
                 .map_err(|error| files::with_command_hint(error, &self.files, "supervise"))
                 .map_err(|error| files::with_default_hint(error, "nothing was started"))?,
         };
+        for job in &loaded.jobs {
+            let mut tasks = job.groups.values().flat_map(|group| group.tasks.values());
+            if let Some(name) = tasks.find_map(|task| jobspec::template::task_secret_names(task).pop_first())
+            {
+                let message =
+                    format!("job {} uses the secret `{name}`, but `supervise` has no secrets", job.key.name);
+                let hint = "use `env_files` with `on_node: true`, or run the job in a cluster";
+                return Err(Error::new(Kind::Invalid, message).hint(hint));
+            }
+        }
         let clashes = standalone::port_conflicts(&loaded.jobs);
         if clashes.is_empty() {
             return Ok(loaded);

@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use proto::error::{Error, Kind};
-use proto::key::ClusterKey;
 
 use self::wait::{Probe, Readiness};
 use crate::address::{self, Address};
@@ -26,12 +25,15 @@ Examples:
   sudo minijob up            Start a single-node cluster and wait until it is up
   sudo minijob up --dry-run  Show the files that would be written
 
-For a larger cluster, generate a key once and copy it to every host:
+For a larger cluster, generate a key once and copy it to every server:
   minijob operator key ./cluster.key
 
-Then run the same command on every host. The listed hosts run a server and an
-agent, and all others run only an agent:
+Run the same command on every listed host. Each runs a server and an agent:
   sudo minijob up --join 10.0.0.1,10.0.0.2,10.0.0.3 --key-file ./cluster.key
+
+To add a host that runs only an agent, run this on a server, and paste the
+command that it prints on the new host:
+  sudo minijob join-token create
 
 Running `up` again is safe. If the binary has moved, it restarts the affected
 services. It never overwrites /etc/minijob/server.yml or agent.yml.";
@@ -43,11 +45,15 @@ pub struct Args {
     #[arg(long)]
     pub dry_run: bool,
     /// Server addresses; use the same list on every host
-    #[arg(long, value_name = "ADDR,..", requires = "key_file")]
+    #[arg(long, value_name = "ADDR,..")]
     pub join: Option<String>,
-    /// Cluster key, the same on every host; it is copied to /etc/minijob/cluster.key
+    /// Cluster key, the same on every server; it is copied to /etc/minijob/cluster.key
     #[arg(long, value_name = "FILE", requires = "join")]
     pub key_file: Option<PathBuf>,
+    /// Token from `minijob join-token create`, for a host that runs only an agent; it is written to
+    /// /etc/minijob/join-token
+    #[arg(long, value_name = "TOKEN", requires = "join", conflicts_with = "key_file")]
+    pub join_token: Option<pki::JoinToken>,
     /// This host's address, to run a server that is not listed in --join [default: the local address in
     /// --join]
     #[arg(long, value_name = "ADDR:PORT", requires = "join", value_parser = address::parse_listen)]
@@ -83,7 +89,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         );
         Stderr::new(global).notice(&text);
     }
-    check_existing_config(&setup, &configs(global)?)?;
+    check_existing_config(args, &setup, &configs(global)?)?;
     let (mut changed, systemd) = (Vec::new(), Systemd { program: "systemctl" });
     if let Some(key) = &args.key_file {
         let to = PathBuf::from(Setup::key_file());
@@ -94,13 +100,14 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             }
         }
     }
+    if let Some(token) = &args.join_token {
+        let to = configs(global)?.1.join_token_file.value.unwrap_or_else(|| setup.join_token_file().into());
+        changed.extend(install::install_join_token(token, &to)?.then_some(to));
+    }
     changed.extend(install::apply(Path::new("/"), &files, systemd)?);
     let (server, agent) = configs(global)?;
     let probe = match &setup {
-        Setup::Cluster { local: None, .. } => {
-            let key = ClusterKey::read(Path::new(&Setup::key_file()));
-            Probe::remote(&agent, key.map_err(|error| Error::new(Kind::Refused, error.to_string()))?)
-        }
+        Setup::Cluster { local: None, .. } => Probe::remote(&agent),
         _ => Probe::local(&server, &agent),
     };
     let data = &server.data_dir.value;
@@ -143,7 +150,7 @@ fn report(
     }
     if readiness == Readiness::Unknown {
         out.line(&format!(
-            "node {} was started, but its state is unknown: the administrator token was rotated and is not on this host",
+            "node {} was started, but its state is unknown: the admin token was rotated and is not on this host",
             probe.node
         ))?;
         out.line(&format!("next: run `minijob node status {}` on a host that has the token", probe.node))?;
@@ -166,11 +173,29 @@ fn report(
 /// Determines this host's role from the arguments.
 fn setup(args: &Args) -> Result<Setup, Error> {
     let Some(join) = &args.join else { return Ok(Setup::SingleNode) };
-    role::detect(role::JoinOptions { join: Address::parse_list(join)?, advertise: args.advertise })
+    let setup =
+        role::detect(role::JoinOptions { join: Address::parse_list(join)?, advertise: args.advertise })?;
+    let is_server = matches!(setup, Setup::Cluster { local: Some(_), .. });
+    let has_enrolled = client::enrollment::has_enrolled(Path::new("/var/lib/minijob/agent"));
+    let has_token = args.join_token.is_some() || has_enrolled || Path::new(&setup.join_token_file()).exists();
+    if is_server && args.key_file.is_none() {
+        let error = Error::new(Kind::Invalid, "this host runs a server, which needs the cluster key");
+        return Err(
+            error.hint("pass --key-file; `minijob operator key FILE` creates the key of a new cluster")
+        );
+    }
+    if !is_server && (args.key_file.is_some() || !has_token) {
+        let message = "this host is not listed in --join, so it runs only an agent, which needs a join token instead \
+                       of the cluster key";
+        let hint = "run `sudo minijob join-token create` on a server, and run the command that it prints on this host";
+        return Err(Error::new(Kind::Invalid, message).hint(hint));
+    }
+    Ok(setup)
 }
 
 /// Checks that the existing configuration files, which `up` never overwrites, agree with the requested role.
 fn check_existing_config(
+    args: &Args,
     setup: &Setup,
     (server, agent): &(server::Config, agent::Config),
 ) -> Result<(), Error> {
@@ -187,6 +212,9 @@ fn check_existing_config(
     }
     if exists("agent.yml") && agent.servers.value.iter().all(Address::is_loopback) {
         return conflict("/etc/minijob/agent.yml", "lists only the local server");
+    }
+    if exists("agent.yml") && args.join_token.is_some() && agent.join_token_file.value.is_none() {
+        return conflict("/etc/minijob/agent.yml", "has no `join_token_file`");
     }
     Ok(())
 }
@@ -230,7 +258,11 @@ fn no_systemd_error(program: &Path, args: &Args, setup: &Setup) -> Error {
                 if own.expect > 1 { format!(" --bootstrap-expect {}", own.expect) } else { String::new() };
             format!(" --listen {} --join {servers}{expect}{key}", own.listen)
         });
-        agent = format!(" --servers {servers}{key}");
+        let token = match &args.join_token {
+            Some(token) => format!("--join-token {}", token.reveal()),
+            None => format!("--join-token-file {}", setup.join_token_file()),
+        };
+        agent = format!(" --servers {servers} {token}");
     }
     let program = program.display();
     let server = server.map(|flags| format!("{program} server --data-dir /var/lib/minijob/server{flags}"));

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pki::files::PkiDir;
+use pki::tls::Credentials;
 use proto::error::{Error, Kind};
-use proto::key::ClusterKey;
 use proto::model::Liveness;
 use proto::time::boottime;
 use proto::view::ServerList;
@@ -45,12 +46,12 @@ pub struct Probe {
     expects_peers: bool,
 }
 
-/// The source of the token for the probe.
+/// How the probe authenticates.
 enum Credential {
     /// The local server's token file, which may not exist yet.
     File(PathBuf),
-    /// A token derived from the cluster key, for an agent-only host.
-    Derived(ClusterKey),
+    /// The agent's certificate, on a host that has no token.
+    Agent(PkiDir),
 }
 
 impl Probe {
@@ -72,13 +73,13 @@ impl Probe {
 
     /// Creates a probe that queries the remote servers of an agent-only host.
     #[must_use]
-    pub fn remote(agent: &agent::Config, key: ClusterKey) -> Self {
+    pub fn remote(agent: &agent::Config) -> Self {
         let servers: Vec<String> = agent.servers.value.iter().map(Address::host_and_port).collect();
         Self {
             address: servers.join(","),
             node: agent.name.value.clone(),
-            credential: Credential::Derived(key),
-            ca: Some(agent.data_dir.value.join(CA_FILE)),
+            credential: Credential::Agent(PkiDir::new(&agent.data_dir.value)),
+            ca: None,
             expects_peers: false,
         }
     }
@@ -109,7 +110,24 @@ impl Probe {
         }
     }
 
+    /// Asks the servers for the state of the agent's own node.
+    async fn is_agent_up(&self, dir: &PkiDir) -> Result<bool, Error> {
+        let (Ok(Some(identity)), Ok(Some(trust))) = (dir.member(), dir.trust()) else {
+            let message =
+                "the agent has not enrolled; the servers may be unreachable, or may refuse its join token";
+            return Err(Error::new(Kind::Unavailable, message));
+        };
+        let credentials = Credentials::for_member(identity, trust);
+        let calls =
+            self.address.split(',').map(|addr| Box::pin(pki::enroll_client::is_node_up(addr, &credentials)));
+        let first = futures::future::select_ok(calls).await;
+        first.map(|(is_up, _)| is_up).map_err(|error| Error::new(Kind::Unavailable, error.to_string()))
+    }
+
     async fn is_node_up(&self) -> Result<bool, Error> {
+        if let Credential::Agent(dir) = &self.credential {
+            return self.is_agent_up(dir).await;
+        }
         let nodes = read::nodes(&self.servers()?, None).await?.view.items;
         Ok(nodes.iter().any(|node| node.name == self.node && node.liveness == Liveness::Up))
     }
@@ -133,7 +151,7 @@ impl Probe {
             Credential::File(file) => {
                 token::explicit(None, Some(file))?.map(|token| token.secret).unwrap_or_default()
             }
-            Credential::Derived(key) => server::api::Token::from_key(key).reveal().to_owned(),
+            Credential::Agent(_) => String::new(),
         };
         match &self.ca {
             Some(ca) => Servers::with_token_and_ca(&self.address, &secret, ca),

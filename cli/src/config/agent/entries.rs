@@ -6,7 +6,7 @@ use super::Config;
 use crate::address::Address;
 use crate::config::entry::{self, Entry};
 use crate::config::values::ResourceAmounts;
-use crate::config::{networks, registrator, registries, watch};
+use crate::config::{grants, networks, registrator, registries, watch};
 
 impl Config {
     /// Returns the effective value and origin of every key. The token's value is omitted.
@@ -22,7 +22,7 @@ impl Config {
                 Some(entry::list(servers.iter().map(String::as_str)))
             }),
             Entry::new("token_file", &self.token_file, |path| path.as_deref().map(entry::path)),
-            Entry::new("key_file", &self.key_file, |path| path.as_deref().map(entry::path)),
+            Entry::new("join_token_file", &self.join_token_file, |path| path.as_deref().map(entry::path)),
             Entry::new("advertise", &self.advertise, optional),
             Entry::new("networks", &self.networks, networks::to_yaml),
             Entry::new("http", &self.http, |http| {
@@ -37,15 +37,24 @@ impl Config {
             Entry::new("capacity", &self.capacity, amounts_to_yaml).reloadable(),
             Entry::new("reserve", &self.reserve, amounts_to_yaml).reloadable(),
             Entry::new("volumes", &self.volumes, |volumes| {
-                Some(entry::mapping(volumes.iter().map(|(name, path)| (name.as_str(), entry::path(path)))))
+                Some(entry::mapping(
+                    volumes.iter().map(|(name, path)| (name.as_str(), grants::path_to_yaml(path))),
+                ))
             })
             .reloadable(),
             Entry::new("allow_paths", &self.allow_paths, |paths| {
-                let paths: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
-                Some(entry::list(paths.iter().map(String::as_str)))
+                Some(format!("[{}]", Vec::from_iter(paths.iter().map(grants::path_to_yaml)).join(", ")))
             })
             .reloadable(),
-            Entry::new("allow_root", &self.allow_root, |allow| Some(allow.to_string())).reloadable(),
+            Entry::new("allow_root", &self.allow_root, |allow| Some(grants::namespaces_to_yaml(allow)))
+                .reloadable(),
+            Entry::new("allow_users", &self.allow_users, |users| {
+                let items = users
+                    .iter()
+                    .map(|it| grants::to_yaml("user", entry::scalar(&it.value).into(), &it.namespaces));
+                Some(format!("[{}]", Vec::from_iter(items).join(", ")))
+            })
+            .reloadable(),
             Entry::new("default_user", &self.default_user, optional).reloadable(),
             Entry::new("drain_on_shutdown", &self.drain_on_shutdown, |timeout| {
                 entry::optional(timeout.map(show_duration).as_deref())

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use client::drivers::docker;
 use jobspec::yaml::{Node, Reader};
+use proto::model::{Grant, Namespaces};
 
 use crate::address::Address;
 use crate::config::networks::{self, Networks};
@@ -15,7 +16,7 @@ use crate::config::registrator::{self, RegistratorConfig};
 use crate::config::registries::{self, Registries};
 use crate::config::table::{Key, Table, supported, unsupported};
 use crate::config::values::{self, ResourceAmounts};
-use crate::config::{logging, watch};
+use crate::config::{grants, logging, watch};
 
 /// Minimum value of `drain_on_shutdown`.
 const MIN_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ const KEYS: &[Key] = &[
     supported("data_dir"),
     supported("servers"),
     supported("token_file"),
-    supported("key_file"),
+    supported("join_token_file"),
     supported("advertise"),
     supported("networks"),
     supported("http"),
@@ -36,6 +37,7 @@ const KEYS: &[Key] = &[
     supported("volumes"),
     supported("allow_paths"),
     supported("allow_root"),
+    supported("allow_users"),
     supported("default_user"),
     supported("drain_on_shutdown"),
     supported("docker"),
@@ -54,7 +56,7 @@ pub(super) struct FileSettings {
     pub(super) data_dir: Option<Setting<PathBuf>>,
     pub(super) servers: Option<Setting<Vec<Address>>>,
     pub(super) token_file: Option<Setting<Option<PathBuf>>>,
-    pub(super) key_file: Option<Setting<Option<PathBuf>>>,
+    pub(super) join_token_file: Option<Setting<Option<PathBuf>>>,
     pub(super) advertise: Option<Setting<Option<String>>>,
     pub(super) networks: Option<Setting<Networks>>,
     pub(super) http: Option<Setting<Option<SocketAddr>>>,
@@ -62,9 +64,10 @@ pub(super) struct FileSettings {
     pub(super) failure_domain: Option<Setting<Option<String>>>,
     pub(super) capacity: Option<Setting<ResourceAmounts>>,
     pub(super) reserve: Option<Setting<ResourceAmounts>>,
-    pub(super) volumes: Option<Setting<BTreeMap<String, PathBuf>>>,
-    pub(super) allow_paths: Option<Setting<Vec<PathBuf>>>,
-    pub(super) allow_root: Option<Setting<bool>>,
+    pub(super) volumes: Option<Setting<BTreeMap<String, Grant<PathBuf>>>>,
+    pub(super) allow_paths: Option<Setting<Vec<Grant<PathBuf>>>>,
+    pub(super) allow_root: Option<Setting<Namespaces>>,
+    pub(super) allow_users: Option<Setting<Vec<Grant<String>>>>,
     pub(super) default_user: Option<Setting<Option<String>>>,
     pub(super) drain_on_shutdown: Option<Setting<Option<Duration>>>,
     pub(super) docker: Option<Setting<docker::Config>>,
@@ -87,8 +90,9 @@ pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -
         servers: table.get(reader, "servers", |reader, node| values::servers(reader, node, "servers")),
         token_file: table
             .get(reader, "token_file", |reader, node| values::path(reader, node, "token_file").map(Some)),
-        key_file: table
-            .get(reader, "key_file", |reader, node| values::path(reader, node, "key_file").map(Some)),
+        join_token_file: table.get(reader, "join_token_file", |reader, node| {
+            values::path(reader, node, "join_token_file").map(Some)
+        }),
         advertise: text(reader, "advertise"),
         networks: table.get(reader, "networks", networks::decode),
         http: table.get(reader, "http", |reader, node| values::socket(reader, node, "http").map(Some)),
@@ -97,11 +101,11 @@ pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -
             .get(reader, "failure_domain", |reader, node| values::node_name(reader, node).map(Some)),
         capacity: table.get(reader, "capacity", |reader, node| values::amounts(reader, node, "capacity")),
         reserve: table.get(reader, "reserve", |reader, node| values::amounts(reader, node, "reserve")),
-        volumes: table.get(reader, "volumes", |reader, node| values::volumes(reader, node, "volumes")),
-        allow_paths: table
-            .get(reader, "allow_paths", |reader, node| values::paths(reader, node, "allow_paths")),
+        volumes: table.get(reader, "volumes", grants::volumes),
+        allow_paths: table.get(reader, "allow_paths", grants::paths),
         allow_root: table
-            .get(reader, "allow_root", |reader, node| values::boolean(reader, node, "allow_root")),
+            .get(reader, "allow_root", |reader, node| grants::namespaces(reader, node, "allow_root")),
+        allow_users: table.get(reader, "allow_users", grants::users),
         default_user: text(reader, "default_user"),
         drain_on_shutdown: table.get(reader, "drain_on_shutdown", |reader, node| {
             reader.duration(node, "drain_on_shutdown", MIN_DRAIN_TIMEOUT).map(Some)

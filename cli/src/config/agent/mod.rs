@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use client::drivers::docker;
 use proto::error::Error;
+use proto::model::{Grant, Namespaces};
 
+use super::grants;
 use super::logging;
 use super::networks::{self, Networks};
 use super::origin::{ArgOrigins, Setting};
@@ -38,9 +40,12 @@ pub struct Flags {
     /// File that contains the agent's token [default: use --token, else the token of a local server]
     #[arg(long, env = "MINIJOB_TOKEN_FILE", value_name = "FILE", hide_env_values = true)]
     pub token_file: Option<PathBuf>,
-    /// Cluster key file for enrollment; it can be removed once the agent has enrolled
-    #[arg(long, env = "MINIJOB_KEY_FILE", value_name = "FILE", hide_env_values = true)]
-    pub key_file: Option<PathBuf>,
+    /// Token from `minijob join-token create`, for enrollment; it overrides --join-token-file
+    #[arg(long, env = "MINIJOB_JOIN_TOKEN", value_name = "TOKEN", hide_env_values = true)]
+    pub join_token: Option<pki::JoinToken>,
+    /// File that contains a join token; it is read whenever the agent must enroll
+    #[arg(long, env = "MINIJOB_JOIN_TOKEN_FILE", value_name = "FILE", hide_env_values = true)]
+    pub join_token_file: Option<PathBuf>,
     /// Address at which this node's tasks are reachable [default: the local address that connects to the
     /// servers]
     #[arg(long, env = "MINIJOB_ADVERTISE", value_name = "ADDR", hide_env_values = true)]
@@ -65,17 +70,20 @@ pub struct Flags {
     /// Reserve CPU and memory for the operating system and other programs
     #[arg(long, env = "MINIJOB_RESERVE", value_name = "cpu=N,memory=SIZE", value_parser = values::parse_amounts, hide_env_values = true)]
     pub reserve: Option<ResourceAmounts>,
-    /// Offer a directory to jobs as a named volume; can be repeated
-    #[arg(long = "volume", env = "MINIJOB_VOLUMES", value_name = "NAME=DIR", value_delimiter = ',', value_parser = values::parse_volume, hide_env_values = true)]
-    pub volumes: Vec<(String, PathBuf)>,
-    /// Allow jobs to use any path below this directory; can be repeated
-    #[arg(long = "allow-path", env = "MINIJOB_ALLOW_PATHS", value_name = "DIR", value_delimiter = ',', value_parser = values::parse_absolute_path, hide_env_values = true)]
-    pub allow_paths: Vec<PathBuf>,
-    /// Allow tasks to run as root
-    #[arg(long, env = "MINIJOB_ALLOW_ROOT", value_parser = clap::builder::FalseyValueParser::new(), hide_env_values = true)]
-    pub allow_root: bool,
-    /// User for tasks that do not set `user` [default: nobody if the agent runs as root, else the agent's
-    /// user]
+    /// Offer a directory to jobs as a named volume, optionally only to one namespace; can be repeated
+    #[arg(long = "volume", env = "MINIJOB_VOLUMES", value_name = "[NAMESPACE:]NAME=DIR", value_delimiter = ',', value_parser = grants::parse_volume, hide_env_values = true)]
+    pub volumes: Vec<(String, Grant<PathBuf>)>,
+    /// Allow jobs, or the jobs of one namespace, to use any path below this directory; can be repeated
+    #[arg(long = "allow-path", env = "MINIJOB_ALLOW_PATHS", value_name = "[NAMESPACE:]DIR", value_delimiter = ',', value_parser = grants::parse_path, hide_env_values = true)]
+    pub allow_paths: Vec<Grant<PathBuf>>,
+    /// Allow jobs, or the jobs of these namespaces, to have root access to the node
+    #[arg(long, env = "MINIJOB_ALLOW_ROOT", value_name = "NAMESPACE,..", num_args = 0..=1, default_missing_value = "true", value_parser = grants::parse_namespaces, hide_env_values = true)]
+    pub allow_root: Option<Namespaces>,
+    /// Allow jobs, or the jobs of one namespace, to run as this user; can be repeated
+    #[arg(long = "allow-user", env = "MINIJOB_ALLOW_USERS", value_name = "[NAMESPACE:]USER", value_delimiter = ',', value_parser = grants::parse_user, hide_env_values = true)]
+    pub allow_users: Vec<Grant<String>>,
+    /// User for tasks that do not set `user` [default: a separate UID for each job if the agent runs as root,
+    /// else the agent's user]
     #[arg(long, env = "MINIJOB_DEFAULT_USER", value_name = "USER", hide_env_values = true)]
     pub default_user: Option<String>,
     /// Drain the node before exiting, for at most this long [default: leave tasks running]
@@ -110,8 +118,8 @@ pub struct Config {
     pub servers: Setting<Vec<Address>>,
     /// A file that contains the agent's token. `None` means that the token is passed directly or discovered.
     pub token_file: Setting<Option<PathBuf>>,
-    /// The cluster key file. It is needed only for enrollment.
-    pub key_file: Setting<Option<PathBuf>>,
+    /// A file that contains a join token. It is needed only for enrollment.
+    pub join_token_file: Setting<Option<PathBuf>>,
     /// The address of this node's tasks. `None` means the local address that connects to the servers.
     pub advertise: Setting<Option<String>>,
     /// Selectors for the node's `private` and `public` addresses.
@@ -127,11 +135,13 @@ pub struct Config {
     /// CPU and memory that are not available to allocations.
     pub reserve: Setting<ResourceAmounts>,
     /// Host volumes by name.
-    pub volumes: Setting<BTreeMap<String, PathBuf>>,
+    pub volumes: Setting<BTreeMap<String, Grant<PathBuf>>>,
     /// Directories below which jobs may use any path.
-    pub allow_paths: Setting<Vec<PathBuf>>,
-    pub allow_root: Setting<bool>,
-    /// The user for tasks that do not set `user`. `None` means the agent's own user.
+    pub allow_paths: Setting<Vec<Grant<PathBuf>>>,
+    pub allow_root: Setting<Namespaces>,
+    /// The users that tasks may run as.
+    pub allow_users: Setting<Vec<Grant<String>>>,
+    /// The user for tasks that do not set `user`. `None` means the job's UID, or the user of a rootless agent.
     pub default_user: Setting<Option<String>>,
     /// Maximum time to drain the node before the agent exits. `None` leaves the tasks running.
     pub drain_on_shutdown: Setting<Option<Duration>>,
@@ -161,58 +171,53 @@ pub fn load(flags: &Flags, global: &Global) -> Result<Config, Error> {
     )?;
     let origins = &flags.origins;
     let servers = flags.servers.as_deref().map(Address::parse_list).transpose()?;
-    let user = || nix::unistd::geteuid().is_root().then(|| "nobody".to_owned());
     let data_dir = || host::default_data_dir("agent");
     let json = Some(flags.logging.log_json);
     let token = global.token.as_deref().is_some_and(|token| !token.trim().is_empty());
+    let volumes = Some(flags.volumes.iter().cloned().collect());
+    let volumes = origins.resolve("volumes", volumes, file.volumes, BTreeMap::new());
+    let allow_paths =
+        origins.resolve("allow_paths", Some(flags.allow_paths.clone()), file.allow_paths, Vec::new());
+    grants::check_limits(&volumes.value, &allow_paths.value)?;
+    macro_rules! optional {
+        ($key:ident) => {
+            origins.resolve(stringify!($key), flags.$key.clone().map(Some), file.$key, None)
+        };
+    }
     Ok(Config {
         name: origins.resolve("name", flags.name.clone(), file.name, host::host_name()),
         data_dir: origins.resolve("data_dir", flags.data_dir.clone(), file.data_dir, data_dir()),
         servers: origins.resolve("servers", servers, file.servers, vec![Address::default()]),
-        token_file: origins.resolve("token_file", flags.token_file.clone().map(Some), file.token_file, None),
-        key_file: origins.resolve("key_file", flags.key_file.clone().map(Some), file.key_file, None),
-        advertise: origins.resolve("advertise", flags.advertise.clone().map(Some), file.advertise, None),
+        token_file: optional!(token_file),
+        join_token_file: optional!(join_token_file),
+        advertise: optional!(advertise),
         networks: origins.resolve(
             "networks",
             Some(flags.networks.iter().cloned().collect()),
             file.networks,
             Networks::new(),
         ),
-        http: origins.resolve("http", flags.http.map(Some), file.http, None),
+        http: optional!(http),
         meta: origins.resolve("meta", Some(flags.meta.iter().cloned().collect()), file.meta, BTreeMap::new()),
-        failure_domain: origins.resolve(
-            "failure_domain",
-            flags.failure_domain.clone().map(Some),
-            file.failure_domain,
-            None,
-        ),
+        failure_domain: optional!(failure_domain),
         capacity: origins.resolve("capacity", flags.capacity, file.capacity, ResourceAmounts::default()),
         reserve: origins.resolve("reserve", flags.reserve, file.reserve, ResourceAmounts::default()),
-        volumes: origins.resolve(
-            "volumes",
-            Some(flags.volumes.iter().cloned().collect()),
-            file.volumes,
-            BTreeMap::new(),
+        volumes,
+        allow_paths,
+        allow_root: origins.resolve(
+            "allow_root",
+            flags.allow_root.clone(),
+            file.allow_root,
+            Namespaces::default(),
         ),
-        allow_paths: origins.resolve(
-            "allow_paths",
-            Some(flags.allow_paths.clone()),
-            file.allow_paths,
-            Vec::new(),
+        allow_users: origins.resolve(
+            "allow_users",
+            Some(flags.allow_users.clone()),
+            file.allow_users,
+            vec![],
         ),
-        allow_root: origins.resolve("allow_root", Some(flags.allow_root), file.allow_root, false),
-        default_user: origins.resolve(
-            "default_user",
-            flags.default_user.clone().map(Some),
-            file.default_user,
-            user(),
-        ),
-        drain_on_shutdown: origins.resolve(
-            "drain_on_shutdown",
-            flags.drain_on_shutdown.map(Some),
-            file.drain_on_shutdown,
-            None,
-        ),
+        default_user: optional!(default_user),
+        drain_on_shutdown: optional!(drain_on_shutdown),
         docker: merge_docker(flags, file.docker),
         registries: merge_registries(flags, file.registries),
         registrator: merge_registrator(flags, file.registrator),
@@ -259,7 +264,8 @@ impl Config {
             reserve: self.reserve.value,
             volumes: self.volumes.value.clone(),
             allow_paths: self.allow_paths.value.clone(),
-            allow_root: self.allow_root.value,
+            allow_root: self.allow_root.value.clone(),
+            allow_users: self.allow_users.value.clone(),
             default_user: self.default_user.value.clone(),
             drain_on_shutdown: self.drain_on_shutdown.value,
         }
@@ -275,6 +281,7 @@ impl Config {
             volumes,
             allow_paths,
             allow_root,
+            allow_users,
             default_user,
             drain_on_shutdown,
             log_level,
@@ -288,6 +295,7 @@ impl Config {
             volumes,
             allow_paths,
             allow_root,
+            allow_users,
             default_user,
             drain_on_shutdown,
             log_level,
@@ -308,11 +316,12 @@ pub struct ReloadableSettings {
     /// CPU and memory that are not available to allocations.
     pub reserve: ResourceAmounts,
     /// Host volumes by name.
-    pub volumes: BTreeMap<String, PathBuf>,
+    pub volumes: BTreeMap<String, Grant<PathBuf>>,
     /// Directories below which jobs may use any path.
-    pub allow_paths: Vec<PathBuf>,
-    pub allow_root: bool,
-    /// The user for tasks that do not set `user`. `None` means the agent's own user.
+    pub allow_paths: Vec<Grant<PathBuf>>,
+    pub allow_root: Namespaces,
+    pub allow_users: Vec<Grant<String>>,
+    /// The user for tasks that do not set `user`. `None` means the job's UID, or the user of a rootless agent.
     pub default_user: Option<String>,
     /// Maximum time to drain the node before the agent exits. `None` leaves the tasks running.
     pub drain_on_shutdown: Option<Duration>,

@@ -1,9 +1,9 @@
 use super::*;
 use crate::config::{self, testing};
 
-const FULL: &str = "name: vm7\ndata_dir: /data\nservers: [10.0.0.1:4650, 10.0.0.2]\ntoken_file: /etc/t\nkey_file: /etc/k\nadvertise: 10.0.0.7\nnetworks: {private: eth1, public: 10.0.0.0/8}\n\
+const FULL: &str = "name: vm7\ndata_dir: /data\nservers: [10.0.0.1:4650, 10.0.0.2]\ntoken_file: /etc/t\njoin_token_file: /etc/k\nadvertise: 10.0.0.7\nnetworks: {private: eth1, public: 10.0.0.0/8}\n\
     http: 127.0.0.1:4651\nmeta: {rack: r1, note: \"a: b\"}\nfailure_domain: sm1\ncapacity: {cpu: 8}\nreserve: {cpu: 500m, memory: 512MiB}\n\
-    volumes: {pgdata: /srv/pg}\nallow_paths: [/srv]\nallow_root: true\ndefault_user: web\ndrain_on_shutdown: 10m\ndocker: {socket: /run/d.sock, auth_file: /etc/r.json, keep_images: 3d}\n\
+    volumes: {pgdata: /srv/pg, b: {path: /b, namespaces: [shop]}}\nallow_paths: [/srv, {path: /opt, namespaces: [a, b]}]\nallow_root: [infra]\nallow_users: [ann, {user: bob, namespaces: [shop]}]\ndefault_user: web\ndrain_on_shutdown: 10m\ndocker: {socket: /run/d.sock, auth_file: /etc/r.json, keep_images: 3d}\n\
     registries: {consul: {address: 127.0.0.1:18500, token_file: /etc/c}, consul_kv: {prefix: /s}, etcd: {endpoints: [a:1, b:2], api: v2}, skydns: {domain: cluster.local}, zookeeper: {endpoints: [z:1], prefix: /z}}\nregistrator: {containers: true, internal: true, explicit: true, deregister: on_success, resync: 2m, tags: [a, '${container.name}'], ip: 10.0.0.7, ip_from_label: ip}\nwatch: {systemd: [nginx.service, cron]}\n\
     log_level: debug\nlog_json: true\n";
 
@@ -23,7 +23,7 @@ fn every_key_has_a_flag_that_wins() {
         "--data-dir=/d",
         "--servers=h:1",
         "--token-file=/t",
-        "--key-file=/k",
+        "--join-token-file=/k",
         "--advertise=10.0.0.8",
         "--network=public=eth0",
         "--http-addr=127.0.0.1:1",
@@ -35,6 +35,7 @@ fn every_key_has_a_flag_that_wins() {
         "--volume=b=/b",
         "--allow-path=/x",
         "--allow-root",
+        "--allow-user=shop:me",
         "--default-user=me",
         "--drain-on-shutdown=5m",
         "--docker-socket=/d.sock",
@@ -68,6 +69,7 @@ fn only_reloadable_keys_apply_without_restart() {
         "volumes",
         "allow_paths",
         "allow_root",
+        "allow_users",
         "default_user",
         "drain_on_shutdown",
         "log_level",
@@ -84,6 +86,22 @@ fn all_errors_are_reported_at_once() {
     assert_eq!(error.details.len(), 6, "{:#?}", error.details);
     assert!(error.details[1].contains("did you mean `512MiB`?"), "{:#?}", error.details);
     assert!(error.details[4].contains("eureka"), "{:#?}", error.details);
+}
+
+#[test]
+fn permissions_can_be_limited_to_namespaces() {
+    let flags =
+        ["--volume=shop:b=/b", "--allow-path=/srv,a+b:/opt", "--volume=pgdata=/srv/pg", "--allow-root=infra"];
+    let [from_flags, from_file] =
+        [testing::agent("", &flags), testing::agent(FULL, &[])].map(|it| it.expect("valid").reloadable());
+    assert_eq!((from_flags.volumes, from_flags.allow_paths), (from_file.volumes, from_file.allow_paths));
+    assert_eq!(from_flags.allow_root, from_file.allow_root);
+    assert!(from_file.allow_root.contains("infra") && !from_file.allow_root.contains("shop"));
+    for text in
+        ["allow_root: shop", "allow_paths: [{path: /a}]", "allow_paths: [/a, {path: /a/b, namespaces: [b]}]"]
+    {
+        assert!(testing::agent(text, &[]).is_err(), "{text}");
+    }
 }
 
 #[test]

@@ -49,6 +49,7 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
         rolled_back: None,
         colocation: None,
         volume_note: None,
+        uid: None,
         warnings: Vec::new(),
         groups: BTreeMap::from([("web".to_owned(), group)]),
         allocs,

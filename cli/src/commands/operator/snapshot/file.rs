@@ -7,7 +7,7 @@ use proto::ids::{ClusterEpoch, Revision};
 use proto::time::Timestamp;
 use serde::Serialize;
 use server::backup::ReadError;
-use server_core::state::backup::{self, Backup, Meta};
+use server_core::state::backup::{self, Backup};
 
 use crate::output::count;
 
@@ -24,10 +24,12 @@ pub(super) struct SnapshotSummary {
     pub(super) nodes: u64,
     pub(super) allocations: u64,
     pub(super) bytes: u64,
+    /// The fingerprint of the key that the snapshot's secrets need. Null if it has none.
+    pub(super) secrets_key: Option<String>,
 }
 
 impl SnapshotSummary {
-    pub(super) fn new(path: &Path, meta: &Meta) -> Self {
+    pub(super) fn new(path: &Path, Backup { meta, state, .. }: &Backup) -> Self {
         Self {
             file: path.display().to_string(),
             cluster: meta.incarnation,
@@ -39,6 +41,7 @@ impl SnapshotSummary {
             nodes: meta.nodes,
             allocations: meta.allocs,
             bytes: std::fs::metadata(path).map_or(0, |found| found.len()),
+            secrets_key: state.data_key_in_use().map(|key| format!("{:016x}", key.wrapped_by)),
         }
     }
 

@@ -18,7 +18,7 @@ pub struct Args {
 
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let backup = read(&args.file)?;
-    let view = SnapshotSummary::new(&args.file, &backup.meta);
+    let view = SnapshotSummary::new(&args.file, &backup);
     let mut out = Out::new(global);
     if out.json {
         out.write_json(&view)?;
@@ -30,6 +30,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         ("taken", format!("{} ({})", view.taken_at, ago(now(), view.taken_at))),
         ("revision", view.revision.0.to_string()),
         ("content", view.content()),
+        ("secrets", view.secrets_key.as_ref().map_or("none".to_owned(), |key| format!("need the key {key}"))),
         ("written by", format!("minijob {}, state version {}", view.version, view.state_version)),
     ];
     for (key, text) in rows {

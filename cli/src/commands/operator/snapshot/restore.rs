@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::error::{Error, Kind};
+use proto::key::ClusterKey;
 use proto::time::now;
 use proto::wire::v1;
 use tokio::sync::mpsc;
@@ -32,6 +33,7 @@ const EXAMPLES: &str = "\
 Examples:
   minijob operator snapshot restore before-upgrade.snapshot
   minijob operator snapshot restore --yes /mnt/backup/minijob.snapshot
+  minijob operator snapshot restore --key-file old.key last-year.snapshot
 
 Jobs, history, allocations and settings return to their state in the snapshot.
 The set of servers does not change, and agents reconnect automatically.
@@ -51,6 +53,12 @@ pub struct Args {
     /// Restore a snapshot of another cluster even if this one has jobs
     #[arg(long)]
     pub force: bool,
+    /// Key file that the snapshot's secrets need, if the servers lack that key
+    #[arg(long, value_name = "FILE")]
+    pub key_file: Option<PathBuf>,
+    /// Restore without the values of secrets, because their key is lost
+    #[arg(long, conflicts_with = "key_file")]
+    pub discard_secrets: bool,
 }
 
 /// Runs the command.
@@ -60,16 +68,28 @@ pub struct Args {
 /// confirmed.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let backup = read(&args.file)?;
-    let view = SnapshotSummary::new(&args.file, &backup.meta);
+    let view = SnapshotSummary::new(&args.file, &backup);
     drop(backup);
+    let keys = args.key_file.as_deref().map(ClusterKey::read_all).transpose();
+    let keys = keys.map_err(|error| Error::new(Kind::Refused, error.to_string()))?;
     confirm(args, &view)?;
-    let id = write_result::request_id();
+    let first = v1::RestoreSnapshotRequest {
+        request_id: write_result::request_id(),
+        force: args.force,
+        old_keys: keys.iter().flatten().map(ClusterKey::reveal).collect(),
+        discard_secrets: args.discard_secrets,
+        data: Bytes::new(),
+    };
     let reply = runtime::single_threaded(async {
-        let call = |client: Client| send(client, args, &view, id.clone(), global);
+        let call = |client: Client| send(client, args, &view, first.clone(), global);
         Ok(Servers::new(global)?.call_with_wait(RESTORE_TIMEOUT, call).await?)
     })?;
     let result = write_result::parse_reply(&reply)?;
-    let summary = format!("restored {}: {}", view.file, view.content());
+    let mut summary = format!("restored {}: {}", view.file, view.content());
+    if args.discard_secrets {
+        summary +=
+            "; the secrets have no values: run `minijob secret set` for each, and `minijob alert apply`";
+    }
     write_result::show(&mut Out::new(global), &result, None, &summary)
 }
 
@@ -101,12 +121,12 @@ fn confirm(args: &Args, view: &SnapshotSummary) -> Result<(), Error> {
     Err(Error::new(Kind::Refused, "nothing was restored"))
 }
 
-/// Uploads the file. Retries reuse `request_id`, so the snapshot is restored only once.
+/// Uploads the file. Retries reuse the request ID of the `first` message, so the snapshot is restored only once.
 async fn send(
     mut client: Client,
     args: &Args,
     view: &SnapshotSummary,
-    request_id: Bytes,
+    first: v1::RestoreSnapshotRequest,
     global: &Global,
 ) -> Result<tonic::Response<v1::WriteReply>, tonic::Status> {
     let to_status = |cause: io::Error| {
@@ -115,10 +135,9 @@ async fn send(
     };
     let mut file = File::open(&args.file).map_err(to_status)?;
     let (parts, queue) = mpsc::channel(QUEUE_MESSAGES);
-    let force = args.force;
     let mut progress = Progress::new(global, "sent", Some(view.bytes));
     let feed = async move {
-        let mut first = Some(request_id);
+        let mut first = Some(first);
         loop {
             let mut data = vec![0; CHUNK_BYTES];
             let length = file.read(&mut data).map_err(to_status)?;
@@ -126,8 +145,7 @@ async fn send(
             if length == 0 {
                 return Ok(());
             }
-            let request_id = first.take().unwrap_or_default();
-            let part = v1::RestoreSnapshotRequest { request_id, force, data: data.into() };
+            let part = v1::RestoreSnapshotRequest { data: data.into(), ..first.take().unwrap_or_default() };
             if parts.send(part).await.is_err() {
                 // The server stopped reading. Its response contains the reason.
                 return Ok(());

@@ -50,13 +50,19 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     // Read the file back to detect corruption from the network or the disk.
     let backup = file.verify().map_err(|error| read_error(&args.file, &error))?;
     file.commit().map_err(to_error)?;
-    let view = SnapshotSummary::new(&args.file, &backup.meta);
+    let view = SnapshotSummary::new(&args.file, &backup);
     let mut out = Out::new(global);
     if out.json {
         out.write_json(&view)?;
     } else {
         let (revision, bytes) = (view.revision.0, size(view.bytes));
         out.line(&format!("{}: {}, revision {revision}, {bytes}", view.file, view.content()))?;
+        if let Some(key) = &view.secrets_key {
+            out.line(&format!(
+                "its secrets need the key {key}: keep the cluster key file, or `secrets.key` from the data directory of a \
+                 server without one"
+            ))?;
+        }
     }
     Ok(Exit::SUCCESS)
 }

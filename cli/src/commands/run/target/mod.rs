@@ -117,7 +117,11 @@ fn place(file: &mut CheckedFile, context: &Context<'_>) -> Result<(), Error> {
         }
     }
     if let [node] = candidates.as_slice()
-        && job.groups.values().flat_map(|group| group.host_volumes()).all(|path| allows(node, path))
+        && job
+            .groups
+            .values()
+            .flat_map(|group| group.host_volumes())
+            .all(|path| allows(node, &job.key.namespace, path))
     {
         file.notes.retain(|note| note.needs.as_deref() != Some("`allow_paths`"));
     }
@@ -312,8 +316,10 @@ fn chosen_node(job: &Job, context: &Context<'_>) -> Option<String> {
     context.reading.node.clone().or_else(selected).or_else(tied)
 }
 
-fn allows(node: &NodeView, path: &str) -> bool {
-    let mut allowed = node.attributes.keys().filter_map(|key| key.strip_prefix("volume."));
+fn allows(node: &NodeView, namespace: &str, path: &str) -> bool {
+    let is_granted = |value: &str| proto::model::Namespaces::from_attribute(value).contains(namespace);
+    let granted = node.attributes.iter().filter(|(_, value)| is_granted(value));
+    let mut allowed = granted.filter_map(|(key, _)| key.strip_prefix("volume."));
     allowed.any(|allowed| Path::new(path).starts_with(allowed))
 }
 

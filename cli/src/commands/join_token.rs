@@ -1,0 +1,134 @@
+//! `minijob join-token`: creates, lists and revokes the tokens with which agents join the cluster.
+
+use std::time::Duration;
+
+use proto::time::{millis, now};
+use proto::view::{JoinTokenList, NewJoinToken};
+use proto::wire::v1;
+use proto::wire::v1::join_tokens_client::JoinTokensClient;
+
+use super::write_result;
+use crate::api_client::read::parse_document;
+use crate::api_client::{Client, Servers};
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::{Out, Stderr, Table, until};
+use crate::runtime;
+
+const EXAMPLES: &str = "\
+Examples:
+  minijob join-token create             Print the command to run on a new host
+  minijob join-token create --ttl 10m --uses 1
+  minijob join-token create --node vm7  Let a reinstalled host replace node vm7
+  minijob join-token list
+  minijob join-token revoke 4fq7xk2a
+
+A join token only lets a host enroll as an agent. That host can then be given
+any job, with its secrets, so keep the token private.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create a join token, and print the command that adds a host with it
+    Create(Create),
+    /// List the join tokens that have not expired
+    List,
+    /// Revoke a join token; agents that have enrolled with it stay members
+    Revoke {
+        /// The ID of the token, or the token itself
+        id: String,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Create {
+    /// How long the token is valid, at most 365d [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = proto::units::parse_duration)]
+    ttl: Option<Duration>,
+    /// Maximum number of enrollments [default: unlimited, or 1 with --node]
+    #[arg(long, value_name = "N")]
+    uses: Option<u32>,
+    /// Allow only this node name, and let the agent replace an existing node of that name
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+    /// Print only the token
+    #[arg(long, short)]
+    quiet: bool,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// Fails if no server is reachable or the servers refuse the request.
+pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    let (servers, mut out) = (Servers::new(global)?, Out::new(global));
+    runtime::single_threaded(async {
+        match &args.command {
+            Command::Create(args) => create(args, &servers, &mut out, Stderr::new(global)).await?,
+            Command::List => list(&servers, &mut out).await?,
+            Command::Revoke { id } => revoke(id, &servers, &mut out).await?,
+        }
+        Ok(Exit::SUCCESS)
+    })
+}
+
+async fn create(args: &Create, servers: &Servers, out: &mut Out, stderr: Stderr) -> Result<(), Failure> {
+    let (request_id, ttl_ms) = (write_result::request_id(), args.ttl.map(millis));
+    let request =
+        &v1::CreateJoinTokenRequest { request_id, ttl_ms, uses: args.uses, node: args.node.clone() };
+    let call =
+        |client: Client| async move { JoinTokensClient::new(client.transport).create(request.clone()).await };
+    let created = parse_document::<NewJoinToken>(servers.call(call).await?)?;
+    let NewJoinToken { view, token, servers } = &created.view;
+    if out.json {
+        return out.write_raw_json(&created.raw);
+    }
+    if args.quiet {
+        return out.verbatim(token);
+    }
+    stderr.notice(&format!(
+        "join token {} expires at {}; run this command on the new host:",
+        view.id, view.expires_at
+    ));
+    out.verbatim(&format!("sudo minijob up --join {} --join-token {token}", servers.join(",")))
+}
+
+async fn list(servers: &Servers, out: &mut Out) -> Result<(), Failure> {
+    let request = v1::ListJoinTokensRequest {};
+    let call = |client: Client| async move { JoinTokensClient::new(client.transport).list(request).await };
+    let tokens = parse_document::<JoinTokenList>(servers.call(call).await?)?;
+    if out.json {
+        return out.write_raw_json(&tokens.raw);
+    }
+    if tokens.view.items.is_empty() {
+        return out.line("no join tokens; create one with `minijob join-token create`");
+    }
+    let mut table = Table::new(out, &["ID", "NODE", "USED", "EXPIRES", "CREATED BY"]);
+    for token in tokens.view.items {
+        let used = token.uses.map_or(token.used.to_string(), |uses| format!("{} of {uses}", token.used));
+        let node = token.node.unwrap_or_else(|| "any new node".to_owned());
+        table.row(
+            [token.id, node, used, until(now(), token.expires_at), token.created_by].map(Into::into).into(),
+        );
+    }
+    out.line(&table.render())
+}
+
+async fn revoke(id: &str, servers: &Servers, out: &mut Out) -> Result<(), Failure> {
+    let id = id.parse::<pki::JoinToken>().map_or(id.to_owned(), |token| token.id());
+    let request = &v1::RevokeJoinTokenRequest { request_id: write_result::request_id(), id };
+    let call =
+        |client: Client| async move { JoinTokensClient::new(client.transport).revoke(request.clone()).await };
+    let result = write_result::parse_reply(&servers.call(call).await?)?;
+    let summary = format!(
+        "join token {} revoked; to remove an agent that has used it, run `minijob operator member revoke NODE`",
+        request.id
+    );
+    write_result::show(out, &result, None, &summary).map(drop)
+}
