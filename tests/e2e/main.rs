@@ -9,4 +9,5 @@ mod jobs;
 mod logs;
 mod recovery;
 mod scheduling;
+mod security;
 mod standalone;

@@ -73,7 +73,9 @@ impl Cluster {
 
     /// Starts or restarts the agent of a host.
     pub(crate) fn start_agent(&mut self, number: usize) {
-        let (servers, environment) = (self.addresses(), self.credentials.agent_env());
+        let token = self.hosts[number % self.servers].server_dir().join("join-token");
+        let (servers, environment) =
+            (self.addresses(), [("MINIJOB_JOIN_TOKEN_FILE", token.display().to_string())]);
         self.hosts[number].start_agent(&servers, &environment);
     }
 

@@ -1,4 +1,4 @@
-//! Credentials of the test cluster. Servers and agents enroll with the key file. Users authenticate with a
+//! Credentials of the test cluster. Servers enroll with the key file. Users authenticate with a
 //! token and verify the servers against the CA.
 
 use std::path::{Path, PathBuf};
@@ -35,11 +35,6 @@ impl Credentials {
     /// Returns the credential flags for a server.
     pub(crate) fn server_flags(&self) -> Vec<String> {
         vec!["--key-file".into(), self.key.display().to_string()]
-    }
-
-    /// Returns the credential environment variables for an agent.
-    pub(crate) fn agent_env(&self) -> Vec<(&'static str, String)> {
-        vec![("MINIJOB_KEY_FILE", self.key.display().to_string())]
     }
 
     /// Returns the credential environment variables for the CLI. They are read once from `server`, the data

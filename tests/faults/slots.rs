@@ -33,7 +33,7 @@ impl Slots {
         files.push(slots.file("book"));
         for file in files {
             std::fs::write(&file, "").expect("writable");
-            // A root agent runs tasks as `nobody`.
+            // A root agent runs tasks as an unprivileged user.
             std::fs::set_permissions(&file, PermissionsExt::from_mode(0o666)).expect("set permissions");
         }
         slots

@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, missing_docs)]
 
+mod access;
 mod summary;
 
 use std::collections::BTreeMap;
@@ -90,7 +91,13 @@ impl History {
         self.now += 250;
         let actor = if request == 0 { "server" } else { "anna" };
         let request = RequestId(request);
-        let command = Command { now: Timestamp(self.now), request, actor: actor.into(), kind };
+        let command = Command {
+            now: Timestamp(self.now),
+            request,
+            actor: actor.into(),
+            source: "10.0.0.9".into(),
+            kind,
+        };
         self.log.push(encode_command(&command));
         self.state.apply(command);
         assert_eq!(self.state.check(), vec![]);
@@ -224,6 +231,7 @@ fn history() -> History {
     });
     reschedule_pauses(&mut history);
     remaining_commands(&mut history);
+    access::add(&mut history);
     restores(&mut history);
     history
 }
@@ -333,6 +341,7 @@ fn drains(history: &mut History) {
 /// Sets the CA and the operator tokens, revokes two members and reinstates one.
 fn members(history: &mut History) {
     history.apply_internal(Kind::PutAuthority(Authority {
+        sealed_with: 7,
         sealed: b"sealed".to_vec(),
         trust: "a certificate\n".into(),
     }));
@@ -377,6 +386,7 @@ fn remaining_commands(history: &mut History) {
     history.apply(28, Kind::StopUnknown { node });
     history.apply_internal(Kind::StepClock { to: Timestamp(history.now - 7000) });
     history.apply_internal(Kind::Tick);
+    history.apply_internal(Kind::Audit(vec![proto::view::AuditEntry { count: 2, ..Default::default() }]));
 }
 
 /// Saves a backup, changes the state and restores the backup. A second restore uploads only its first chunk.
@@ -389,7 +399,16 @@ fn restores(history: &mut History) {
     for (offset, data) in [(0, first), (first.len() as u64, second)] {
         history.apply_internal(Kind::RestoreChunk { upload: 21, offset, data: data.to_vec().into() });
     }
-    history.apply(23, Kind::Restore { upload: 21, bytes, cluster_epoch: ClusterEpoch(22), force: false });
+    history.apply(
+        23,
+        Kind::Restore {
+            upload: 21,
+            bytes,
+            cluster_epoch: ClusterEpoch(22),
+            force: false,
+            secrets: Default::default(),
+        },
+    );
     assert_eq!(history.state.cluster_epoch, Some(ClusterEpoch(22)), "the backup was restored");
     history.apply_internal(Kind::Recover { cluster_epoch: ClusterEpoch(24), survivor: "s1".into() });
     history.apply_internal(Kind::EstablishLeadership {
@@ -436,7 +455,7 @@ fn v1_log_and_snapshot_decode_to_the_same_state() {
         );
         replayed.apply(command);
     }
-    assert_eq!(kinds.len(), 38, "a kind of command is missing: {kinds:?}");
+    assert_eq!(kinds.len(), 45, "a kind of command is missing: {kinds:?}");
     let restored = read_snapshot(&mut snapshot.as_slice()).expect("an old snapshot can be read");
     assert_eq!(restored.check(), vec![]);
     assert_eq!(

@@ -112,7 +112,8 @@ impl Sim {
             let now = self.server_time(server);
             let mut view =
                 self.servers[server].leader.as_ref().map(|proc| proc.view.clone()).unwrap_or_default();
-            let command = Command { now, request: id, actor: "somebody".into(), kind: kind.clone() };
+            let command =
+                Command { request: id, actor: "somebody".into(), ..Command::internal(now, kind.clone()) };
             self.clients.requests[at].acked = Some(view.apply(command).outcome);
         }
         self.propose(lead, Proposer::Client(at), kind, id);

@@ -78,7 +78,7 @@ impl Sim {
     pub fn propose(&mut self, lead: Leadership, proposer: Proposer, kind: Kind, request: RequestId) {
         let now = self.server_time(lead.server);
         let actor = if request.is_none() { "server" } else { "somebody" };
-        let command = Command { now, request, actor: actor.to_owned(), kind };
+        let command = Command { now, request, actor: actor.to_owned(), source: String::new(), kind };
         let mut delay = self.rng.log.within(1, 15);
         if !self.faults_ended && self.rng.log.chance(10) {
             delay += self.rng.log.within(100, 900);

@@ -206,8 +206,9 @@ fn ansible_example_passes_syntax_check_and_check_mode() {
     });
     let flags = ["--check", "--diff", "--tags", "minijob_files", "-e", &vars.to_string()];
     let logs = play(&[&["-i", "inventory.example", "site.yml"], &flags[..]].concat());
-    let recap = logs.lines().filter(|line| line.contains("failed=0") && line.contains("changed=3"));
-    assert_eq!(recap.count(), 4, "binary, directory and key on each of four hosts: {logs}");
+    let hosts =
+        |changed| logs.lines().filter(|line| line.contains("failed=0") && line.contains(changed)).count();
+    assert_eq!((hosts("changed=3"), hosts("changed=1")), (3, 1), "only the servers get the key: {logs}");
     let file_count = std::fs::read_dir(&host_dir).expect("exists").count();
     assert_eq!(file_count, 0, "check mode writes nothing");
     let secret = std::fs::read_to_string(&key).expect("a key");

@@ -132,13 +132,18 @@ impl Drop for KeyedCluster {
     }
 }
 
-/// An agent enrolls once with the cluster key and then needs only its certificate. An agent with another key,
-/// or with another node's certificate, is rejected and logs the reason.
+/// An agent enrolls once with a join token and then needs only its certificate. An agent with a used or revoked
+/// token, or with another node's certificate, is rejected and logs the reason.
 #[test]
-fn agent_enrolls_once_with_the_cluster_key() {
+fn agent_enrolls_once_with_a_join_token() {
     let cluster = KeyedCluster::start();
-    let key = cluster.path("key");
-    let first = cluster.agent("n0", "n0", &["--key-file", &key]);
+    let line = cluster.run(&["join-token", "create", "--uses", "1"]).stdout;
+    let token = line
+        .strip_prefix(&format!("sudo minijob up --join {} --join-token ", cluster.addr))
+        .expect(&line)
+        .trim();
+    assert_eq!(cluster.run(&["status", "--token", token]).code, 5, "a join token is not an API token");
+    let first = cluster.agent("n0", "n0", &["--join-token", token]);
     cluster.wait_for_nodes_up(&["n0"]);
     let file = cluster.dir.path().join("job.yml");
     std::fs::write(&file, job::shell("web", 1, "echo hello; while :; do sleep 1; done")).expect("written");
@@ -156,8 +161,16 @@ fn agent_enrolls_once_with_the_cluster_key() {
     let again = cluster.agent("n0", "n0", &[]);
     again.wait_for_log("registered");
 
-    let wrong_key_agent = cluster.agent("n1", "n1", &["--key-file", &cluster.path("another")]);
-    wrong_key_agent.wait_for_log("different key files");
+    let late = cluster.agent("n1", "n1", &["--join-token", token]);
+    late.wait_for_log("no uses left");
+    assert!(cluster.run(&["join-token", "list"]).stdout.contains("1 of 1"));
+    assert_eq!(cluster.run(&["join-token", "revoke", token]).code, 0);
+    late.wait_for_log("revoked");
+    let audit = cluster.run(&["audit", "--json"]).stdout;
+    assert!(
+        audit.contains("agent enroll") && audit.contains("join-token revoke") && !audit.contains(token),
+        "{audit}"
+    );
     // The certificate of n0 is valid only for n0.
     std::fs::create_dir_all(cluster.path("n2")).expect("writable");
     for file in ["member.pem", "ca.pem"] {
@@ -165,7 +178,7 @@ fn agent_enrolls_once_with_the_cluster_key() {
             .expect("copied");
     }
     let impostor = cluster.agent("n2", "n2", &[]);
-    impostor.wait_for_log("enrolling again requires the cluster key");
+    impostor.wait_for_log("enrolling again requires a join token");
     cluster.wait_for_nodes_up(&["n0"]);
 }
 
@@ -203,7 +216,7 @@ fn cli_verifies_the_server_against_the_cluster_ca() {
 #[test]
 fn agent_can_be_revoked_and_reinstated() {
     let cluster = KeyedCluster::start();
-    let agent = cluster.agent("n0", "n0", &["--key-file", &cluster.path("key")]);
+    let agent = cluster.agent("n0", "n0", &["--join-token-file", &cluster.path("s0/join-token")]);
     cluster.wait_for_nodes_up(&["n0"]);
     let changed = |args: &[&str]| -> bool {
         let answer = cluster.run(&[&["operator", "member"][..], args, &["--json"]].concat());
@@ -229,9 +242,10 @@ fn agent_can_be_revoked_and_reinstated() {
 fn cluster_key_is_rotated_with_a_reload() {
     let cluster = KeyedCluster::start();
     let (key, old) = (cluster.path("key"), cluster.path("old"));
-    std::fs::copy(&key, &old).expect("copied");
-    let _member = cluster.agent("n0", "n0", &["--key-file", &key]);
+    let token = cluster.path("s0/join-token");
+    let _member = cluster.agent("n0", "n0", &["--join-token-file", &token]);
     cluster.wait_for_nodes_up(&["n0"]);
+    std::fs::copy(&token, &old).expect("copied");
     let reload = || signal(cluster.server.child.id(), Signal::SIGHUP);
     let rotated = cluster.run(&["operator", "key", "rotate", &key]);
     assert_eq!(rotated.code, 0, "{rotated:?}");
@@ -253,9 +267,9 @@ fn cluster_key_is_rotated_with_a_reload() {
     assert_eq!(again.json()["changed"], false, "{again:?}");
     reload();
     cluster.server.wait_for_log("reloaded the key file: 1 cluster key(s)");
-    let old_key_agent = cluster.agent("n1", "n1", &["--key-file", &old]);
-    old_key_agent.wait_for_log("different key files");
-    let _third = cluster.agent("n2", "n2", &["--key-file", &key]);
+    let old_key_agent = cluster.agent("n1", "n1", &["--join-token-file", &old]);
+    old_key_agent.wait_for_log("join token is unknown");
+    let _third = cluster.agent("n2", "n2", &["--join-token-file", &token]);
     cluster.wait_for_nodes_up(&["n0", "n2"]);
 }
 
@@ -283,7 +297,7 @@ fn token_rotation_invalidates_the_old_token() {
         &second,
         &["operator", "token", "rotate", "--out", &file, "--key-file", &cluster.path("another")],
     );
-    assert!(other.code != 0, "{other:?}");
+    assert!(other.code == 5 && other.stderr.starts_with("error: cluster key mismatch"), "{other:?}");
     assert_eq!(run_with_token(&second, &["status"]).code, 0, "nothing was changed");
     let lost = run_with_token(
         "",

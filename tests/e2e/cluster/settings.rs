@@ -28,7 +28,7 @@ fn node_timeout_change_applies_immediately_and_persists() {
         other => Err(other.to_owned()),
     });
     let events = cluster.run(&["events"]).stdout;
-    assert!(events.contains("setting node_timeout was changed from 4s to 1s by operator"), "{events}");
+    assert!(events.contains("setting node_timeout was changed from 4s to 1s by admin"), "{events}");
     cluster.kill_server(Signal::SIGKILL);
     cluster.start_server();
     let setting = until(DEFAULT_TIMEOUT, "the server answers", || {

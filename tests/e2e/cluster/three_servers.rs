@@ -60,8 +60,18 @@ impl ThreeServers {
     }
 
     fn start_agent(&mut self) {
-        let (data, servers, key) = (self.path("agent"), self.addrs.join(","), self.path("key"));
-        let args = ["agent", "--servers", &servers, "--data-dir", &data, "--name", "n0", "--key-file", &key];
+        let (data, servers, token) = (self.path("agent"), self.addrs.join(","), self.path("s0/join-token"));
+        let args = [
+            "agent",
+            "--servers",
+            &servers,
+            "--data-dir",
+            &data,
+            "--name",
+            "n0",
+            "--join-token-file",
+            &token,
+        ];
         self.agent = Some(spawn(&args, &[("MINIJOB_TEST_DIR", &data)]));
     }
 
@@ -73,12 +83,17 @@ impl ThreeServers {
         token.trim().to_owned()
     }
 
-    /// Runs a command against the given servers, which the CLI tries in order.
-    pub(crate) fn run_at(&self, servers: &[usize], args: &[&str], input: &str) -> CommandOutput {
+    /// Returns a command for the given servers, which the CLI tries in order.
+    pub(crate) fn command_at(&self, servers: &[usize], args: &[&str]) -> std::process::Command {
         let addrs: Vec<_> = servers.iter().map(|number| format!("https://{}", self.addrs[*number])).collect();
         let mut command = clean_command(args);
         command.env("MINIJOB_ADDR", addrs.join(",")).env("MINIJOB_TOKEN", self.token());
         command.env("MINIJOB_CA_FILE", self.path("s0/ca.pem"));
+        command
+    }
+
+    pub(crate) fn run_at(&self, servers: &[usize], args: &[&str], input: &str) -> CommandOutput {
+        let mut command = self.command_at(servers, args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("run the command");
         child.stdin.take().expect("piped").write_all(input.as_bytes()).ok();

@@ -24,6 +24,7 @@ fn cluster(docker: &DockerDaemon) -> Cluster {
         "cpu=8,memory=16GiB",
         "--allow-path",
         &dir,
+        "--allow-root",
     ]);
     cluster.wait_for_nodes(1);
     cluster

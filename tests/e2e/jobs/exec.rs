@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use support::cluster::Cluster;
 use support::command::CommandOutput;
+use support::docker::DockerDaemon;
 use support::process;
 use support::wait::{DEFAULT_TIMEOUT, until};
 
@@ -142,6 +143,79 @@ fn exec_forwards_and_restores_terminal() {
     }
     let no_terminal = cluster.run(&["exec", "-it", "web", "--", "true"]);
     assert!(no_terminal.code == 2 && no_terminal.stderr.contains("remove -t"), "{no_terminal:?}");
+}
+
+/// Docker runs the commands of a container, but the agent has to end them.
+#[test]
+fn commands_in_containers_behave_alike_and_survive_docker_outage() {
+    let docker = DockerDaemon::start(&["--live-restore"]);
+    let _netns = docker.enter();
+    docker.image("e2e/box:1", &serde_json::json!({}));
+    let mut cluster = Cluster::start_with_long_timeout(0);
+    cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
+    cluster.wait_for_nodes(1);
+    let check = "sleep 3000 & test ! -e /tmp/hang || wait";
+    cluster.submit(&format!(
+        "{{name: web, image: 'e2e/box:1', args: [sleep, '1000'], env: {{A: red}}, workdir: /tmp, services: \
+        [{{checks: [{{script: [sh, -c, '{check}'], interval: 1s, timeout: 1s, failures: 1}}]}}]}}"
+    ));
+    let before = cluster.wait_job("web", "the check passes", |status| status["healthy"] == 1);
+    let run = |command: &[&str]| cluster.run(&[&["exec", "web", "--"], command].concat());
+    let wait_for_no = |command: &str| {
+        until(DEFAULT_TIMEOUT, "the processes are killed", || {
+            let listed = run(&["ps"]);
+            if listed.code == 0 && !listed.stdout.contains(command) {
+                Ok(())
+            } else {
+                Err(format!("{listed:?}"))
+            }
+        });
+    };
+
+    let mut child =
+        exec(&cluster, &["-i", "-u", "7", "web", "--", "sh", "-c", "cat; echo $A $PWD $(id -u) >&2; exit 7"]);
+    child.stdin.take().expect("piped").write_all(b"\x01in").expect("write to stdin");
+    let result: CommandOutput = child.wait_with_output().expect("wait for exit").into();
+    assert_eq!((result.code, &*result.stdout, &*result.stderr), (7, "\x01in", "red /tmp 7\n"));
+    assert_eq!([run(&["no-such-program"]).code, run(&["/tmp"]).code], [127, 126]);
+    let unknown = cluster.run(&["exec", "-u", "no-such-user", "web", "--", "true"]);
+    assert!(unknown.code == 1 && unknown.stderr.contains("no-such-user"), "{unknown:?}");
+
+    let script =
+        "trap 'exit 9' INT; trap 'stty size' WINCH; printf '\\1%s\\n' $TERM; while true; do sleep 0.1; done";
+    let steps = "wait vt-of-test\nsize 50 90\nwait 50 90\nsend \\x03\n";
+    assert_eq!(in_terminal(&cluster, &["exec", "-it", "web", "--", "sh", "-c", script], steps).code, 9);
+
+    let mut client = exec(&cluster, &["web", "--", "sh", "-c", "trap '' HUP; sleep 2000 & echo $$ $!; wait"]);
+    read_pids(&mut client);
+    client.kill().expect("kill the process");
+    client.wait().expect("wait for exit");
+    wait_for_no("sleep 2000");
+
+    // Docker first hangs for longer than the check's timeout, and then dies.
+    docker.freeze();
+    for is_hanging in [true, false] {
+        for _ in 0..10 {
+            std::thread::sleep(Duration::from_millis(300));
+            assert_eq!(cluster.status("web").expect("the job exists")["healthy"], 1, "hanging: {is_hanging}");
+        }
+        docker.kill();
+    }
+    let refused = run(&["true"]);
+    assert!(refused.code == 4 && refused.stderr.contains("Docker did not start the command"), "{refused:?}");
+    docker.ensure_running();
+    until(DEFAULT_TIMEOUT, "exec works again", || {
+        if run(&["true"]).code == 0 { Ok(()) } else { Err("refused".into()) }
+    });
+    let pid = |status: &serde_json::Value| status["allocs"][0]["tasks"][0]["pid"].as_u64().expect("a PID");
+    assert_eq!(pid(&cluster.status("web").expect("the job exists")), pid(&before));
+
+    // A check that was running when Docker died may have left its process.
+    run(&["sh", "-c", "kill $(ps | awk '/sleep [3]000$/ {print $1}'); touch /tmp/hang"]);
+    cluster
+        .wait_job("web", "the check times out", |status| status.to_string().contains("timed out after 1s"));
+    run(&["rm", "/tmp/hang"]);
+    wait_for_no("sleep 3000");
 }
 
 /// A client that does not read its output blocks only its own command.

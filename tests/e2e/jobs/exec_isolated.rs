@@ -22,7 +22,8 @@ capabilities: [net_bind_service]
 #[test]
 fn exec_has_same_isolation_as_task() {
     support::process::require_root();
-    let cluster = Cluster::start(1);
+    let mut cluster = Cluster::start(0);
+    cluster.add_agent_with(&["--allow-user", "daemon"]);
     let pid = start(&cluster);
     let inside = |script: &str| run_ok(&cluster, &["exec", "box", "--", "sh", "-c", script]);
 
@@ -82,7 +83,8 @@ fn exec_has_same_isolation_as_task() {
 #[test]
 fn exec_as_other_user_drops_capabilities_and_dies_with_task() {
     support::process::require_root();
-    let cluster = Cluster::start(1);
+    let mut cluster = Cluster::start(0);
+    cluster.add_agent_with(&["--allow-user", "daemon"]);
     start(&cluster);
     let as_other =
         |script: &str| run_ok(&cluster, &["exec", "--user", "nobody", "box", "--", "sh", "-c", script]);

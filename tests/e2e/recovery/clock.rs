@@ -71,10 +71,10 @@ impl Hosts {
     }
 
     /// Starts or restarts the agent, and waits until it has registered.
-    fn start_agent(&mut self, days: i64, has_key: bool) {
-        let (servers, key) = (self.addrs.join(","), self.path("key"));
-        let args = ["agent", "--servers", &servers, "--key-file", &key];
-        self.spawn("n0", days, if has_key { &args } else { &args[..3] });
+    fn start_agent(&mut self, days: i64, has_token: bool) {
+        let (servers, token) = (self.addrs.join(","), self.path("s0/join-token"));
+        let args = ["agent", "--servers", &servers, "--join-token-file", &token];
+        self.spawn("n0", days, if has_token { &args } else { &args[..3] });
         self.wait_for_log("n0", "registered");
     }
 
@@ -171,7 +171,7 @@ fn cluster_that_was_created_25_days_ahead_heals() {
     assert_eq!(hosts.pids("web"), before);
 }
 
-/// The agent no longer has the cluster key, and every certificate is expired once the clocks are right.
+/// The agent no longer has a join token, and every certificate is expired once the clocks are right.
 #[test]
 fn cluster_that_was_created_years_behind_heals() {
     let mut hosts = Hosts::new(3);
@@ -184,6 +184,23 @@ fn cluster_that_was_created_years_behind_heals() {
     hosts.start_agent(0, false);
     hosts.serve("web");
     hosts.wait(&["server", "members"], |text| !text.contains("unreachable"));
+}
+
+/// The agent's certificate has expired and its node is no longer registered, so it cannot renew the certificate.
+#[test]
+fn expired_agent_enrolls_again_with_a_join_token_and_keeps_its_id() {
+    let mut hosts = Hosts::new(1);
+    hosts.start_server(0, -60);
+    hosts.start_agent(-60, true);
+    hosts.stop("n0");
+    let id = std::fs::read_to_string(hosts.path("n0/node_id")).expect("the agent has an ID");
+    hosts.start_server(0, 0);
+    hosts.wait(&["node", "purge", "n0"], |_| true);
+    let (token, servers) = (hosts.run(&["join-token", "create", "-q"], "").stdout, hosts.addrs.join(","));
+    hosts.spawn("n0", 0, &["agent", "--servers", &servers]);
+    hosts.wait_for_log("n0", "minijob join-token create");
+    hosts.spawn("n0", 0, &["agent", "--servers", &servers, "--join-token", token.trim()]);
+    hosts.wait(&["node", "status", "n0", "--json"], |text| text.contains(id.trim()));
 }
 
 #[test]

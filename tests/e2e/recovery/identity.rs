@@ -257,8 +257,13 @@ fn remedy_and_reinstallation_work_with_tls() {
         &path("server"),
         "",
     );
+    let token = path("server/join-token").display().to_string();
     let agent = |dir: &str, name: &str| {
-        Running::start(&["agent", "--servers", &addr, "--key-file", &key, "--name", name], &path(dir), "")
+        Running::start(
+            &["agent", "--servers", &addr, "--join-token-file", &token, "--name", name],
+            &path(dir),
+            "",
+        )
     };
     let original = agent("a", "n0");
     original.wait_for_log("registered");

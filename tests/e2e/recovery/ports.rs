@@ -173,7 +173,8 @@ fn container_is_refused_a_taken_port_but_not_its_own() {
     let _netns = docker.enter();
     docker.image(IMAGE, &json!({}));
     let mut cluster = Cluster::start(0);
-    cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
+    let socket = docker.socket().to_str().expect("valid UTF-8");
+    cluster.add_agent_with(&["--docker-socket", socket, "--allow-root"]);
     for network in ["host", "shared"] {
         let foreign = TcpListener::bind("0.0.0.0:0").expect("a port is free");
         let number = foreign.local_addr().expect("an address").port();

@@ -32,10 +32,11 @@ fn log_dir(cluster: &Cluster, job: &str) -> PathBuf {
 
 #[test]
 fn any_user_can_reopen_the_standard_streams_in_tasks_exec_and_checks() {
-    let cluster = Cluster::start(1);
+    let mut cluster = Cluster::start(0);
+    cluster.add_agent_with(&["--allow-user", "daemon,4711"]);
     let isolated = "user: daemon\nisolate: {pid: true, ipc: true, mount: true}\ncapabilities: []";
     for (name, extra, login) in [
-        ("plain", "", "nobody nobody /nonexistent"),
+        ("plain", "user: nobody", "nobody nobody /nonexistent"),
         ("isolated", isolated, "daemon daemon /usr/sbin"),
         ("numeric", "user: '4711:4711'", "4711 4711 /"),
     ] {
@@ -61,13 +62,14 @@ command: /bin/sh
 args: [-c, 'exec /usr/sbin/nginx -p . -c nginx.conf -e /dev/stderr']
 env: {COLOR: red}
 files: [{to: nginx.conf, content: 'daemon off; pid pid; error_log /dev/stderr notice; events {}'}]
-services: [{checks: [{script: [sh, -c, 'sleep 0.5; test $COLOR$USER = rednobody'], interval: 1s}]}]
+services: [{checks: [{script: [sh, -c, 'sleep 0.5; test $COLOR$USER = red$(id -u)'], interval: 1s}]}]
 ",
     );
     cluster.wait_job("web", "the script check passes", |status| status["healthy"] == 1);
     assert!(cluster.run(&["logs", "web"]).stdout.contains("start worker process"));
     let exec = cluster.run(&["exec", "web", "--", "sh", "-c", "echo $COLOR $USER"]);
-    assert_eq!(exec.stdout, "red nobody\n", "{exec:?}");
+    let uid = &cluster.status("web").expect("the job exists")["uid"];
+    assert_eq!(exec.stdout, format!("red {uid}\n"), "{exec:?}");
 }
 
 /// Runs the same jobs as a process and as a container.

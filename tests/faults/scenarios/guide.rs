@@ -24,7 +24,30 @@ fn guide_commands(step: u32, host: &str) -> Vec<String> {
     lines.map(localize).collect()
 }
 
-/// Runs steps 2, 4, 5 and 9 of `examples/three-servers` exactly as written, then reboots the leader's host.
+fn leader(server: &SystemdHost) -> usize {
+    let all = server.run("minijob server members --json").json();
+    all["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .position(|one| one["leader"] == true)
+        .expect("there is a leader")
+}
+
+/// Runs step 3, and removes the worker again.
+fn add_worker(net: &Net, server: &SystemdHost) {
+    let worker = SystemdHost::boot(net, 3, "w1");
+    let line = server.run_ok(&guide_commands(3, "s1")[0]);
+    let text = worker.run_ok(line.trim().strip_prefix("sudo ").expect("a command"));
+    assert!(text.contains("node w1 is up") && !worker.path("/etc/minijob/cluster.key").exists(), "{text}");
+    worker.run_ok("minijob down --purge --yes");
+    until(LONG_TIMEOUT, "the worker is purged", || match server.run("minijob node purge w1") {
+        output if output.code == 0 => Ok(()),
+        output => Err(format!("{output:?}")),
+    });
+}
+
+/// Runs steps 2 to 5 and 9 of `examples/three-servers` exactly as written, then reboots the leader's host.
 #[test]
 #[ignore = "half a minute: tests/run --long faults"]
 fn three_server_guide_works_as_written() {
@@ -86,9 +109,8 @@ fn three_server_guide_works_as_written() {
     until(LONG_TIMEOUT, "three servers answer", members);
     assert_eq!(hosts[0].wait_tasks("web", 3), before, "the upgrade must not restart tasks");
 
-    let all = hosts[0].run("minijob server members --json").json();
-    let mut all = all["items"].as_array().into_iter().flatten();
-    let leader = all.position(|one| one["leader"] == true).expect("there is a leader");
+    add_worker(&net, &hosts[0]);
+    let leader = leader(&hosts[0]);
     hosts[leader].reboot();
     until(LONG_TIMEOUT, "all nodes are up and the job is healthy", || {
         let (node, web) = (hosts[0].run("minijob node"), hosts[0].run("minijob status web --json"));

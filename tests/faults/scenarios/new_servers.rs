@@ -1,4 +1,6 @@
-use crate::cluster::Cluster;
+use support::wait::until;
+
+use crate::cluster::{Cluster, LONG_TIMEOUT};
 use crate::writer::empty_job;
 
 /// A snapshot is saved and all three servers lose their disks. Three new servers with the same cluster key
@@ -12,6 +14,8 @@ fn restore_onto_new_servers_restarts_no_task() {
     let file = cluster.net.dir().join("kept.snapshot").display().to_string();
     let saved = cluster.run(&["operator", "snapshot", "save", &file]);
     assert_eq!(saved.code, 0, "{saved:?}");
+    let ca_files: Vec<_> = (0..3).map(|number| cluster.hosts[number].server_dir().join("ca.pem")).collect();
+    let old_ca = std::fs::read_to_string(&ca_files[0]).expect("the server has a CA");
 
     for number in 0..3 {
         cluster.kill_server(number);
@@ -25,6 +29,11 @@ fn restore_onto_new_servers_restarts_no_task() {
 
     let restored = cluster.run(&["operator", "snapshot", "restore", "--yes", &file]);
     assert_eq!(restored.code, 0, "{restored:?}");
+    until(LONG_TIMEOUT, "the servers have adopted the snapshot's CA", || {
+        let other = ca_files.iter().find(|file| std::fs::read_to_string(file).is_ok_and(|ca| ca != old_ca));
+        other.map_or(Ok(()), |file| Err(file.display().to_string()))
+    });
+    cluster.credentials.clear_cache();
     cluster.wait_for_nodes(3);
     cluster.wait_settled("web", &[0, 1, 2], 6);
     assert_eq!((cluster.task_pids(), ids(&cluster)), (before.clone(), ids_before), "the same as before");

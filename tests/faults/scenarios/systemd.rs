@@ -91,7 +91,7 @@ fn down_removes_containers_on_the_configured_docker_socket() {
         "mkdir -p box/bin && cp $(command -v busybox) box/bin/sh && tar -C box -c . | {}",
         at("import - box:1")
     ));
-    host.run_ok("mkdir -p /etc/minijob && echo 'docker: {socket: /run/work.sock}' > /etc/minijob/agent.yml");
+    host.run_ok("mkdir -p /etc/minijob && echo '{docker: {socket: /run/work.sock}, allow_root: true}' > /etc/minijob/agent.yml");
     host.run_ok("minijob up");
     let job =
         "name: web\nimage: box:1\nargs: [sh, -c, 'while :; do sleep 1; done']\ndocker: {network: host}\n";

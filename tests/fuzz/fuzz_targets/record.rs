@@ -39,6 +39,7 @@ fn seeds() -> Vec<Vec<u8>> {
         hold: false,
         fence: None,
         dependencies: Default::default(),
+        uid: Default::default(),
     };
     let fresh = Record::new(AllocId(1), ClusterEpoch(5), spec, "boot".into());
     let mut released = fresh.clone();

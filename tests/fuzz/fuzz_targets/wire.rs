@@ -110,6 +110,7 @@ fn seeds() -> Vec<Vec<u8>> {
         ports: [("http".to_owned(), 20_000)].into(),
         fence: None,
         dependencies: Default::default(),
+        uid: Default::default(),
         hold: true,
     };
     let assignment = |order: v1::DesiredStatus| v1::Assignment {
@@ -117,6 +118,7 @@ fn seeds() -> Vec<Vec<u8>> {
         desired_status: order.into(),
         spec: Some(spec::to_wire(&spec)),
         default_shutdown_delay_ms: 20_000,
+        ..v1::Assignment::default()
     };
     let assignments = vec![assignment(v1::DesiredStatus::Run), assignment(v1::DesiredStatus::Stop)];
     let complete =

@@ -182,6 +182,7 @@ pub fn commands() -> Vec<Command> {
         now: Timestamp(2_000 + number as u64 * 1_000),
         request: if number % 2 == 1 { RequestId(number as u128) } else { RequestId::default() },
         actor: "me".into(),
+        source: String::new(),
         kind,
     };
     kinds.into_iter().enumerate().map(with_request).collect()

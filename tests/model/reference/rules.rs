@@ -35,7 +35,10 @@ impl<'s> Rules<'s> {
         let attributes = NodeAttributes::new(node);
         let pin = self.group.placement.node.as_ref();
         pin.is_none_or(|pin| *pin == node.name || *pin == node.id.to_string())
-            && self.group.host_volumes().all(|volume| attributes.has_volume(volume))
+            && self
+                .group
+                .host_volumes()
+                .all(|volume| attributes.has_volume(&self.record.key.namespace, volume))
             && self.constraints.iter().all(|constraint| constraint.matches(&attributes))
     }
 
@@ -43,7 +46,7 @@ impl<'s> Rules<'s> {
     pub fn allow_class(&self, node: &NodeIdentity) -> bool {
         let attributes = NodeAttributes::for_class(node);
         let of_kind = |constraint: &&Expr| !constraint.is_node_specific();
-        self.group.host_volumes().all(|volume| attributes.has_volume(volume))
+        self.group.host_volumes().all(|volume| attributes.has_volume(&self.record.key.namespace, volume))
             && self.constraints.iter().filter(of_kind).all(|constraint| constraint.matches(&attributes))
     }
 

@@ -41,9 +41,11 @@ impl Cluster {
         Self::start_with(agents, &[("MINIJOB_NODE_TIMEOUT", "60s")])
     }
 
-    fn start_with(agents: usize, env: &[(&str, &str)]) -> Self {
+    /// Like `start`, with extra environment variables for the server.
+    #[must_use]
+    pub fn start_with(agents: usize, env: &[(&str, &str)]) -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-e2e-").tempdir().expect("a directory");
-        // A root agent runs tasks as `nobody`, and that user must be able to traverse this directory.
+        // A root agent runs tasks as other users, and they must be able to traverse this directory.
         std::fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
             .expect("set permissions");
         let mut cluster = Self { dir, server: None, agents: Vec::new(), addr: "127.0.0.1:0".into() };
@@ -298,7 +300,24 @@ impl Drop for Cluster {
             self.kill_agent(number);
         }
         process::kill_mentioning(self.dir.path());
+        // A killed agent leaves its secrets in memory-backed storage.
+        let allocs =
+            (0..self.agents.len()).filter_map(|number| self.agent_dir(number).join("allocs").read_dir().ok());
+        for dir in
+            allocs.flatten().flatten().filter_map(|alloc| alloc.path().join("secrets").read_link().ok())
+        {
+            remove_secrets(&dir);
+        }
     }
+}
+
+/// Removes the memory-backed directory of an allocation and its mounts, as a reboot does.
+pub fn remove_secrets(dir: &Path) {
+    let tasks = dir.read_dir().into_iter().flatten().flatten();
+    for entry in tasks.flat_map(|task| task.path().read_dir()).flatten().flatten() {
+        let _ = nix::mount::umount2(&entry.path(), nix::mount::MntFlags::MNT_DETACH);
+    }
+    let _ = std::fs::remove_dir_all(dir);
 }
 
 /// Returns the sorted PIDs of a job's running tasks.

@@ -67,6 +67,8 @@ pub fn clean_command(args: &[&str]) -> Command {
         "MINIJOB_CONTEXT",
         "MINIJOB_CA_FILE",
         "MINIJOB_KEY_FILE",
+        "MINIJOB_JOIN_TOKEN",
+        "MINIJOB_JOIN_TOKEN_FILE",
     ] {
         command.env_remove(name);
     }

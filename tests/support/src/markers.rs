@@ -1,5 +1,5 @@
 //! Marker files that tasks and tests use to communicate. The directory is world-writable, because a root
-//! agent runs tasks as `nobody`.
+//! agent runs tasks as other users.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

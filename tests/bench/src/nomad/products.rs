@@ -25,7 +25,11 @@ impl Minijob {
         }
         let mut daemon = command(&self.0);
         daemon.args([role, "--name", &format!("{role}{host}")]);
-        daemon.arg("--key-file").arg(key).arg("--data-dir").arg(dir.join("data"));
+        match role {
+            "server" => daemon.arg("--key-file").arg(key),
+            _ => daemon.arg("--join-token-file").arg(layout.server_dir(0).join("data/join-token")),
+        };
+        daemon.arg("--data-dir").arg(dir.join("data"));
         Ok(daemon)
     }
 }

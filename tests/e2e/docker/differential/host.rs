@@ -204,7 +204,11 @@ impl Host<'_> {
                 Some(name) if name.len() == 64 || name.starts_with("minijob") => "anonymous".to_owned(),
                 Some(name) => name.to_owned(),
                 None if it["Source"] == json!(self.docker.socket()) => "docker.sock".to_owned(),
-                None => text(&it["Source"]).replace(&*self.dir.to_string_lossy(), ""),
+                None => {
+                    // Docker may be given a link to the path.
+                    let real = std::fs::canonicalize(text(&it["Source"])).expect("the source exists");
+                    real.to_string_lossy().replace(&*self.dir.to_string_lossy(), "")
+                }
             };
             (text(&it["Destination"]).to_owned(), json!([source, it["RW"]]))
         });

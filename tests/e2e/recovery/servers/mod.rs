@@ -74,7 +74,9 @@ impl Servers {
     fn start_agent(&mut self, server: usize) {
         let data = self.path("agent");
         let mut command = clean_command(&["agent", "--servers", &self.addrs[server], "--name", "n0"]);
-        command.args(["--data-dir", &data, "--key-file", &self.path("key")]).env("MINIJOB_TEST_DIR", &data);
+        command
+            .args(["--data-dir", &data, "--join-token-file", &self.path(&format!("s{server}/join-token"))])
+            .env("MINIJOB_TEST_DIR", &data);
         self.agent = Some(Daemon::spawn(command));
     }
 

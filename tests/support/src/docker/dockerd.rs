@@ -91,6 +91,13 @@ impl Dockerd {
         command.envs(self.env.iter().cloned()).spawn().map_err(|error| format!("nsenter: {error}"))
     }
 
+    pub(super) fn freeze(&self) {
+        signal(
+            self.daemon.lock().expect("no holder panics").as_ref().expect("it runs").id(),
+            Signal::SIGSTOP,
+        );
+    }
+
     /// Signals `dockerd` and waits until its containerd has exited too. Then removes containerd's PID file,
     /// because the next `dockerd` would mistake an unreaped containerd for a running one.
     pub(super) fn terminate(&self, with: Signal) {

@@ -72,6 +72,11 @@ impl DockerDaemon {
         self.dockerd.namespaces.enter()
     }
 
+    /// Stops the daemon from responding until it is killed.
+    pub fn freeze(&self) {
+        self.dockerd.freeze();
+    }
+
     /// Kills the daemon. Its containers keep running.
     pub fn kill(&self) {
         self.dockerd.terminate(Signal::SIGKILL);

@@ -1,0 +1,10 @@
+//! Access control, containment of jobs, and secrets.
+mod audit;
+mod canary;
+mod containers;
+mod limits;
+mod processes;
+mod secret_delivery;
+mod secrets;
+mod terminal;
+mod tokens;
