@@ -80,6 +80,9 @@ groups:
           LISTEN: ${addr.http}
           OWNER: ${meta.owner}
           TRY: 1
+        sensitive_env: [OWNER]
+        # For example `{name: db-password, env: DB_PASSWORD}` or `{name: tls-key, file: tls.key}`.
+        secrets: []
         env_files:
           - {path: /etc/default/minijob-example, on_node: true, optional: true}
         files:

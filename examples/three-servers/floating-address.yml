@@ -16,7 +16,8 @@ command: /bin/sh
 args: [local/hold-address, "${var.address}", "${var.interface}", "${var.lifetime}"]
 files:
   - {to: local/hold-address, from: hold-address, mode: 0755}
-# These capabilities let the script change addresses and send ARP packets without running as root.
+# These capabilities let the script change addresses and send ARP packets without running as root. They need
+# `allow_root` in the agent.yml of each node.
 capabilities: [net_admin, net_raw]
 # Restart on the same node indefinitely. The script waits for the old address to expire on every start.
 restart: {attempts: -1, delay: 1s, max_delay: 5s}

@@ -2,7 +2,7 @@
 # `systemctl reload minijob-agent` reloads this file without affecting running tasks.
 data_dir: /var/lib/minijob/agent
 servers: [10.0.0.1:4650, 10.0.0.2:4650, 10.0.0.3:4650]
-key_file: /etc/minijob/cluster.key
+join_token_file: /var/lib/minijob/server/join-token
 # name: vm7                         defaults to the host name
 # token_file: /etc/minijob/token    the token for servers on other hosts
 # meta: {rack: r1}                  node metadata for placement

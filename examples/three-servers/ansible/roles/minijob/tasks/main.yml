@@ -24,7 +24,12 @@
 
 - name: Install the cluster key
   ansible.builtin.import_tasks: key.yml
+  when: minijob_is_server
   tags: [minijob_files]
+
+- name: Install a join token
+  ansible.builtin.import_tasks: join_token.yml
+  when: not minijob_is_server
 
 - name: Join the cluster
   ansible.builtin.import_tasks: join.yml
