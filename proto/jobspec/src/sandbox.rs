@@ -1,7 +1,7 @@
 //! Evaluates templates in a child process with resource limits.
 //!
 //! The template engines cannot limit their own stack, memory or time. The child is the running binary, which
-//! [`crate::sandbox_main`] diverts before `main`. It reads one request from a socket and writes one result for each
+//! `sandbox_main` diverts before `main`. It reads one request from a socket and writes one result for each
 //! item. It has no environment, no privileges and no way to open a file.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
