@@ -338,7 +338,7 @@ fn drains(history: &mut History) {
     assert!(record.replacement_of("tidy", 0).is_some(), "the migration has started");
 }
 
-/// Sets the CA and the operator tokens, revokes two members and reinstates one.
+/// Sets the CA and the admin tokens, revokes two members and reinstates one.
 fn members(history: &mut History) {
     history.apply_internal(Kind::PutAuthority(Authority {
         sealed_with: 7,

@@ -95,7 +95,7 @@ impl KeyedCluster {
         std::fs::read_to_string(self.path("s0/token")).unwrap_or_default().trim().to_owned()
     }
 
-    /// Runs a CLI command with the cluster's CA and the operator token.
+    /// Runs a CLI command with the cluster's CA and the admin token.
     fn run(&self, args: &[&str]) -> CommandOutput {
         let mut command = clean_command(args);
         command.env("MINIJOB_ADDR", &self.addr).env("MINIJOB_CA_FILE", self.path("s0/ca.pem"));

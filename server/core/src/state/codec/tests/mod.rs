@@ -91,7 +91,7 @@ fn world_of(ops: Vec<Op>) -> World {
     world
 }
 
-/// Updates the CA, the revoked members and the operator token.
+/// Updates the CA, the revoked members and the admin token.
 fn change_members(world: &mut World, id: u64, revoked: bool) {
     let authority = Authority { sealed: vec![id as u8], sealed_with: 7, trust: "ca".into() };
     world.apply(Kind::PutAuthority(authority));
