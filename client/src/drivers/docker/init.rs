@@ -18,8 +18,6 @@ use super::watch::FinalState;
 const MAX_POLLS: u32 = 1000;
 /// Exit codes of an init that cannot execute the program: not found, not executable, and any other error.
 const EXEC_FAILURE_CODES: [i64; 3] = [127, 126, 1];
-/// Number of attempts to read the init's error message.
-const MAX_LOG_READS: u32 = 5;
 /// Prefix of the init's error message.
 const FATAL: &str = "[FATAL tini";
 
@@ -35,7 +33,8 @@ enum InitState {
 }
 
 impl Shared {
-    /// Waits until the container's init process `pid` has executed its program.
+    /// Waits until the container's init process `pid` has executed its program. `requested_ms` is the wall time
+    /// before Docker was asked to start the container.
     ///
     /// # Errors
     /// If the init reports that it cannot execute the program.
@@ -44,13 +43,14 @@ impl Shared {
         client: &Docker,
         docker_id: &str,
         pid: u32,
+        requested_ms: u64,
     ) -> Result<(), DockerError> {
         for _ in 0..MAX_POLLS {
             match init_state(pid) {
                 InitState::Executed => return Ok(()),
                 InitState::Pending => tokio::time::sleep(Duration::from_millis(1)).await,
                 InitState::Exited => {
-                    return self.exec_error(client, docker_id).await.map_or(Ok(()), Err);
+                    return self.exec_error(client, docker_id, requested_ms).await.map_or(Ok(()), Err);
                 }
             }
         }
@@ -58,22 +58,15 @@ impl Shared {
     }
 
     /// Returns the init's exec error, or `None` if it executed the program.
-    async fn exec_error(&self, client: &Docker, docker_id: &str) -> Option<DockerError> {
+    async fn exec_error(&self, client: &Docker, docker_id: &str, requested_ms: u64) -> Option<DockerError> {
         // The process has exited, but Docker may not have noticed yet.
         let FinalState::State(state) = self.final_state_of(client, docker_id).await else { return None };
         state.exit_code.filter(|code| EXEC_FAILURE_CODES.contains(code))?;
-        // The container may hold the output of earlier attempts.
-        let since = i32::try_from(super::state::parse_time(state.started_at.as_ref())? / 1000).ok()?;
-        // Docker receives the output shortly after the exit. No output at all means that the program did run.
-        for _ in 0..MAX_LOG_READS {
-            let options = LogsOptions { stderr: true, since, tail: "1".into(), ..LogsOptions::default() };
-            let mut lines = std::pin::pin!(client.logs(docker_id, Some(options)));
-            if let Some(line) = lines.next().await {
-                return parse_init_error(&line.ok()?.to_string());
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        None
+        // Docker stores the remaining output before it reports the exit.
+        let options =
+            LogsOptions { stderr: true, timestamps: true, tail: "1".into(), ..LogsOptions::default() };
+        let line = std::pin::pin!(client.logs(docker_id, Some(options))).next().await?.ok()?.to_string();
+        parse_init_error(text_since(&line, requested_ms)?)
     }
 }
 
@@ -98,6 +91,13 @@ fn init_state(pid: u32) -> InitState {
         }
         _ => InitState::Pending,
     }
+}
+
+/// Returns the text of a log line with a timestamp, unless an earlier attempt wrote it. The container's
+/// `StartedAt` is not a usable limit, because Docker often records it after the first output.
+fn text_since(line: &str, requested_ms: u64) -> Option<&str> {
+    let (time, text) = line.split_once(' ')?;
+    (super::state::parse_time(Some(&time.to_owned()))? >= requested_ms).then_some(text)
 }
 
 /// Parses `[FATAL tini (7)] exec web failed: No such file or directory`.
@@ -128,6 +128,13 @@ mod tests {
             None,
             "output of the program itself is ignored"
         );
+    }
+
+    #[test]
+    fn only_output_of_earlier_attempts_is_ignored() {
+        let line = "2026-01-01T00:00:00.999500000Z exec failed";
+        assert_eq!(text_since(line, 1_767_225_600_999), Some("exec failed"));
+        assert_eq!(text_since(line, 1_767_225_601_000), None);
     }
 
     #[test]
