@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use support::cluster::pids;
 use support::command::{CommandOutput, clean_command, run_with_stdin};
-use support::daemon::Daemon;
+use support::daemon::{Daemon, is_enrolled};
 use support::receivers::webhook::Webhook;
 use support::wait::until;
 use support::{job, preload, process};
@@ -19,7 +19,7 @@ use support::{job, preload, process};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Servers `s0`, `s1` and so on, and the agent `n0`, with TLS. Each has its own wall clock.
-struct Hosts {
+pub struct Hosts {
     dir: tempfile::TempDir,
     library: PathBuf,
     addrs: Vec<String>,
@@ -27,7 +27,7 @@ struct Hosts {
 }
 
 impl Hosts {
-    fn new(servers: usize) -> Self {
+    pub fn new(servers: usize) -> Self {
         let dir = tempfile::Builder::new().prefix("minijob-e2e-").tempdir().expect("a directory");
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).expect("permissions");
         let library = preload::build("wall_clock.c", dir.path()).expect("a C compiler");
@@ -40,14 +40,18 @@ impl Hosts {
         hosts
     }
 
-    fn path(&self, name: &str) -> String {
+    pub fn path(&self, name: &str) -> String {
         self.dir.path().join(name).to_string_lossy().into_owned()
     }
 
     /// Sets how many days a member's clock is ahead.
     fn set_clock(&self, name: &str, days: i64) {
+        self.set_clock_ms(name, days * 86_400_000);
+    }
+
+    pub fn set_clock_ms(&self, name: &str, ahead_ms: i64) {
         let file = self.dir.path().join(format!("{name}.clock"));
-        preload::set_parameter(&file, &(days * 86_400_000).to_ne_bytes());
+        preload::set_parameter(&file, &ahead_ms.to_ne_bytes());
     }
 
     fn spawn(&mut self, name: &str, days: i64, args: &[&str]) {
@@ -61,7 +65,7 @@ impl Hosts {
     }
 
     /// Starts or restarts a server with its clock this many days ahead.
-    fn start_server(&mut self, number: usize, days: i64) {
+    pub fn start_server(&mut self, number: usize, days: i64) {
         let (listen, key, join) = (self.addrs[number].clone(), self.path("key"), self.addrs.join(","));
         let mut args = vec!["server", "--listen", &listen, "--key-file", &key];
         if self.addrs.len() > 1 {
@@ -70,28 +74,34 @@ impl Hosts {
         self.spawn(&format!("s{number}"), days, &args);
     }
 
-    /// Starts or restarts the agent, and waits until it has registered.
-    fn start_agent(&mut self, days: i64, has_token: bool) {
+    /// Starts or restarts the agent, and waits until it has registered and the running servers are enrolled.
+    pub fn start_agent(&mut self, days: i64, has_token: bool) {
         let (servers, token) = (self.addrs.join(","), self.path("s0/join-token"));
         let args = ["agent", "--servers", &servers, "--join-token-file", &token];
         self.spawn("n0", days, if has_token { &args } else { &args[..3] });
         self.wait_for_log("n0", "registered");
-    }
-
-    fn wait_for_log(&self, name: &str, text: &str) {
-        until(TIMEOUT, text, || {
-            Some(self.daemons[name].logs()).filter(|it| it.contains(text)).ok_or(String::new())
+        until(TIMEOUT, "the servers are enrolled", || {
+            let mut servers = self.daemons.keys().filter(|name| name.starts_with('s'));
+            servers.find(|name| !is_enrolled(&self.dir.path().join(name))).cloned().map_or(Ok(()), Err)
         });
     }
 
-    fn stop(&mut self, name: &str) {
+    pub fn logs(&self, name: &str) -> String {
+        self.daemons[name].logs()
+    }
+
+    fn wait_for_log(&self, name: &str, text: &str) {
+        until(TIMEOUT, text, || Some(self.logs(name)).filter(|it| it.contains(text)).ok_or(String::new()));
+    }
+
+    pub fn stop(&mut self, name: &str) {
         if let Some(daemon) = self.daemons.remove(name) {
             daemon.kill(Signal::SIGKILL);
         }
     }
 
     /// Runs a command with the right time.
-    fn run(&self, args: &[&str], input: &str) -> CommandOutput {
+    pub fn run(&self, args: &[&str], input: &str) -> CommandOutput {
         let addrs: Vec<_> = self.addrs.iter().map(|addr| format!("https://{addr}")).collect();
         let token = std::fs::read_to_string(self.path("s0/token")).unwrap_or_default();
         let mut command = clean_command(args);
@@ -101,7 +111,7 @@ impl Hosts {
     }
 
     /// Repeats a command until it succeeds and its output satisfies the condition.
-    fn wait(&self, args: &[&str], condition: impl Fn(&str) -> bool) -> CommandOutput {
+    pub fn wait(&self, args: &[&str], condition: impl Fn(&str) -> bool) -> CommandOutput {
         until(TIMEOUT, &args.join(" "), || match self.run(args, "") {
             output if output.code == 0 && condition(&format!("{}{}", output.stdout, output.stderr)) => {
                 Ok(output)
@@ -119,7 +129,7 @@ impl Hosts {
     }
 
     /// Returns the number of the leader, once all servers are reachable.
-    fn leader(&self) -> usize {
+    pub fn leader(&self) -> usize {
         let is_complete = |text: &str| text.contains(" leader ") && !text.contains("unreachable");
         let members = self.wait(&["server", "members"], is_complete).stdout;
         let row = members.lines().find(|row| row.contains(" leader "));

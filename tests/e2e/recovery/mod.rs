@@ -1,7 +1,7 @@
 //! Recovery from everyday trouble, without an operator and without duplicate work.
 
 mod alerts;
-mod clock;
+pub mod clock;
 mod conditions;
 mod disconnect;
 mod host;

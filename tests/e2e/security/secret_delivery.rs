@@ -93,7 +93,11 @@ fn process_keeps_its_secrets_through_crashes_and_leaks_none() {
     let file = memory_dir(&cluster).join("web/files/tls.key");
     std::fs::remove_file(&file).expect("remove the file");
     support::process::signal(pid, Signal::SIGKILL);
-    until(DEFAULT_TIMEOUT, "the task restarts", || if file.exists() { Ok(()) } else { Err(cluster.logs()) });
+    until(DEFAULT_TIMEOUT, "the task restarts", || {
+        let has_started = |line: &str| line.contains("task started") && line.contains("attempt=2");
+        if cluster.logs().lines().any(has_started) { Ok(()) } else { Err(cluster.logs()) }
+    });
+    assert!(file.exists());
 
     // A reboot empties the memory, so the task waits for the servers.
     cluster.kill_node(0);

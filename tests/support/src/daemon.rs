@@ -1,12 +1,21 @@
 //! A background process whose standard error is captured.
 
 use std::io::{BufRead as _, BufReader};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use nix::sys::signal::Signal;
 
 use crate::process;
+
+/// Returns whether a server with a cluster key has written its certificate, `ca.pem` and `join-token`. The other
+/// servers can list it as a reachable voter before that.
+#[must_use]
+pub fn is_enrolled(data_dir: &Path) -> bool {
+    // The server writes this file last.
+    data_dir.join("join-token").exists()
+}
 
 /// A running server or agent. Dropping this handle does not kill the process.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use support::cluster::pids;
 use support::command::{CommandOutput, clean_command, run_with_stdin};
-use support::daemon::Daemon;
+use support::daemon::{Daemon, is_enrolled};
 use support::process::{kill_mentioning, signal};
 use support::wait::until;
 
@@ -109,12 +109,15 @@ impl Servers {
         if output.code == 0 { Ok(output.json()) } else { Err(format!("{output:?}")) }
     }
 
-    /// Waits until `server` reports exactly `count` members, all of them reachable voters. Returns the leader.
+    /// Waits until `server` reports exactly `count` members, all of them reachable, enrolled voters. Returns the
+    /// leader.
     fn wait_for_voters(&self, server: usize, count: usize) -> usize {
         until(TIMEOUT, "the servers have a leader", || {
             let list = self.json(server, &["server", "members"])?;
             let members = list["items"].as_array().ok_or("no members")?;
+            let data_dir = |one: &Value| self.dir.path().join(one["name"].as_str().unwrap_or_default());
             let is_complete = members.len() == count
+                && members.iter().all(|one| is_enrolled(&data_dir(one)))
                 && members.iter().all(|one| one["voter"] == true && one["reachable"] == true);
             let leader = members.iter().find(|one| is_complete && one["leader"] == true);
             leader.and_then(|one| one["name"].as_str()?[1..].parse().ok()).ok_or_else(|| list.to_string())
