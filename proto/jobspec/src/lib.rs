@@ -13,6 +13,7 @@ pub mod notification;
 pub mod registrator;
 pub mod sandbox;
 mod sandbox_main;
+pub mod schedule;
 pub mod template;
 #[cfg(test)]
 mod testing;

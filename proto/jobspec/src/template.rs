@@ -219,11 +219,13 @@ pub fn secret_names(source: &str) -> BTreeSet<String> {
     secret_calls(source).into_iter().flatten().collect()
 }
 
-/// Returns the names of the secrets that a task's `secrets` and templates use.
+/// Returns the names of the secrets that a task's `secrets`, templates and artifacts use.
 #[must_use]
 pub fn task_secret_names(task: &proto::model::Task) -> BTreeSet<String> {
     let in_templates = task.templates.iter().flat_map(|template| secret_names(&template.source));
-    task.secrets.iter().map(|secret| secret.name.clone()).chain(in_templates).collect()
+    let headers = task.artifacts.iter().flat_map(|artifact| artifact.headers.values());
+    let in_headers = headers.filter_map(|header| header.secret.clone());
+    task.secrets.iter().map(|secret| secret.name.clone()).chain(in_templates).chain(in_headers).collect()
 }
 
 /// Returns the argument of each call of `secret`, or an error if it is not one string literal with a valid name.

@@ -55,6 +55,12 @@ kinds! {
     Test = "test", Info;
     /// An allocation has not become healthy within its `healthy_deadline`, although nothing fails.
     StartOverdue = "start_overdue", Warning;
+    /// A scheduled run did not start, because an earlier run had not ended.
+    RunSkipped = "run_skipped", Warning;
+    /// A scheduled run did not start, because the cluster had no leader at its time.
+    RunMissed = "run_missed", Warning;
+    /// A schedule starts no runs for more than a minute, because the clock went back.
+    ScheduleHeld = "schedule_held", Warning;
     /// A task's health checks are failing.
     CheckFailing = "check_failing", Warning;
     /// A task failed and will be restarted.
@@ -69,6 +75,8 @@ kinds! {
     Unplaceable = "unplaceable", Critical;
     /// An allocation failed and will not be retried.
     RetriesExhausted = "retries_exhausted", Critical;
+    /// A run failed, was lost, or was replaced before it finished.
+    RunFailed = "run_failed", Critical;
     /// A deployment failed and was rolled back to the last stable version.
     RolledBack = "rolled_back", Warning;
     /// A deployment failed or was paused by a failure, and needs an operator.
@@ -106,6 +114,12 @@ impl AlertKind {
     #[must_use]
     pub const fn is_one_shot(self) -> bool {
         matches!(self, Self::Started | Self::Stopped | Self::Test)
+    }
+
+    /// Returns whether the next successful run resolves this kind.
+    #[must_use]
+    pub const fn is_run_result(self) -> bool {
+        matches!(self, Self::RunFailed | Self::RunMissed | Self::RunSkipped)
     }
 }
 

@@ -97,6 +97,8 @@ kinds! {
     Unplaceable = "unplaceable", 30;
     /// An operator moved or released the volume binding of a slot.
     DataMoved = "data_moved", 31;
+    /// A run of a periodic or parameterized job has a result, or was skipped or missed. The reason is its status.
+    RunEnded = "run_ended", 32;
     /// Many nodes were lost at once, so rescheduling is paused.
     MassLoss = "mass_loss", 34;
     /// Rescheduling resumed after a mass loss of nodes.

@@ -15,7 +15,7 @@ pub enum Health {
     Waiting,
     /// Allocations are being placed, started or replaced.
     Pending,
-    /// All desired allocations are running and healthy.
+    /// All desired allocations are running and healthy. For a job with runs: no run has failed since the last success.
     Healthy,
     /// The batch job has completed.
     Complete,

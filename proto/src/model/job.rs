@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::{is_default, optional_millis};
 use super::{
-    Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, OnLoss, Placement, Port, Program,
-    Reschedule, Resources, Restart, Service, Task, Update, Volume, VolumeSource,
+    Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, OnLoss, Overlap, Parameter,
+    Placement, Port, Program, Reschedule, Resources, Restart, Schedule, Service, Task, Update, Volume,
+    VolumeSource,
 };
 pub use crate::ids::DEFAULT_NAMESPACE;
 use crate::ids::JobKey;
@@ -39,6 +40,15 @@ pub struct Job {
     /// Whether all groups run on one node and move to another node together. System groups are exempt.
     #[serde(default, skip_serializing_if = "is_default")]
     pub colocate: bool,
+    /// Makes the job periodic. It is boxed because most jobs have none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub schedule: Option<Box<Schedule>>,
+    /// The parameters of a run, by name. With an empty map and no schedule, the job runs only on request.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub parameters: Option<BTreeMap<String, Parameter>>,
+    /// The job file's limit on concurrent runs. See [`Self::run_limit`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub max_concurrent_runs: Option<u32>,
 }
 
 /// A set of tasks that are placed together on one node. The scheduler places `count` allocations of a group.
@@ -106,7 +116,35 @@ impl Job {
     pub fn new(key: JobKey, kind: JobType, groups: impl IntoIterator<Item = (String, Group)>) -> Self {
         let groups = groups.into_iter().map(|(name, group)| (name, Box::new(group))).collect();
         let (meta, alerts) = (BTreeMap::new(), JobAlerts::default());
-        Self { key, kind, priority: DEFAULT_PRIORITY, meta, groups, alerts, origin: None, colocate: false }
+        Self {
+            key,
+            kind,
+            priority: DEFAULT_PRIORITY,
+            meta,
+            groups,
+            alerts,
+            origin: None,
+            colocate: false,
+            schedule: None,
+            parameters: None,
+            max_concurrent_runs: None,
+        }
+    }
+
+    /// Returns whether the job is periodic or parameterized. Such a job has one batch group with a count of 1, and
+    /// each of its runs is one allocation of that group.
+    #[must_use]
+    pub const fn has_runs(&self) -> bool {
+        self.schedule.is_some() || self.parameters.is_some()
+    }
+
+    /// Returns how many runs may run at once: 1 for a singleton or for a schedule without `overlap: allow`, and
+    /// otherwise `max_concurrent_runs`, which defaults to 10.
+    #[must_use]
+    pub fn run_limit(&self) -> u32 {
+        let is_serial = self.schedule.as_ref().is_some_and(|schedule| schedule.overlap != Overlap::Allow)
+            || self.groups.values().any(|group| group.singleton);
+        if is_serial { 1 } else { self.max_concurrent_runs.unwrap_or(10) }
     }
 
     /// Returns the container settings of all container tasks.

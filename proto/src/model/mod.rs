@@ -5,6 +5,7 @@ pub mod after;
 mod alert;
 mod alloc;
 mod anonymous_volume;
+mod artifact;
 mod check_result;
 mod container;
 pub mod dependency;
@@ -25,6 +26,8 @@ mod placement;
 pub mod policy;
 mod port;
 mod resources;
+mod run;
+mod schedule;
 mod secret;
 pub mod service;
 pub mod service_overlay;
@@ -42,6 +45,7 @@ pub use alert::{
 pub use anonymous_volume::{
     VOLUME_ALIAS_LABEL, anonymous_volume_name, clean_container_path, is_anonymous_volume_name,
 };
+pub use artifact::{Artifact, ArtifactFormat, ArtifactHeader};
 pub use check_result::{CheckResult, CheckStatus};
 pub use container::{Auth, Container, Healthcheck, Logging, Network, Pull};
 pub use dependency::{Condition, Dependency};
@@ -60,6 +64,8 @@ pub use placement::{Affinity, DEFAULT_WEIGHT, Placement, Spread};
 pub use policy::{Backoff, Interval, Migrate, OnExhausted, OnLoss, Reschedule, Restart, RestartOn};
 pub use port::{Port, Protocol};
 pub use resources::Resources;
+pub use run::{Run, RunStatus};
+pub use schedule::{IfMissed, Overlap, Parameter, Schedule, Times};
 pub use secret::{SecretRef, SecretValues};
 pub use service::{Check, CheckRestart, HttpProbe, Initial, OnDown, Probe, Service};
 pub use service_overlay::{ServiceOverlay, ServiceOverlays};

@@ -56,6 +56,9 @@ pub struct Task {
     /// Files that are embedded in the job and written before each start.
     #[serde(default, skip_serializing_if = "is_default")]
     pub files: Vec<TaskFile>,
+    /// Files that the agent downloads before the start.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub artifacts: Vec<super::Artifact>,
     /// Files that the agent renders from templates.
     #[serde(default, skip_serializing_if = "is_default")]
     pub templates: Vec<Template>,
@@ -66,7 +69,7 @@ pub struct Task {
     /// The secrets that the task receives as environment variables or files.
     #[serde(default, skip_serializing_if = "is_default")]
     pub secrets: Vec<SecretRef>,
-    /// The version of each secret that `secrets` or a template names. The servers set it when they create a job
+    /// The version of each secret that `secrets`, a template or an artifact names. The servers set it when they create a job
     /// version, and job files cannot.
     #[serde(default, skip_serializing_if = "is_default")]
     pub secret_versions: BTreeMap<String, u64>,
@@ -128,6 +131,7 @@ impl Task {
             env_files: Vec::new(),
             secrets: Vec::new(),
             secret_versions: BTreeMap::new(),
+            artifacts: Vec::new(),
             mounts: Vec::new(),
             confinement: Confinement::default(),
         }

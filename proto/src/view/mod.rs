@@ -11,6 +11,7 @@ mod explanation;
 mod loss;
 mod members;
 mod nodes;
+mod run_records;
 mod secrets;
 mod settings;
 mod tasks;
@@ -30,6 +31,7 @@ pub use nodes::{
     DrainView, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList, ServerView, SlotView,
     VolumeList, VolumeView,
 };
+pub use run_records::{RunList, RunView, StartedRun};
 use schemars::JsonSchema;
 pub use secrets::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite};
 use serde::{Deserialize, Serialize};
@@ -37,11 +39,13 @@ pub use settings::{SettingList, SettingView};
 pub use tasks::{ImagePull, ServiceView, SignalResult, TaskUsage};
 pub use tokens::{NewToken, TokenList, TokenView};
 pub use uptime::{UptimeList, UptimeView};
-pub use versions::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
+pub use versions::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, RunsPreview, VersionView};
 
 use crate::ids::{AllocId, JobVersion, NodeId, Revision};
 pub use crate::model::Health;
-use crate::model::{AllocState, CheckResult, Eligibility, Event, JobType, Liveness, Resources, TaskExit};
+use crate::model::{
+    AllocState, CheckResult, Eligibility, Event, JobType, Liveness, Resources, Run, RunStatus, TaskExit,
+};
 use crate::time::Timestamp;
 
 /// One page of a list.
@@ -93,6 +97,25 @@ pub struct JobSummary {
     /// The directory that the job was submitted from with `run DIR`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
+    /// Present for a periodic or parameterized job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runs: Option<RunsSummary>,
+}
+
+/// The schedule and the latest results of a periodic or parameterized job.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct RunsSummary {
+    /// The schedule in words. Null if the job runs only on request.
+    pub schedule: Option<String>,
+    /// The next scheduled time. Null if the job is stopped or has no schedule.
+    pub next_at: Option<Timestamp>,
+    /// The latest result: `succeeded`, `failed` or `lost`.
+    pub last_status: Option<RunStatus>,
+    /// When the run with that result ended.
+    pub last_ended_at: Option<Timestamp>,
+    pub last_success_at: Option<Timestamp>,
+    /// Number of runs that wait for an earlier run to end.
+    pub queued: u32,
 }
 
 /// The detailed status of a job.
@@ -131,6 +154,9 @@ pub struct JobStatus {
     pub groups: BTreeMap<String, GroupStatus>,
     /// Live allocations first, then sorted by group, index and age.
     pub allocs: Vec<AllocView>,
+    /// The oldest 20 runs in progress, the last five that ended, and the last result. Newest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recent_runs: Vec<Run>,
 }
 
 /// The status of one group of a job.
@@ -304,7 +330,7 @@ pub struct TaskView {
     /// Current resource usage. Only present when a single allocation is requested and its node responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<TaskUsage>,
-    /// Progress of the image pull. Only present during the pull, if the node responds.
+    /// Progress of the image pull or artifact download. Only present during it, if the node responds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pull: Option<ImagePull>,
 }

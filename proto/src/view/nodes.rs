@@ -64,8 +64,8 @@ pub struct VolumeView {
     pub node_name: String,
     /// The volume names and host paths that hold the data. Empty if the current job version uses none.
     pub volumes: Vec<String>,
-    /// `used`, `pending` if the slot is waiting for the node, or `released` if nothing currently uses the
-    /// data.
+    /// `used`, `pending` if the slot is waiting for the node, `idle` between the runs of a job, or `released`
+    /// if nothing currently uses the data.
     pub state: String,
 }
 

@@ -30,7 +30,7 @@ pub struct ServiceView {
     pub meta: BTreeMap<String, String>,
 }
 
-/// The progress of an image pull. The totals grow as Docker discovers more layers.
+/// The progress of an image pull or an artifact download. The totals grow as Docker discovers more layers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImagePull {
     /// Number of completed layers.
@@ -41,6 +41,28 @@ pub struct ImagePull {
     pub bytes_done: u64,
     /// Total bytes to download, as far as known.
     pub bytes: u64,
+    /// Whether an artifact is being downloaded. It has no layers.
+    #[serde(default)]
+    pub is_artifact: bool,
+}
+
+impl ImagePull {
+    /// Returns the activity and its progress, such as `downloading artifact: 3 of 20 MB`.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let (unit, factor) = match self.bytes.max(self.bytes_done) {
+            ..10_000 => ("bytes", 1),
+            10_000..10_000_000 => ("kB", 1000),
+            _ => ("MB", 1_000_000),
+        };
+        let (done, all) = (self.bytes_done / factor, self.bytes / factor);
+        match (self.is_artifact, done, all) {
+            (false, ..) => format!("pulling image: {self}"),
+            (true, 0, 0) => "downloading artifact".to_owned(),
+            (true, _, 0) => format!("downloading artifact: {done} {unit}"),
+            (true, ..) => format!("downloading artifact: {done} of {all} {unit}"),
+        }
+    }
 }
 
 impl fmt::Display for ImagePull {

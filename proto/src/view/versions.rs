@@ -85,8 +85,24 @@ pub struct Plan {
     /// Number of allocations of other jobs that would be preempted, by `namespace/name`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub preempted: BTreeMap<String, u32>,
+    /// Present for a job with a schedule or parameters. Submitting it starts and stops nothing: the placements and
+    /// preemptions are those of one run that starts after the runs in progress have ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub runs: Option<RunsPreview>,
     /// The state revision that the plan is based on.
     pub revision: Revision,
+}
+
+/// When a job with a schedule or parameters would run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RunsPreview {
+    /// The schedule in words. Absent if the job runs only on request.
+    pub schedule: Option<String>,
+    /// The next three scheduled times, as RFC 3339 with the offset of the schedule's time zone.
+    pub next: Vec<String>,
+    /// The number of runs that wait to be placed, and would therefore use the planned version. Absent if zero.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queued: Option<usize>,
 }
 
 /// The planned changes to one group.

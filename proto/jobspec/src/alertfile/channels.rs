@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::entries::{Entries, list_items};
 use super::is_map;
 use super::secret::{self, Secret};
-use crate::notification::NotificationTemplate;
 use crate::yaml::{Node, Reader, pairs, quote};
 
 const TELEGRAM_API_URL: &str = "https://api.telegram.org";
@@ -68,6 +67,8 @@ pub struct Email {
 pub enum Encryption {
     /// STARTTLS is required. Sending fails if the server does not offer it.
     StartTls,
+    /// STARTTLS is used if the server offers it.
+    Optional,
     /// Implicit TLS.
     Tls,
     /// No encryption, for a relay on the same host.
@@ -128,6 +129,20 @@ impl Channel {
             Self::Alertmanager(_) => "alertmanager",
             Self::Slack(_) => "slack",
             Self::Command(_) => "command",
+        }
+    }
+
+    /// Returns whether the channel may use TLS and has no CA of its own.
+    #[must_use]
+    pub fn needs_system_cas(&self) -> bool {
+        let is_plain = |url: &str| url.starts_with("http://");
+        match self {
+            Self::Telegram(telegram) => !is_plain(&telegram.api_url),
+            Self::Email(email) => email.ca.is_none() && email.encryption != Encryption::None,
+            Self::Webhook(Webhook { endpoint: web, .. }) | Self::Alertmanager(web) | Self::Slack(web) => {
+                web.ca.is_none() && !matches!(&web.url, Address::Plain(url) if is_plain(url))
+            }
+            Self::Command(_) => false,
         }
     }
 
@@ -192,7 +207,7 @@ fn telegram(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Telegram
     );
     let chats: Vec<String> = chats
         .map(|node| {
-            list_items(reader, node, "chats").into_iter().filter_map(|chat| chat_id(reader, chat)).collect()
+            recipients(reader, node, "chats").into_iter().filter_map(|chat| chat_id(reader, chat)).collect()
         })
         .unwrap_or_default();
     let number = |reader: &mut Reader<'_>, node: &Node, key: &str| reader.integer(node, key, 1..=i64::MAX);
@@ -238,8 +253,12 @@ fn email(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Email> {
         "from",
         "to",
     ];
-    const TLS: [(&str, Encryption); 3] =
-        [("starttls", Encryption::StartTls), ("always", Encryption::Tls), ("never", Encryption::None)];
+    const TLS: [(&str, Encryption); 4] = [
+        ("starttls", Encryption::StartTls),
+        ("optional", Encryption::Optional),
+        ("always", Encryption::Tls),
+        ("never", Encryption::None),
+    ];
     let table = Entries::read(reader, node, KEYS, "email");
     let smtp = table.require(reader, "smtp", "for example `smtp: smtp.example.com:587`");
     let smtp = smtp.and_then(|node| Some((node, reader.text(node, "smtp")?)));
@@ -265,10 +284,19 @@ fn email(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Email> {
     let from = table.require(reader, "from", "for example `from: minijob@example.com`");
     let from = from.and_then(|node| mailbox(reader, node, "from"));
     let to = table.require(reader, "to", "for example `to: [ops@example.com]`");
-    let to = to.map(|node| list_items(reader, node, "to"));
+    let to = to.map(|node| recipients(reader, node, "to"));
     let to: Vec<String> =
         to.unwrap_or_default().into_iter().filter_map(|node| mailbox(reader, node, "to")).collect();
     Some(Email { host, port, encryption, login, ca, from: from?, to })
+}
+
+/// Reads a list that must not be empty, because the channel would report success without notifying anyone.
+fn recipients<'n>(reader: &mut Reader<'_>, node: &'n Node, key: &str) -> Vec<&'n Node> {
+    let items = list_items(reader, node, key);
+    if items.is_empty() {
+        reader.error(node.at, format!("`{key}` is empty"), "list at least one recipient");
+    }
+    items
 }
 
 fn mailbox(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
@@ -287,19 +315,21 @@ fn webhook(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Webhook> 
     let webhook_keys = ["method", "headers", "secret_file", "secret_env", "secret_secret"];
     let keys: Vec<&'static str> = HTTP_KEYS.iter().copied().chain(webhook_keys).collect();
     let table = Entries::read(reader, node, &keys, "webhook");
-    let web = http_endpoint(reader, &table, name);
-    if let Some(HttpEndpoint { url: Address::Plain(url), .. }) = &web
-        && !reader.is_stored
-        && let Err(error) = NotificationTemplate(url.clone()).check()
-    {
-        reader.error(
-            table.key_at("url"),
-            format!("invalid URL template: {error}"),
-            "for example `http://10.0.0.9/{{ job }}`",
-        );
+    let mut web = http_endpoint(reader, &table, name);
+    if let Some(HttpEndpoint { url: Address::Plain(url), .. }) = &mut web {
+        match super::checked_template(reader, url) {
+            Ok(template) => *url = template.0,
+            Err(error) => {
+                let hint = "for example `http://10.0.0.9/{{ job }}`";
+                reader.error(table.key_at("url"), format!("invalid URL template: {error}"), hint);
+            }
+        }
     }
-    const METHODS: [(&str, &str); 3] = [("POST", "POST"), ("PUT", "PUT"), ("GET", "GET")];
-    let method = table.get("method").and_then(|node| reader.keyword(node, "method", &METHODS));
+    let method = table.get("method").and_then(|node| {
+        let method =
+            Some(reader.text(node, "method")?).filter(|it| crate::validate::rules::is_http_token(it));
+        method.or_else(|| reader.expected(node, "method", "an HTTP method such as `PUT`", ""))
+    });
     let secret = secret::optional(reader, &table, name, "secret");
     let mut headers = BTreeMap::new();
     for (key, value) in
@@ -314,7 +344,7 @@ fn webhook(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Webhook> 
         }
         headers.insert(key_text.to_ascii_lowercase(), text.to_owned());
     }
-    Some(Webhook { endpoint: web?, method: method.unwrap_or("POST").to_owned(), headers, secret })
+    Some(Webhook { endpoint: web?, method: method.unwrap_or("POST").to_ascii_uppercase(), headers, secret })
 }
 
 fn http_endpoint(reader: &mut Reader<'_>, table: &Entries<'_>, name: &str) -> Option<HttpEndpoint> {

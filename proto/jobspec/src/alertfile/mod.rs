@@ -84,7 +84,22 @@ impl Alerting {
 /// # Errors
 /// Returns all syntax and validation errors in the file.
 pub fn read(file: &str, text: &str) -> Result<Alerting, Diagnostics> {
-    yaml::read(file, text, |reader, root| root.map(|root| alerting(reader, root)).unwrap_or_default())
+    read_with_env(file, text, None)
+}
+
+/// Like [`read`], for a supervisor. `env` returns the value for `env "NAME"` in a Go template.
+///
+/// # Errors
+/// See [`read`].
+pub fn read_with_env(
+    file: &str,
+    text: &str,
+    env: Option<fn(&str) -> String>,
+) -> Result<Alerting, Diagnostics> {
+    yaml::read(file, text, |reader, root| {
+        reader.env = env;
+        root.map(|root| alerting(reader, root)).unwrap_or_default()
+    })
 }
 
 /// Parses the alert file of the cluster state. Unlike [`read`], it does not check the templates, so it does not block.
@@ -182,15 +197,24 @@ fn templates(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Notificat
 }
 
 fn template(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<NotificationTemplate> {
-    let template = NotificationTemplate(reader.text(node, key)?.to_owned());
-    match if reader.is_stored { Ok(()) } else { template.check() } {
-        Ok(()) => Some(template),
+    let source = reader.text(node, key)?;
+    match checked_template(reader, source) {
+        Ok(template) => Some(template),
         Err(error) => {
             let hint = "use Jinja syntax, such as `{{ summary }}`, or Go syntax, such as `{{.label}}`";
             reader.error(node.at, format!("invalid template: {error}"), hint);
             None
         }
     }
+}
+
+fn checked_template(reader: &Reader<'_>, source: &str) -> Result<NotificationTemplate, String> {
+    let template =
+        reader.env.into_iter().fold(NotificationTemplate(source.to_owned()), NotificationTemplate::with_env);
+    if !reader.is_stored {
+        template.check()?;
+    }
+    Ok(template)
 }
 
 fn is_map(node: &Node) -> bool {

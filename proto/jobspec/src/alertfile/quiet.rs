@@ -9,7 +9,7 @@ use proto::time::Timestamp;
 use proto::units::parse_duration;
 
 use super::entries::Entries;
-use crate::yaml::{Node, Reader, quote};
+use crate::yaml::{Node, Reader};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -60,16 +60,7 @@ pub(super) fn quiet_hours(reader: &mut Reader<'_>, node: &Node) -> Option<QuietH
         None => Some(TimeZone::UTC),
         Some(node) => {
             let name = reader.text(node, "timezone")?;
-            let zone = TimeZone::get(name).ok();
-            if zone.is_none() {
-                let message = format!("unknown time zone {}", quote(name));
-                reader.error(
-                    node.at,
-                    message,
-                    "for example `Europe/Berlin`; on Debian, time zones are in the `tzdata` package",
-                );
-            }
-            zone
+            crate::schedule::zone(name).map_err(|error| reader.error(node.at, error.message, error.hint)).ok()
         }
     };
     let except = table.get("except").and_then(|node| reader.keyword(node, "except", &EXCEPT));

@@ -25,6 +25,8 @@ pub struct Rule {
     pub namespace: Option<String>,
     /// Matches only alerts of this job.
     pub job: Option<String>,
+    /// Matches only alerts about a task with this name.
+    pub task: Option<String>,
     /// Matches only alerts of this node and of jobs that fail on it.
     pub node: Option<String>,
     /// The channels to notify. If empty, all channels.
@@ -56,6 +58,7 @@ impl Rule {
         let kind = if self.on.is_empty() { !alert.kind.is_one_shot() } else { self.on.contains(&alert.kind) };
         kind && field_matches(&self.namespace, &alert.namespace)
             && field_matches(&self.job, &alert.job)
+            && field_matches(&self.task, &alert.task)
             && field_matches(&self.node, &alert.node)
     }
 }
@@ -121,18 +124,20 @@ pub(super) fn rules(reader: &mut Reader<'_>, node: &Node, names: &ChannelNames<'
 }
 
 fn rule(reader: &mut Reader<'_>, node: &Node, names: &ChannelNames<'_>) -> Rule {
-    const KEYS: &[&str] = &["on", "namespace", "job", "node", "channels", "severity", "for", "remind"];
+    const KEYS: &[&str] =
+        &["on", "namespace", "job", "task", "node", "channels", "severity", "for", "remind"];
     const SEVERITIES: [(&str, Severity); 3] =
         [("info", Severity::Info), ("warning", Severity::Warning), ("critical", Severity::Critical)];
     let table = Entries::read(reader, node, KEYS, "a rule");
     let on = table.get("on").map(|node| list_items(reader, node, "on")).unwrap_or_default();
     let mut text = |key: &str| table.get(key).and_then(|node| reader.text(node, key)).map(str::to_owned);
-    let (namespace, job, node_name) = (text("namespace"), text("job"), text("node"));
+    let (namespace, job, task, node_name) = (text("namespace"), text("job"), text("task"), text("node"));
     let remind = table.get("remind").map(|node| list_items(reader, node, "remind")).unwrap_or_default();
     Rule {
         on: on.into_iter().filter_map(|kind| reader.keyword(kind, "on", AlertKind::WORDS)).collect(),
         namespace,
         job,
+        task,
         node: node_name,
         channels: table.get("channels").map(|node| names.read(reader, node, "channels")).unwrap_or_default(),
         severity: table.get("severity").and_then(|node| reader.keyword(node, "severity", &SEVERITIES)),

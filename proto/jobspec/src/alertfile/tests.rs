@@ -81,6 +81,8 @@ fn quiet_hours_span_midnight() {
 fn errors_include_hints() {
     let secret = errors("channels: {a: {telegram: {token: x, chats: [1]}}}");
     assert!(secret.contains("unknown key `token`") && secret.contains("token_file"), "{secret}");
+    let empty = errors("channels: {a: {telegram: {token_file: x, chats: []}}}");
+    assert!(empty.contains("`chats` is empty"), "{empty}");
     let unknown =
         errors("channels: {mail: {command: [/bin/x]}}\nrules: [{on: [node_losst], channels: [mial]}]");
     assert!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::model::{Condition, Group, JobType, OnLoss, Task, Update};
+use proto::model::{Condition, Group, Job, JobType, OnLoss, Restart, Task, Update};
 use proto::units::show_duration;
 
 use super::emit::{YamlWriter, keyword_for};
@@ -92,7 +92,7 @@ pub(super) const DISCONNECT_KEYS: &[Key] = &[
     key(
         "replace",
         Bool,
-        "Replace the allocations of a lost node; with `false`, a batch allocation runs at most once (default: true)",
+        "Replace the allocations of a lost node; with `false`, a batch allocation runs at most once (default: true, but false for runs)",
     ),
     key(
         "on_return",
@@ -114,30 +114,32 @@ pub(super) fn group(
     reader: &mut Reader<'_>,
     table: &Table<'_>,
     kind: JobType,
-    meta: &BTreeMap<String, String>,
+    job: &Job,
     job_update: Update,
     tasks: &Tasks<'_>,
 ) -> Group {
     let ports = table.get("ports").map(|node| ports::ports(reader, node)).unwrap_or_default();
-    let restart = table.get("restart").map(|node| restart::restart(reader, node, kind));
-    let reschedule = table.get("reschedule").map(|node| restart::reschedule(reader, node, kind));
-    let scope = Scope { meta, ports: &ports };
+    let (default_restart, default_reschedule) = restart::defaults(job, kind);
+    let restart = table.get("restart").map(|node| restart::restart(reader, node, default_restart));
+    let reschedule =
+        table.get("reschedule").map(|node| restart::reschedule(reader, node, default_reschedule));
+    let scope = Scope { job, ports: &ports };
     let tasks = match tasks {
         Tasks::Only(name) => {
             depends::reject_after(reader, table);
             BTreeMap::from([((*name).to_owned(), Box::new(task::task(reader, table, &scope)))])
         }
-        Tasks::Named => named_tasks(reader, table, &scope, kind),
+        Tasks::Named => named_tasks(reader, table, &scope, default_restart),
     };
     let (stop_after, on_loss) =
-        table.get("disconnect").map(|node| disconnect(reader, node)).unwrap_or_default();
+        table.get("disconnect").map_or((None, default_on_loss(job)), |node| disconnect(reader, node, job));
     let mut group = Group {
         kind,
         count: table.integer(reader, "count", COUNT).unwrap_or(1),
         tasks,
         ports,
-        restart: restart.unwrap_or(restart::default_restart(kind)),
-        reschedule: reschedule.unwrap_or(restart::default_reschedule(kind)),
+        restart: restart.unwrap_or(default_restart),
+        reschedule: reschedule.unwrap_or(default_reschedule),
         volumes: table.get("volumes").map(|node| files::volumes(reader, node)).unwrap_or_default(),
         networks: networks::networks(reader, table),
         rerun: table.flag(reader, "rerun"),
@@ -158,12 +160,17 @@ pub(super) fn group(
     group
 }
 
+/// A run is not replaced unless the job asks for that.
+const fn default_on_loss(job: &Job) -> OnLoss {
+    if job.has_runs() { OnLoss::Wait } else { OnLoss::KeepReplacement }
+}
+
 /// Decodes `disconnect` into the fence timeout and the policy for lost allocations.
-fn disconnect(reader: &mut Reader<'_>, node: &Node) -> (Option<Duration>, OnLoss) {
+fn disconnect(reader: &mut Reader<'_>, node: &Node, job: &Job) -> (Option<Duration>, OnLoss) {
     let table = Table::read(reader, node, &[Level::Disconnect], "disconnect");
     let stop_after = table.get_set("stop_after").and_then(|_| table.duration(reader, "stop_after"));
     let on_return = table.keyword(reader, "on_return", &OnLoss::ON_RETURN);
-    if table.bool(reader, "replace") != Some(false) {
+    if table.bool(reader, "replace").unwrap_or(!job.has_runs()) {
         return (stop_after, on_return.unwrap_or_default());
     }
     if on_return.is_some() {
@@ -177,7 +184,7 @@ fn named_tasks(
     reader: &mut Reader<'_>,
     table: &Table<'_>,
     scope: &Scope<'_>,
-    kind: JobType,
+    default_restart: Restart,
 ) -> BTreeMap<String, Box<Task>> {
     let Some(node) = table.get("tasks") else {
         table.report_missing(reader, "tasks", "the group has no `tasks`", TASKS_HINT);
@@ -187,7 +194,7 @@ fn named_tasks(
     for (name, value) in children(reader, node, "tasks", TASKS_PER_GROUP, TASKS_HINT) {
         let table = Table::read(reader, value, &[Level::Task], name);
         let mut task = task::task(reader, &table, scope);
-        task.restart = table.get_set("restart").map(|node| restart::restart(reader, node, kind));
+        task.restart = table.get_set("restart").map(|node| restart::restart(reader, node, default_restart));
         task.after = table.get("after").map(|node| depends::after(reader, node)).unwrap_or_default();
         tasks.insert(name.to_owned(), Box::new(task));
     }
@@ -211,21 +218,21 @@ pub(super) fn children<'n>(
     entries.into_iter().filter_map(|(name, value)| Some((reader.text(name, key)?, value))).collect()
 }
 
-pub(super) fn render_group(out: &mut YamlWriter, group: &Group) {
+pub(super) fn render_group(out: &mut YamlWriter, job: &Job, group: &Group) {
     render_count(out, group);
-    render_shared_keys(out, group);
+    render_shared_keys(out, job, group);
     out.open(4, "tasks");
     for (name, task) in &group.tasks {
         out.open(6, name);
         task::render_task(out, task);
-        render_sibling_keys(out, task, group.kind);
+        render_sibling_keys(out, task, &restart::defaults(job, group.kind).0);
     }
 }
 
-fn render_sibling_keys(out: &mut YamlWriter, task: &Task, kind: JobType) {
+fn render_sibling_keys(out: &mut YamlWriter, task: &Task, default_restart: &Restart) {
     match &task.restart {
-        Some(own) if *own == restart::default_restart(kind) => out.yaml(8, "restart", "{}"),
-        Some(own) => restart::render_restart(out, 8, own, &restart::default_restart(kind)),
+        Some(own) if own == default_restart => out.yaml(8, "restart", "{}"),
+        Some(own) => restart::render_restart(out, 8, own, default_restart),
         None => out.comment(8, "restart: inherited from the group"),
     }
     out.open_list(8, "after", task.after.is_empty());
@@ -244,7 +251,7 @@ pub(super) fn render_count(out: &mut YamlWriter, group: &Group) {
     }
 }
 
-pub(super) fn render_shared_keys(out: &mut YamlWriter, group: &Group) {
+pub(super) fn render_shared_keys(out: &mut YamlWriter, job: &Job, group: &Group) {
     out.open_map(4, "ports", group.ports.is_empty());
     for (name, port) in &group.ports {
         out.yaml(6, name, &ports::render_port(port));
@@ -263,16 +270,17 @@ pub(super) fn render_shared_keys(out: &mut YamlWriter, group: &Group) {
     }
     placement::render_placement(out, &group.placement);
     depends::render_depends_on(out, &group.depends_on);
-    restart::render_restart(out, 4, &group.restart, &restart::default_restart(group.kind));
-    restart::render_reschedule(out, &group.reschedule, &restart::default_reschedule(group.kind));
+    let (default_restart, default_reschedule) = restart::defaults(job, group.kind);
+    restart::render_restart(out, 4, &group.restart, &default_restart);
+    restart::render_reschedule(out, &group.reschedule, &default_reschedule);
     update::render_update(out, group);
     update::render_migrate(out, group);
-    render_disconnect(out, group);
+    render_disconnect(out, job, group);
     out.flag(4, "singleton", group.singleton);
 }
 
-fn render_disconnect(out: &mut YamlWriter, group: &Group) {
-    if !out.should_write(group.stop_after.is_some() || group.on_loss != OnLoss::default()) {
+fn render_disconnect(out: &mut YamlWriter, job: &Job, group: &Group) {
+    if !out.should_write(group.stop_after.is_some() || group.on_loss != default_on_loss(job)) {
         return;
     }
     out.open(4, "disconnect");
@@ -280,7 +288,7 @@ fn render_disconnect(out: &mut YamlWriter, group: &Group) {
         out.yaml(6, "stop_after", &group.stop_after.map_or_else(|| "none".to_owned(), show_duration));
     }
     let is_replaced = group.on_loss != OnLoss::Wait;
-    if out.should_write(!is_replaced) {
+    if out.should_write(is_replaced == job.has_runs()) {
         out.yaml(6, "replace", &is_replaced.to_string());
     }
     if is_replaced && out.should_write(group.on_loss != OnLoss::default()) {

@@ -7,7 +7,7 @@ use proto::units::{show_cpu, show_size};
 
 use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, Cpu, Either, Integer, Keywords, Size};
-use super::keys::{Key, Level, NONE, Shape, integer, key, unsupported};
+use super::keys::{Key, Level, NONE, Shape, integer, key};
 use super::table::{Table, strings};
 use crate::validate::rules::MIN_MEMORY_LIMIT;
 use crate::validate::{NICE, OOM_SCORE, PIDS};
@@ -23,7 +23,6 @@ pub(super) const RESOURCES_KEYS: &[Key] = &[
     ),
     key("cpu_limit", Either(&Cpu, &NONE), "Maximum CPU usage (default: `none`)"),
     key("pids", Either(&integer(PIDS), &NONE), "Maximum number of processes and threads (default: `none`)"),
-    unsupported("disk", "disk space cannot be reserved or limited"),
 ];
 
 pub(super) const RLIMIT: Shape = Either(&Integer(0, i64::MAX), &Keywords(&["unlimited"]));

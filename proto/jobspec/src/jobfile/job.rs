@@ -9,12 +9,14 @@ use proto::model::{
 
 use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text};
-use super::keys::{Key, Level, integer, key, unsupported};
+use super::keys::{Key, Level, integer, key};
 use super::locate::Locator;
 use super::table::Table;
-use super::{group, networks, placement, task, update, variables};
+use super::{group, networks, placement, runs, task, update, variables};
 use crate::validate;
-use crate::validate::{GROUPS_HINT, GROUPS_PER_JOB, JOB_STORED_BYTES, PRIORITY, ValidationError};
+use crate::validate::{
+    CONCURRENT_RUNS, GROUPS_HINT, GROUPS_PER_JOB, JOB_STORED_BYTES, PRIORITY, ValidationError,
+};
 use crate::yaml::{Mark, Node, Reader, Value, pairs};
 
 pub(super) const JOB_KEYS: &[Key] = &[
@@ -55,8 +57,21 @@ pub(super) const JOB_KEYS: &[Key] = &[
         Section(Level::Update),
         "How a new version replaces the allocations of service and system groups",
     ),
-    unsupported("schedule", "this version only runs a job when it is submitted"),
-    unsupported("parameters", "there is no `minijob dispatch` yet"),
+    key(
+        "schedule",
+        Either(&Section(Level::Schedule), &Either(&Text, &List(&Text))),
+        "Run the job periodically: a cron expression, `{cron: ...}` or `{every: ...}`",
+    ),
+    key(
+        "parameters",
+        Either(&Map(&Either(&Section(Level::Parameter), &Text)), &List(&Text)),
+        "Values that `minijob dispatch` passes to a run, available to tasks as `MINIJOB_PARAM_<NAME>`",
+    ),
+    key(
+        "max_concurrent_runs",
+        integer(CONCURRENT_RUNS),
+        "Maximum number of runs at the same time (default: 10)",
+    ),
 ];
 
 pub(super) const ALERTS_KEYS: &[Key] = &[
@@ -94,38 +109,26 @@ pub(super) fn job(reader: &mut Reader<'_>, node: &Node) -> (Job, Mark) {
         Form::Full => &[Level::Job],
     };
     let table = Table::read(reader, node, levels, "a job");
-    let name = name(reader, &table);
-    let namespace = table.get("namespace").and_then(|node| reader.name(node, "namespace"));
-    let kind = table.get("type").and_then(|node| kind(reader, node)).unwrap_or(JobType::Service);
-    let meta = table.get("meta").map(|node| meta(reader, node)).unwrap_or_default();
+    let mut job = head(reader, &table);
+    let name = job.key.name.clone();
     let mut shared = Placement::default();
     let mut violations = Vec::new();
-    let mut groups = if form == Form::Full {
+    job.groups = if form == Form::Full {
         shared = placement::placement(reader, &table);
         violations = validate::job_placement(&shared);
         if !violations.is_empty() {
             shared = Placement::default();
         }
-        groups(reader, &table, kind, &meta, &shared)
+        groups(reader, &table, &job, &shared)
     } else {
         let tasks = if form == Form::Short { group::Tasks::Only(&name) } else { group::Tasks::Named };
-        let group = group::group(reader, &table, kind, &meta, Update::default(), &tasks);
+        let group = group::group(reader, &table, job.kind, &job, Update::default(), &tasks);
         BTreeMap::from([(name.clone(), Box::new(group))])
     };
     // A dependency may name a group of its own job together with that job.
-    for dependency in groups.values_mut().flat_map(|group| &mut group.depends_on) {
+    for dependency in job.groups.values_mut().flat_map(|group| &mut group.depends_on) {
         dependency.job.take_if(|job| dependency.group.is_some() && *job == name);
     }
-    let job = Job {
-        key: JobKey::new(namespace.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned()), name),
-        kind,
-        priority: table.integer(reader, "priority", PRIORITY).unwrap_or(DEFAULT_PRIORITY),
-        meta,
-        groups,
-        alerts: table.get("alerts").map(|node| alerts(reader, node)).unwrap_or_default(),
-        origin: None,
-        colocate: table.flag(reader, "colocate"),
-    };
     let at = table.get("name").map_or(table.at, |node| node.at);
     match validate::validate(&job) {
         Err(ValidationError::Violations(found)) => violations.extend(found),
@@ -138,6 +141,31 @@ pub(super) fn job(reader: &mut Reader<'_>, node: &Node) -> (Job, Mark) {
     }
     Locator { root: node, form, inherited_constraints: shared.constraints.len() }.report(reader, violations);
     (job, at)
+}
+
+/// Decodes the keys that do not belong to a group.
+fn head(reader: &mut Reader<'_>, table: &Table<'_>) -> Job {
+    let name = name(reader, table);
+    let namespace = table.get("namespace").and_then(|node| reader.name(node, "namespace"));
+    let mut job = Job {
+        key: JobKey::new(namespace.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned()), name),
+        kind: JobType::Service,
+        priority: table.integer(reader, "priority", PRIORITY).unwrap_or(DEFAULT_PRIORITY),
+        meta: table.get("meta").map(|node| meta(reader, node)).unwrap_or_default(),
+        groups: BTreeMap::new(),
+        alerts: table.get("alerts").map(|node| alerts(reader, node)).unwrap_or_default(),
+        origin: None,
+        colocate: table.flag(reader, "colocate"),
+        schedule: table.get_set("schedule").map(|node| runs::schedule(reader, node)),
+        parameters: table.get_set("parameters").map(|node| runs::parameters(reader, node)),
+        max_concurrent_runs: table.integer(reader, "max_concurrent_runs", CONCURRENT_RUNS),
+    };
+    job.kind = table.get("type").and_then(|node| kind(reader, node)).unwrap_or(default_kind(&job));
+    job
+}
+
+const fn default_kind(job: &Job) -> JobType {
+    if job.has_runs() { JobType::Batch } else { JobType::Service }
 }
 
 fn form(node: &Node) -> Form {
@@ -200,8 +228,7 @@ fn meta(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, String> {
 fn groups(
     reader: &mut Reader<'_>,
     table: &Table<'_>,
-    kind: JobType,
-    meta: &BTreeMap<String, String>,
+    job: &Job,
     shared: &Placement,
 ) -> BTreeMap<String, Box<Group>> {
     let Some(node) = table.get("groups") else { return BTreeMap::new() };
@@ -210,8 +237,8 @@ fn groups(
     let (mut groups, mut bytes) = (BTreeMap::new(), 0);
     for (name, value) in group::children(reader, node, "groups", GROUPS_PER_JOB, GROUPS_HINT) {
         let table = Table::read(reader, value, &[Level::Group], name);
-        let kind = table.get("type").and_then(|node| self::kind(reader, node)).unwrap_or(kind);
-        let mut group = group::group(reader, &table, kind, meta, update, &group::Tasks::Named);
+        let kind = table.get("type").and_then(|node| kind(reader, node)).unwrap_or(job.kind);
+        let mut group = group::group(reader, &table, kind, job, update, &group::Tasks::Named);
         // Once the job is too large, more copies would only use memory.
         if bytes <= JOB_STORED_BYTES {
             group.placement = placement::inherited(shared, group.placement, kind);
@@ -264,9 +291,9 @@ pub(super) fn render_brief(job: &Job) -> String {
             out.outdent(8);
             task::render_task(&mut out, task);
             out.outdent(4);
-            group::render_shared_keys(&mut out, group);
+            group::render_shared_keys(&mut out, job, group);
         }
-        None => group::render_group(&mut out, group),
+        None => group::render_group(&mut out, job, group),
     }
     out.finish()
 }
@@ -276,10 +303,11 @@ fn render_head(out: &mut YamlWriter, job: &Job) {
     if out.should_write(job.key.namespace != DEFAULT_NAMESPACE) {
         out.text(0, "namespace", &job.key.namespace);
     }
-    if out.should_write(job.kind != JobType::Service) {
+    if out.should_write(job.kind != default_kind(job)) {
         out.yaml(0, "type", job.kind.as_str());
     }
     out.number(0, "priority", job.priority, DEFAULT_PRIORITY);
+    runs::render(out, job);
     out.flag(0, "colocate", job.colocate);
     out.map(0, "meta", &job.meta);
     if job.alerts != JobAlerts::default() {
@@ -309,6 +337,6 @@ fn render_groups(out: &mut YamlWriter, job: &Job) {
         if out.should_write(group.kind != job.kind) {
             out.yaml(4, "type", group.kind.as_str());
         }
-        group::render_group(out, group);
+        group::render_group(out, job, group);
     }
 }

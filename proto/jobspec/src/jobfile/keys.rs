@@ -46,6 +46,8 @@ levels! {
     Endpoint: "an endpoint", networks::ENDPOINT_KEYS;
     Mount: "a mount", files::MOUNT_KEYS;
     File: "a file", files::FILE_KEYS;
+    Artifact: "an artifact", artifacts::ARTIFACT_KEYS;
+    Header: "a header", artifacts::HEADER_KEYS;
     EnvFile: "an env_file", files::ENV_FILE_KEYS;
     Secret: "a secret", secrets::SECRET_KEYS;
     Lifecycle: "`lifecycle`", task::LIFECYCLE_KEYS;
@@ -65,6 +67,8 @@ levels! {
     Template: "a template", templates::TEMPLATE_KEYS;
     OnChange: "`on_change`", templates::ON_CHANGE_KEYS;
     Alerts: "`alerts`", job::ALERTS_KEYS;
+    Schedule: "`schedule`", runs::SCHEDULE_KEYS;
+    Parameter: "a parameter", runs::PARAMETER_KEYS;
 }
 
 /// The type of a value in a job file.
@@ -96,8 +100,6 @@ pub(super) enum Shape {
     /// A mapping with the keys of a level.
     Section(Level),
     Either(&'static Shape, &'static Shape),
-    /// The value of a key that this version does not support.
-    Unsupported,
 }
 
 pub(super) const NONE: Shape = Shape::Keywords(&["none"]);
@@ -110,25 +112,12 @@ pub(super) const fn integer(range: RangeInclusive<i64>) -> Shape {
 pub(super) struct Key {
     pub name: &'static str,
     pub shape: Shape,
-    /// A one-sentence description, shown in the JSON schema. For an unsupported key, the hint to show with the
-    /// error.
+    /// A one-sentence description, shown in the JSON schema.
     pub description: &'static str,
-}
-
-impl Key {
-    pub const fn is_supported(&self) -> bool {
-        !matches!(self.shape, Shape::Unsupported)
-    }
 }
 
 pub(super) const fn key(name: &'static str, shape: Shape, description: &'static str) -> Key {
     Key { name, shape, description }
-}
-
-/// Defines a key that is rejected with any value. Accepting its planned default would promise a behavior that no
-/// code implements.
-pub(super) const fn unsupported(name: &'static str, hint: &'static str) -> Key {
-    key(name, Shape::Unsupported, hint)
 }
 
 /// Key names from other tools, mapped to the minijob key to suggest.
@@ -158,12 +147,14 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("requires", "depends_on"),
     ("needs", "depends_on"),
     ("kind", "type"),
+    ("periodic", "schedule"),
+    ("parameterized", "parameters"),
 ];
 
 impl Level {
     /// The levels to search, in order, for a key that was written at the wrong level. The other levels have
     /// generic keys (`to`, `path`, `soft`) that would give misleading hints.
-    pub const SEARCH_ORDER: [Self; 10] = [
+    pub const SEARCH_ORDER: [Self; 11] = [
         Self::Job,
         Self::Group,
         Self::Task,
@@ -174,6 +165,7 @@ impl Level {
         Self::Port,
         Self::Docker,
         Self::Service,
+        Self::Schedule,
     ];
 }
 

@@ -4,6 +4,7 @@
 //! tables drive the JSON schema and the hints for unknown keys. A decoder reports an error and continues with a default, so one
 //! pass finds all errors of a file. The rules that a decoded job must satisfy are in [`crate::validate`].
 
+mod artifacts;
 mod container;
 mod depends;
 mod emit;
@@ -20,6 +21,7 @@ mod paths;
 mod placement;
 mod ports;
 mod restart;
+mod runs;
 mod schema;
 mod scope;
 mod secrets;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::model::{Backoff, Interval, JobType, OnExhausted, Reschedule, Restart, RestartOn};
+use proto::model::{Backoff, Interval, Job, JobType, OnExhausted, Reschedule, Restart, RestartOn};
 use proto::units::show_duration;
 
 use super::emit::{YamlWriter, keyword_for};
@@ -45,33 +45,28 @@ const ON_EXHAUSTED: &[(&str, OnExhausted)] =
 const ON: &[(&str, RestartOn)] =
     &[("any", RestartOn::Any), ("failure", RestartOn::Failure), ("never", RestartOn::Never)];
 
-/// Returns the default restart policy of a job type.
-pub(super) const fn default_restart(kind: JobType) -> Restart {
+/// Returns the default policies of a group of type `kind`. A run is not retried unless the job asks for that.
+pub(super) const fn defaults(job: &Job, kind: JobType) -> (Restart, Reschedule) {
     match kind {
-        JobType::Service | JobType::System => Restart::SERVICE,
-        JobType::Batch | JobType::SysBatch => Restart::BATCH,
+        _ if job.has_runs() => (
+            Restart { attempts: Some(0), interval: Interval::Forever, ..Restart::BATCH },
+            Reschedule { attempts: Some(0), ..Reschedule::BATCH },
+        ),
+        JobType::Service | JobType::System => (Restart::SERVICE, Reschedule::SERVICE),
+        JobType::Batch | JobType::SysBatch => (Restart::BATCH, Reschedule::BATCH),
     }
 }
 
-/// Returns the default reschedule policy of a job type.
-pub(super) const fn default_reschedule(kind: JobType) -> Reschedule {
-    match kind {
-        JobType::Service | JobType::System => Reschedule::SERVICE,
-        JobType::Batch | JobType::SysBatch => Reschedule::BATCH,
-    }
-}
-
-/// Decodes `restart`. Omitted keys take the defaults of the job type.
-pub(super) fn restart(reader: &mut Reader<'_>, node: &Node, kind: JobType) -> Restart {
+/// Decodes `restart`. Omitted keys take their values from `default`.
+pub(super) fn restart(reader: &mut Reader<'_>, node: &Node, default: Restart) -> Restart {
     let hint = "for example `restart: {attempts: -1, delay: 5s}`, where `attempts: -1` means unlimited";
     if !expect_mapping(reader, node, "restart", hint) {
-        return default_restart(kind);
+        return default;
     }
     let table = Table::read(reader, node, &[Level::Restart], "restart");
-    let default = default_restart(kind);
     let (delay, max_delay) = delays(reader, &table, default.delay, default.max_delay);
     Restart {
-        attempts: table.get("attempts").and_then(|node| attempts(reader, node)).unwrap_or(default.attempts),
+        attempts: attempts_or(reader, node, &table, default.attempts),
         interval: table.get("interval").and_then(|node| interval(reader, node)).unwrap_or(default.interval),
         delay,
         backoff: table.keyword(reader, "backoff", BACKOFF).unwrap_or(default.backoff),
@@ -85,16 +80,15 @@ pub(super) fn restart(reader: &mut Reader<'_>, node: &Node, kind: JobType) -> Re
     }
 }
 
-/// Decodes `reschedule`. Omitted keys take the defaults of the job type.
-pub(super) fn reschedule(reader: &mut Reader<'_>, node: &Node, kind: JobType) -> Reschedule {
+/// Decodes `reschedule`. Omitted keys take their values from `default`.
+pub(super) fn reschedule(reader: &mut Reader<'_>, node: &Node, default: Reschedule) -> Reschedule {
     if !expect_mapping(reader, node, "reschedule", "for example `reschedule: {attempts: 3, delay: 10s}`") {
-        return default_reschedule(kind);
+        return default;
     }
     let table = Table::read(reader, node, &[Level::Reschedule], "reschedule");
-    let default = default_reschedule(kind);
     let (delay, max_delay) = delays(reader, &table, default.delay, default.max_delay);
     Reschedule {
-        attempts: table.get("attempts").and_then(|node| attempts(reader, node)).unwrap_or(default.attempts),
+        attempts: attempts_or(reader, node, &table, default.attempts),
         delay,
         backoff: table.keyword(reader, "backoff", BACKOFF).unwrap_or(default.backoff),
         max_delay,
@@ -109,6 +103,21 @@ fn expect_mapping(reader: &mut Reader<'_>, node: &Node, key: &str, hint: &str) -
         reader.error(node.at, format!("`{key}` is {}, expected a mapping", describe_node(node)), hint);
     }
     mapping
+}
+
+/// Decodes `attempts`. If the default is 0, the other keys of the policy have no effect without it.
+fn attempts_or(
+    reader: &mut Reader<'_>,
+    policy: &Node,
+    table: &Table<'_>,
+    default: Option<u32>,
+) -> Option<u32> {
+    let node = table.get("attempts");
+    if node.is_none() && default == Some(0) && matches!(&policy.value, Value::Map(keys) if !keys.is_empty()) {
+        let message = "`attempts` is missing, and a run is not retried by default";
+        table.report_missing(reader, "attempts", message, "add the number of retries, such as `attempts: 2`");
+    }
+    node.and_then(|node| attempts(reader, node)).unwrap_or(default)
 }
 
 fn attempts(reader: &mut Reader<'_>, node: &Node) -> Option<Option<u32>> {
@@ -144,7 +153,7 @@ pub(super) fn render_restart(out: &mut YamlWriter, indent: usize, restart: &Rest
         return;
     }
     out.open(indent, "restart");
-    if out.should_write(restart.attempts != default.attempts) {
+    if out.should_write(restart.attempts != default.attempts || default.attempts == Some(0)) {
         out.yaml(indent + 2, "attempts", &render_attempts(restart.attempts));
     }
     let interval = match restart.interval {
@@ -178,7 +187,7 @@ pub(super) fn render_reschedule(out: &mut YamlWriter, reschedule: &Reschedule, d
         return;
     }
     out.open(4, "reschedule");
-    if out.should_write(reschedule.attempts != default.attempts) {
+    if out.should_write(reschedule.attempts != default.attempts || default.attempts == Some(0)) {
         out.yaml(6, "attempts", &render_attempts(reschedule.attempts));
     }
     out.duration(6, "delay", reschedule.delay, default.delay);

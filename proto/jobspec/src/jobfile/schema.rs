@@ -65,10 +65,8 @@ fn table(levels: &[Level], without: &[&str]) -> Value {
 
 fn property(key: &Key) -> Value {
     let mut value = or_null(shape_schema(key.shape));
-    let prefix = if key.is_supported() { "" } else { "Not supported yet: " };
-    let description = format!("{prefix}{}", key.description);
     if let Value::Object(value) = &mut value {
-        value.insert("description".into(), description.into());
+        value.insert("description".into(), key.description.into());
     }
     value
 }
@@ -108,7 +106,6 @@ fn shape_schema(shape: Shape) -> Value {
         Shape::Map(of) => json!({"type": "object", "additionalProperties": or_null(shape_schema(*of))}),
         Shape::Section(level) => json!({"$ref": format!("#/$defs/{}", title(level))}),
         Shape::Either(one, other) => json!({"anyOf": [shape_schema(*one), shape_schema(*other)]}),
-        Shape::Unsupported => json!({"not": {}}),
     }
 }
 

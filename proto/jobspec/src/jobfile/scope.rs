@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use proto::model::Port;
+use proto::model::{Job, Port};
 
 use crate::interpolate::{Part, parts};
-use crate::validate::rules::{is_key, is_reserved_env};
+use crate::validate::rules::{is_key, is_reserved_env, is_run_variable, parameter_variable};
 use crate::yaml::{Node, Reader, did_you_mean, nearest, quote};
 
-/// The job's metadata and the group's ports, which a task can reference.
+/// The job, without its groups, and the group's ports, which a task can reference.
 pub(super) struct Scope<'s> {
-    pub meta: &'s BTreeMap<String, String>,
+    pub job: &'s Job,
     pub ports: &'s BTreeMap<String, Port>,
 }
 
@@ -111,16 +111,29 @@ impl Scope<'_> {
         let (message, hint) = match family {
             _ if BUILT_IN_NAMES.contains(&name) => return,
             "port" | "addr" if self.ports.contains_key(member) => return,
-            "meta" if self.meta.contains_key(member) => return,
+            "meta" if self.job.meta.contains_key(member) => return,
             "port" | "addr" => {
                 let known = self.ports.keys().map(String::as_str);
                 let hint = member_hint(family, member, known, "the group has no `ports`");
                 (format!("{} refers to an undefined port", quote(&written)), hint)
             }
             "meta" => {
-                let known = self.meta.keys().map(String::as_str);
+                let known = self.job.meta.keys().map(String::as_str);
                 let hint = member_hint(family, member, known, "the job has no `meta`");
                 (format!("{} refers to an undefined `meta` key", quote(&written)), hint)
+            }
+            "env" if is_run_variable(member) => {
+                let parameters =
+                    self.job.parameters.iter().flatten().map(|(name, _)| parameter_variable(name));
+                let common = ["MINIJOB_RUN_ID", "MINIJOB_SCHEDULED_AT"].map(str::to_owned);
+                let known: Vec<String> =
+                    parameters.take(100).chain(common).filter(|_| self.job.has_runs()).collect();
+                if known.iter().any(|name| name == member) {
+                    return;
+                }
+                let known = known.iter().map(String::as_str);
+                let hint = member_hint(family, member, known, "the job has no `schedule` or `parameters`");
+                (format!("{} refers to an undefined environment variable", quote(&written)), hint)
             }
             "env" if env.contains(member) => return,
             "env" => {

@@ -7,41 +7,29 @@ use std::time::Duration;
 use super::keys::{self, Level};
 use crate::yaml::{Mark, Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 
-/// The supported entries of a mapping.
+/// The known entries of a mapping.
 pub(super) struct Table<'n> {
     /// The position of the mapping.
     pub at: Mark,
     entries: BTreeMap<&'n str, (&'n Node, &'n Node)>,
-    /// Unsupported keys that were present and reported.
-    unsupported: Vec<&'static str>,
     /// Keys that were suggested as corrections for unknown keys.
     suggested: Vec<&'static str>,
     is_map: bool,
 }
 
 impl<'n> Table<'n> {
-    /// Decodes a mapping and reports unknown, misplaced, unsupported and duplicate keys. Null counts as an
+    /// Decodes a mapping and reports unknown, misplaced and duplicate keys. Null counts as an
     /// empty mapping. Any other value is reported and also treated as empty. `label` names the mapping in
     /// error messages.
     pub fn read(reader: &mut Reader<'_>, node: &'n Node, levels: &[Level], label: &str) -> Self {
         let is_map = matches!(node.value, Value::Map(_) | Value::Null);
-        let mut table = Self {
-            at: node.at,
-            entries: BTreeMap::new(),
-            unsupported: Vec::new(),
-            suggested: Vec::new(),
-            is_map,
-        };
+        let mut table = Self { at: node.at, entries: BTreeMap::new(), suggested: Vec::new(), is_map };
         for (key, value) in pairs(reader, node, label, "") {
             let name = match &key.value {
                 Value::Text { text, .. } => text.as_str(),
                 _ => "",
             };
             match keys::find(levels, name) {
-                Some(known) if !known.is_supported() => {
-                    table.unsupported.push(known.name);
-                    reader.error(key.at, format!("`{name}` is not supported yet"), known.description);
-                }
                 Some(_) => {
                     table.entries.insert(name, (key, value));
                 }
@@ -124,10 +112,10 @@ impl<'n> Table<'n> {
         }
     }
 
-    /// Returns whether a key was already reported as unsupported or misspelled, so that it should not also be
+    /// Returns whether a key was already reported as misspelled, so that it should not also be
     /// reported as missing.
     pub fn was_reported(&self, name: &str) -> bool {
-        self.unsupported.contains(&name) || self.suggested.contains(&name)
+        self.suggested.contains(&name)
     }
 }
 
@@ -154,13 +142,12 @@ fn report_unknown_key(
 
 /// Returns the hint for a key that resembles no key of its own level.
 fn fallback_hint(levels: &[Level], name: &str) -> String {
-    let others = Level::SEARCH_ORDER.iter().flat_map(|level| level.keys()).filter(|key| key.is_supported());
+    let others = Level::SEARCH_ORDER.iter().flat_map(|level| level.keys());
     let near = nearest(name, others.map(|key| key.name));
     if let Some((word, level)) = near.and_then(|word| Some((word, keys::find_other_level(levels, word)?))) {
         return format!("did you mean `{word}`, which belongs to {}?", level.owner());
     }
-    let supported = levels.iter().flat_map(|level| level.keys()).filter(|key| key.is_supported());
-    let names: Vec<&str> = supported.map(|key| key.name).collect();
+    let names: Vec<&str> = levels.iter().flat_map(|level| level.keys()).map(|key| key.name).collect();
     format!("valid keys: {}", names.join(", "))
 }
 
@@ -187,6 +174,7 @@ fn misplaced_key_hint(name: &str, level: Level, here: &[Level]) -> String {
         Level::Restart => format!("write `restart: {{{name}: ...}}`"),
         Level::Reschedule => format!("write `reschedule: {{{name}: ...}}`"),
         Level::Resources => format!("write `resources: {{{name}: ...}}`"),
+        Level::Schedule => format!("write `schedule: {{{name}: ...}}`"),
         Level::Logs => format!("write `logs: {{{name}: ...}}`"),
         Level::Port => format!("write `ports: {{NAME: {{{name}: ...}}}}`"),
         Level::Service => format!("write `services: [{{{name}: ...}}]`"),

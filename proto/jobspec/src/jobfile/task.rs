@@ -7,14 +7,13 @@ use proto::units::show_size;
 
 use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Size, Text, Time};
-use super::keys::{Key, Level, integer, key, unsupported};
+use super::keys::{Key, Level, integer, key};
 use super::scope::{EnvScope, Scope};
 use super::table::{Table, list, strings};
-use super::{container, files, isolation, paths, secrets, signal, templates};
+use super::{artifacts, container, files, isolation, paths, secrets, signal, templates};
 use crate::validate::{ENV_PER_TASK, LOG_FILES, NICE, OOM_SCORE};
 use crate::yaml::{Node, Reader, Value, describe_node, pairs, quote};
 
-const ARTIFACTS_HINT: &str = "use `files` to put a file into the task directory";
 pub(super) const TASK_KEYS: &[Key] = &[
     key(
         "command",
@@ -38,6 +37,11 @@ pub(super) const TASK_KEYS: &[Key] = &[
     ),
     key("secrets", List(&Section(Level::Secret)), "Secrets to pass as environment variables or files"),
     key("files", List(&Section(Level::File)), "Files embedded in the job and written before each start"),
+    key(
+        "artifacts",
+        List(&Section(Level::Artifact)),
+        "Files and archives to download before the first start",
+    ),
     key(
         "templates",
         List(&Section(Level::Template)),
@@ -96,7 +100,6 @@ pub(super) const TASK_KEYS: &[Key] = &[
     ),
     key("new_privileges", Bool, "Allow the task to gain privileges through setuid programs"),
     key("isolate", Section(Level::Isolate), "Private Linux namespaces for the task"),
-    unsupported("artifacts", ARTIFACTS_HINT),
 ];
 
 pub(super) const LOGS_KEYS: &[Key] = &[
@@ -122,8 +125,9 @@ pub(super) fn task(reader: &mut Reader<'_>, table: &Table<'_>, scope: &Scope<'_>
         table.get("env_files").map(|node| files::env_files(reader, node, scope)).unwrap_or_default();
     let (env, sensitive_env) = env(reader, table, scope, &env_files);
     let known = EnvScope { task: Some(&env), files: None, on_node: !env_files.on_node.is_empty() };
+    let artifacts = table.get("artifacts").map(|node| artifacts::artifacts(reader, node)).unwrap_or_default();
     let program = program(reader, table);
-    let is_container = matches!(program, Program::Container(_));
+    let keeps_paths = matches!(program, Program::Container(_)) || has_artifacts(table);
     let logs = table.get("logs").map(|node| logs(reader, node, scope, &known)).unwrap_or_default();
     let stop_signal = table.get("stop_signal").and_then(|node| signal::signal(reader, node, "stop_signal"));
     let resources = table.get("resources").map(|node| isolation::resources(reader, node));
@@ -132,7 +136,7 @@ pub(super) fn task(reader: &mut Reader<'_>, table: &Table<'_>, scope: &Scope<'_>
     Task {
         args: table.get("args").map(|node| args(reader, node, scope, &known)).unwrap_or_default(),
         user: table.text(reader, "user"),
-        workdir: table.get("workdir").and_then(|node| workdir(reader, node, scope, &known, is_container)),
+        workdir: table.get("workdir").and_then(|node| workdir(reader, node, scope, &known, keeps_paths)),
         env,
         sensitive_env,
         resources,
@@ -150,10 +154,16 @@ pub(super) fn task(reader: &mut Reader<'_>, table: &Table<'_>, scope: &Scope<'_>
         env_files: env_files.on_node,
         secrets: table.get("secrets").map(|node| secrets::secrets(reader, node)).unwrap_or_default(),
         secret_versions: BTreeMap::new(),
+        artifacts,
         mounts: table.get("mounts").map(|node| files::mounts(reader, node)).unwrap_or_default(),
         confinement: isolation::confinement(reader, table),
         program: default.program,
     }
+}
+
+/// In a task with artifacts, a relative `command` or `workdir` is resolved on the node, not against the job file.
+fn has_artifacts(table: &Table<'_>) -> bool {
+    table.get("artifacts").is_some_and(|node| matches!(&node.value, Value::List(items) if !items.is_empty()))
 }
 
 /// Decodes a container if the task has an `image`, and a command otherwise.
@@ -243,7 +253,7 @@ fn command(reader: &mut Reader<'_>, table: &Table<'_>) -> String {
             args.join(", ")
         );
         reader.error(node.at, message, hint);
-    } else if text.contains('/') {
+    } else if text.contains('/') && !has_artifacts(table) {
         return paths::resolve(reader, node, "command", text);
     }
     text.to_owned()
@@ -319,12 +329,12 @@ fn workdir(
     node: &Node,
     scope: &Scope<'_>,
     known: &EnvScope<'_>,
-    is_container: bool,
+    keeps_paths: bool,
 ) -> Option<String> {
     let text = reader.text(node, "workdir")?;
     scope.check(reader, node, text, known);
     // A path that starts with `${` can only be resolved when the task starts.
-    Some(if is_container || text.is_empty() || text.starts_with("${") {
+    Some(if keeps_paths || text.is_empty() || text.starts_with("${") {
         text.to_owned()
     } else {
         paths::resolve(reader, node, "workdir", text)
@@ -360,6 +370,7 @@ pub(super) fn render_task(out: &mut YamlWriter, task: &Task) {
     }
     files::render_env_files(out, &task.env_files);
     secrets::render_secrets(out, &task.secrets);
+    artifacts::render_artifacts(out, &task.artifacts);
     files::render_files(out, &task.files);
     templates::render_templates(out, &task.templates);
     match &task.user {

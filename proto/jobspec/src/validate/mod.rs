@@ -4,6 +4,7 @@
 //! itself checks only what the model cannot represent: syntax, the type of each value, conflicting keys,
 //! referenced files and `${...}` names.
 
+mod artifacts;
 mod conflicts;
 pub mod docker;
 mod group;
@@ -11,6 +12,7 @@ pub(crate) mod networks;
 mod placement;
 mod report;
 pub mod rules;
+mod runs;
 mod secrets;
 mod service;
 mod task;
@@ -27,6 +29,7 @@ use proto::names::MAX_NAME_LEN;
 use proto::wire::job::stored_size;
 use report::{Path, Report};
 pub use report::{Step, Violation};
+pub use runs::PARAMETER_BYTES;
 
 use crate::yaml::{ERRORS_PER_FILE, quote};
 
@@ -83,6 +86,7 @@ pub const ALERT_CHANNELS: usize = 50;
 
 // Valid ranges of the integer keys. The key tables and the decoders use them too.
 pub(crate) const PRIORITY: RangeInclusive<i64> = 1..=100;
+pub(crate) const CONCURRENT_RUNS: RangeInclusive<i64> = 1..=1000;
 pub(crate) const COUNT: RangeInclusive<i64> = 0..=ALLOCATIONS_PER_GROUP as i64;
 pub(crate) const MAX_PARALLEL: RangeInclusive<i64> = 1..=ALLOCATIONS_PER_GROUP as i64;
 pub(crate) const PORT_NUMBER: RangeInclusive<i64> = 1..=65535;
@@ -134,7 +138,7 @@ pub fn validate(job: &Job) -> Result<(), ValidationError> {
     validate_with(job, true)
 }
 
-/// Like [`validate`], but skips placement rules and template sources. It is fast and pure, so the state machine can call
+/// Like [`validate`], but skips placement rules, schedules and template sources. It is fast and pure, so the state machine can call
 /// it on a stored job.
 ///
 /// # Errors
@@ -187,6 +191,7 @@ fn check_job(report: &mut Report, job: &Job, parses: bool) {
     report.list(at.key("alerts").key("channels"), &channels, ALERT_CHANNELS, |report, at, channel| {
         report.name(at, channel, "channel");
     });
+    runs::check(report, job, parses);
 
     let groups = at.key("groups");
     if job.groups.is_empty() {

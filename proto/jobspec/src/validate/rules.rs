@@ -61,7 +61,19 @@ pub fn is_reserved_env(name: &str) -> bool {
     ];
     const PREFIXES: [&str; 4] = ["PORT_", "HOST_PORT_", "ADDR_", "META_"];
     let Some(suffix) = name.strip_prefix("MINIJOB_") else { return false };
-    NAMES.contains(&suffix) || PREFIXES.iter().any(|family| suffix.starts_with(family))
+    NAMES.contains(&suffix)
+        || PREFIXES.iter().any(|family| suffix.starts_with(family))
+        || is_run_variable(name)
+}
+
+/// Returns whether the agent sets this environment variable only for the runs of a job.
+pub(crate) fn is_run_variable(name: &str) -> bool {
+    matches!(name, "MINIJOB_RUN_ID" | "MINIJOB_SCHEDULED_AT") || name.starts_with("MINIJOB_PARAM_")
+}
+
+/// Returns the environment variable that holds a parameter's value.
+pub(crate) fn parameter_variable(name: &str) -> String {
+    format!("MINIJOB_PARAM_{}", name.to_ascii_uppercase().replace(['-', '.'], "_"))
 }
 
 /// Returns whether `text` is a valid HTTP request path, with an optional query. Special characters must be
@@ -115,7 +127,11 @@ pub fn in_task_dir(path: &str) -> Result<(), &'static str> {
 /// # Errors
 /// Returns a phrase that completes "the path is ...".
 pub fn in_container(path: &str) -> Result<(), &'static str> {
-    if path.starts_with('/') && !path.ends_with('/') { absolute(path) } else { in_task_dir(path) }
+    match path.strip_prefix('/') {
+        Some(rest) if rest.ends_with('/') => Err("missing a file name"),
+        Some(_) => absolute(path),
+        None => in_task_dir(path),
+    }
 }
 
 /// Checks that a path is absolute, normalized and not the root directory.

@@ -15,6 +15,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task) {
     }
     let mut variables: BTreeSet<String> = task.env.keys().cloned().collect();
     let files = task.files.iter().map(|file| &file.to).chain(task.templates.iter().map(|file| &file.to));
+    let files = files.chain(task.artifacts.iter().map(|artifact| &artifact.to));
     let mut paths: Vec<String> = files.chain(task.mounts.iter().map(|mount| &mount.to)).cloned().collect();
     report.list(at.key("secrets"), &task.secrets, SECRETS_PER_TASK, |report, at, secret| {
         if !names::is_name(&secret.name) {

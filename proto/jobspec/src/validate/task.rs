@@ -56,6 +56,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task, group: &Grou
         report.path(logs.key("file"), file, rules::absolute);
     }
     check_files(report, at, task);
+    super::artifacts::check(report, at, task);
     super::secrets::check(report, at, task);
     check_mounts(report, at.key("mounts"), task, group);
     check_limits(report, at.key("resources"), task);
@@ -177,7 +178,7 @@ pub(super) fn check_command(report: &mut Report, at: Path<'_>, key: &str, words:
     report.list(at.key(key), words, ARGS_PER_TASK, |report, at, word| report.no_nul(at, word));
 }
 
-fn check_overlap<'a>(report: &mut Report, at: Path<'_>, paths: impl Iterator<Item = &'a str>) {
+pub(super) fn check_overlap<'a>(report: &mut Report, at: Path<'_>, paths: impl Iterator<Item = &'a str>) {
     match rules::overlap(paths) {
         Some((one, other)) if one == other => {
             report.add(at, format!("two files are written to {}", quote(one)))

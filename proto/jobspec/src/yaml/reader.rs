@@ -34,6 +34,8 @@ pub struct Reader<'r> {
     pub file_bytes: usize,
     /// Whether the file was validated before, so that its templates need no check.
     pub(crate) is_stored: bool,
+    /// Returns the value for `env "NAME"` in a notification template, where that is allowed.
+    pub(crate) env: Option<fn(&str) -> String>,
     /// Byte offsets of the list items that have no counterpart in the decoded list.
     pub(crate) skipped: BTreeSet<usize>,
     /// Byte ranges in which follow-up errors are suppressed.
@@ -56,6 +58,7 @@ impl<'r> Reader<'r> {
             substituted_bytes: 0,
             file_bytes: 0,
             is_stored: false,
+            env: None,
             skipped: BTreeSet::new(),
             muted: Vec::new(),
             broken_from: None,

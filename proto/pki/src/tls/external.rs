@@ -42,6 +42,12 @@ pub struct ExternalTls {
 }
 
 impl ExternalTls {
+    /// Returns whether this host has a CA bundle. Many container images have none.
+    #[must_use]
+    pub fn has_system_cas() -> bool {
+        SYSTEM_CA_BUNDLES.iter().any(|path| Path::new(path).is_file())
+    }
+
     /// Loads the certificate files. Later changes to the files have no effect.
     ///
     /// # Errors

@@ -1,6 +1,7 @@
 //! Proptest strategies for random jobs that a job file can express.
 
 mod docker;
+mod runs;
 mod services;
 mod templates;
 mod update;
@@ -336,12 +337,19 @@ fn task() -> BoxedStrategy<Task> {
     let env_file = (absolute(), any::<bool>()).prop_map(|(path, optional)| NodeEnvFile { path, optional });
     let program = (program(), btree_map(key(), text(), 0..5), resources(), logs());
     let ends = (1i32..=SIGNAL_MAX, millis(0, 1 << 30), lifecycle(), any::<bool>());
-    let found = (files(), templates(), vec(env_file, 0..3), templates::secrets(), confinement());
+    let found = (
+        files(),
+        templates(),
+        vec(env_file, 0..3),
+        templates::secrets(),
+        templates::artifacts(),
+        confinement(),
+    );
     (program, ends, found)
         .prop_map(|(program, ends, found)| {
             let ((program, args, user, workdir), env, (resources, limits), logs) = program;
             let (stop_signal, stop_timeout, lifecycle, critical) = ends;
-            let (files, templates, env_files, secrets, mut confinement) = found;
+            let (files, templates, env_files, secrets, artifacts, mut confinement) = found;
             let mut stop_signal = stop_signal;
             if matches!(program, Program::Container(_)) {
                 stop_signal = if critical { 0 } else { stop_signal };
@@ -369,6 +377,7 @@ fn task() -> BoxedStrategy<Task> {
                 env_files,
                 secrets,
                 secret_versions: BTreeMap::new(),
+                artifacts,
                 mounts: Vec::new(),
                 confinement,
             }
@@ -497,6 +506,10 @@ fn with_dependencies(
 
 /// Any job that a job file can describe.
 pub(crate) fn job() -> impl Strategy<Value = Job> {
+    runs::with_runs(job_without_runs())
+}
+
+fn job_without_runs() -> impl Strategy<Value = Job> {
     let kind = || sample::select(&JobType::ALL[..]);
     let key_of_job = (name(), name()).prop_map(|(namespace, name)| JobKey { namespace, name });
     // Without the boxes, generating a group overflows the stack of a test thread.

@@ -1,9 +1,9 @@
-//! Proptest strategies for valid templates and secrets.
+//! Proptest strategies for valid templates, secrets and artifacts.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample;
-use proto::model::{OnChange, SecretRef, Template};
+use proto::model::{Artifact, ArtifactFormat, ArtifactHeader, OnChange, SecretRef, Template};
 
 use super::millis;
 use crate::validate::rules::SIGNAL_MAX;
@@ -48,5 +48,26 @@ pub(super) fn secrets() -> impl Strategy<Value = Vec<SecretRef>> {
             file: (targets & 2 != 0).then(|| format!("secret #{number}.key")),
         };
         list.into_iter().enumerate().map(secret).collect()
+    })
+}
+
+pub(super) fn artifacts() -> impl Strategy<Value = Vec<Artifact>> {
+    let format = prop_oneof![
+        (0u32..=0o777).prop_map(|mode| ArtifactFormat::File { mode }),
+        sample::select(vec![ArtifactFormat::Tar, ArtifactFormat::TarGz, ArtifactFormat::Zip]),
+    ];
+    let header = ("[a-z:#' ]{0,9}", proptest::option::of("[a-z]{1,8}"))
+        .prop_map(|(text, secret)| ArtifactHeader { text, secret });
+    let headers = proptest::collection::btree_map("[a-z-]{1,8}", header, 0..3);
+    let url = r"https?://[a-z]{1,8}/[a-z]{0,4}(\.zip|\.xz)?(\?a=b)?";
+    vec((url, "[0-9a-f]{64}", format, headers), 0..2).prop_map(|list| {
+        let artifact = |(url, sha256, format, headers)| Artifact {
+            url,
+            sha256,
+            to: "download #1".into(),
+            format,
+            headers,
+        };
+        list.into_iter().map(artifact).collect()
     })
 }

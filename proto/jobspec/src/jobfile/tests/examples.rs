@@ -91,10 +91,9 @@ fn the_manual_names_every_key() {
 }
 
 #[test]
-fn full_example_uses_every_supported_key() {
+fn full_example_uses_every_key() {
     let full = read(&repository().join("examples/full.yml"));
-    let supported = keys::Level::ALL.iter().flat_map(|level| level.keys()).filter(|key| key.is_supported());
-    for key in supported {
+    for key in keys::Level::ALL.iter().flat_map(|level| level.keys()) {
         assert!(full.contains(&format!("{}:", key.name)), "`{}` is not in examples/full.yml", key.name);
     }
 }
@@ -168,7 +167,8 @@ fn schema_rejects_what_the_parser_rejects() {
         "name: a\ncommand: b\ncount: many\n",
         "name: a\ncommand: b\npriority: 101\n",
         "name: a\ncommand: b\nrestart: {delay: 5}\n",
-        "name: a\ncommand: b\nartifacts: []\n",
+        "name: a\ncommand: b\nartifacts: [{uri: x}]\n",
+        "name: a\ncommand: b\nresources: {disk: 1GiB}\n",
         "name: a\ncommand: b\nupdate: {max_parallel: 0}\n",
         "name: a\ncommand: b\ncritical: maybe\n",
         "name: a\ncommand: b\nresources: {memory: 256}\n",

@@ -476,6 +476,7 @@ groups:
           A: \"1\"
         env_files: []
         secrets: []
+        artifacts: []
         files: []
         templates: []
         # user: the agent's default user

@@ -10,5 +10,6 @@ mod ignored;
 mod inputs;
 mod networks;
 mod permissions;
+mod runs;
 mod services;
 mod update;

@@ -21,7 +21,7 @@ fn classified(text: &str) -> Vec<String> {
 fn every_key_is_classified_exactly_once() {
     let mut documented = classified(PAGE);
     for level in Level::ALL {
-        for key in level.keys().iter().filter(|key| key.is_supported()) {
+        for key in level.keys().iter() {
             let name = format!("{}.{}", schema::title(*level), key.name);
             let at = documented.binary_search(&name).unwrap_or_else(|_| {
                 panic!(

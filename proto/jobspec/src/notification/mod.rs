@@ -3,7 +3,9 @@
 //! Every value passes through the channel's `escape` function, so that it cannot inject markup. Both engines
 //! run only in the [`sandbox`].
 
-use std::collections::{BTreeMap, HashMap};
+mod go;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use minijinja::{AutoEscape, Environment, UndefinedBehavior, Value};
@@ -53,6 +55,30 @@ type Escapes = Arc<[String]>;
 pub struct NotificationTemplate(pub String);
 
 impl NotificationTemplate {
+    /// Creates a template in Go syntax. Adds a Go comment if the syntax could be mistaken for Jinja.
+    #[must_use]
+    pub fn go(source: String) -> Self {
+        let is_ambiguous = !is_go(&source) && ["{{", "{%", "{#"].iter().any(|tag| source.contains(tag));
+        Self(if is_ambiguous { source + "{{/*go*/}}" } else { source })
+    }
+
+    /// Replaces each `env "NAME"` in a Go template with a string literal, because the sandbox has no environment.
+    pub(crate) fn with_env(self, env: fn(&str) -> String) -> Self {
+        if !is_go(&self.0) {
+            return self;
+        }
+        let mut parts = self.0.split("env \"");
+        let mut expanded = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            let is_call = expanded.rfind("{{") > expanded.rfind("}}") && expanded.ends_with(['{', ' ', '(']);
+            match part.split_once('"').filter(|_| is_call) {
+                Some((name, rest)) => expanded += &format!("{}{rest}", serde_json::Value::from(env(name))),
+                None => expanded += &format!("env \"{part}"),
+            }
+        }
+        Self::go(expanded)
+    }
+
     /// Parses the template and renders it once with sample values. Blocks.
     ///
     /// # Errors
@@ -116,10 +142,7 @@ pub(crate) fn render_item(
     context: NotificationContext,
 ) -> Result<String, String> {
     if is_go(source) {
-        // The Go engine has no formatter hook, so escape the values beforehand.
-        let values: HashMap<String, gtmpl::Value> =
-            context.iter().map(|(name, text)| ((*name).to_owned(), escape(escapes, text).into())).collect();
-        return gtmpl::template(source, values).map_err(|error| error.to_string());
+        return go::render(source, &context, escapes);
     }
     let values: BTreeMap<&str, Value> =
         context.iter().map(|(name, text)| (*name, Value::from(text.as_str()))).collect();
@@ -156,13 +179,14 @@ fn error_message(error: &minijinja::Error) -> String {
     error.line().map_or(detail.clone(), |line| format!("line {line}: {detail}"))
 }
 
-/// Returns whether a template uses Go syntax, where values start with a dot.
+/// Returns whether a template uses Go syntax, where an action starts with a dot, a variable, a comment or a keyword.
 fn is_go(source: &str) -> bool {
     source.split("{{").skip(1).any(|part| {
         let word = part.trim_start_matches('-').trim_start();
         let is_word =
             |name: &str| word.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '}', '-']));
-        word.starts_with('.') || ["if", "range", "with", "end", "else"].into_iter().any(is_word)
+        word.starts_with(['.', '$', '/'])
+            || ["if", "range", "with", "end", "else", "printf", "env"].into_iter().any(is_word)
     })
 }
 
@@ -180,6 +204,8 @@ pub fn context(message: &Message, alert: &Alert) -> NotificationContext {
     // Templates print the label next to the cause, so strip it from the summary.
     let cause =
         alert.summary.strip_prefix(label.as_str()).unwrap_or(&alert.summary).trim_start_matches([':', ' ']);
+    let cause =
+        cause.split_once(" ended: ").filter(|_| alert.kind == AlertKind::Stopped).map_or(cause, |it| it.1);
     let ended = match alert.reason.as_str() {
         "stopped" if is_resolved => Some("is stopped"),
         "complete" if is_resolved => Some("is complete"),
@@ -192,7 +218,15 @@ pub fn context(message: &Message, alert: &Alert) -> NotificationContext {
         ("error", if is_failing { cause.to_owned() } else { String::new() }),
         ("time", alert.since.to_string()),
         ("hostname", text(&alert.node)),
-        ("id", alert.id.to_string()),
+        // As in monexec. These notifications cannot be acknowledged, so their number has no use.
+        (
+            "id",
+            if alert.kind.is_one_shot() && alert.task.is_some() {
+                label.clone()
+            } else {
+                alert.id.to_string()
+            },
+        ),
         ("summary", alert.summary.clone()),
         ("details", alert.details.join("\n")),
         ("kind", alert.kind.as_str().to_owned()),
@@ -255,6 +289,33 @@ mod tests {
             assert_eq!(template.render(&[sample()], str::to_owned).expect("valid"), ["*my_web* failed"]);
             let escaped = template.render(&[sample(), sample()], upper).expect("valid");
             assert_eq!(escaped, ["*MY_WEB* FAILED"; 2], "only values are escaped");
+        }
+    }
+
+    #[test]
+    fn go_functions_see_unescaped_values() {
+        let mut context = sample();
+        context.extend([("error", "a \"b\"\nc".to_owned()), ("time", "2026-03-04T17:06:07Z".to_owned())]);
+        let escape_json = |text: &str| text.replace('"', "\\\"").replace('\n', "\\n");
+        for (source, expected) in [
+            (r#"{{printf "%s %q" .label .action}}"#, r#"my_web "failed""#),
+            ("{{upper .label}} {{.error | upper}}", r#"MY_WEB A \"B\"\nC"#),
+            ("{{.error | trunc 3}}|{{.label | trunc -3 | title}}", r#"a \"|Web"#),
+            (r#"{{.error | replace "\n" "-" | urlquery}}"#, "a+%22b%22-c"),
+            (r#"{{default "none" .tail}} {{.label | default "none"}}"#, "none my_web"),
+            (r#"{{contains "web" .label | ternary "yes" "no"}}"#, "yes"),
+            (r#"{{dict "n" 1 "text" .error | toJson}}"#, r#"{"n":1,"text":"a \"b\"\nc"}"#),
+            (r#"{{date "Mon Jan 2 2006 15:04:05" .time}}"#, "Wed Mar 4 2026 17:06:07"),
+            (r#"{{dateInZone "3PM MST" .time "Europe/Berlin"}} {{now | date "06" | len}}"#, "6PM CET 2"),
+            ("{% text %}", "{% text %}"),
+        ] {
+            let template = NotificationTemplate::go(source.into());
+            assert_eq!(template.check(), Ok(()), "{source}");
+            assert_eq!(
+                template.render(&[context.clone()], escape_json),
+                Ok(vec![expected.to_owned()]),
+                "{source}"
+            );
         }
     }
 
