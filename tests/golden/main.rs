@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod access;
+mod runs;
 mod summary;
 
 use std::collections::BTreeMap;
@@ -365,6 +366,7 @@ fn reschedule_pauses(history: &mut History) {
 
 /// Images, volumes, external services, job health and alerts.
 fn remaining_commands(history: &mut History) {
+    runs::periodic_job(history);
     let (key, node, since) = (JobKey::new("default", "web"), NodeId(100), Timestamp(history.now));
     let digests = BTreeMap::from([("nginx:1".into(), "sha256:00".into())]);
     history.apply(25, Kind::RenewImages { key: key.clone(), at_once: false, digests });
@@ -455,7 +457,7 @@ fn v1_log_and_snapshot_decode_to_the_same_state() {
         );
         replayed.apply(command);
     }
-    assert_eq!(kinds.len(), 45, "a kind of command is missing: {kinds:?}");
+    assert_eq!(kinds.len(), 47, "a kind of command is missing: {kinds:?}");
     let restored = read_snapshot(&mut snapshot.as_slice()).expect("an old snapshot can be read");
     assert_eq!(restored.check(), vec![]);
     assert_eq!(

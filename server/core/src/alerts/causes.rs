@@ -60,7 +60,10 @@ pub(super) fn observe(alert: &mut Alert, current: &[(&Cause, Routing)], since: T
     }
     while alert.causes.len() > 2 * MAX_CAUSES {
         let ended = alert.causes.iter().filter(|(_, cause)| cause.ended.is_some());
-        let oldest = ended.min_by_key(|(_, cause)| (!is_settled(cause), cause.outage, cause.ended));
+        // Settled causes go first, except for as many as `related_delay` needs to stay in effect.
+        let keeps_settled = alert.causes.values().filter(|cause| is_settled(cause)).count() <= RELATED_CAUSES;
+        let oldest =
+            ended.min_by_key(|(_, cause)| (is_settled(cause) == keeps_settled, cause.outage, cause.ended));
         let Some(id) = oldest.map(|(id, _)| id.clone()) else { break };
         alert.causes.remove(&id);
     }
@@ -157,9 +160,17 @@ pub fn describe(alert: &mut Alert, condition: Option<&Condition>, reported: &[St
     let mut shown: Vec<_> =
         alert.causes.iter().filter(|(id, it)| reported.contains(id) || lasts(id, it)).collect();
     shown.sort_by_key(|(id, it)| {
-        std::cmp::Reverse((reported.contains(id), it.ended.is_none(), it.severity, it.kind, it.since))
+        std::cmp::Reverse((
+            reported.contains(id),
+            it.ended.is_none(),
+            it.severity,
+            it.kind,
+            it.since,
+            it.ended,
+        ))
     });
-    let line = |cause: &AlertCause| match cause.ended {
+    // The cause of a failed run also ends when the next run fails, which is no recovery.
+    let line = |cause: &AlertCause| match cause.ended.filter(|_| cause.kind != AlertKind::RunFailed) {
         Some(at) => format!("{}; this ended after {}", cause.summary, approx_duration(at.since(cause.since))),
         None => cause.summary.clone(),
     };

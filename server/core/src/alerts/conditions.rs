@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    ALERT_TAIL_BYTES, Alert, AlertKind, JobAlerts, Liveness, MonitoredKind, MonitoredState, Severity,
+    Alert, AlertKind, JobAlerts, Liveness, MonitoredKind, MonitoredState, RunStatus, Severity,
 };
 use proto::time::Timestamp;
 
 pub use super::jobs::evaluate_job;
 use crate::format::{approx_duration, node_name, one_line};
+use crate::health::describe_run;
 use crate::state::{Alloc, NodeRecord, State};
 
 /// How long a node-lost alert waits for the node's allocations to be replaced and become healthy.
@@ -53,6 +54,9 @@ pub struct Cause {
     /// The subject that explains this cause, such as a lost node. The cause does not count while that subject
     /// fires and its alert goes to the same channels.
     pub caused_by: Option<String>,
+    /// When the cause ended, if that was before an alert recorded it. It is notified unless a rule requires it to
+    /// last longer.
+    pub ended: Option<Timestamp>,
 }
 
 impl Cause {
@@ -60,7 +64,7 @@ impl Cause {
     #[must_use]
     pub fn new(alert: Alert, detail: &str) -> Self {
         let id = format!("{} {detail}", alert.kind.as_str()).trim_end().to_owned();
-        Self { id, alert, grace: None, is_outage: false, caused_by: None }
+        Self { id, alert, grace: None, is_outage: false, caused_by: None, ended: None }
     }
 }
 
@@ -70,6 +74,11 @@ impl Condition {
     pub fn with_causes<'d>(alert: Alert, details: impl IntoIterator<Item = &'d str>) -> Self {
         let causes = details.into_iter().take(MAX_CAUSES).map(|it| Cause::new(alert.clone(), it)).collect();
         Self { alert, causes, job_alerts: JobAlerts::default(), is_final: false, not_before: None }
+    }
+
+    /// Returns when the last cause ended, or `None` if a cause lasts.
+    pub(super) fn ended(&self) -> Option<Timestamp> {
+        self.causes.iter().try_fold(None, |last, cause| Some(Some(cause.ended?).max(last)))?
     }
 
     /// Marks all causes as outages, or as none.
@@ -203,8 +212,15 @@ enum Replacement {
 
 fn replacement_status(state: &State, lost: &Alloc) -> Replacement {
     let Some(record) = state.jobs.get(&lost.job) else { return Replacement::Healthy };
+    // The slot of a lost run may hold a later run.
     let replacement =
         record.occupant_of(&lost.group, lost.index).and_then(|id: AllocId| state.allocs.get(id));
+    let replacement = replacement.filter(|alloc| alloc.run == lost.run);
+    match lost.run.and_then(|id| record.runs.get(id)) {
+        Some(run) if run.status == RunStatus::Succeeded => return Replacement::Healthy,
+        Some(run) if !run.status.is_in_progress() => return Replacement::Pending(describe_run(run)),
+        _ => {}
+    }
     match replacement {
         Some(alloc) if alloc.healthy => Replacement::Healthy,
         Some(alloc) => Replacement::Pending(format!("starting on {}", node_name(state, alloc.node))),
@@ -299,22 +315,14 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
         alert.next = format!("minijob alert test {name}");
         Some(alert.into())
     });
-    let rollouts = state.jobs.iter().flat_map(|(_, record)| super::rollouts::conditions(state, record, now));
+    // Periodic jobs have neither rollouts nor pinned secrets, and there can be many thousands of them.
+    let jobs: Vec<_> =
+        state.jobs.iter().map(|(_, record)| record).filter(|it| it.runs.cursor.is_none()).collect();
+    let rollouts = jobs.iter().flat_map(|record| super::rollouts::conditions(state, record, now));
     let troubles = lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts);
-    let secrets = state.jobs.iter().filter_map(|(_, it)| super::rollouts::outdated_secrets(state, it, now));
+    let secrets = jobs.iter().filter_map(|it| super::rollouts::outdated_secrets(state, it, now));
     let external = nodes().flat_map(|node| external_services_down(state, node));
     troubles.map(Finding::from).chain(secrets).chain(external).collect()
-}
-
-/// Returns at most the last `ALERT_TAIL_BYTES` of task output, starting at a line boundary if possible.
-pub(super) fn truncate_tail(tail: &str) -> &str {
-    let tail = tail.trim_end();
-    let mut from = tail.len().saturating_sub(ALERT_TAIL_BYTES);
-    while !tail.is_char_boundary(from) {
-        from += 1;
-    }
-    let cut = &tail[from..];
-    if from == 0 { cut } else { cut.split_once('\n').map_or(cut, |(_, rest)| rest) }
 }
 
 #[cfg(test)]
@@ -324,14 +332,6 @@ mod tests {
     use super::*;
     use crate::state::Kind;
     use crate::testing::World;
-
-    #[test]
-    fn truncated_tail_starts_at_a_line_boundary() {
-        let long = format!("{}\nlast é\n", "x".repeat(ALERT_TAIL_BYTES));
-        assert_eq!(truncate_tail(&long), "last é");
-        assert_eq!(truncate_tail("one\ntwo\n"), "one\ntwo");
-        assert!(truncate_tail(&"é".repeat(ALERT_TAIL_BYTES)).len() <= ALERT_TAIL_BYTES);
-    }
 
     #[test]
     fn condition_on_a_lost_node_is_unknown() {

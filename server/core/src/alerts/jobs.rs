@@ -11,28 +11,35 @@ use proto::names::group_name;
 use proto::time::Timestamp;
 
 use super::conditions::{
-    Cause, Condition, MAX_CAUSES, SubjectStatus, new_alert, subject_of_job, subject_of_loss, truncate_tail,
+    Cause, Condition, MAX_CAUSES, SubjectStatus, new_alert, subject_of_job, subject_of_loss,
 };
 use crate::format::{node_name, one_line};
-use crate::health::{self, GroupCounts, group_counts, is_past_loss, job_causes, job_health, live};
-use crate::state::{Alloc, JobRecord, State};
+use crate::health::{
+    self, GroupCounts, describe_problem, group_counts, is_past_loss, job_causes, job_health, live,
+};
+use crate::state::{Alloc, JobRecord, RunProblem, State, truncate_tail};
 
 /// How long a group may be without a healthy allocation while it is restarted or moved, before that is reported
 /// as `job_down`. The failure or the lost node that began the outage is reported at once.
 const DOWN_GRACE: Duration = Duration::from_secs(30);
+/// How long a resolved problem of a run waits for an alert. No alert records it if no rule matches it.
+const UNREPORTED_RETENTION: Duration = Duration::from_secs(30 * 60);
 
 /// Returns the alert status of a job.
 #[must_use]
 pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> SubjectStatus {
     let counts = group_counts(state, record);
     let health = job_health(state, record, &counts, now);
+    let job = Evaluation { state, record, now };
+    if record.current().job.has_runs() && !record.stopped {
+        return job.run_status(&job_causes(state, record, &counts, now));
+    }
     match health.health {
         Health::Failing | Health::Waiting | Health::Pending => {}
         Health::Healthy => return SubjectStatus::Resolved(""),
         Health::Complete => return SubjectStatus::Resolved("complete"),
         Health::Stopped => return SubjectStatus::Resolved("stopped"),
     }
-    let job = Evaluation { state, record, now };
     let found = job_causes(state, record, &counts, now);
     let of_groups = counts.iter().flat_map(|(name, counts)| {
         let of_group: Vec<&health::Cause> = found.iter().filter(|cause| cause.group == *name).collect();
@@ -58,6 +65,65 @@ struct Evaluation<'s> {
 }
 
 impl Evaluation<'_> {
+    /// Returns the status of a job with runs, given the problems that affect its health.
+    fn run_status(&self, found: &[health::Cause]) -> SubjectStatus {
+        let is_due = |problem: &&RunProblem| {
+            let is_recent = |at| self.state.age_of(at, self.now) < UNREPORTED_RETENTION;
+            problem.resolved_at.is_none_or(|at| problem.is_unreported() && is_recent(at))
+        };
+        let mut causes: Vec<Cause> =
+            self.record.runs.problems.iter().filter(is_due).map(|problem| self.run_cause(problem)).collect();
+        for found in found.iter().filter(|it| !it.kind.is_run_result()) {
+            let mut cause =
+                Cause { grace: Some(Duration::ZERO), ..Cause::new(self.describe(found), &found.id) };
+            if found.kind == AlertKind::ScheduleHeld {
+                cause.alert.summary.push_str(&found.next);
+            }
+            if causes.len() < MAX_CAUSES && causes.iter().all(|other| other.id != cause.id) {
+                causes.push(cause);
+            }
+        }
+        let Some(worst) = causes.iter().max_by_key(|cause| (cause.ended.is_none(), cause.alert.kind)) else {
+            return SubjectStatus::Resolved("");
+        };
+        let (alert, spec) = (worst.alert.clone(), &self.record.current().job);
+        // Without a schedule, no later run may come.
+        let is_final = alert.kind == AlertKind::RunFailed && spec.schedule.is_none();
+        let job_alerts = spec.alerts.clone();
+        SubjectStatus::Firing(Box::new(Condition { alert, causes, job_alerts, is_final, not_before: None }))
+    }
+
+    fn run_cause(&self, problem: &RunProblem) -> Cause {
+        let (key, run) = (&self.record.key, &problem.run);
+        let later = if problem.resolved_at.is_some() { "; a run has succeeded since" } else { "" };
+        // A delayed cause keeps only its summary, so that has the parameters too.
+        let separate = || format!("{} ({})", health::describe_run(run), run.show_parameters(60));
+        let text = match problem.separate_failures() {
+            None => describe_problem(problem),
+            Some(0 | 1) => separate(),
+            Some(count) => format!("{}; {count} failures since the last notification", separate()),
+        };
+        let summary = format!("{key}: {text}{later}");
+        let details = [
+            run.scheduled_at.map(|at| format!("scheduled for {at}")),
+            run.requested_by.as_ref().map(|by| format!("requested by {by}")),
+            (!run.parameters.is_empty()).then(|| format!("parameters: {}", run.show_parameters(500))),
+        ];
+        let alert = Alert {
+            namespace: Some(key.namespace.clone()),
+            job: Some(key.name.clone()),
+            task: run.task.clone(),
+            node: run.node_name.clone(),
+            details: details.into_iter().flatten().collect(),
+            reason: run.reason.clone(),
+            tail: truncate_tail(&run.tail).to_owned(),
+            next: format!("minijob runs {key}"),
+            ..new_alert(problem.kind, subject_of_job(key), problem.since.min(self.now), summary)
+        };
+        let (id, grace, ended) = (problem.cause_id(), Some(Duration::ZERO), problem.resolved_at);
+        Cause { id, alert, grace, is_outage: true, caused_by: None, ended }
+    }
+
     /// Returns the distinct causes of one group. `found` has the most important problem first.
     fn group_causes(&self, name: &str, counts: &GroupCounts, found: &[&health::Cause]) -> Vec<Cause> {
         let current = self.record.current();

@@ -19,6 +19,8 @@ pub struct Observed {
     pub resolved: BTreeMap<String, Resolved>,
     /// One-time notifications, such as a task start.
     pub one_shots: Vec<Condition>,
+    /// Jobs whose schedule can become held, or whose run can become overdue, without an event.
+    pub watched: BTreeSet<JobKey>,
 }
 
 /// The resolution of a problem.
@@ -34,12 +36,20 @@ impl Observed {
     /// Returns the jobs whose status can change with time alone, without an event.
     pub fn jobs_to_recheck(&self) -> impl Iterator<Item = JobKey> {
         let subjects = self.firing.keys().chain(&self.unknown).chain(self.resolved.keys());
-        subjects.filter_map(|subject| job_of(subject))
+        subjects.filter_map(|subject| job_of(subject)).chain(self.watched.iter().cloned())
     }
 
     /// Evaluates one job.
     pub fn update_job(&mut self, state: &State, key: &JobKey, now: Timestamp) {
         let record = state.jobs.get(key);
+        self.watched.remove(key);
+        self.watched.extend(
+            record
+                .filter(|it| {
+                    it.runs.repeats_times(now) || crate::health::starting_runs(state, it).next().is_some()
+                })
+                .map(|_| key.clone()),
+        );
         let status =
             record.map_or(SubjectStatus::Resolved("purged"), |record| evaluate_job(state, record, now));
         self.record(subject_of_job(key), status, now);
@@ -109,7 +119,9 @@ fn keep_start_times(condition: &mut Condition, before: &Condition) {
         condition.alert.since = condition.alert.since.min(before.alert.since);
     }
     for cause in &mut condition.causes {
-        if let Some(before) = before.causes.iter().find(|before| before.id == cause.id) {
+        if let Some(before) =
+            before.causes.iter().find(|before| before.id == cause.id && before.ended.is_none())
+        {
             cause.alert.since = cause.alert.since.min(before.alert.since);
         }
     }

@@ -7,10 +7,10 @@ use std::time::Duration;
 use proto::model::{Alert, AlertKind, DeploymentStatus};
 use proto::time::Timestamp;
 
-use super::conditions::{Condition, Finding, SubjectStatus, new_alert, truncate_tail};
+use super::conditions::{Condition, Finding, SubjectStatus, new_alert};
 use crate::health::{deployment_view, halt_message, reported_halts};
 use crate::state::secrets::{SecretId, service_pins};
-use crate::state::{Halt, JobRecord, State};
+use crate::state::{Halt, JobRecord, State, truncate_tail};
 
 /// How long the alert about a rollback stays open if no later deployment succeeds.
 const ROLLBACK_ALERT_TIME: Duration = Duration::from_secs(24 * 3600);

@@ -6,11 +6,13 @@ mod drain;
 mod gc;
 pub mod liveness;
 pub mod mass_loss;
+mod schedule;
 
 pub use alloc_health::AllocHealthController;
 pub use drain::DrainController;
 pub use gc::GcController;
 pub use mass_loss::MassLossController;
+pub use schedule::ScheduleController;
 
 use proto::time::Timestamp;
 
@@ -34,5 +36,10 @@ pub trait Controller {
     /// Returns whether the controller runs after every state change, or only on its timer.
     fn on_change(&self) -> bool {
         true
+    }
+
+    /// Returns whether the controller runs exactly at its wake-up time, without waiting to batch its work.
+    fn is_punctual(&self) -> bool {
+        false
     }
 }

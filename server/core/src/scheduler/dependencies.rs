@@ -139,6 +139,11 @@ impl Progress {
     /// does not wait for a deployment that needs an operator.
     fn new(state: &State, record: &JobRecord, name: &str, dependency: &Dependency) -> Self {
         let current = record.current();
+        if current.job.has_runs() {
+            // Such a job has no allocation between its runs, so every condition means that a run has succeeded.
+            let ready = usize::from(record.runs.last_success_at.is_some());
+            return Self { group: name.to_owned(), desired: 1, ready, exhausted: 0 };
+        }
         let deployment = &current.deployment;
         let has_canaries = deployment.groups.values().any(|group| group.canaries > 0);
         let is_stalled = deployment.failure.is_some() || deployment.is_paused() || has_canaries;

@@ -37,6 +37,8 @@ const CHOICES: usize = 8;
 pub struct DryRun {
     /// Whether anything would change.
     pub changed: bool,
+    /// The time of the submission.
+    pub at: Timestamp,
     /// The version that the job would have.
     pub version: JobVersion,
     /// The result for each group, including removed groups.
@@ -81,8 +83,18 @@ pub fn dry_run(state: &State, job: Job, now: Timestamp) -> Result<DryRun, Reject
         Outcome::Rejected(rejection) => return Err(rejection),
         _ => (false, JobVersion(0)),
     };
-    let mut result = DryRun { changed, version, ..DryRun::default() };
+    let mut result = DryRun { changed, version, at: now, ..DryRun::default() };
     let Some(record) = after.jobs.get(&key).cloned() else { return Ok(result) };
+    if record.current().job.has_runs() {
+        let DryRun { groups, preempted, .. } = trial_run(&after, &key);
+        (result.groups, result.preempted) = (groups, preempted);
+        let in_progress = allocs(state, &key).filter(|alloc| alloc.is_active()).count();
+        result
+            .groups
+            .values_mut()
+            .for_each(|group| group.unchanged = u32::try_from(in_progress).unwrap_or(u32::MAX));
+        return Ok(result);
+    }
     for name in record.current().job.groups.keys() {
         result.group(name).desired = desired_slots(&after, &record, name).slots;
     }
@@ -109,6 +121,28 @@ pub fn dry_run(state: &State, job: Job, now: Timestamp) -> Result<DryRun, Reject
         }
     }
     Ok(result)
+}
+
+/// Predicts the placement of one run of a job, as if the runs in progress had ended.
+pub(super) fn trial_run(state: &State, key: &JobKey) -> DryRun {
+    let Some(record) = state.jobs.get(key) else { return DryRun::default() };
+    let (job, now, mut state) = (&record.current().job, state.now, state.clone());
+    if !record.runs.open.is_empty() || !record.live.is_empty() {
+        state.apply_at(now, Kind::StopJob { key: key.clone(), purge: false });
+        DryRun::default().step(&mut state, key);
+        simulate_stops(&mut state, key, now);
+        state.apply_at(
+            now,
+            Kind::PutJob { job: Box::new(Job::clone(job)), expected: None, message: String::new() },
+        );
+    }
+    let (mut result, first_new) = (DryRun::default(), AllocId(state.next_id));
+    let parameters = job.parameters.iter().flatten().map(|(name, _)| (name.clone(), String::new())).collect();
+    state.apply_at(now, Kind::StartRun { key: key.clone(), parameters, idempotency_key: None });
+    job.groups.keys().for_each(|name| result.group(name).desired = 1);
+    (0..ROUNDS).all(|_| result.step(&mut state, key));
+    result.collect_placements(&state, key, first_new);
+    result
 }
 
 /// Checks that the canaries of `job` could be placed if it were submitted now.
@@ -311,7 +345,7 @@ fn report(state: &mut State, id: AllocId, next: AllocState, now: Timestamp) {
 
 #[cfg(test)]
 mod tests {
-    use proto::model::Resources;
+    use proto::model::{JobType, Resources};
 
     use super::*;
     use crate::state::DecidingScore;
@@ -398,6 +432,37 @@ mod tests {
         assert_eq!((waits.count, waits.message.as_str()), (2, "2 of 2 nodes lack memory (1TiB requested)"));
         let advice = "no node is large enough: n0 has 8GiB of memory in total; request less under `resources`, or add a larger node";
         assert_eq!(waits.advice, advice);
+    }
+
+    #[test]
+    fn job_with_runs_is_planned_as_one_run_and_keeps_the_run_in_progress() {
+        let mut world = World::new(2);
+        let mut report =
+            Job { parameters: Some([("day".to_owned(), <_>::default())].into()), ..job("web", 1) };
+        let group = report.groups.get_mut("web").expect("a group");
+        (group.kind, group.singleton, group.placement.node) = (JobType::Batch, true, Some("n1".into()));
+        report.kind = JobType::Batch;
+        let (_, group) = dry_run_web(&world, report.clone());
+        assert_eq!((group.unchanged, placed(&group)), (0, vec![1]));
+
+        world.put(report.clone());
+        for (name, unplaced) in [("n0", 0), ("n1", 1)] {
+            let lost = world
+                .state
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.identity.name == name)
+                .map(|(id, _)| *id)
+                .collect();
+            let loss =
+                crate::scheduler::simulate_loss(&world.state, Vec::new(), &lost, world.state.now).unwrap();
+            assert_eq!((loss.moves(), loss.unplaced()), (0, unplaced), "{name}");
+        }
+        let parameters = [("day".to_owned(), "1".to_owned())].into();
+        world.apply(Kind::StartRun { key: report.key.clone(), parameters, idempotency_key: None });
+        world.settle();
+        let (_, group) = dry_run_web(&world, with_env(report));
+        assert_eq!((group.unchanged, group.replaced, group.stopped, placed(&group)), (1, 0, 0, vec![1]));
     }
 
     #[test]

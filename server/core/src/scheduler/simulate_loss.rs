@@ -8,7 +8,7 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Job, Liveness};
 use proto::time::Timestamp;
 
-use super::dry_run::{ROUNDS, force_at_once, simulate_starts, simulate_stops};
+use super::dry_run::{ROUNDS, force_at_once, simulate_starts, simulate_stops, trial_run};
 use super::explain::advice::{Shortage, advice};
 use super::schedule_with;
 use super::scheduler_state::SchedulerState;
@@ -78,9 +78,27 @@ pub fn simulate_loss(
     world.start_all(&keys);
     let unplaced_before = waits(&world.state);
     let first_new = AllocId(world.state.next_id);
+    let before = world.state.clone();
     let affected = world.lose(lost);
     world.start_all(&keys);
-    Ok(world.collect_loss(&affected, &unplaced_before, first_new))
+    let mut loss = world.collect_loss(&affected, &unplaced_before, first_new);
+    // A job with runs is usually idle, but its next run must fit too.
+    for (key, _) in
+        before.jobs.iter().filter(|(_, record)| !record.stopped && record.current().job.has_runs())
+    {
+        let shortage =
+            |state| trial_run(state, key).groups.into_iter().find_map(|(name, it)| Some((name, it.waiting?)));
+        if let Some((group, shortage)) = shortage(&world.state).filter(|_| shortage(&before).is_none()) {
+            loss.jobs
+                .entry(key.clone())
+                .or_default()
+                .entry(group)
+                .or_default()
+                .unplaced
+                .get_or_insert(shortage);
+        }
+    }
+    Ok(loss)
 }
 
 fn state_keys(state: &State) -> Vec<JobKey> {

@@ -62,6 +62,9 @@ pub fn desired_slots(state: &State, record: &JobRecord, name: &str) -> DesiredSl
     let nothing = GroupState::default();
     let memory = record.group(name).unwrap_or(&nothing);
     let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    if record.current().job.has_runs() {
+        return DesiredSlots { slots: number(record.runs.admitted().count()), done: 0 };
+    }
     if !group.kind.is_per_node() {
         return DesiredSlots { slots: group.count, done: number(memory.done.len()) };
     }

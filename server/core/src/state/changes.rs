@@ -40,6 +40,12 @@ pub enum Outcome {
         /// The generation of the new session.
         generation: Generation,
     },
+    /// A run was requested.
+    Run {
+        id: u64,
+        /// False if an earlier request had the same idempotency key.
+        is_new: bool,
+    },
     /// The command succeeded and has no result.
     Done,
     /// The command was rejected and changed nothing.

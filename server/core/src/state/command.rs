@@ -138,6 +138,16 @@ pub enum Kind {
     },
     /// Stops an allocation, unless it is already terminal, and places a new one in its slot.
     RestartAlloc { alloc: AllocId },
+    /// Creates a run of a periodic or parameterized job at a user's request.
+    StartRun {
+        key: JobKey,
+        /// The values that the user gave.
+        parameters: std::collections::BTreeMap<String, String>,
+        /// If a kept run has this key, that run is returned instead.
+        idempotency_key: Option<String>,
+    },
+    /// Creates the records of the scheduled times that have passed.
+    AdvanceSchedules(Vec<super::ScheduleStep>),
     /// Replaces the external services and node conditions that a node monitors.
     PutMonitored {
         node: NodeId,

@@ -175,3 +175,29 @@ impl State {
         changes.events.push(event);
     }
 }
+
+/// Returns at most the last `ALERT_TAIL_BYTES` of task output, starting at a line boundary if possible.
+pub(crate) fn truncate_tail(tail: &str) -> &str {
+    let tail = tail.trim_end();
+    let mut from = tail.len().saturating_sub(proto::model::ALERT_TAIL_BYTES);
+    while !tail.is_char_boundary(from) {
+        from += 1;
+    }
+    let cut = &tail[from..];
+    if from == 0 { cut } else { cut.split_once('\n').map_or(cut, |(_, rest)| rest) }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::model::ALERT_TAIL_BYTES;
+
+    use super::truncate_tail;
+
+    #[test]
+    fn truncated_tail_starts_at_a_line_boundary() {
+        let long = format!("{}\nlast é\n", "x".repeat(ALERT_TAIL_BYTES));
+        assert_eq!(truncate_tail(&long), "last é");
+        assert_eq!(truncate_tail("one\ntwo\n"), "one\ntwo");
+        assert!(truncate_tail(&"é".repeat(ALERT_TAIL_BYTES)).len() <= ALERT_TAIL_BYTES);
+    }
+}

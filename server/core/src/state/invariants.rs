@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use proto::ids::{AllocId, NodeId};
-use proto::model::{Desired, Group, Port, Resources};
+use proto::model::{Desired, Group, Port, Resources, RunStatus};
 
 use super::nodes::row;
 use super::{Alloc, Dependents, JobRecord, NodeRecord, Role, State};
@@ -57,6 +57,10 @@ impl State {
                 format!("{id} is wrongly listed as stabilizing since {since}")
             });
         }
+        let due = self.jobs.iter().filter_map(|(key, job)| Some((job.runs.cursor?.due()?, key.clone())));
+        ensure(&mut violations, self.due_schedules == due.collect(), || {
+            "the schedule index is inconsistent".to_owned()
+        });
         self.check_secrets(&mut violations);
         let names: BTreeSet<_> = self.tokens.values().map(|token| &token.spec.name).collect();
         ensure(&mut violations, names.len() == self.tokens.len(), || {
@@ -159,9 +163,39 @@ impl State {
         self.check_system_groups(job, violations);
         self.check_volume_bindings(job, violations);
         self.check_colocation(job, violations);
+        self.check_runs(job, violations);
         for id in &job.terminal {
             ensure(violations, self.allocs.get(*id).is_some_and(Alloc::is_terminal), || {
                 format!("{id} is wrongly listed as terminal")
+            });
+        }
+    }
+
+    /// Checks that no scheduled time has two records, and that no run is forgotten.
+    fn check_runs(&self, job: &JobRecord, violations: &mut Vec<String>) {
+        let (runs, spec, mut times) = (&job.runs, &job.current().job, BTreeSet::new());
+        ensure(violations, runs.cursor.is_some() == (spec.schedule.is_some() && !job.stopped), || {
+            format!("the cursor of job {} does not match its schedule", job.key)
+        });
+        // A user can repeat earlier times by starting the job again after the clock was set back.
+        let current = runs.iter().filter(|run| runs.cursor.is_some_and(|it| run.created_at > it.since));
+        for at in current.filter_map(|run| run.scheduled_at) {
+            ensure(violations, times.insert(at), || format!("job {} has two records for {at}", job.key));
+        }
+        let is_below_limit = runs.admitted().count() < spec.run_limit() as usize;
+        for open in runs.open.values() {
+            let alloc = open.run.alloc.and_then(|id| self.allocs.get(id)).filter(|it| !it.is_terminal());
+            let is_consistent = match open.run.status {
+                RunStatus::Queued => open.slot.is_none() && !is_below_limit && !job.stopped,
+                RunStatus::Pending => {
+                    open.slot.is_some() && (!job.stopped || alloc.is_some_and(|it| !it.lost))
+                }
+                RunStatus::Running => alloc.is_some_and(|it| !it.lost && Some(it.index) == open.slot),
+                RunStatus::Lost => alloc.is_some_and(|it| it.lost),
+                _ => false,
+            };
+            ensure(violations, is_consistent, || {
+                format!("job {} has an inconsistent run: {open:?}", job.key)
             });
         }
     }
@@ -179,7 +213,7 @@ impl State {
         }
         let live = job.live.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| self.has_data(alloc));
         for alloc in live {
-            let bound_node = job.volume_bindings.get(&alloc.group, alloc.index);
+            let bound_node = job.volume_bindings.get(&alloc.group, job.data_slot(alloc.index));
             ensure(violations, bound_node == Some(alloc.node), || {
                 format!(
                     "{} runs on {}, but its volumes are bound to {bound_node:?}",

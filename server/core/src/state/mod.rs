@@ -32,6 +32,8 @@ mod ports;
 mod records;
 mod reschedule_pause;
 mod role;
+mod run_problems;
+mod runs;
 pub mod secrets;
 mod settings;
 mod staging;
@@ -66,6 +68,7 @@ pub use dependents::Dependents;
 pub use deployment::{Deployment, DeploymentAction, GroupDeployment, crash_tolerance, steps};
 pub use drain::{Drain, DrainAction};
 pub use enrollment::{AgentCredential, Certification, EnrolledAgent, EnrollmentChange, JoinTokenRecord};
+pub(crate) use events::truncate_tail;
 pub use events::{EventLog, RecentEvents};
 pub use invariants::Violation;
 pub use job_uids::JobUids;
@@ -80,6 +83,8 @@ pub use records::MIN_HEALTHY_TIME;
 pub use records::{Alloc, FailedSlot, GroupState, JobRecord, NodeRecord, Restarting, VersionRecord, Wait};
 pub use reschedule_pause::ReschedulePause;
 pub use role::{Cause, Halt, Replacement, Role};
+pub use run_problems::{RunProblem, RunProblems};
+pub use runs::{ClockStep, Cursor, Next, OpenRun, RUNS_KEPT, Runs, ScheduleStep};
 pub use settings::{Setting, SettingChange, SettingRange, SettingValue, Settings};
 pub use staging::RESTORE_BYTES_MAX;
 pub use staging::Staging;
@@ -122,6 +127,8 @@ pub struct State {
     pub clock_jumped_at: Timestamp,
     /// The records that the last long clock step has moved, if it was a backward step.
     pub moved_back: MovedRecords,
+    /// The last long clock steps that have not been undone, oldest first.
+    pub clock_steps: Vec<ClockStep>,
     /// Selects the behavior of `apply`. The leader raises it when all servers support a higher version.
     pub cluster_version: u32,
     /// The current leader and the revision at which its leadership began.
@@ -153,6 +160,8 @@ pub struct State {
     pub system_jobs: imbl::OrdSet<JobKey>,
     /// The jobs whose current version sets `colocate`.
     pub colocated_jobs: imbl::OrdSet<JobKey>,
+    /// The periodic jobs, ordered by [`Cursor::due`].
+    pub due_schedules: imbl::OrdSet<(Timestamp, JobKey)>,
     /// All registered nodes that have not been purged.
     pub nodes: Nodes,
     /// The reverse index of job dependencies.
@@ -217,6 +226,8 @@ impl Default for State {
             clock_offset_ms: 0,
             clock_jumped_at: Timestamp(0),
             moved_back: MovedRecords::default(),
+            clock_steps: Vec::new(),
+            due_schedules: imbl::OrdSet::default(),
             cluster_version: 1,
             leader_epoch: None,
             last_plan_seq: 0,

@@ -61,6 +61,7 @@ pub struct JobRecord {
     pub setback: Revision,
     /// The version whose failed deployment still needs the operator's attention.
     pub failed_version: Option<JobVersion>,
+    pub runs: super::Runs,
 }
 
 /// Maps a group name and a slot index to an allocation.
@@ -402,6 +403,8 @@ pub struct Alloc {
     /// not fenced. The value is fixed at placement, so shortening the lease later cannot shorten the wait for
     /// a replacement.
     pub fence: Option<Duration>,
+    /// The run that the allocation belongs to, if its job is periodic or parameterized.
+    pub run: Option<u64>,
 }
 
 impl Alloc {

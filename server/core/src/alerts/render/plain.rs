@@ -78,10 +78,12 @@ pub fn title(message: &Message) -> String {
             .clone()
             .unwrap_or_else(|| alert.subject.split_once(' ').map_or("", |(_, name)| name).to_owned())
     };
-    let names: Vec<String> = message.alerts.iter().take(MAX_TITLE_NAMES).map(label).collect();
+    let mut names: Vec<String> = message.alerts.iter().take(MAX_TITLE_NAMES).map(label).collect();
     let all = message.alerts.len() + message.more;
     let more = if all > names.len() { format!(" and {} more", all - names.len()) } else { String::new() };
+    names.dedup();
     let status = match message.action {
+        _ if message.alerts.iter().all(|alert| alert.kind.is_one_shot()) => "started or stopped",
         Action::Resolved => "recovered",
         Action::Repeat => "are still failing",
         Action::Escalated => "are still failing and have not been acknowledged",

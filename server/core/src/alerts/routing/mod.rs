@@ -29,7 +29,8 @@ const RESOLVE_DELAYS: [Duration; 3] =
 const FLAP_WINDOW: Duration = Duration::from_secs(24 * 3600);
 /// How long reminders are sent for a final failure.
 const FINAL_REMINDER_PERIOD: Duration = Duration::from_secs(24 * 3600);
-/// How long a subject other than a job must stay healthy before its alert resolves, unless it is flapping.
+/// How long a subject other than a job, or a job after a successful run, must stay healthy before its alert resolves,
+/// unless it is flapping.
 const NON_JOB_RESOLVE_DELAY: Duration = Duration::from_secs(2);
 /// The rate-limit window. Once a channel reaches its limit (at most [`RATE_LIMIT_MESSAGES`] messages),
 /// further alerts are delayed and sent together.
@@ -132,6 +133,9 @@ impl Router<'_> {
             .iter()
             .filter_map(|cause| Some((cause, self.route(condition, cause, before)?)))
             .collect();
+        if let Some((before, since)) = before.zip(condition.ended()).filter(|_| current.is_empty()) {
+            return self.handle_resolved(before, Resolved { since, reason: "" });
+        }
         if (before.is_none() && current.is_empty()) || self.is_full() {
             return;
         }
@@ -159,6 +163,9 @@ impl Router<'_> {
         }
         if open.and_then(|alert| alert.causes.get(&cause.id)).is_some_and(|stored| stored.ended.is_none()) {
             return Some(routing);
+        }
+        if cause.ended.is_some_and(|at| at.since(cause.alert.since) < routing.wait) {
+            return None;
         }
         let other = cause.caused_by.as_ref().and_then(|subject| self.observed.firing.get(subject));
         let other = other.and_then(|other| self.file.select_for(&other.alert, &other.job_alerts));
@@ -333,6 +340,7 @@ impl Router<'_> {
         let delay = match episodes.count() {
             _ if !reason.is_empty() => Duration::ZERO,
             0 if before.job.is_none() => NON_JOB_RESOLVE_DELAY,
+            0..5 if before.kind.is_run_result() => NON_JOB_RESOLVE_DELAY,
             count => RESOLVE_DELAYS[count.min(RESOLVE_DELAYS.len() - 1)],
         };
         let is_due = self.now.since(since) >= delay;
@@ -376,7 +384,8 @@ impl Router<'_> {
             return;
         }
         self.next_id += 1;
-        self.queue((Action::Firing, selected.channels, true), alert.clone());
+        let quiet = severity == Severity::Info || self.silenced_until(&alert.subject, severity).is_some();
+        self.queue((Action::Firing, selected.channels, quiet), alert.clone());
         self.store(alert);
     }
 

@@ -45,7 +45,7 @@ impl GroupView<'_> {
 
     /// Stops the allocations that were placed just before their node reported that it cannot start them. Their
     /// slots are refilled without waiting for the restart attempts to run out.
-    fn stop_stranded(&mut self, state: &State, diff: &mut GroupDiff) {
+    pub(super) fn stop_stranded(&mut self, state: &State, diff: &mut GroupDiff) {
         let mut stranded = BTreeSet::new();
         for node in state.nodes.impaired().filter(|node| node.start_blocker(self.group).is_some()) {
             let here = self.active.iter().filter(|alloc| alloc.node == node.identity.id);

@@ -14,10 +14,10 @@ use crate::format::node_name;
 use crate::state::{Alloc, State};
 
 /// The reason why a lost allocation is not replaced yet.
-struct Obstacle {
+pub(super) struct Obstacle {
     /// When it ends, unless that depends on the node or on an operator.
-    until: Option<Timestamp>,
-    message: String,
+    pub(super) until: Option<Timestamp>,
+    pub(super) message: String,
 }
 
 impl GroupView<'_> {
@@ -48,7 +48,13 @@ impl GroupView<'_> {
         count
     }
 
-    fn obstacle(&self, state: &State, fences: &Fences, alloc: &Alloc, now: Timestamp) -> Option<Obstacle> {
+    pub(super) fn obstacle(
+        &self,
+        state: &State,
+        fences: &Fences,
+        alloc: &Alloc,
+        now: Timestamp,
+    ) -> Option<Obstacle> {
         let may_run = || {
             format!(
                 "{} may still be running on unreachable node {}",

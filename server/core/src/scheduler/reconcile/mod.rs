@@ -11,6 +11,7 @@ mod group;
 mod lost;
 mod outcome;
 mod rollout;
+mod runs;
 mod system;
 
 use std::collections::BTreeSet;
@@ -123,6 +124,9 @@ pub(super) fn reconcile(
 ) -> Vec<GroupDiff> {
     let live: Vec<&Alloc> = record.live.iter().filter_map(|id| state.allocs.get(*id)).collect();
     let job = &record.current().job;
+    if let Some((name, group)) = job.groups.first_key_value().filter(|_| job.has_runs() && !record.stopped) {
+        return vec![GroupView::new(record, name, group, &live).diff_runs(state, fences, now)];
+    }
     let mut groups: BTreeSet<&str> = live.iter().map(|alloc| alloc.group.as_ref()).collect();
     groups.extend(job.groups.keys().map(String::as_str));
     let mut diff_group = |name: &str| {

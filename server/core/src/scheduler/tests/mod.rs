@@ -13,6 +13,7 @@ mod loss;
 mod mass_loss;
 mod placement;
 mod properties;
+mod runs;
 mod start_failures;
 mod system;
 mod volumes;

@@ -156,6 +156,13 @@ impl State {
             // One-off alerts are never open. The event log records them.
             return;
         }
+        if let Some(key) =
+            alert.namespace.as_ref().zip(alert.job.as_ref()).map(|(ns, job)| JobKey::new(ns, job))
+            && alert.causes.values().any(|cause| cause.kind.is_run_result())
+            && let Some(record) = self.jobs.get_mut(&key)
+        {
+            record.runs.problems.record_alert(&alert);
+        }
         if alert.ended.is_none() {
             alerts.open.insert(alert.id, Arc::new(alert));
             return;

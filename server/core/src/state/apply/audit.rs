@@ -39,7 +39,10 @@ impl State {
     pub(super) fn audit_outcome(&mut self, draft: AuditEntry, outcome: &Outcome) {
         let (result, message) = match outcome {
             Outcome::Rejected(rejection) => (AuditResult::Failed, rejection.message.clone()),
-            Outcome::Written { changed: false, .. } => (AuditResult::Ok, UNCHANGED.to_owned()),
+            Outcome::Run { id, is_new: true } => (AuditResult::Ok, format!("run {id}")),
+            Outcome::Written { changed: false, .. } | Outcome::Run { .. } => {
+                (AuditResult::Ok, UNCHANGED.to_owned())
+            }
             Outcome::Written { version, .. } if version.0 > 0 => {
                 (AuditResult::Ok, format!("version {version}"))
             }
@@ -81,6 +84,7 @@ impl State {
             Kind::RestartJob { key, group, .. } => ("job restart", part(key, group.as_ref())),
             Kind::RenewImages { key, .. } => ("job pull", name(key)),
             Kind::ChangeDeployment { key, action, .. } => (deployment_action(*action), name(key)),
+            Kind::StartRun { key, parameters, .. } => (if parameters.is_empty() { "job trigger" } else { "job dispatch" }, name(key)),
             Kind::RestartAlloc { alloc } => ("alloc restart", self.audit_name(*alloc)),
             Kind::RebindVolume { key, group, index, to } => {
                 let slots = part(key, group.as_ref()) + &index.map(|index| format!(".{index}")).unwrap_or_default();
@@ -115,7 +119,7 @@ impl State {
             Kind::RemoveSecret { id } => ("secret rm", name(id)),
             Kind::Restore { .. } => ("snapshot restore", String::new()),
             Kind::Recover { survivor, .. } => ("raft recover", survivor.clone()),
-            Kind::EstablishLeadership { .. } | Kind::StepClock { .. } | Kind::Tick | Kind::PutMonitored { .. }
+            Kind::EstablishLeadership { .. } | Kind::StepClock { .. } | Kind::Tick | Kind::AdvanceSchedules(_) | Kind::PutMonitored { .. }
             | Kind::RecordJobHealth(_) | Kind::ApplyPlan(_) | Kind::RegisterNode { .. } | Kind::NodeLiveness(_)
             | Kind::ReportDuplicate { .. } | Kind::AllocStatus { .. } | Kind::PutHealth { .. } | Kind::Gc(_)
             | Kind::PutSettings(_) | Kind::PauseRescheduling(_) | Kind::RaiseClusterVersion(_)

@@ -50,6 +50,7 @@ impl State {
 
     pub(super) fn step_clock(&mut self, to: Timestamp, changes: &mut Changes) -> Outcome {
         let by_ms = to.offset_from(self.now);
+        self.step_schedules(to);
         self.move_time_to(to);
         changes.jobs.extend(self.jobs.iter().map(|(key, _)| key.clone()));
         let (direction, cause) = match by_ms {
@@ -134,7 +135,7 @@ impl State {
             cluster_epoch: _, previous_cluster_epoch: _, ancestor_epochs: _, stable_id: _, revision: _,
             moved_back: _, next_id: _, now: _, clock_offset_ms: _, cluster_version: _, leader_epoch: _, last_plan_seq: _,
             settings: _, authority: _, revoked: _, operator_token: _, system_jobs: _, dependents: _, events: _,
-            colocated_jobs: _, tokens, job_uids: _, audit: _,
+            colocated_jobs: _, tokens, job_uids: _, audit: _, clock_steps: _, due_schedules: _,
         } = self;
         visit(Record, clock_jumped_at);
         restored.iter_mut().for_each(|restored| visit(Timer, &mut restored.at));
@@ -173,7 +174,7 @@ impl State {
 #[rustfmt::skip]
 fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
     let JobRecord {
-        created_at, versions, groups, health,
+        created_at, versions, groups, health, runs,
         key: _, stopped: _, purge: _, created: _, modified: _, live: _, terminal: _, filled: _, replacements: _,
         lost: _, volume_bindings: _, events: _, completion_recorded: _, setback: _, failed_version: _, node: _,
     } = job;
@@ -181,6 +182,23 @@ fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
     versions.iter_mut().for_each(|version| visit_version(Arc::make_mut(version), visit));
     groups.values_mut().for_each(|group| visit_group(group, visit));
     Arc::make_mut(health).iter_mut().for_each(|interval| visit(Record, &mut interval.since));
+    visit_runs(runs, visit);
+}
+
+/// Scheduled times and the cursor are wall-clock times, which `schedules.rs` adapts to a step.
+#[rustfmt::skip]
+fn visit_runs(runs: &mut crate::state::Runs, visit: Visitor<'_>) {
+    let crate::state::Runs { open, ended, last_result, last_success_at, problems, last_id: _, totals: _, cursor: _ } = runs;
+    problems.for_each_time(&mut |time| visit(Record, time));
+    last_success_at.iter_mut().for_each(|time| visit(Record, time));
+    open.values_mut().filter_map(|open| open.retry_at.as_mut()).for_each(|time| visit(Timer, time));
+    for run in open.values_mut().map(|open| &mut open.run).chain(ended).chain(last_result) {
+        let proto::model::Run { created_at, started_at, ended_at, .. } = Arc::make_mut(run);
+        let duration_ms = started_at.zip(*ended_at).map(|(start, end)| end.offset_from(start));
+        started_at.iter_mut().chain(&mut *ended_at).chain([created_at]).for_each(|time| visit(Record, time));
+        // A backward step can move both times to the same value.
+        *started_at = ended_at.zip(duration_ms).map(|(end, ms)| end.shifted(-ms)).or(*started_at);
+    }
 }
 
 #[rustfmt::skip]
@@ -239,7 +257,7 @@ fn visit_alloc(alloc: &mut Alloc, visit: Visitor<'_>) {
         tasks, lost_at, running_since, passing_since, awaited_since, created_at, ended_at,
         id: _, job: _, version: _, spec_version: _, group: _, index: _, node: _, role: _, desired: _, state: _,
         reported: _, lost: _, healthy: _, holds_resources: _, resources: _, ports: _, created: _, modified: _,
-        reason: _, previous: _, replacements: _, fence: _,
+        reason: _, previous: _, replacements: _, fence: _, run: _,
     } = alloc;
     lost_at.iter_mut().chain(passing_since).chain([awaited_since]).for_each(|time| visit(Timer, time));
     running_since.iter_mut().chain(ended_at).chain([created_at]).for_each(|time| visit(Record, time));

@@ -79,7 +79,9 @@ impl State {
         if same && !record.stopped {
             return self.job_written(&record.key, false);
         }
-        if let Some(rejection) = self.reject_if_spread(record, &job) {
+        if let Some(rejection) =
+            self.reject_change_of_runs(record, &job).or_else(|| self.reject_if_spread(record, &job))
+        {
             return Outcome::Rejected(rejection);
         }
         let mut record = record;
@@ -127,12 +129,14 @@ impl State {
             completion_recorded: false,
             setback: Default::default(),
             failed_version: None,
+            runs: Default::default(),
             node: None,
         };
         self.dependents.replace(None, Some(&record.current().job));
         self.job_uids.allocate(&key, &self.jobs);
         self.jobs.insert(record);
         self.sync_job_indexes(&key);
+        self.sync_cursor(&key, None);
         let text = format!("job `{key}` was submitted");
         self.record(changes, EventDraft::info(EventKind::JobSubmitted, Subject::job(&key), text));
         changes.jobs.insert(key.clone());
@@ -180,6 +184,9 @@ impl State {
         }
         self.sync_job_indexes(&key);
         self.sync_job_node(&key);
+        self.sync_cursor(&key, Some(&previous.job));
+        // The new version may allow more runs at once.
+        self.admit_runs(&key, changes);
         changes.freed_nodes.extend(before.node);
         let kind = if was_stopped { EventKind::JobSubmitted } else { EventKind::JobUpdated };
         let event = EventDraft::info(kind, Subject::job(&key), format!("job `{key}` was {text}"));
@@ -265,6 +272,8 @@ impl State {
             self.record(changes, EventDraft::info(EventKind::JobStopped, Subject::job(key), text));
         }
         changes.jobs.insert(key.clone());
+        self.sync_cursor(key, None);
+        self.cancel_waiting_runs(key, changes);
         let outcome = self.job_written(key, true);
         self.purge_if_stopped(key, changes);
         outcome
@@ -298,7 +307,11 @@ fn sync_groups(record: &mut JobRecord, previous: &VersionRecord, was_stopped: bo
     for (name, spec) in &current.job.groups {
         let group = record.groups.entry(name.clone()).or_default();
         let is_retried = is_retry && current.deployment.groups.contains_key(name);
-        if was_stopped || is_retried || previous.spec_version.get(name) != current.spec_version.get(name) {
+        if was_stopped
+            || is_retried
+            || previous.job.has_runs() != current.job.has_runs()
+            || previous.spec_version.get(name) != current.spec_version.get(name)
+        {
             group.reset();
         }
         if !spec.kind.is_per_node() {

@@ -25,6 +25,7 @@ impl JobRecord {
         let current = self.current();
         let Some(group) = current.job.groups.get(&*alloc.group) else { return false };
         group.on_loss == OnLoss::Wait
+            && !current.job.has_runs()
             && !self.stopped
             && alloc.is_occupant()
             && matches!(
@@ -66,6 +67,7 @@ impl State {
             self.sync_slot(alloc.id);
             let text = format!("{} was found when its node came back", alloc.name());
             self.record(changes, EventDraft::info(EventKind::AllocFound, subject_of(&alloc), text));
+            self.find_run(alloc.id, changes);
         } else if found.desired == Desired::Run {
             found.desired = Desired::Stop(StopReason::NodeLost);
             match status.state {
@@ -158,23 +160,13 @@ impl State {
     /// and will have no result. `alloc` is terminal or is about to be removed with its node, and `before`
     /// is its previous record.
     pub(super) fn fail_if_interrupted(&mut self, before: &Alloc, alloc: &Alloc, changes: &mut Changes) {
-        let is_interrupted = match alloc.state {
-            AllocState::Complete => false,
-            AllocState::Failed => is_fenced_off(alloc) && alloc.has_started(),
-            // An agent that has lost its record reports no tasks, so the earlier state decides.
-            AllocState::Stopped => {
-                let is_unknown = alloc.lost || alloc.tasks.is_empty();
-                alloc.has_started() || (is_unknown && before.state > AllocState::Prepared)
-            }
-            _ => true,
-        };
         let is_once = |record: &&std::sync::Arc<JobRecord>| {
             // A new version is different work, which may start once the old allocation is gone.
             record.is_irreplaceable(alloc)
                 && record.current().is_run_by(alloc)
                 && record.current().job.groups[&*alloc.group].runs_at_most_once()
         };
-        if !is_interrupted || self.jobs.get(&alloc.job).filter(is_once).is_none() {
+        if !is_interrupted(before, alloc) || self.jobs.get(&alloc.job).filter(is_once).is_none() {
             return;
         }
         let (last, node, replacements) = (alloc.id, alloc.node, alloc.replacements);
@@ -188,6 +180,20 @@ impl State {
         );
         let draft = EventDraft::info(EventKind::AllocFailed, subject_of(alloc), text);
         self.record(changes, draft.severity(Severity::Critical).reason("interrupted"));
+    }
+}
+
+/// Returns whether an allocation may have begun its work and will have no result. `before` is its previous record.
+pub(super) fn is_interrupted(before: &Alloc, alloc: &Alloc) -> bool {
+    match alloc.state {
+        AllocState::Complete => false,
+        AllocState::Failed => is_fenced_off(alloc) && alloc.has_started(),
+        // An agent that has lost its record reports no tasks, so the earlier state decides.
+        AllocState::Stopped => {
+            let is_unknown = alloc.lost || alloc.tasks.is_empty();
+            alloc.has_started() || (is_unknown && before.state > AllocState::Prepared)
+        }
+        _ => true,
     }
 }
 

@@ -24,9 +24,13 @@ mod replacements;
 mod reschedule_pause;
 mod restart;
 mod restore;
+mod run_allocs;
+mod runs;
+mod schedules;
 mod secrets;
 mod settings;
 mod slots;
+mod standalone;
 mod statuses;
 mod tokens;
 mod versions;
@@ -117,6 +121,8 @@ impl State {
             }
             Kind::RenewImages { key, at_once, digests } => self.renew_images(&key, at_once, &digests, actor, changes),
             Kind::RestartAlloc { alloc } => self.restart_alloc(alloc, &actor, changes),
+            Kind::StartRun { key, parameters, idempotency_key: it } => self.start_run(&key, parameters, it, actor, changes),
+            Kind::AdvanceSchedules(steps) => self.advance_schedules(steps, changes),
             Kind::ChangeDeployment { key, version, action } => {
                 self.change_deployment(&key, version, action, &actor, changes)
             }

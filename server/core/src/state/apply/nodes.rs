@@ -278,6 +278,7 @@ impl State {
         let draft =
             EventDraft::info(EventKind::AllocLost, subject_of(&before), text).severity(Severity::Critical);
         self.record(changes, draft.reason("node_lost"));
+        self.sync_run(id, changes);
     }
 }
 

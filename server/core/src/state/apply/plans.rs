@@ -54,7 +54,7 @@ impl State {
     }
 
     /// Validates and places one run. On failure, returns the reason and changes nothing.
-    fn apply_run(
+    pub(super) fn apply_run(
         &mut self,
         item: &PlanItem,
         run: &PlanRun,
@@ -100,7 +100,8 @@ impl State {
         {
             return Err("slot is done or has failed");
         }
-        let bound_node = |index: u32| record.volume_bindings.node_for(group, &item.group, index);
+        let bound_node =
+            |index: u32| record.volume_bindings.node_for(group, &item.group, record.data_slot(index));
         if slots.clone().filter_map(bound_node).any(|node| node != run.node) {
             return Err("volumes are bound to another node");
         }
@@ -114,12 +115,38 @@ impl State {
             if run.count != 1 || !accepts {
                 return Err("slot belongs to another node");
             }
+        } else if version.job.has_runs() {
+            self.check_run_slots(record, group, run)?;
         } else if item.replacement.is_none() && filled + run.count as usize > count as usize {
             // An allocation that was lost when the plan was made has returned in a different slot.
             return Err("group is full");
         }
         for index in slots {
             self.place(item, &version, run, (index, &footprint), changes);
+        }
+        Ok(())
+    }
+
+    /// Checks that each slot of a placement belongs to a run that is waiting for an allocation.
+    fn check_run_slots(
+        &self,
+        record: &JobRecord,
+        group: &proto::model::Group,
+        placement: &PlanRun,
+    ) -> Result<(), &'static str> {
+        let is_waiting = |index: u32| {
+            let open = record.runs.admitted().find(|(slot, _)| *slot == index);
+            open.is_some_and(|(_, open)| open.retry_at.is_none_or(|due| due <= self.now))
+                && record.filled.values().all(|slots| !slots.contains_key(&index))
+        };
+        if !(placement.first_index..).take(placement.count as usize).all(is_waiting) {
+            return Err("slot has no waiting run");
+        }
+        if record.occupant_count() + placement.count as usize > record.current().job.run_limit() as usize {
+            return Err("group is full");
+        }
+        if group.has_local_data() && self.run_data_nodes(record).any(|node| node != placement.node) {
+            return Err("volumes are bound to another node");
         }
         Ok(())
     }
@@ -213,6 +240,7 @@ impl State {
             previous,
             replacements,
             fence,
+            run: record.runs.admitted().find(|(slot, _)| *slot == index).map(|(_, open)| open.run.id),
         };
         record.sync_slot(&alloc);
         let text = format!("{} was placed on {}", alloc.name(), identity.name);
@@ -220,6 +248,7 @@ impl State {
         self.allocs.insert(id, alloc);
         changes.nodes.alloc(run.node, id);
         self.record(changes, draft);
+        self.sync_run(id, changes);
     }
 
     /// Stops an allocation outside of a handover.
@@ -248,7 +277,9 @@ impl State {
         alloc.modified = at;
         changes.nodes.alloc(alloc.node, alloc.id);
         changes.jobs.insert(alloc.job.as_ref().clone());
-        let text = format!("stopping {}: {}", alloc.name(), stop_reason_text(stop.reason));
+        let is_overlap = alloc.run.is_some() && stop.reason == StopReason::Replaced;
+        let why = if is_overlap { "replaced by a newer run" } else { stop_reason_text(stop.reason) };
+        let text = format!("stopping {}: {why}", alloc.name());
         let draft = EventDraft::info(EventKind::AllocStopRequested, subject_of(alloc), text)
             .reason(stop_reason_code(stop.reason));
         let (job, group) = (alloc.job.clone(), alloc.group.clone());
@@ -337,7 +368,7 @@ pub const fn stop_reason_code(reason: StopReason) -> &'static str {
     }
 }
 
-const fn stop_reason_text(reason: StopReason) -> &'static str {
+pub(super) const fn stop_reason_text(reason: StopReason) -> &'static str {
     match reason {
         StopReason::JobStopped => "the job was stopped",
         StopReason::ScaledDown => "the group was scaled down",

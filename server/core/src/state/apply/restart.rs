@@ -44,6 +44,9 @@ impl State {
         if record.stopped {
             return Err(job_stopped(&alloc.job, "restart"));
         }
+        if record.current().job.has_runs() && !alloc.is_active() {
+            return Err(super::versions::job_has_runs(&alloc.job, "restart an ended run of"));
+        }
         let Some(group) = record.current().job.groups.get(alloc.group.as_ref()) else {
             return Err(reject(format!("job `{}` no longer has a group `{}`", alloc.job, alloc.group)));
         };

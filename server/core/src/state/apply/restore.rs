@@ -58,6 +58,7 @@ impl State {
         let meta = backup.meta;
         let mut after = self.restored_from(backup.state, cluster_epoch);
         after.adopt_secrets(secrets);
+        after.fail_restored_runs(changes);
         let message = format!(
             "{actor} restored the snapshot of {}: {} jobs, {} allocations",
             meta.taken_at, meta.jobs, meta.allocs
@@ -168,8 +169,10 @@ impl State {
         state.next_id = state.next_id.max(self.next_id) + ID_GAP + (cluster_epoch.0 & 0xffff_ffff);
         if state.now > self.now {
             // The backup was taken while a clock was ahead.
+            state.move_cursors(self.now, Some(self.now));
             state.move_time_to(self.now);
         }
+        state.clock_steps.clone_from(&self.clock_steps);
         (state.now, state.clock_offset_ms) = (self.now, self.clock_offset_ms);
         self.carry_credentials(&mut state, is_replacement);
         state.cluster_version = state.cluster_version.max(self.cluster_version);

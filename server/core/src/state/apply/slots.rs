@@ -51,7 +51,11 @@ impl State {
         let now = self.now;
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
         let version = record.current().clone();
-        if record.stopped || alloc.lost || !(version.is_run_by(alloc) || record.matches_slot(alloc)) {
+        if record.stopped
+            || alloc.lost
+            || version.job.has_runs()
+            || !(version.is_run_by(alloc) || record.matches_slot(alloc))
+        {
             return;
         }
         let Some(group) = version.job.groups.get(alloc.group.as_ref()) else { return };

@@ -101,6 +101,8 @@ impl State {
         self.judge_report(&before, &after, changes);
         if after.is_terminal() {
             self.finish_alloc(&before, after, changes);
+        } else {
+            self.sync_run(id, changes);
         }
     }
 
@@ -139,7 +141,7 @@ impl State {
         // `end_slot` needs the run time, but the final report has already cleared `running_since`.
         after.running_since = before.running_since;
         self.release_resources(after.id, changes);
-        if after.is_occupant() {
+        if after.is_occupant() && after.run.is_none() {
             self.end_slot(&after);
             self.fail_if_interrupted(before, &after, changes);
         }
@@ -159,6 +161,7 @@ impl State {
             Role::Replacement(_) if !after.lost => self.end_replacement(&after, changes),
             Role::Replacement(_) | Role::Leaving => {}
         }
+        self.finish_run_alloc(before, &after, changes);
         self.record_completion(&after, changes);
         self.purge_if_stopped(&after.job, changes);
     }
@@ -253,6 +256,14 @@ fn task_exit_event(
 ) -> Option<EventDraft> {
     let exit = task.last_exit.as_ref()?;
     if earlier.is_some_and(|previous| previous.last_exit.as_ref() == Some(exit)) {
+        return None;
+    }
+    // A task that is stopped before its first start or between restarts has no process that could exit.
+    let did_not_run = earlier.map_or(task.attempt == 0, |previous| {
+        previous.attempt == task.attempt
+            && matches!(previous.phase, TaskPhase::Waiting | TaskPhase::Backoff(_))
+    });
+    if did_not_run && exit.reason == ExitReason::Stopped {
         return None;
     }
     let expected = exit.reason.is_success() || exit.reason == ExitReason::Stopped;

@@ -156,7 +156,7 @@ impl State {
         actor: String,
         changes: &mut Changes,
     ) -> Outcome {
-        let record = match self.require_running_job(key, "restart") {
+        let record = match self.require_running_job(key, "update") {
             Ok(record) => record,
             Err(rejection) => return Outcome::Rejected(rejection),
         };
@@ -178,8 +178,16 @@ impl State {
 
     fn require_running_job(&self, key: &JobKey, verb: &str) -> Result<Arc<JobRecord>, Rejection> {
         let record = self.jobs.get(key).ok_or_else(|| job_not_found(key))?;
+        if record.current().job.has_runs() && verb != "update" {
+            return Err(job_has_runs(key, verb));
+        }
         if record.stopped { Err(job_stopped(key, verb)) } else { Ok(record.clone()) }
     }
+}
+
+pub(super) fn job_has_runs(key: &JobKey, verb: &str) -> Rejection {
+    let message = format!("cannot {verb} job `{key}`, because it has a schedule or parameters");
+    Rejection::new(ErrorKind::Refused, message).hint(format!("start a run with `minijob trigger {key}`"))
 }
 
 pub(super) fn job_stopped(key: &JobKey, verb: &str) -> Rejection {

@@ -34,7 +34,8 @@ impl State {
     pub(super) fn bind_volumes(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get(id).filter(|alloc| self.has_data(alloc)) else { return };
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
-        record.volume_bindings.bind(&alloc.group, alloc.index, alloc.node, alloc.kept_volumes());
+        let slot = record.data_slot(alloc.index);
+        record.volume_bindings.bind(&alloc.group, slot, alloc.node, alloc.kept_volumes());
     }
 
     /// Rebinds the selected empty slots to another node, or releases their bindings. This only affects
@@ -61,7 +62,12 @@ impl State {
             .iter()
             .filter(is_selected)
             .map(|(name, slot, node)| (name.to_owned(), slot, node))
-            .partition(|(name, slot, _)| record.occupant_of(name, *slot).is_some());
+            .partition(|(name, slot, _)| {
+                record
+                    .filled
+                    .get(name.as_str())
+                    .is_some_and(|filled| filled.contains_key(slot) || record.current().job.has_runs())
+            });
         // Otherwise only some bindings would change, and the operator would not notice until the other slots
         // block.
         if let Some(stopping) = filled.iter().find(|(name, slot, _)| self.is_slot_stopping(key, name, *slot))

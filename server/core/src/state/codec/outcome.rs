@@ -19,6 +19,7 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
             version: version.0,
             revision: revision.0,
         })),
+        Outcome::Run { id, is_new } => Some(Kind::Run(v1::WriteRun { id: *id, is_new: *is_new })),
         Outcome::Rejected(rejection) => Some(Kind::Error(v1::WriteError {
             kind: rejection.kind.as_str().to_owned(),
             message: rejection.message.clone(),
@@ -46,6 +47,7 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, RecordError> {
             message: rejection.message,
             hint: rejection.hint,
         }),
+        Some(Kind::Run(run)) => Outcome::Run { id: run.id, is_new: run.is_new },
         None => Outcome::Done,
     })
 }

@@ -47,6 +47,7 @@ pub(super) fn job_to_wire(record: &JobRecord) -> v1::JobRecord {
         completion_announced: record.completion_recorded,
         setback_revision: record.setback.0,
         node: record.node.map(|node| node.0),
+        runs: if record.runs == Default::default() { Default::default() } else { to_msgpack(&record.runs) },
         failed_version: record.failed_version.map_or(0, |version| version.0),
         volume_bindings: volume_bindings_to_wire(&record.volume_bindings),
         health: record.health.iter().map(health::to_wire).collect(),
@@ -97,6 +98,7 @@ pub(super) fn job_from_wire(record: v1::JobRecord) -> Result<JobRecord, BadMessa
         replacements: Default::default(),
         setback: Revision(record.setback_revision),
         node: record.node.map(NodeId),
+        runs: if record.runs.is_empty() { Default::default() } else { from_msgpack(&record.runs, "runs")? },
         failed_version: Some(JobVersion(record.failed_version)).filter(|version| version.0 != 0),
         lost: Default::default(),
         groups: record
@@ -286,6 +288,7 @@ pub(super) fn alloc_to_wire(alloc: &Alloc) -> v1::AllocRecord {
         fence_ms: alloc.fence.map_or(0, millis),
         role: if alloc.is_occupant() { Default::default() } else { to_msgpack(&alloc.role) },
         awaited_since_ms: alloc.awaited_since.0,
+        run: alloc.run,
     }
 }
 
@@ -322,6 +325,7 @@ pub(super) fn alloc_from_wire(record: v1::AllocRecord) -> Result<Alloc, BadMessa
         reason: reason_from_wire(record.reason),
         previous: Some(AllocId(record.previous)).filter(|id| id.0 != 0),
         replacements: record.replacements,
+        run: record.run,
         fence: Some(Duration::from_millis(record.fence_ms)).filter(|fence| !fence.is_zero()),
     })
 }

@@ -98,6 +98,7 @@ fn header(state: &State) -> v1::Header {
         clock_jumped_ms: state.clock_jumped_at.0,
         moved_back_after_ms: state.moved_back.after.0,
         moved_back_by_ms: state.moved_back.by_ms,
+        clock_steps: state.clock_steps.iter().map(super::to_msgpack).collect(),
         cluster_version: state.cluster_version,
         leader_epoch: state.leader_epoch.map_or(0, |leader_epoch| leader_epoch.epoch.0),
         last_plan_seq: state.last_plan_seq,
@@ -194,6 +195,8 @@ fn read_header(state: &mut State, header: v1::Header, supported: u32) -> Result<
     state.clock_jumped_at = Timestamp(header.clock_jumped_ms);
     state.moved_back.after = Timestamp(header.moved_back_after_ms);
     state.moved_back.by_ms = header.moved_back_by_ms;
+    let steps = header.clock_steps.iter().map(|step| super::from_msgpack(step, "clock_steps"));
+    state.clock_steps = steps.collect::<Result<_, _>>()?;
     state.cluster_version = header.cluster_version;
     state.leader_epoch = (header.leader_epoch != 0).then_some(LeaderEpochRecord {
         epoch: Revision(header.leader_epoch),
@@ -236,6 +239,9 @@ fn read_row(state: &mut State, kind: Kind) -> Result<(), RecordError> {
             let record = job_from_wire(job)?;
             state.dependents.replace(None, Some(&record.current().job));
             let key = record.key.as_ref().clone();
+            state
+                .due_schedules
+                .extend(record.runs.cursor.and_then(|it| it.due()).map(|due| (due, key.clone())));
             state.jobs.insert(record);
             state.sync_job_indexes(&key);
         }

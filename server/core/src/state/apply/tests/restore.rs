@@ -418,3 +418,16 @@ fn restore_with_another_key_keeps_cluster_id_ca_and_token() {
     let read = read_snapshot(&mut bytes_of(&world.state).as_slice()).unwrap();
     assert_eq!(read.cluster_id(), Some(ClusterEpoch(77)), "also after a restart");
 }
+
+#[test]
+fn runs_that_were_waiting_in_the_backup_do_not_run_again() {
+    let mut world = World::new(1);
+    let job = proto::model::Job { parameters: Some([].into()), ..crate::testing::batch("report", 1) };
+    let key = job.key.clone();
+    world.put(job);
+    world.apply(Kind::StartRun { key: key.clone(), parameters: [].into(), idempotency_key: None });
+    let file = backup_of(&world.state);
+    restore(&mut world, &file, 9);
+    world.check();
+    assert_eq!(world.state.jobs.get(&key).unwrap().runs.ended[0].reason, "restored");
+}

@@ -1,5 +1,7 @@
 //! Follows failures from the agents' reports to the notifications.
 
+mod runs;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,0 +1,133 @@
+//! The causes for groups whose allocations cannot be placed, are lost, or are not healthy yet.
+
+use std::collections::BTreeMap;
+
+use proto::model::AlertKind;
+use proto::time::Timestamp;
+use proto::view::{Health, Waiting};
+
+use super::exit_series::exit_series;
+use super::{Cause, GroupCounts, RescheduleInfo, failing_check, is_current, live, waiting};
+use crate::format::node_name;
+use crate::state::{Alloc, JobRecord, State};
+
+pub(super) fn waits<'s>(
+    state: &'s State,
+    record: &'s JobRecord,
+    counts_by_group: &'s BTreeMap<&str, GroupCounts>,
+) -> impl Iterator<Item = Cause> + 's {
+    // A new version that waits is no outage while the old one runs. The deployment reports it.
+    let deployment = &record.current().deployment;
+    let is_only_deployment = move |name: &str| {
+        let is_full = |counts: &GroupCounts| counts.healthy >= counts.desired;
+        deployment.groups.contains_key(name)
+            && !deployment.is_successful()
+            && (counts_by_group.get(name).is_some_and(is_full)
+                || record.current().job.groups.get(name).is_some_and(|spec| spec.kind.is_batch()))
+    };
+    let waiting = record.groups.iter().filter(move |(name, _)| !is_only_deployment(name)).filter_map(
+        |(name, group)| {
+            let since = group.wait.as_ref()?.since;
+            Some((
+                name,
+                RescheduleInfo::new(state, record, name)?.waiting().filter(|it| !it.is_for_own_group())?,
+                since,
+            ))
+        },
+    );
+    waiting.map(|(name, waits, since)| {
+        let text = match waits.count {
+            0 => format!("{name} has no node to run on: {}", waits.message),
+            count => format!("{} of {name} cannot be placed: {}", allocations(count), waits.message),
+        };
+        let id = format!("v{} {name}", record.current().version);
+        let cause = Cause::new(Health::Waiting, Some(since), text);
+        Cause { kind: AlertKind::Unplaceable, id, group: name.clone(), ..cause }
+    })
+}
+
+/// Returns one pending cause for each group that is not yet healthy or complete, even if the group has other
+/// problems.
+pub(super) fn pending_causes(
+    state: &State,
+    record: &JobRecord,
+    counts_by_group: &BTreeMap<&str, GroupCounts>,
+) -> Vec<Cause> {
+    let unsettled = counts_by_group.iter().filter(|(name, counts)| !counts.is_serving(record, name));
+    unsettled.map(|(name, counts)| pending_cause(state, record, name, counts)).collect()
+}
+
+fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupCounts) -> Cause {
+    let of_group = live(state, record).filter(|alloc| *alloc.group == *group && alloc.is_occupant());
+    let of_group: Vec<&Alloc> = of_group.filter(|alloc| !is_past_loss(state, record, alloc)).collect();
+    let starting = counts.current - counts.current_healthy;
+    let older = of_group.iter().filter(|alloc| alloc.is_active() && !is_current(record, alloc)).count();
+    let lost: Vec<&&Alloc> = of_group.iter().filter(|alloc| alloc.lost).collect();
+    let unplaced =
+        (counts.desired.saturating_sub(counts.complete + counts.current) as usize).saturating_sub(older);
+    let mut parts = Vec::new();
+    if unplaced > 0 {
+        parts.push(format!("{unplaced} of {} not placed yet", counts.desired));
+    }
+    if starting > 0 {
+        parts.push(format!("{starting} of {} not healthy yet", counts.desired));
+    }
+    if older > 0 {
+        parts.push(format!("{older} on an older version"));
+    }
+    if let Some(alloc) = lost.first() {
+        parts.push(format!("{} lost with node {}", lost.len(), node_name(state, alloc.node)));
+    }
+    let since = of_group.iter().filter_map(|alloc| outage(state, record, alloc)).min();
+    // A new task has no check output at first. Include the output once there is some.
+    let why = of_group
+        .iter()
+        .filter(|alloc| alloc.is_active() && is_current(record, alloc))
+        .find_map(|alloc| failing_check(alloc));
+    let why = why.map_or(String::new(), |(task, check)| format!(": task {}: {}", task.name, check.message));
+    let wait =
+        record.group(group).and_then(|it| it.wait.as_ref()).map(|it| waiting(state, record, group, it));
+    parts.extend(wait.filter(Waiting::is_for_own_group).map(|wait| wait.message));
+    let text = format!("{group}: {}{why}", parts.join(", "));
+    let (kind, id) = (AlertKind::StartOverdue, format!("v{} {group}", record.current().version));
+    Cause { kind, id, group: group.to_owned(), ..Cause::new(Health::Pending, since, text) }
+}
+
+/// Returns when the outage of an allocation's slot began, if the slot was lost or failed and is not healthy
+/// again.
+fn outage(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<Timestamp> {
+    if alloc.lost {
+        return alloc.lost_at;
+    }
+    if !alloc.is_active() || has_recovered(alloc) {
+        return None;
+    }
+    let before = alloc.previous.and_then(|id| state.allocs.get(id));
+    let lost_at = before.filter(|before| before.lost).and_then(|before| before.lost_at);
+    let failing = || exit_series(state, record, (&alloc.group, alloc.id), None).map(|series| series.since);
+    lost_at.or_else(|| (alloc.replacements > 0).then(failing).flatten())
+}
+
+/// Returns whether an allocation is healthy or has been, which ends the outage of its predecessor.
+fn has_recovered(alloc: &Alloc) -> bool {
+    alloc.healthy || alloc.awaited_since > alloc.created_at
+}
+
+/// Returns whether an allocation is lost but no longer the reason why its slot does not serve.
+pub(crate) fn is_past_loss(state: &State, record: &JobRecord, alloc: &Alloc) -> bool {
+    if !alloc.lost {
+        return false;
+    }
+    let (group, index) = (&*alloc.group, alloc.index);
+    if let Some(occupant) = record.occupant_of(group, index).and_then(|id| state.allocs.get(id)) {
+        return occupant.previous != Some(alloc.id) || has_recovered(occupant);
+    }
+    let mut newer = record.terminal.range(alloc.id..).filter_map(|id| state.allocs.get(*id));
+    record.lost_of(group, index) != Some(alloc.id)
+        || record.current().job.groups.get(group).is_none_or(|spec| !spec.has_slot(index))
+        || newer.any(|other| other.is_occupant() && (&*other.group, other.index) == (group, index))
+}
+
+fn allocations(count: u32) -> String {
+    if count == 1 { "1 allocation".to_owned() } else { format!("{count} allocations") }
+}
