@@ -18,7 +18,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Alerting, ConfigCache, cluster_checks, cluster_epoch, no_channel_warning};
+use super::{ConfigCache, Notifier, cluster_checks, cluster_epoch, no_channel_warning};
 use crate::backup::scheduled::ScheduledBackups;
 use crate::fsm::EventBatch;
 
@@ -37,8 +37,9 @@ const PAUSE_FACTOR: u32 = 20;
 /// Minimum interval between configuration checks while no channel is configured.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Runs until it is canceled, or until the events have ended and the final state is evaluated.
 pub(super) async fn run(
-    alerting: Alerting,
+    alerting: Notifier,
     servers: watch::Receiver<Vec<Finding>>,
     snapshots: Option<ScheduledBackups>,
 ) {
@@ -51,14 +52,18 @@ pub(super) async fn run(
         due: BTreeSet::new(),
         next_recheck: Instant::now(),
         clock_offset_ms: 0,
+        is_closed: false,
     };
     loop {
         evaluator.wait_for_channel().await;
-        let mut events = evaluator.alerting.cluster.events();
-        evaluator.due = all_jobs(&evaluator.alerting.cluster.snapshot());
+        let mut events = evaluator.alerting.store.events();
+        evaluator.due = all_jobs(&evaluator.alerting.store.snapshot());
         while let Some(wake) = evaluator.evaluate().await {
+            if evaluator.is_closed && evaluator.due.is_empty() {
+                return;
+            }
             if !evaluator.wait(&mut events, wake).await {
-                evaluator.due = all_jobs(&evaluator.alerting.cluster.snapshot());
+                evaluator.due = all_jobs(&evaluator.alerting.store.snapshot());
             }
         }
     }
@@ -69,7 +74,7 @@ fn all_jobs(state: &State) -> BTreeSet<JobKey> {
 }
 
 struct Evaluator {
-    alerting: Alerting,
+    alerting: Notifier,
     servers: watch::Receiver<Vec<Finding>>,
     snapshots: Option<ScheduledBackups>,
     config: ConfigCache,
@@ -80,15 +85,17 @@ struct Evaluator {
     next_recheck: Instant,
     /// The sum of the clock steps when `observed` was begun.
     clock_offset_ms: i64,
+    /// Whether there will be no further events.
+    is_closed: bool,
 }
 
 impl Evaluator {
     async fn wait_for_channel(&mut self) {
-        let mut revisions = self.alerting.cluster.revisions();
+        let mut revisions = self.alerting.store.revisions();
         self.observed = Observed::default();
         let mut warned = false;
         loop {
-            let state = self.alerting.cluster.snapshot();
+            let state = self.alerting.store.snapshot();
             if !self.config.get(&self.alerting, &state).channels.is_empty() {
                 return;
             }
@@ -112,7 +119,7 @@ impl Evaluator {
             self.due.extend(self.observed.jobs_to_recheck());
         }
         while !self.due.is_empty() {
-            let (state, now) = (self.alerting.cluster.snapshot(), self.alerting.cluster.now());
+            let (state, now) = (self.alerting.store.snapshot(), self.alerting.store.now());
             for _ in 0..JOBS_PER_BATCH {
                 let Some(key) = self.due.pop_first() else { break };
                 self.observed.update_job(&state, &key, now);
@@ -131,7 +138,7 @@ impl Evaluator {
     /// channel is configured.
     async fn decide(&mut self) -> Option<Instant> {
         loop {
-            let (state, now) = (self.alerting.cluster.snapshot(), self.alerting.cluster.now());
+            let (state, now) = (self.alerting.store.snapshot(), self.alerting.store.now());
             let file = self.config.get(&self.alerting, &state);
             if file.channels.is_empty() {
                 return None;
@@ -150,7 +157,7 @@ impl Evaluator {
                     .map_or(RECHECK_INTERVAL, |at| at.since(now).clamp(DEBOUNCE, RECHECK_INTERVAL));
                 return Some(Instant::now() + delay);
             };
-            match self.alerting.cluster.propose(Kind::ChangeAlerts(Box::new(change))).await {
+            match self.alerting.store.propose(Kind::ChangeAlerts(Box::new(change))).await {
                 Ok(_) => self.alerting.wake_outbox(),
                 Err(error) => {
                     if error.kind == ErrorKind::TooLarge {
@@ -172,7 +179,7 @@ impl Evaluator {
         self.observed.update_cluster(state, found, now);
     }
 
-    /// Waits for a failure event or until `wake`. Returns false if events were missed.
+    /// Waits for a failure event or until `wake`. Returns false if events were missed or have ended.
     async fn wait(&mut self, events: &mut broadcast::Receiver<EventBatch>, wake: Instant) -> bool {
         let mut until = wake;
         let mut first: Option<Instant> = None;
@@ -182,7 +189,10 @@ impl Evaluator {
                 Err(_) => return true,
                 Ok(Ok(batch)) => batch,
                 Ok(Err(RecvError::Lagged(_))) => return false,
-                Ok(Err(RecvError::Closed)) => return std::future::pending().await,
+                Ok(Err(RecvError::Closed)) => {
+                    self.is_closed = true;
+                    return false;
+                }
             };
             let file = self.config.file.clone();
             if batch.iter().filter(|event| self.handle_event(&file, event)).count() > 0 {
@@ -196,7 +206,13 @@ impl Evaluator {
     fn handle_event(&mut self, file: &File, event: &Arc<Event>) -> bool {
         let is_one_shot = file.wants_one_off_alerts() && self.queue_one_shot(event);
         let is_failure = match event.kind {
-            EventKind::TaskExited => event.reason != "stopped",
+            EventKind::TaskExited if event.severity == Severity::Info => {
+                // Exit code 0 is a failure of a service, but the normal end of a run.
+                let state = self.alerting.store.snapshot();
+                let record = event.subject.job_key().and_then(|key| state.jobs.get(&key));
+                event.reason != "stopped" && record.is_none_or(|it| !it.current().job.has_runs())
+            }
+            EventKind::TaskExited | EventKind::RunEnded => event.severity > Severity::Info,
             EventKind::AllocFailed | EventKind::TaskUnhealthy | EventKind::Unplaceable => true,
             EventKind::DeploymentFailed | EventKind::RolloutHalted => true,
             EventKind::NodeLost | EventKind::MassLoss => true,
@@ -205,7 +221,7 @@ impl Evaluator {
             EventKind::JobStopped => true,
             // The node's Docker daemon may have become unavailable or available again.
             EventKind::NodeReturned => {
-                let state = self.alerting.cluster.snapshot();
+                let state = self.alerting.store.snapshot();
                 let node = event.subject.node.and_then(|node| state.nodes.get(&node));
                 let allocs = node.iter().flat_map(|node| &node.allocs).filter_map(|id| state.allocs.get(*id));
                 self.due.extend(allocs.map(|alloc| alloc.job.as_ref().clone()));
@@ -219,8 +235,8 @@ impl Evaluator {
     }
 
     fn queue_one_shot(&mut self, event: &Event) -> bool {
-        let Some(alert) = one_shot_alert(event) else { return false };
-        let state = self.alerting.cluster.snapshot();
+        let state = self.alerting.store.snapshot();
+        let Some(alert) = one_shot_alert(&state, event) else { return false };
         let record = event.subject.job_key().and_then(|key| state.jobs.get(&key));
         let job_alerts = record.map(|record| record.current().job.alerts.clone()).unwrap_or_default();
         self.observed.one_shots.push(Condition { job_alerts, ..alert.into() });
@@ -229,7 +245,7 @@ impl Evaluator {
 }
 
 /// Returns the one-time `started` or `stopped` alert for a task event.
-fn one_shot_alert(event: &Event) -> Option<Alert> {
+fn one_shot_alert(state: &State, event: &Event) -> Option<Alert> {
     let kind = match event.kind {
         EventKind::TaskStarted => AlertKind::Started,
         EventKind::TaskExited => AlertKind::Stopped,
@@ -239,7 +255,8 @@ fn one_shot_alert(event: &Event) -> Option<Alert> {
     let mut alert = new_alert(kind, subject_of_job(&key), event.time, event.message.clone());
     (alert.namespace, alert.job) = (Some(key.namespace), Some(key.name));
     alert.task.clone_from(&event.subject.task);
-    alert.node.clone_from(&event.subject.node_name);
+    alert.node =
+        event.subject.node.and_then(|id| state.nodes.get(&id)).map(|node| node.identity.name.clone());
     if event.severity > Severity::Info {
         alert.reason.clone_from(&event.reason);
     }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Alerting, ConfigCache};
+use super::{ConfigCache, Notifier};
 use crate::alerts::receivers::call;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between configuration checks while no heartbeat is configured.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(alerting: Alerting) {
+pub(super) async fn run(alerting: Notifier) {
     let mut config = ConfigCache::default();
     loop {
-        let state = alerting.cluster.snapshot();
+        let state = alerting.store.snapshot();
         let file = config.get(&alerting, &state);
         let Some(heartbeat) = &file.heartbeat else {
             sleep(IDLE_INTERVAL).await;
@@ -23,7 +23,7 @@ pub(super) async fn run(alerting: Alerting) {
         let channels_ok = state.alerts.channels.values().all(|outbox| outbox.failing.is_none());
         // A leader that has lost its quorum must not send heartbeats.
         if channels_ok
-            && alerting.cluster.confirm_leadership().await.is_ok()
+            && alerting.store.is_leading().await
             && let Err(error) = call(&heartbeat.url, &config.secrets, REQUEST_TIMEOUT).await
         {
             tracing::warn!(error = error.error, "heartbeat request failed");

@@ -100,7 +100,7 @@ pub async fn run(alerting: Alerting) {
 async fn notify(alerting: &Alerting, mut incident: Incident) {
     let (state, since) = (alerting.cluster.snapshot(), Timestamp(incident.since_ms));
     let mut config = ConfigCache::default();
-    let file = config.get(alerting, &state);
+    let file = config.get(&alerting.notifier(), &state);
     let summary = format!(
         "server {} has had no leader for at least 10s: either it is partitioned from the other servers, or the cluster has no leader. Without a leader, tasks keep running, but changes and rescheduling are not possible; {RECOVERY_ADVICE}",
         alerting.name

@@ -10,17 +10,20 @@ mod outbox;
 pub mod receivers;
 pub mod secrets;
 mod server_checks;
+pub mod standalone;
+mod store;
 mod telegram_buttons;
 
 use std::sync::Arc;
 
-use jobspec::alertfile::{self, Alerting as File};
+use jobspec::alertfile::Alerting as File;
 use proto::ids::Revision;
 use server_core::state::State;
 use tokio::sync::watch as channel;
 use tokio::task::JoinSet;
 
 use crate::alerts::secrets::Secrets;
+use crate::alerts::store::Store;
 use crate::backup::scheduled::ScheduledBackups;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
@@ -38,8 +41,6 @@ pub struct Alerting {
     pub membership: Option<Membership>,
     /// The name of this server.
     pub name: Arc<str>,
-    /// Incremented whenever notifications are queued, to wake the outbox.
-    queued: channel::Sender<u64>,
 }
 
 impl Alerting {
@@ -50,13 +51,40 @@ impl Alerting {
         membership: Option<Membership>,
         name: &str,
     ) -> Self {
-        Self { cluster, secret_store, membership, name: name.into(), queued: channel::Sender::new(0) }
+        Self { cluster, secret_store, membership, name: name.into() }
     }
 
     /// Creates an instance for a standalone server without a cluster key.
     #[cfg(test)]
     pub(crate) fn standalone(cluster: Cluster) -> Self {
         Self::new(cluster, SecretStore::new(None, std::path::Path::new("/nonexistent")), None, "s1")
+    }
+
+    fn notifier(&self) -> Notifier {
+        Notifier::new(Store::Cluster(self.cluster.clone(), self.secret_store.clone()), &self.name)
+    }
+}
+
+/// Shared dependencies of the loops that also run in `minijob supervise`.
+#[derive(Clone)]
+struct Notifier {
+    store: Store,
+    /// The name of this server or host.
+    name: Arc<str>,
+    /// Incremented whenever notifications are queued, to wake the outbox.
+    queued: channel::Sender<u64>,
+}
+
+impl Notifier {
+    fn new(store: Store, name: &str) -> Self {
+        Self { store, name: name.into(), queued: channel::Sender::new(0) }
+    }
+
+    /// Spawns the loops that contact the receivers.
+    fn spawn_senders(&self, loops: &mut JoinSet<()>) {
+        loops.spawn(outbox::run(self.clone()));
+        loops.spawn(heartbeat::run(self.clone()));
+        loops.spawn(telegram_buttons::run(self.clone()));
     }
 
     fn wake_outbox(&self) {
@@ -67,10 +95,9 @@ impl Alerting {
 /// Spawns the alerting loops that run on the leader.
 pub(crate) fn spawn(loops: &mut JoinSet<()>, alerting: &Alerting, snapshots: Option<&ScheduledBackups>) {
     let servers = channel::Sender::new(server_checks::initial_findings(&alerting.cluster.snapshot()));
-    loops.spawn(evaluator::run(alerting.clone(), servers.subscribe(), snapshots.cloned()));
-    loops.spawn(outbox::run(alerting.clone()));
-    loops.spawn(heartbeat::run(alerting.clone()));
-    loops.spawn(telegram_buttons::run(alerting.clone()));
+    let notifier = alerting.notifier();
+    notifier.spawn_senders(loops);
+    loops.spawn(evaluator::run(notifier, servers.subscribe(), snapshots.cloned()));
     loops.spawn(server_checks::run(alerting.clone(), servers));
 }
 
@@ -84,16 +111,9 @@ struct ConfigCache {
 
 impl ConfigCache {
     /// Returns the alert configuration of a state, parsing it again only if it has changed.
-    fn get(&mut self, alerting: &Alerting, state: &State) -> Arc<File> {
+    fn get(&mut self, alerting: &Notifier, state: &State) -> Arc<File> {
         if self.revision != Some(state.alerts.config_revision) {
-            let read = alertfile::read_stored(&state.alerts.text);
-            // The configuration was validated when it was applied, so only an older minijob version can fail
-            // to parse it.
-            self.file = Arc::new(read.unwrap_or_else(|faults| {
-                tracing::error!(%faults, "cannot parse the alert configuration; upgrade this server");
-                File::default()
-            }));
-            self.secrets = Arc::new(secrets::open_all(&alerting.secret_store, state));
+            (self.file, self.secrets) = alerting.store.config(state);
             self.revision = Some(state.alerts.config_revision);
         }
         self.file.clone()

@@ -13,7 +13,7 @@ use server_core::state::{AlertChange, Kind, State};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Alerting, ConfigCache};
+use super::{ConfigCache, Notifier};
 use crate::alerts::receivers::{Delivery, DeliveryError, deliver};
 
 /// Interval between checks for new channels and for messages that were queued without a wake-up.
@@ -27,12 +27,12 @@ const PERMANENT_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 const FAILING_AFTER: Duration = Duration::from_secs(10);
 
 /// Runs one sender task per channel until canceled.
-pub(super) async fn run(alerting: Alerting) {
+pub(super) async fn run(alerting: Notifier) {
     let mut senders = BTreeMap::new();
     let mut tasks = JoinSet::new();
     let mut queued = alerting.queued.subscribe();
     loop {
-        let state = alerting.cluster.snapshot();
+        let state = alerting.store.snapshot();
         senders.retain(|_, sender: &mut tokio::task::AbortHandle| !sender.is_finished());
         for name in state
             .alerts
@@ -51,7 +51,7 @@ pub(super) async fn run(alerting: Alerting) {
 }
 
 struct Sender {
-    alerting: Alerting,
+    alerting: Notifier,
     name: String,
     config: ConfigCache,
     /// Recipients that have already accepted the current message.
@@ -67,7 +67,7 @@ struct Sender {
 }
 
 impl Sender {
-    fn new(alerting: Alerting, name: String) -> Self {
+    fn new(alerting: Notifier, name: String) -> Self {
         let (done, current_id) = (BTreeSet::new(), String::new());
         Self {
             alerting,
@@ -88,7 +88,7 @@ impl Sender {
         let mut queued = self.alerting.queued.subscribe();
         loop {
             queued.mark_unchanged();
-            let state = self.alerting.cluster.snapshot();
+            let state = self.alerting.store.snapshot();
             let Some(outbox) = state.alerts.channels.get(&self.name) else { return };
             let is_open = |message: &&Arc<Message>| !self.rejected.contains(&message.id);
             let Some(message) = outbox.queue.iter().find(is_open) else {
@@ -127,7 +127,7 @@ impl Sender {
 
     fn should_retry_rejected(&self) -> bool {
         let is_config_unchanged =
-            self.config_revision == Some(self.alerting.cluster.snapshot().alerts.config_revision);
+            self.config_revision == Some(self.alerting.store.snapshot().alerts.config_revision);
         !is_config_unchanged || self.rejected_at.elapsed() >= PERMANENT_RETRY_INTERVAL
     }
 
@@ -171,7 +171,7 @@ impl Sender {
         let rejected = rejected.map(|message| AlertChange::Rejected { channel: channel(), message });
         for change in std::iter::once(delivered).chain(rejected) {
             while let Err(error) =
-                self.alerting.cluster.propose(Kind::ChangeAlerts(Box::new(change.clone()))).await
+                self.alerting.store.propose(Kind::ChangeAlerts(Box::new(change.clone()))).await
             {
                 tracing::debug!(%error, "cannot commit the delivery state of a notification; retrying");
                 sleep(POLL_INTERVAL).await;
@@ -185,12 +185,12 @@ impl Sender {
         self.attempts += 1;
         let cause = &error.error;
         tracing::warn!(channel = self.name, error = cause, "cannot deliver a notification; retrying");
-        let state = self.alerting.cluster.snapshot();
+        let state = self.alerting.store.snapshot();
         let outbox = state.alerts.channels.get(&self.name);
         let is_marked = outbox.is_some_and(|outbox| outbox.failing.is_some());
         if !is_marked && (error.is_permanent || since.elapsed() >= FAILING_AFTER) {
             let failing = AlertChange::Failing { channel: self.name.clone(), message: cause.clone() };
-            if let Err(error) = self.alerting.cluster.propose(Kind::ChangeAlerts(Box::new(failing))).await {
+            if let Err(error) = self.alerting.store.propose(Kind::ChangeAlerts(Box::new(failing))).await {
                 tracing::debug!(%error, "cannot mark the channel as failing");
             }
         }
@@ -201,7 +201,7 @@ impl Sender {
     /// Sleeps for `pause`, or until the alert configuration changes.
     async fn wait_before_retry(&self, revision: Revision, pause: Duration) {
         let until = Instant::now() + pause;
-        while Instant::now() < until && self.alerting.cluster.snapshot().alerts.config_revision == revision {
+        while Instant::now() < until && self.alerting.store.snapshot().alerts.config_revision == revision {
             sleep(POLL_INTERVAL.min(until.saturating_duration_since(Instant::now()))).await;
         }
     }

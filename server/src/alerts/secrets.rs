@@ -56,7 +56,11 @@ pub async fn seal_all(
     Ok(all)
 }
 
-fn check(name: &str, text: &str) -> Result<(), Error> {
+/// Checks the value of the secret setting `name`.
+///
+/// # Errors
+/// `invalid` if the setting cannot use it.
+pub fn check(name: &str, text: &str) -> Result<(), Error> {
     let error = |problem| Error::new(Kind::Invalid, format!("the secret `{name}` {problem}"));
     problem(name, text).map(error).map_or(Ok(()), Err)
 }

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use jobspec::alertfile::{Channel, Telegram};
 use proto::error::Kind as ErrorKind;
-use proto::ids::{RequestId, Revision};
-use server_core::state::{AlertChange, Kind};
+use proto::ids::Revision;
+use server_core::state::AlertChange;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Alerting, ConfigCache};
+use super::{ConfigCache, Notifier};
 use crate::alerts::receivers::{Bot, Update};
 use crate::alerts::secrets::Secrets;
 
@@ -19,11 +19,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Duration of a mute by button. Must match the button's label.
 const MUTE_DURATION: Duration = Duration::from_secs(2 * 3600);
 
-pub(super) async fn run(alerting: Alerting) {
+pub(super) async fn run(alerting: Notifier) {
     let (mut config, mut revision) = (ConfigCache::default(), None::<Revision>);
     let mut bots = JoinSet::new();
     loop {
-        let state = alerting.cluster.snapshot();
+        let state = alerting.store.snapshot();
         let file = config.get(&alerting, &state);
         if revision != Some(state.alerts.config_revision) {
             revision = Some(state.alerts.config_revision);
@@ -41,7 +41,7 @@ pub(super) async fn run(alerting: Alerting) {
     }
 }
 
-async fn listen(alerting: Alerting, telegram: Telegram, secrets: Secrets) {
+async fn listen(alerting: Notifier, telegram: Telegram, secrets: Secrets) {
     let Some(token) = secrets.get(&telegram.token.name) else { return };
     let Ok(bot) = Bot::new(&telegram.api_url, token, telegram.proxy.as_deref()) else { return };
     let mut offset = 0;
@@ -66,14 +66,14 @@ async fn listen(alerting: Alerting, telegram: Telegram, secrets: Secrets) {
 }
 
 /// Applies a button press and returns the reply for the user.
-async fn handle_button(alerting: &Alerting, telegram: &Telegram, update: &Update) -> Option<String> {
+async fn handle_button(alerting: &Notifier, telegram: &Telegram, update: &Update) -> Option<String> {
     let query = update.callback_query.as_ref()?;
     let (action, number) = query.data.as_deref()?.split_once(' ')?;
     let alert: u64 = number.parse().ok()?;
     if !telegram.users.contains(&query.from.id) {
         return Some(format!("Permission denied: add {} to `users` of this channel", query.from.id));
     }
-    let state = alerting.cluster.snapshot();
+    let state = alerting.store.snapshot();
     let by = Some(format!("{} (telegram)", query.from.name()));
     let (change, done) = match action {
         "ack" => (AlertChange::Acknowledge { alert, by }, format!("Alert {alert} is acknowledged")),
@@ -84,15 +84,14 @@ async fn handle_button(alerting: &Alerting, telegram: &Telegram, update: &Update
                 .get(&alert)
                 .or_else(|| state.alerts.resolved.iter().find(|one| one.id == alert))?;
             let subject = stored.subject.clone();
-            let until = Some(alerting.cluster.now().plus(MUTE_DURATION));
+            let until = Some(alerting.store.now().plus(MUTE_DURATION));
             (AlertChange::Mute { subject: subject.clone(), until, by }, format!("Muted {subject} for 2h"))
         }
         _ => return None,
     };
     // A user can choose any name, so the audit log gets the ID.
     let actor = format!("telegram user {}", query.from.id);
-    let kind = Kind::ChangeAlerts(Box::new(change));
-    match alerting.cluster.write(actor.as_str(), RequestId::default(), kind).await {
+    match alerting.store.write(&actor, change).await {
         Ok(_) => Some(done),
         Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::NotLeader) => {
             Some("The change could not be saved. Press the button again".to_owned())

@@ -94,6 +94,8 @@ pub fn router(context: Context, services: Routes) -> Router {
     let join_tokens = grpc::join_tokens::JoinTokens(context.clone());
     let services =
         services.add_service(proto::wire::v1::join_tokens_server::JoinTokensServer::new(join_tokens));
+    let runs = grpc::runs::Runs(context.cluster.clone());
+    let services = services.add_service(proto::wire::v1::runs_server::RunsServer::new(runs));
     let grpc = services.add_service(control).prepare().into_axum_router();
     let guard = |access, mode| middleware::from_fn_with_state((context.clone(), access, mode), access::guard);
     let mut router = Router::new();

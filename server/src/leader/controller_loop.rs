@@ -28,7 +28,7 @@ pub(super) async fn run(cluster: Cluster, name: &'static str, controller: impl C
             };
             tokio::select! {
                 () = changed => {}
-                () = timer::until(&cluster, step.wake_at) => {}
+                () = timer::until(&cluster, step.wake_at) => if controller.is_punctual() { continue },
             }
             tokio::time::sleep(DEBOUNCE).await;
         } else if !propose_all(&cluster, name, step.proposals).await {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use proto::ids::JobKey;
-use proto::model::Health;
+use proto::model::{EventKind, Health};
 use server_core::health::health_interval;
 use server_core::state::{Kind, State};
 use tokio::sync::broadcast::error::RecvError;
@@ -47,6 +47,9 @@ pub(super) async fn run(cluster: Cluster) {
                 continue;
             }
             match events.recv().await {
+                Ok(batch) if batch.iter().any(|event| event.kind == EventKind::ClockStepped) => {
+                    due = all_jobs(&cluster.snapshot());
+                }
                 Ok(batch) => due.extend(batch.iter().filter_map(|event| event.subject.job_key())),
                 Err(RecvError::Lagged(_)) => due = all_jobs(&cluster.snapshot()),
                 Err(RecvError::Closed) => return std::future::pending().await,
@@ -67,7 +70,7 @@ async fn record_health(cluster: &Cluster, jobs: &BTreeSet<JobKey>, recheck: &mut
     for key in jobs {
         let Some(record) = state.jobs.get(key) else { continue };
         let interval = health_interval(&state, record, now);
-        if interval.health.is_down() || interval.health == Health::Pending {
+        if interval.health.is_down() || interval.health == Health::Pending || record.runs.repeats_times(now) {
             recheck.insert(key.clone());
         }
         if record.health.last().is_none_or(|last| last.health != interval.health) {

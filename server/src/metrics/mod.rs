@@ -2,6 +2,7 @@
 //! each scrape.
 
 mod process;
+mod runs;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -86,6 +87,7 @@ impl Metrics {
         registry.register("requests", "Requests answered, by transport and HTTP status", requests);
         raft(&mut registry, cluster);
         state(&mut registry, &cluster.snapshot(), cluster.now());
+        registry.register_collector(Box::new(runs::RunMetrics(cluster.snapshot())));
         for collector in self.shared.collectors.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             collector(&mut registry);
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use server_core::alerts::render::{headline, title};
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
+use tokio::sync::RwLock;
 use tokio::time::timeout;
 
 use super::templates::{contexts, templated};
@@ -15,6 +16,10 @@ use super::{Delivery, DeliveryError};
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of stderr characters included in an error.
 const MAX_STDERR_CHARS: usize = 200;
+
+/// Locked for reading while a program runs. As process 1, `minijob supervise` reaps children only with the write lock,
+/// so that it does not take the program's exit status.
+pub static RUNNING_COMMANDS: RwLock<()> = RwLock::const_new(());
 
 /// Runs the program with the message as JSON on stdin. The template context of the first alert is passed in
 /// environment variables such as `MINIJOB_ALERT_SUMMARY`.
@@ -37,6 +42,7 @@ pub(super) async fn deliver(argv: &[String], delivery: Delivery<'_>) -> Result<S
     }
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     let failed = |error: std::io::Error| DeliveryError::new(format!("{program}: {error}"));
+    let _running = RUNNING_COMMANDS.read().await;
     let mut child = command.spawn().map_err(failed)?;
     let json = serde_json::to_vec(message).unwrap_or_default();
     let input = child.stdin.take();

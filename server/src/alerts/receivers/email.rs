@@ -45,6 +45,7 @@ fn transport(
     };
     let tls = match email.encryption {
         Encryption::StartTls => Tls::Required(parameters()?),
+        Encryption::Optional => Tls::Opportunistic(parameters()?),
         Encryption::Tls => Tls::Wrapper(parameters()?),
         Encryption::None => Tls::None,
     };
@@ -63,20 +64,35 @@ fn transport(
 /// are threaded under the original alert.
 async fn build_email(email: &Email, delivery: &Delivery<'_>) -> Result<(String, Message), DeliveryError> {
     let message = delivery.message;
-    let text = render::plain(&templated(delivery.file, "email", message, str::to_owned).await, message);
+    let source = delivery.file.templates.get("email").map_or("", |template| template.0.as_str());
+    let is_html = header_of(source, "content-type").is_some_and(|kind| kind.starts_with("text/html"));
+    let escape: fn(&str) -> String = if is_html { escape_html } else { str::to_owned };
+    let mut templated = templated(delivery.file, "email", message, escape).await;
+    let mut subjects = Vec::new();
+    // Only the template's author may set headers, and not the output of a task.
+    for text in templated.texts.iter_mut().filter(|_| split_headers(source).is_some()) {
+        subjects.extend(header_of(text, "subject").map(str::to_owned));
+        *text = split_headers(text).map_or("", |(_, body)| body).to_owned();
+    }
+    let is_html = is_html && templated.texts.iter().any(|text| !text.trim().is_empty());
+    let text = render::plain(&templated, message);
     let id = format!("<{}@minijob>", message.id);
     let mailbox = |text: &str| {
         text.parse::<Mailbox>().map_err(|error| {
             DeliveryError::permanent(format!("`{text}` is not a valid email address: {error}"))
         })
     };
-    let subject: String = render::title(message).split_whitespace().collect::<Vec<_>>().join(" ");
+    let subject = match subjects.is_empty() {
+        true => format!("[minijob] {}", render::title(message)),
+        false => subjects.join(", "),
+    };
+    let subject: String = subject.split_whitespace().collect::<Vec<_>>().join(" ");
     let subject: String = subject.chars().take(SUBJECT_CHARS).collect();
     let mut mail = Message::builder()
         .from(mailbox(&email.from)?)
-        .subject(format!("[minijob] {subject}"))
+        .subject(subject)
         .message_id(Some(id.clone()))
-        .header(header::ContentType::TEXT_PLAIN);
+        .header(if is_html { header::ContentType::TEXT_HTML } else { header::ContentType::TEXT_PLAIN });
     for to in &email.to {
         mail = mail.to(mailbox(to)?);
     }
@@ -85,6 +101,23 @@ async fn build_email(email: &Email, delivery: &Delivery<'_>) -> Result<(String, 
     }
     let mail = mail.body(text).map_err(|error| DeliveryError::permanent(describe_error(&error)))?;
     Ok((id, mail))
+}
+
+/// Splits a text that starts with mail headers into the headers and the body.
+fn split_headers(text: &str) -> Option<(&str, &str)> {
+    let (name, _) = text.split_once(": ")?;
+    let known = ["subject", "content-type", "from", "to", "mime-version"];
+    let has_headers = known.iter().any(|known| name.eq_ignore_ascii_case(known));
+    has_headers.then(|| text.split_once("\n\n").or_else(|| text.split_once("\r\n\r\n")).unwrap_or((text, "")))
+}
+
+fn header_of<'t>(text: &'t str, name: &str) -> Option<&'t str> {
+    let mut headers = split_headers(text)?.0.lines().filter_map(|line| line.split_once(':'));
+    headers.find(|(other, _)| other.eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+}
+
+fn escape_html(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
 /// Formats an error together with its root cause.

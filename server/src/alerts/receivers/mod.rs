@@ -13,6 +13,7 @@ use jobspec::alertfile::{Alerting, Channel, Secret, SecretSource};
 use proto::model::Message;
 
 use super::secrets::Secrets;
+pub use command::RUNNING_COMMANDS;
 pub use http::call;
 pub use telegram::{Bot, Chat, Update};
 

@@ -6,6 +6,7 @@ mod codec;
 mod exec;
 pub(super) mod join_tokens;
 mod restore;
+pub(super) mod runs;
 pub(super) mod secrets;
 pub(super) mod tokens;
 
@@ -406,6 +407,7 @@ impl v1::control_server::Control for Control {
             stderr: body.stderr,
             all: body.all,
             timestamps: body.times,
+            run: body.run,
         };
         let pieces = handlers::logs::logs(&self.context.cluster, &self.context.sources, &caller, query)?;
         Ok(Response::new(Box::pin(pieces.map(|piece| Ok(chunk(piece))))))

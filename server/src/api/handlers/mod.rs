@@ -23,6 +23,7 @@ mod nodes;
 mod prometheus;
 mod reschedule_pause;
 mod resolve;
+pub mod runs;
 pub mod secrets;
 mod servers;
 mod service;

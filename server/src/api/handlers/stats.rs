@@ -38,13 +38,17 @@ pub async fn add_progress(cluster: &Cluster, hub: &Hub, mut status: JobStatus) -
     if !status.allocs.iter().any(is_starting) {
         return status;
     }
-    let with_images: BTreeSet<String> = {
+    let with_downloads: BTreeSet<String> = {
         let (state, summary) = (cluster.snapshot(), &status.summary);
         let record = state.jobs.get(&JobKey::new(&summary.namespace, &summary.name));
         let groups = record.into_iter().flat_map(|record| &record.current().job.groups);
-        groups.filter(|(_, group)| group.has_containers()).map(|(name, _)| name.clone()).collect()
+        let has_artifacts =
+            |group: &proto::model::Group| group.tasks.values().any(|it| !it.artifacts.is_empty());
+        let groups = groups.filter(|(_, group)| group.has_containers() || has_artifacts(group));
+        groups.map(|(name, _)| name.clone()).collect()
     };
-    let start = status.allocs.iter_mut().filter(|one| is_starting(one) && with_images.contains(&one.group));
+    let start =
+        status.allocs.iter_mut().filter(|one| is_starting(one) && with_downloads.contains(&one.group));
     let queries = start.take(MAX_PULLS_QUERIED).map(|alloc| async move {
         if let Some(report) = usage(hub, alloc, PULL_PROGRESS_TIMEOUT).await {
             add_pulls(alloc, &report);
@@ -61,8 +65,8 @@ fn is_starting(alloc: &AllocView) -> bool {
 fn add_pulls(view: &mut AllocView, report: &v1::Usage) {
     for task in &mut view.tasks {
         task.pull = report.pulls.get(&task.name).map(|pull| {
-            let v1::ImagePull { layers_done, layers, bytes_done, bytes } = *pull;
-            ImagePull { layers_done, layers, bytes_done, bytes }
+            let v1::ImagePull { layers_done, layers, bytes_done, bytes, is_artifact } = *pull;
+            ImagePull { layers_done, layers, bytes_done, bytes, is_artifact }
         });
     }
 }

@@ -12,6 +12,7 @@ pub(super) mod probes;
 mod query;
 pub(super) mod reads;
 pub(super) mod reschedule_pause;
+pub(super) mod runs;
 pub(super) mod secrets;
 pub(super) mod settings;
 pub(super) mod streams;

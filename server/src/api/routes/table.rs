@@ -46,6 +46,10 @@ pub(in crate::api) const RPCS: &[Rpc] = &[
     ("Control/ChangeDeployment", Needs(Submit), LeaderWrite),
     ("Control/ListDeployments", Needs(Read), LeaderRead),
     ("Control/GetDeployment", Needs(Read), LeaderRead),
+    // Runs.
+    ("Runs/StartRun", Needs(Submit), LeaderWrite),
+    ("Runs/ListRuns", Needs(Read), LeaderRead),
+    ("Runs/GetRun", Needs(Read), LeaderRead),
     // Secrets.
     ("Secrets/SetSecret", Needs(Submit), LeaderWrite),
     ("Secrets/RemoveSecret", Needs(Submit), LeaderWrite),
@@ -146,6 +150,7 @@ pub(in crate::api) fn endpoints() -> impl Iterator<Item = Endpoint> {
     job_endpoints()
         .into_iter()
         .chain(deployment_endpoints())
+        .chain(run_endpoints())
         .chain(secret_endpoints())
         .chain(cluster_endpoints())
         .chain(token_endpoints())
@@ -189,6 +194,15 @@ fn deployment_endpoints() -> Vec<Endpoint> {
         endpoint!(post "/v1/jobs/{name}/deployment/pause", Needs(Submit), LeaderWrite, "Pause a deployment", IN_NAMESPACE, DeploymentBody, json::<WriteResult>(), change.layer(Extension(Pause))),
         endpoint!(post "/v1/jobs/{name}/deployment/resume", Needs(Submit), LeaderWrite, "Resume a paused deployment", IN_NAMESPACE, DeploymentBody, json::<WriteResult>(), change.layer(Extension(Resume))),
         endpoint!(post "/v1/jobs/{name}/deployment/fail", Needs(Submit), LeaderWrite, "Mark a deployment as failed", IN_NAMESPACE, DeploymentBody, json::<WriteResult>(), change.layer(Extension(Fail))),
+    ]
+}
+
+fn run_endpoints() -> Vec<Endpoint> {
+    use crate::api::http::runs;
+    vec![
+        endpoint!(get "/v1/jobs/{name}/runs", Needs(Read), LeaderRead, "List the runs of a job, newest first", RUNS, json::<view::RunList>(), runs::list),
+        endpoint!(post "/v1/jobs/{name}/runs", Needs(Submit), LeaderWrite, "Start a run of a job", IN_NAMESPACE, runs::RunBody, json::<view::StartedRun>(), runs::start),
+        endpoint!(get "/v1/jobs/{name}/runs/{id}", Needs(Read), LeaderRead, "Get one run of a job", READ, json::<view::RunView>(), runs::show),
     ]
 }
 
@@ -279,6 +293,7 @@ const LOGS: &[Param] = &[
     Param("stderr", "boolean", "Return only standard error."),
     Param("all", "boolean", "Include all older allocations of the job."),
     Param("timestamps", "boolean", "Prefix each line with its timestamp."),
+    Param("run", "integer", "The run of a periodic or parameterized job. Defaults to the latest run."),
 ];
 const EVENTS: &[Param] = &[
     NAMESPACE,
@@ -304,6 +319,8 @@ const UPTIME: &[Param] =
 
 const DEPLOYMENTS: &[Param] =
     &[NAMESPACE, Param("job", "string", "Return the deployments of all retained versions of this job.")];
+
+const RUNS: &[Param] = &[NAMESPACE, Param("limit", "integer", "The number of most recent runs to return.")];
 
 const LOSS: &[Param] = &[
     Param("nodes", "string", "A comma-separated list of node names or IDs."),

@@ -65,6 +65,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         volume_note: super::volume::failover_note(state, record),
         groups: counts.iter().map(shown).collect(),
         allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
+        recent_runs: super::run_status::recent(record),
     }
 }
 
@@ -153,6 +154,7 @@ fn summary(record: &JobRecord, counts: &BTreeMap<&str, GroupCounts>, health_info
         message: health_info.message,
         next_at: health_info.next_at,
         origin: record.current().job.origin.clone(),
+        runs: super::run_status::summary(record),
     }
 }
 

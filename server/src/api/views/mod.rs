@@ -11,6 +11,7 @@ mod job;
 mod loss;
 mod node;
 mod prometheus;
+mod run_status;
 mod uptime;
 mod versions;
 mod volume;

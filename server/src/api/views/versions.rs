@@ -58,6 +58,12 @@ pub fn plan(state: &State, job: &proto::model::Job, outcome: &DryRun) -> Plan {
     let record = state.jobs.get(&job.key);
     let changes = record.map_or(Vec::new(), |record| differences(&record.current().job, job));
     let group = |(name, group): (&String, &GroupDryRun)| (name.clone(), group_plan(state, group));
+    let allocs = record
+        .iter()
+        .flat_map(|record| record.runs.in_progress())
+        .map(|open| state.allocs.get(open.run.alloc?));
+    let queued = Some(allocs.filter(|alloc| alloc.is_none_or(|it| it.is_terminal())).count())
+        .filter(|count| *count > 0);
     Plan {
         namespace: job.key.namespace.clone(),
         name: job.key.name.clone(),
@@ -69,6 +75,8 @@ pub fn plan(state: &State, job: &proto::model::Job, outcome: &DryRun) -> Plan {
         changes_omitted: omitted_count(&changes, CHANGES_IN_PLAN),
         groups: outcome.groups.iter().map(group).collect(),
         preempted: outcome.preempted.iter().map(|(key, count)| (key.to_string(), *count)).collect(),
+        runs: jobspec::schedule::preview(job, outcome.at)
+            .map(|runs| proto::view::RunsPreview { queued, ..runs }),
         revision: state.revision,
     }
 }

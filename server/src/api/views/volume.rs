@@ -25,9 +25,18 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
     record.volume_bindings.iter().map(move |(group, index, node)| {
         let spec = groups.get(group);
         let is_desired = !record.stopped && spec.is_some_and(|spec| spec.has_slot(index));
-        let status = match record.occupant_of(group, index) {
+        // All runs of a job use the data of slot 0.
+        let of_run = || record.runs.admitted().find_map(|(slot, _)| record.occupant_of(group, slot));
+        let is_idle = record.current().job.has_runs() && record.runs.in_progress().next().is_none();
+        let status = match record.occupant_of(group, index).or_else(of_run) {
             Some(_) => "used",
-            None if is_desired && record.bound_node(group, index).is_some() => "pending",
+            None if is_desired && record.bound_node(group, index).is_some() => {
+                if is_idle {
+                    "idle"
+                } else {
+                    "pending"
+                }
+            }
             None => "released",
         };
         let names = spec.into_iter().flat_map(|spec| spec.data_volumes());
@@ -64,4 +73,32 @@ pub(super) fn failover_note(state: &State, record: &JobRecord) -> Option<String>
          {{ephemeral: true}}` in a Compose file",
         Vec::from_iter(groups).join(", ")
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::model::{AllocState, AllocStatus, Job, Volume, VolumeSource};
+    use server_core::state::Kind;
+    use server_core::testing::{World, batch};
+
+    #[test]
+    fn volume_is_idle_between_runs() {
+        let (mut world, mut job) = (World::new(1), Job { parameters: Some([].into()), ..batch("report", 1) });
+        for group in job.groups.values_mut() {
+            group.volumes.insert("data".into(), Volume::new(VolumeSource::Docker("data".into())));
+        }
+        world.put(job.clone());
+        for _ in 0..2 {
+            world.apply(Kind::StartRun {
+                key: job.key.clone(),
+                parameters: [].into(),
+                idempotency_key: None,
+            });
+        }
+        (0..2).for_each(|_| world.settle_healthy());
+        for (id, expected) in world.live("report").into_iter().zip(["used", "idle"]) {
+            world.report(0, AllocStatus::new(id, 1000, AllocState::Complete, Vec::new()));
+            assert_eq!(super::volume_list(&world.state, |_| true).items[0].state, expected);
+        }
+    }
 }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use proto::ids::{ClusterEpoch, LeaderEpoch, random_u64};
-use server_core::controllers::{AllocHealthController, DrainController, GcController, MassLossController};
+use server_core::controllers::{
+    AllocHealthController, DrainController, GcController, MassLossController, ScheduleController,
+};
 use server_core::state::{Kind, Settings};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -132,6 +134,7 @@ fn spawn_loops(context: &LeaderContext, leader_epoch: LeaderEpoch) -> JoinSet<()
         loops.spawn(fitness::run(cluster(), context.leases.clone(), membership));
     }
     loops.spawn(controller_loop::run(cluster(), "health", AllocHealthController));
+    loops.spawn(controller_loop::run(cluster(), "schedule", ScheduleController));
     loops.spawn(controller_loop::run(cluster(), "gc", GcController));
     loops.spawn(controller_loop::run(cluster(), "drain", DrainController));
     loops.spawn(controller_loop::run(cluster(), "mass_loss", MassLossController));

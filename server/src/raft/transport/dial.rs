@@ -2,8 +2,8 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
 
 use hyper_util::rt::TokioIo;
 use pki::tls::{Credentials, ExpectedServer, KeyConnector, Keys, explain, with_explanation};
@@ -17,6 +17,9 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long after its first occurrence an unknown CA is not logged. At bootstrap, it lasts until the peers have enrolled.
+const ENROLLMENT_GRACE: Duration = Duration::from_secs(5);
 
 /// The kind of traffic on a connection. Separate connections keep snapshots from delaying heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,7 +152,11 @@ struct ErrorLogger(Mutex<Option<String>>);
 
 impl ErrorLogger {
     fn log(&self, addr: &str, error: Option<&io::Error>) {
-        let reason = error.and_then(|error| explain(error));
+        // This is shared by all channels, because some exist for only one request.
+        static FIRST_UNKNOWN_CA: OnceLock<Instant> = OnceLock::new();
+        let is_early = || FIRST_UNKNOWN_CA.get_or_init(Instant::now).elapsed() < ENROLLMENT_GRACE;
+        let reason =
+            error.and_then(|error| explain(error)).filter(|it| !(it.contains("unknown CA") && is_early()));
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(reason) = reason.as_ref().filter(|reason| last.as_ref() != Some(reason)) {
             tracing::error!(addr, reason, "TLS verification with another server failed");

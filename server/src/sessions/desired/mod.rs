@@ -165,7 +165,7 @@ impl DesiredSet {
             return;
         }
         let Some(spec) = spec(state, alloc) else {
-            tracing::error!(alloc = %alloc.id, "cannot send an allocation to its agent because its job version is no longer stored");
+            tracing::error!(alloc = %alloc.id, "cannot send an allocation to its agent because its job version or run is no longer stored");
             return;
         };
         self.sent.insert(alloc.id, sent);
@@ -223,12 +223,27 @@ pub(super) fn stops_for_refused(
     delta
 }
 
-/// Builds the spec of an allocation for its agent. Returns `None` if its job version is no longer stored.
+/// Builds the spec of an allocation for its agent. Returns `None` if its job version or run is no longer stored.
 fn spec(state: &State, alloc: &Alloc) -> Option<v1::AllocSpec> {
     let record = state.jobs.get(alloc.job.as_ref())?;
     let described = &record.version(alloc.version)?.job;
     let group = described.groups.get(alloc.group.as_ref())?;
+    let run = match alloc.run {
+        Some(id) => Some(record.runs.get(id)?),
+        None => None,
+    };
+    // A version that is newer than the run may have added parameters.
+    let defaults = described
+        .parameters
+        .iter()
+        .flatten()
+        .filter_map(|(name, it)| Some((name.clone(), it.default.clone()?)));
     Some(v1::AllocSpec {
+        run: run.map(|run| v1::RunSpec {
+            id: run.id,
+            scheduled_at_ms: run.scheduled_at.unwrap_or(run.created_at).0,
+            parameters: defaults.chain(run.parameters.clone()).collect(),
+        }),
         namespace: alloc.job.namespace.clone(),
         job: alloc.job.name.clone(),
         version: alloc.version.0,

@@ -153,3 +153,24 @@ fn lost_allocation_is_not_assigned() {
     let lost = world.state.allocs.get(AllocId(1)).unwrap();
     assert!(lost.lost && lost.desired != Desired::Stop(StopReason::NodeLost));
 }
+
+#[test]
+fn queued_run_gets_the_defaults_that_a_newer_version_adds() {
+    let with_defaults = |names: &[&str], value: &str| {
+        let parameter =
+            |name: &&str| ((*name).to_owned(), proto::model::Parameter { default: Some(value.into()) });
+        proto::model::Job { parameters: Some(names.iter().map(parameter).collect()), ..batch("report", 1) }
+    };
+    let mut world = World::new(1);
+    world.put(with_defaults(&["a"], "old"));
+    world.apply(Kind::StartRun {
+        key: JobKey::new("default", "report"),
+        parameters: [].into(),
+        idempotency_key: None,
+    });
+    world.put(with_defaults(&["a", "b"], "new"));
+    world.settle();
+    let delta = session(&[]).diff(&world.state);
+    let run = delta.assignments[0].spec.as_ref().and_then(|spec| spec.run.as_ref()).expect("a run");
+    assert_eq!((&*run.parameters["a"], &*run.parameters["b"]), ("old", "new"));
+}

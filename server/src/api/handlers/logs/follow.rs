@@ -16,7 +16,7 @@ use super::LOG_PIECES_QUEUED;
 use super::batch::Batcher;
 use super::cursor::Cursor;
 use super::lines::LineBuffer;
-use super::select::{self, Source};
+use super::select::Source;
 use super::unreadable::Unreadable;
 use super::{LineStream, LogChunk, LogRange, LogReader, SourceRequest};
 
@@ -94,7 +94,7 @@ impl Follow {
     /// later.
     async fn open_new(&mut self, first: bool) -> bool {
         let state = self.reader.cluster.snapshot();
-        let found = select::sources(&state, &self.reader.target, &self.reader.query);
+        let found = self.reader.select(&state);
         if first && self.reader.query.range != LogRange::EMPTY {
             self.reader.notify_omitted(found.omitted).await;
         }
@@ -103,7 +103,7 @@ impl Follow {
         // stay due forever.
         self.progress.retain(|key, progress| match progress {
             Progress::Interrupted(..) => keys.contains(key),
-            _ => state.allocs.get(key.0).is_some(),
+            _ => keys.contains(key) || state.allocs.get(key.0).is_some(),
         });
         self.notify_down_nodes(&state, &found.sources).await;
         for source in found.sources {
@@ -124,8 +124,8 @@ impl Follow {
             }
             // Do not follow a terminal allocation, because its stream would never end.
             let (range, since) = cursor.resume(before.map(|before| before.elapsed()));
-            let request = SourceRequest { since, ..source.request(range, !source.has_ended()) };
-            let (origin, name, node) = (source.origin(&state), source.name(), source.node());
+            let request = SourceRequest { since, ..source.request(range, !source.has_ended) };
+            let (origin, name, node) = (source.origin(&state), source.name(), source.node);
             let batcher = Batcher::new(self.reader.sender.clone(), self.reader.query.timestamps);
             let sources = self.reader.sources.clone();
             self.progress.insert(key.clone(), progress);
@@ -139,7 +139,7 @@ impl Follow {
                 SourceResult { key, origin, name, node, cursor, opened, since, result }
             });
         }
-        select::more_may_come(&state, &self.reader.target)
+        self.reader.more_may_come(&state)
     }
 
     /// Notifies the client, once per down node, of the output that cannot be read.
@@ -148,12 +148,11 @@ impl Follow {
             |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.liveness == Liveness::Down);
         self.notified_down.retain(is_down);
         let mut unreadable = Unreadable::default();
-        let new =
-            |source: &&Source<'_>| !self.progress.contains_key(&source.key()) && is_down(&source.node());
+        let new = |source: &&Source<'_>| !self.progress.contains_key(&source.key()) && is_down(&source.node);
         for source in sources.iter().filter(new) {
-            self.notified_down.insert(source.node());
+            self.notified_down.insert(source.node);
             let error = Error::new(Kind::Unavailable, "the node is down");
-            unreadable.record(source.node(), source.name(), &error, source.superseded);
+            unreadable.record(source.node, source.name(), &error, source.superseded);
         }
         self.notify_unreadable(unreadable, state).await;
     }
@@ -193,15 +192,11 @@ impl Follow {
                 unreadable.record(node, name, &error, false);
                 self.notify_unreadable(unreadable, &state).await;
             }
-            (false, true) => {
-                let gone = error.kind == Kind::NotFound;
-                let notice = if is_live {
-                    format!("node {}: {}; {rest}", origin.node, error.message)
-                } else {
-                    error.message
-                };
-                self.reader.notify(LogChunk { notice, missing: !is_live && !gone, ..origin }).await;
+            (false, true) if is_live => {
+                let notice = format!("node {}: {}; {rest}", origin.node, error.message);
+                self.reader.notify(LogChunk { notice, missing: false, ..origin }).await;
             }
+            (false, true) => self.reader.notify(self.reader.error_notice(origin, error)).await,
         }
     }
 

@@ -13,7 +13,7 @@ use proto::time::{Timestamp, now};
 
 use super::batch::Batcher;
 use super::lines::LineBuffer;
-use super::select::{self, Source};
+use super::select::Source;
 use super::unreadable::Unreadable;
 use super::{LineStream, Lines, LogChunk, LogRange, LogReader, SourceRequest};
 
@@ -23,7 +23,7 @@ const LOG_MERGED: usize = 24;
 /// Sends the stored output, followed by notices about output that could not be read.
 pub(super) async fn read(reader: LogReader) {
     let state = reader.cluster.snapshot();
-    let found = select::sources(&state, &reader.target, &reader.query);
+    let found = reader.select(&state);
     if reader.query.range != LogRange::EMPTY {
         reader.notify_omitted(found.omitted).await;
     }
@@ -54,7 +54,7 @@ pub(super) async fn read(reader: LogReader) {
             }
         }
         merge(&mut inputs, Batcher::new(reader.sender.clone(), reader.query.timestamps)).await;
-        broken.extend(inputs.into_iter().filter_map(MergeInput::into_error_notice));
+        broken.extend(inputs.into_iter().filter_map(|input| input.into_error_notice(&reader)));
     }
     let sentences = unreadable.into_notices(&reader.cluster.snapshot(), now());
     let sentences = sentences.into_iter().map(|(notice, missing)| LogChunk::notice(notice, missing));
@@ -151,10 +151,10 @@ impl MergeInput {
 
     /// Returns a notice if the source ended with an error. Deleted output of a superseded allocation is not
     /// reported.
-    fn into_error_notice(self) -> Option<LogChunk> {
+    fn into_error_notice(self, reader: &LogReader) -> Option<LogChunk> {
         let error = self.error?;
         let gone = error.kind == Kind::NotFound;
         let should_report = !(gone && self.superseded);
-        should_report.then(|| LogChunk { notice: error.message, missing: !gone, ..self.origin })
+        should_report.then(|| reader.error_notice(self.origin, error))
     }
 }

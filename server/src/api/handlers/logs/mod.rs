@@ -10,6 +10,7 @@ mod cursor;
 mod follow;
 mod history;
 mod lines;
+mod runs;
 mod select;
 mod unreadable;
 
@@ -22,6 +23,7 @@ use futures::stream::{BoxStream, Stream};
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, NodeId};
 use proto::time::Timestamp;
+use server_core::state::State;
 use tokio::sync::mpsc::Sender;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -52,6 +54,8 @@ pub struct LogsQuery {
     pub all: bool,
     /// Whether to split chunks by timestamp. Otherwise chunks are as large as possible and have no timestamp.
     pub timestamps: bool,
+    /// The run of a periodic or parameterized job. Defaults to the latest run and, with `follow`, the later ones.
+    pub run: Option<u64>,
 }
 
 /// Limits the stored output that is read per task. If both limits are set, both apply.
@@ -174,9 +178,11 @@ pub fn logs(
     let name = query.target.split_once('/').map_or(query.target.as_str(), |(job, _)| job);
     let target = resolve::target(&state, caller, &query.namespace, name)?;
     select::check_task(&state, &target, &query.task)?;
+    let runs = runs::RunSelector::new(&state, &target, &query)?;
     require_leader(cluster, "log requests")?;
     let (sender, chunks) = tokio::sync::mpsc::channel(LOG_PIECES_QUEUED);
-    let reader = LogReader { cluster: cluster.clone(), sources: sources.clone(), target, query, sender };
+    let reader =
+        LogReader { cluster: cluster.clone(), sources: sources.clone(), target, runs, query, sender };
     tokio::spawn(reader.run());
     Ok(ReceiverStream::new(chunks))
 }
@@ -186,6 +192,8 @@ struct LogReader {
     cluster: Cluster,
     sources: Arc<dyn LogSources>,
     target: Target,
+    /// Present if the target is a job with runs.
+    runs: Option<runs::RunSelector>,
     query: LogsQuery,
     sender: Sender<LogChunk>,
 }
@@ -205,6 +213,36 @@ impl LogReader {
             () = sender.closed() => {}
             () = read => {}
         }
+    }
+
+    fn select<'s>(&self, state: &'s State) -> select::Selection<'s> {
+        match &self.runs {
+            Some(runs) => runs.sources(state, &self.query),
+            None => select::sources(state, &self.target, &self.query),
+        }
+    }
+
+    /// Returns whether new sources may appear.
+    fn more_may_come(&self, state: &State) -> bool {
+        match &self.runs {
+            Some(runs) => runs.more_may_come(state),
+            None => select::more_may_come(state, &self.target),
+        }
+    }
+
+    /// Returns the notice for a source that ended with an error. Deleted output counts as missing only if the request
+    /// names its run.
+    fn error_notice(&self, origin: LogChunk, error: Error) -> LogChunk {
+        let gone = error.kind == Kind::NotFound;
+        let Some(run) = self.query.run.filter(|_| gone && !self.more_may_come(&self.cluster.snapshot()))
+        else {
+            return LogChunk { notice: error.message, missing: !gone, ..origin };
+        };
+        let notice = format!(
+            "the logs of run {run} have expired: they are deleted `logs.retain` after it ends, or earlier if its node \
+             has too many runs or too little disk space"
+        );
+        LogChunk { notice, missing: true, ..origin }
     }
 
     /// Notifies the client if older allocations are omitted.

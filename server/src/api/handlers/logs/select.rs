@@ -14,46 +14,42 @@ use crate::api::handlers::resolve::{self, Target};
 /// A task that has started at least once and therefore may have output.
 #[derive(Clone, Debug)]
 pub(super) struct Source<'s> {
-    alloc: &'s Alloc,
-    task: &'s str,
-    streams: Streams,
+    pub(super) job: &'s JobKey,
+    pub(super) alloc: AllocId,
+    pub(super) node: NodeId,
+    pub(super) group: &'s str,
+    pub(super) index: u32,
+    pub(super) task: &'s str,
+    pub(super) streams: Streams,
+    /// Whether the task can produce no more output.
+    pub(super) has_ended: bool,
     /// Whether another allocation occupies the slot.
     pub(super) superseded: bool,
 }
 
 impl Source<'_> {
     pub(super) fn key(&self) -> (AllocId, String) {
-        (self.alloc.id, self.task.to_owned())
-    }
-
-    /// Returns whether the task can produce no more output.
-    pub(super) fn has_ended(&self) -> bool {
-        self.alloc.is_terminal()
-    }
-
-    pub(super) fn node(&self) -> NodeId {
-        self.alloc.node
+        (self.alloc, self.task.to_owned())
     }
 
     /// Returns the allocation's name.
     pub(super) fn name(&self) -> String {
-        self.alloc.name()
+        proto::names::alloc_name(&self.job.name, self.group, self.index)
     }
 
     pub(super) fn request(&self, range: LogRange, follow: bool) -> SourceRequest {
-        let alloc = self.alloc;
         let (task, streams) = (self.task.to_owned(), self.streams);
-        SourceRequest { node: alloc.node, alloc: alloc.id, task, streams, follow, range, since: None }
+        SourceRequest { node: self.node, alloc: self.alloc, task, streams, follow, range, since: None }
     }
 
     /// Returns an empty chunk that identifies this source.
     pub(super) fn origin(&self, state: &State) -> LogChunk {
         LogChunk {
-            alloc: self.alloc.id,
-            group: self.alloc.group.to_string(),
-            index: self.alloc.index,
+            alloc: self.alloc,
+            group: self.group.to_owned(),
+            index: self.index,
             task: self.task.to_owned(),
-            node: format::node_name(state, self.alloc.node).into_owned(),
+            node: format::node_name(state, self.node).into_owned(),
             stderr: self.streams == Streams::Stderr,
             ..LogChunk::notice(String::new(), false)
         }
@@ -71,28 +67,48 @@ pub(super) struct Selection<'s> {
 
 /// Returns the sources of a target. For a job or slot, [`choose`] selects the allocations.
 pub(super) fn sources<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Selection<'s> {
-    let streams = match (query.stdout, query.stderr) {
-        (true, false) => Streams::Stdout,
-        (false, true) => Streams::Stderr,
-        _ => Streams::Both,
-    };
     let mut found = Selection::default();
     for (alloc, choice) in allocs(state, target, query) {
-        let is_requested = |name: &str| query.task.is_empty() || query.task == name;
-        let tasks = alloc.tasks.iter().filter(|task| task.attempt > 0 && is_requested(&task.name));
-        let mut tasks: Vec<&str> = tasks.map(|task| task.name.as_str()).collect();
-        tasks.sort_unstable();
-        let superseded = match choice {
-            Choice::Newest => false,
-            Choice::Older => true,
-            Choice::Omitted => {
-                found.omitted += usize::from(!tasks.is_empty());
-                continue;
-            }
-        };
-        found.sources.extend(tasks.into_iter().map(|task| Source { alloc, task, streams, superseded }));
+        let sources = sources_of(alloc, query, choice == Choice::Older);
+        match choice {
+            Choice::Omitted => found.omitted += usize::from(!sources.is_empty()),
+            Choice::Newest | Choice::Older => found.sources.extend(sources),
+        }
     }
     found
+}
+
+/// Returns the requested tasks of an allocation that have started, sorted by name.
+pub(super) fn sources_of<'s>(alloc: &'s Alloc, query: &LogsQuery, superseded: bool) -> Vec<Source<'s>> {
+    let tasks = alloc.tasks.iter().filter(|task| task.attempt > 0 && query.includes(&task.name));
+    let mut tasks: Vec<&str> = tasks.map(|task| task.name.as_str()).collect();
+    tasks.sort_unstable();
+    let source = |task| Source {
+        job: &alloc.job,
+        alloc: alloc.id,
+        node: alloc.node,
+        group: &alloc.group,
+        index: alloc.index,
+        task,
+        streams: query.streams(),
+        has_ended: alloc.is_terminal(),
+        superseded,
+    };
+    tasks.into_iter().map(source).collect()
+}
+
+impl LogsQuery {
+    pub(super) fn includes(&self, task: &str) -> bool {
+        self.task.is_empty() || self.task == task
+    }
+
+    pub(super) const fn streams(&self) -> Streams {
+        match (self.stdout, self.stderr) {
+            (true, false) => Streams::Stdout,
+            (false, true) => Streams::Stderr,
+            _ => Streams::Both,
+        }
+    }
 }
 
 /// Whether the logs of an allocation are read.
@@ -214,7 +230,7 @@ mod tests {
 
     fn found(world: &World, target: &Target, query: &LogsQuery) -> (Vec<u64>, usize) {
         let found = sources(&world.state, target, query);
-        (found.sources.iter().map(|source| source.alloc.id.0).collect(), found.omitted)
+        (found.sources.iter().map(|source| source.alloc.0).collect(), found.omitted)
     }
 
     /// Returns a job with two allocations that run on nodes 1 and 2.

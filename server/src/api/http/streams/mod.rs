@@ -66,6 +66,8 @@ pub(crate) struct LogsParams {
     all: bool,
     #[serde(default, deserialize_with = "switch")]
     timestamps: bool,
+    #[serde(default)]
+    run: Option<u64>,
 }
 
 /// Returns one list of the most recent events. With `follow`, streams one event per line indefinitely.
@@ -129,6 +131,7 @@ pub(crate) async fn logs(
         stderr: params.stderr,
         all: params.all,
         timestamps: params.timestamps,
+        run: params.run,
     };
     let pieces = handlers::logs::logs(&context.cluster, &context.sources, &caller, query)?;
     let times = params.timestamps;

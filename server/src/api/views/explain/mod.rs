@@ -35,14 +35,16 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
     let health_info = job_health(state, record, &counts, now);
     let word = serde_json::to_value(health_info.health).ok();
     let word = word.as_ref().and_then(|word| word.as_str()).unwrap_or_default();
+    let has_runs = record.current().job.has_runs();
     let is_scaled_to_zero =
-        health_info.health == Health::Healthy && counts.values().all(|count| count.desired == 0);
+        health_info.health == Health::Healthy && !has_runs && counts.values().all(|count| count.desired == 0);
     let word = if is_scaled_to_zero { "scaled to 0" } else { word };
     let detail =
         if health_info.message.is_empty() { String::new() } else { format!(": {}", health_info.message) };
     let mut present = vec![version(record)];
     present
         .extend(server_core::format::colocation(state, record).map(|text| ExplanationLine::new(None, text)));
+    present.extend(super::run_status::present(record));
     present.extend(rollout::failure(state, record, now));
     present.extend(super::conditions::of_job(state, record));
     present.extend(record.groups.iter().filter_map(|(group, group_state)| {
@@ -73,7 +75,8 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
     }
     let mut next = next_of_job(state, record);
     next.extend(rollout::notes(state, record, now));
-    let past = past(state, Some(record), record.events.iter(), |event| is_notable_for_job(event.kind));
+    let past =
+        past(state, Some(record), record.events.iter(), |event| is_notable_for_job(event.kind, has_runs));
     Explanation {
         headline: format!("{name} is {word}{detail}"),
         past: dedup_output(&present, past),
@@ -168,9 +171,13 @@ fn past<'e>(
 }
 
 /// Returns whether a job's explanation includes this kind of event. Routine starts, placements and stops are
-/// omitted.
-const fn is_notable_for_job(kind: EventKind) -> bool {
-    !matches!(kind, EventKind::TaskStarted | EventKind::AllocPlaced | EventKind::AllocStopped)
+/// omitted, and so are the events that the result of a run repeats.
+const fn is_notable_for_job(kind: EventKind, has_runs: bool) -> bool {
+    match kind {
+        EventKind::TaskStarted | EventKind::AllocPlaced | EventKind::AllocStopped => false,
+        EventKind::TaskExited | EventKind::AllocComplete | EventKind::AllocFailed => !has_runs,
+        _ => true,
+    }
 }
 
 fn version(record: &JobRecord) -> ExplanationLine {

@@ -39,6 +39,9 @@ pub(super) fn next_of_job(state: &State, record: &JobRecord) -> Vec<ExplanationL
     }
     next.extend(live(state, record).flat_map(upcoming_attempts));
     next.truncate(MAX_ALLOCS_EXPLAINED);
+    if record.current().job.has_runs() {
+        next.extend(super::super::run_status::next(record));
+    }
     let last = record.live.iter().chain(
         record.groups.values().flat_map(|group_state| group_state.failed.values().map(|slot| &slot.last)),
     );
@@ -60,6 +63,10 @@ pub(super) fn next_of_alloc(state: &State, alloc: &Alloc) -> Vec<ExplanationLine
     }
     if let Some(next) = next_for_drain(state, record, alloc) {
         return vec![next];
+    }
+    if alloc.run.is_some() {
+        // The next allocation in the slot belongs to another run.
+        return upcoming_attempts(alloc);
     }
     if let Some(present) = present.filter(|present| *present != alloc.id) {
         return vec![ExplanationLine::new(

@@ -41,7 +41,8 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         Viewer,
         JOB,
         "JobStatus JobHistory AllocStatus Why ListUptime Events Logs ListDeployments GetDeployment GET/jobs/_ \
-        GET/jobs/_/history GET/jobs/_/logs GET/jobs/_/deployment GET/why/_ GET/allocs/_",
+        GET/jobs/_/history GET/jobs/_/logs GET/jobs/_/deployment GET/why/_ GET/allocs/_ \
+        ListRuns GetRun GET/jobs/_/runs GET/jobs/_/runs/_",
     ),
     (Viewer, UNSCOPED, "GET/metrics"),
     (
@@ -51,7 +52,8 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         MoveVolume PlanJob ExportJob ChangeDeployment POST/jobs DELETE/jobs/_ GET/jobs/_/export POST/jobs/_/scale \
         POST/jobs/_/start POST/jobs/_/restart POST/jobs/_/revert POST/plan POST/allocs/_/restart POST/allocs/_/signal \
         POST/allocs/_/service POST/volumes/_/release POST/volumes/_/move POST/jobs/_/deployment/promote \
-        POST/jobs/_/deployment/pause POST/jobs/_/deployment/resume POST/jobs/_/deployment/fail",
+        POST/jobs/_/deployment/pause POST/jobs/_/deployment/resume POST/jobs/_/deployment/fail \
+        StartRun POST/jobs/_/runs",
     ),
     (Deployer, NAMESPACE, "SetSecret RemoveSecret POST/secrets/_ DELETE/secrets/_"),
     (Operator, JOB, "Exec MuteAlerts POST/mutes"),
@@ -155,7 +157,7 @@ fn routes() -> Vec<Route> {
             ),
         };
         let body = rpc.map_or_else(|| http_body(&path).into(), grpc_body);
-        let uri = fill(if path.contains("/alerts/") { "1" } else { "web" })
+        let uri = fill(if path.contains("/alerts/") { "1" } else { "web" }).replace("/runs/web", "/runs/1")
             + if has_namespace { "?namespace=shop" } else { "" };
         Route { method, uri, body, needs }
     };
