@@ -40,6 +40,7 @@ pub struct Config {
     /// The user for tasks that do not set `user`.
     pub default_user: DefaultUser,
     pub permissions: Permissions,
+    pub artifacts: crate::artifacts::Limits,
     /// Metadata for constraints, exposed as `meta.<key>` attributes.
     pub meta: BTreeMap<String, String>,
     /// Failure domain of the node. `None` means that the node fails independently of all others.
@@ -57,6 +58,8 @@ pub struct Config {
     pub networks: BTreeMap<String, String>,
     /// Registries in which the services of tasks are registered.
     pub registries: Vec<discovery::Config>,
+    /// Whether a task is healthy only after the registries have accepted its services.
+    pub health_needs_registration: bool,
     /// Settings for registering unmanaged containers. `None` disables registrator mode.
     pub registrator_config: Option<registrator::Config>,
     /// The systemd units to monitor and report to the servers.
@@ -90,6 +93,7 @@ impl Config {
             address_source: AddressSource::Configured,
             default_user: DefaultUser::for_this_process(),
             permissions: Permissions::default(),
+            artifacts: Default::default(),
             meta: BTreeMap::new(),
             failure_domain: None,
             capacity: None,
@@ -98,6 +102,7 @@ impl Config {
             docker_socket: None,
             networks: BTreeMap::new(),
             registries: Vec::new(),
+            health_needs_registration: true,
             registrator_config: None,
             watch: Vec::new(),
             disk_usage: DiskUsage::Host,

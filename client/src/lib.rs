@@ -9,6 +9,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
 
 pub mod agent;
+pub mod artifacts;
 mod async_fd;
 pub mod clock;
 pub mod config;

@@ -1,9 +1,10 @@
 //! Retention policy for the logs and directories of terminal allocations.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use proto::ids::AllocId;
+use proto::ids::{AllocId, JobKey};
 use proto::model::Group;
 use proto::time::{BootTime, Timestamp};
 
@@ -17,10 +18,18 @@ pub const DISK_FREE_ENOUGH: u64 = 1 << 30;
 /// Maximum number of released allocations kept on disk, so that a crash-looping job cannot fill it.
 pub const KEEP_RELEASED_MAX: usize = 500;
 
+/// Maximum number of runs of one job kept on disk. The servers keep the records of as many.
+const KEEP_RUNS_PER_JOB: usize = 100;
+
+/// Maximum number of allocations of runs kept on disk. They do not count toward [`KEEP_RELEASED_MAX`].
+const KEEP_RUNS_MAX: usize = 5_000;
+
 /// A terminal allocation that still has files on disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TerminalAlloc {
     pub id: AllocId,
+    /// The job and the run's ID, if the allocation is a run.
+    pub run: Option<(JobKey, u64)>,
     /// When the allocation ended, or the best available estimate.
     pub ended_at: Timestamp,
     /// When the servers acknowledged the terminal status. Until then the record must be kept, although the
@@ -72,18 +81,34 @@ pub fn retain(group: &Group) -> Duration {
     group.tasks.values().map(|task| task.logs.retain).max().unwrap_or_default()
 }
 
-/// Returns the released allocations whose retention has expired, plus the oldest ones in excess of
-/// [`KEEP_RELEASED_MAX`]. Unreleased allocations never expire.
+/// Returns the released allocations whose retention has expired, plus the oldest ones in excess of the limits on
+/// their number. Unreleased allocations never expire.
+///
+/// The job with the most runs loses its runs first, so a frequent job cannot displace the logs of a rare one.
 #[must_use]
 pub fn expired(allocs: &[TerminalAlloc], now: Timestamp) -> Vec<AllocId> {
-    let mut released: Vec<_> =
-        allocs.iter().filter_map(|item| Some((item.released_at?, item.id, item.retain))).collect();
-    released.sort_unstable();
-    let excess = released.len().saturating_sub(KEEP_RELEASED_MAX);
-    let is_expired = |(rank, (at, _, retain)): &(usize, (Timestamp, AllocId, Duration))| {
-        *rank < excess || now.since(*at) >= *retain
-    };
-    released.into_iter().enumerate().filter(is_expired).map(|(_, (_, id, _))| id).collect()
+    let mut released: Vec<_> = allocs.iter().filter_map(|item| Some((item.released_at?, item))).collect();
+    released.sort_unstable_by_key(|(at, item)| Reverse((*at, item.id)));
+    let (mut expired, mut others, mut runs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut newer_runs: BTreeMap<&JobKey, BTreeSet<u64>> = BTreeMap::new();
+    for (at, item) in released {
+        let rank = item.run.as_ref().map(|(job, run)| {
+            let seen = newer_runs.entry(job).or_default();
+            seen.insert(*run);
+            seen.len()
+        });
+        match rank {
+            _ if now.since(at) >= item.retain => expired.push(item.id),
+            Some(rank) if rank > KEEP_RUNS_PER_JOB => expired.push(item.id),
+            Some(rank) => runs.push((rank, item.id)),
+            None => others.push(item.id),
+        }
+    }
+    runs.sort_by_key(|(rank, _)| *rank);
+    expired.extend(runs.into_iter().skip(KEEP_RUNS_MAX).map(|(_, id)| id));
+    expired.extend(others.into_iter().skip(KEEP_RELEASED_MAX));
+    expired.reverse();
+    expired
 }
 
 /// Returns up to `count` allocations in the order in which they ended. These are deleted first when disk
@@ -104,7 +129,13 @@ mod tests {
 
     fn terminal(id: u64, ended_ms: u64, released: bool) -> TerminalAlloc {
         let ended_at = Timestamp(ended_ms);
-        TerminalAlloc { id: AllocId(id), ended_at, released_at: released.then_some(ended_at), retain: HOUR }
+        TerminalAlloc {
+            id: AllocId(id),
+            run: None,
+            ended_at,
+            released_at: released.then_some(ended_at),
+            retain: HOUR,
+        }
     }
 
     #[test]
@@ -121,6 +152,21 @@ mod tests {
             (0..KEEP_RELEASED_MAX as u64 + 2).map(|id| terminal(id, 5_000 - id, true)).collect();
         let newest = KEEP_RELEASED_MAX as u64 + 1;
         assert_eq!(expired(&all, Timestamp(6_000)), [AllocId(newest), AllocId(newest - 1)]);
+    }
+
+    #[test]
+    fn frequent_runs_displace_only_their_own_logs() {
+        let run = |job: String, id| TerminalAlloc {
+            run: Some((JobKey::new("default", job), id)),
+            ..terminal(id, id, true)
+        };
+        for (jobs, kept) in [(1, KEEP_RUNS_PER_JOB), (60, KEEP_RUNS_MAX - 1)] {
+            let mut all = vec![terminal(1, 1, true), run("nightly".into(), 2)];
+            all.extend((3..7_003).map(|id| run(format!("frequent-{}", id % jobs), id)));
+            let expired = expired(&all, Timestamp(9_000));
+            assert_eq!(expired.len(), 7_000 - kept);
+            assert!(expired.iter().all(|id| (3..6_903).contains(&id.0)));
+        }
     }
 
     #[test]
@@ -143,8 +189,13 @@ mod tests {
         let (start, retain) = (Timestamp(1_800_000_000_000), Duration::from_secs(60));
         let mut ages = ReleaseAges::default();
         let mut is_expired = |step_ms, elapsed_ms| {
-            let mut all =
-                [TerminalAlloc { id: AllocId(1), ended_at: start, released_at: Some(start), retain }];
+            let mut all = [TerminalAlloc {
+                id: AllocId(1),
+                run: None,
+                ended_at: start,
+                released_at: Some(start),
+                retain,
+            }];
             ages.correct(&mut all, start.shifted(step_ms), BootTime(elapsed_ms));
             !expired(&all, start.shifted(step_ms)).is_empty()
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::ids::JobVersion;
 use proto::model::{Group, JOB_UIDS, JobType};
-use proto::time::millis;
+use proto::time::{Timestamp, millis};
 use proto::wire::{BadMessage, job, v1};
 
 /// One assigned instance of a group.
@@ -33,6 +33,17 @@ pub struct Spec {
     pub hold: bool,
     /// The UID and GID of the job, in [`JOB_UIDS`]. `None` without servers.
     pub uid: Option<u32>,
+    /// Present if the job is periodic or parameterized. A later assignment never changes it.
+    pub run: Option<RunSpec>,
+}
+
+/// The run that an allocation performs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunSpec {
+    pub id: u64,
+    /// The scheduled time, or the time of the request.
+    pub scheduled_at: Timestamp,
+    pub parameters: BTreeMap<String, String>,
 }
 
 /// Prevents two allocations of the same slot from running at the same time.
@@ -86,6 +97,11 @@ pub fn to_wire(spec: &Spec) -> v1::AllocSpec {
         fence_token: spec.fence.map_or(0, |fence| fence.token),
         hold: spec.hold,
         uid: spec.uid.unwrap_or(0),
+        run: spec.run.as_ref().map(|run| v1::RunSpec {
+            id: run.id,
+            scheduled_at_ms: run.scheduled_at.0,
+            parameters: run.parameters.clone(),
+        }),
         dependencies: spec.dependencies.iter().cloned().collect(),
     }
 }
@@ -103,6 +119,11 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
         fence: (!after.is_zero()).then_some(Fence { after, token: spec.fence_token }),
         hold: spec.hold,
         uid: Some(spec.uid).filter(|uid| JOB_UIDS.contains(uid)),
+        run: spec.run.map(|run| RunSpec {
+            id: run.id,
+            scheduled_at: Timestamp(run.scheduled_at_ms),
+            parameters: run.parameters,
+        }),
         kind,
         namespace: spec.namespace,
         job: spec.job,
@@ -140,6 +161,11 @@ mod tests {
             fence,
             hold: true,
             uid: Some(JOB_UIDS.start),
+            run: Some(RunSpec {
+                id: 4,
+                scheduled_at: Timestamp(9),
+                parameters: [("a".into(), "b".into())].into(),
+            }),
             dependencies: ["db".to_owned()].into(),
             ports: BTreeMap::new(),
             ..spec(JobType::Batch, &["web", "log-shipper"])

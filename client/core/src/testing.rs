@@ -26,6 +26,7 @@ pub fn spec(kind: JobType, tasks: &[&str]) -> Spec {
         fence: None,
         dependencies: Default::default(),
         uid: None,
+        run: None,
         hold: false,
     }
 }

@@ -180,7 +180,8 @@ impl Agent {
 /// Returns the table of desired services, or `None` if no registry is configured.
 fn desired_services(config: &Config, tasks: &Context) -> Option<Arc<DesiredServices>> {
     let names = config.registries.iter().map(discovery::Config::name);
-    (!config.registries.is_empty()).then(|| Arc::new(DesiredServices::new(names, tasks.conditions.clone())))
+    let create = || DesiredServices::new(names, tasks.conditions.clone(), config.health_needs_registration);
+    (!config.registries.is_empty()).then(create).map(Arc::new)
 }
 
 fn load_identity(
@@ -375,6 +376,12 @@ impl Handle {
         &self.manager
     }
 
+    /// Subscribes to the status of the registries, if there are any. After [`Self::stop`], it is the result of
+    /// the last requests.
+    pub(crate) fn registry_status(&self) -> Option<watch::Receiver<discovery::Status>> {
+        self.services.as_ref().map(|services| services.status())
+    }
+
     /// Returns the node identity that is reported to the servers.
     #[must_use]
     pub fn identity(&self) -> NodeIdentity {
@@ -441,6 +448,7 @@ fn node_settings(config: &Config, identity: &NodeIdentity) -> NodeSettings {
         },
         volumes: Default::default(),
         permissions: config.permissions.clone(),
+        artifacts: config.artifacts,
     }
 }
 

@@ -30,6 +30,8 @@ pub struct DesiredServices {
     /// Status of the first failing registry, or `Up`.
     status: watch::Sender<Status>,
     pub(super) conditions: Conditions,
+    /// Whether a task is healthy only after the registries have accepted its services.
+    pub(super) affects_health: bool,
 }
 
 /// Sync progress of one registry.
@@ -61,6 +63,7 @@ impl Default for DesiredServices {
             registries: watch::Sender::default(),
             status: watch::Sender::new(Status::Up),
             conditions: Conditions::default(),
+            affects_health: true,
         }
     }
 }
@@ -68,8 +71,12 @@ impl Default for DesiredServices {
 impl DesiredServices {
     /// Creates an empty table for the named registries, whose problems are reported to `conditions`.
     #[must_use]
-    pub fn new(registries: impl IntoIterator<Item = &'static str>, conditions: Conditions) -> Self {
-        let services = Self { conditions, ..Self::default() };
+    pub fn new(
+        registries: impl IntoIterator<Item = &'static str>,
+        conditions: Conditions,
+        affects_health: bool,
+    ) -> Self {
+        let services = Self { conditions, affects_health, ..Self::default() };
         registries.into_iter().for_each(|name| services.add_registry(name));
         services
     }
@@ -92,6 +99,7 @@ impl DesiredServices {
         let all = self.lock();
         let is_of_task = |entry: &&Arc<Entry>| entry.service.meta.get(TASK).is_some_and(|name| name == task);
         let entries = all.allocs.get(&alloc).into_iter().flatten().filter(is_of_task);
+        let entries = entries.filter(|entry| self.affects_health || entry.address_error().is_some());
         let pairs = entries.flat_map(|entry| names.iter().map(move |name| (*name, entry)));
         let found = pairs.filter(|(name, entry)| entry.is_for(name));
         found.map(|(name, entry)| all.outcomes.get(name, entry)).min().unwrap_or(Registration::Done)

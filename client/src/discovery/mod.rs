@@ -31,6 +31,9 @@ use crate::clock::Clock;
 /// restart.
 const LIVENESS_TTL: Duration = Duration::from_secs(12);
 
+/// How often the agent renews its liveness in the registry.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
+
 /// Initial backoff when a registry is unreachable.
 const REGISTRY_RETRY_FIRST: Duration = Duration::from_millis(100);
 
@@ -86,6 +89,11 @@ trait Registry: Send {
 
     /// Renews the agent's liveness.
     fn renew(&mut self) -> impl Future<Output = Result<(), RegistryError>> + Send;
+
+    /// Returns the time between two calls of [`Self::renew`].
+    fn renew_interval(&self) -> Duration {
+        KEEPALIVE_INTERVAL
+    }
 
     /// Applies one change. Idempotent.
     fn apply(&mut self, step: &Step) -> impl Future<Output = Result<(), RegistryError>> + Send;

@@ -126,9 +126,10 @@ async fn usage(ops: &TaskOps, id: AllocId) -> Result<agent_response::Kind, Error
             tasks.insert(task, usage);
         }
     }
-    let pulls = ops.driver().pulls(id).into_iter().map(|(task, pull)| {
-        let ImagePull { layers_done, layers, bytes_done, bytes } = pull;
-        (task, v1::ImagePull { layers_done, layers, bytes_done, bytes })
-    });
+    let pulls =
+        ops.driver().pulls(id).into_iter().chain(ops.tasks.artifacts.progress(id)).map(|(task, pull)| {
+            let ImagePull { layers_done, layers, bytes_done, bytes, is_artifact } = pull;
+            (task, v1::ImagePull { layers_done, layers, bytes_done, bytes, is_artifact })
+        });
     Ok(agent_response::Kind::Usage(v1::Usage { tasks, pulls: pulls.collect() }))
 }

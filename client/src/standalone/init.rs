@@ -7,15 +7,16 @@ use nix::errno::Errno;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::RwLock;
 
 /// Spawns a task that reaps orphans if this process is pid 1, and does nothing otherwise.
 ///
-/// Must be called within a Tokio runtime. The process must not wait for children of its own, because this
-/// task would take their exit statuses.
+/// Must be called within a Tokio runtime. The task would also take the exit statuses of the process's own
+/// children, so code that needs such a status must hold a read lock on `own_children` while its child runs.
 ///
 /// # Errors
 /// Fails if the SIGCHLD handler cannot be installed.
-pub fn reap_if_pid1() -> std::io::Result<()> {
+pub fn reap_if_pid1(own_children: &'static RwLock<()>) -> std::io::Result<()> {
     if std::process::id() != 1 {
         return Ok(());
     }
@@ -23,7 +24,9 @@ pub fn reap_if_pid1() -> std::io::Result<()> {
     tokio::spawn(async move {
         loop {
             // Reap before waiting, because children may have exited before the handler was installed.
+            let exclusive = own_children.write().await;
             reap();
+            drop(exclusive);
             if children.recv().await.is_none() {
                 return;
             }

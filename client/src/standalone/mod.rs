@@ -4,7 +4,9 @@
 //! exactly as on a cluster node. [`client_core::standalone`] decides what to assign.
 
 pub mod init;
+mod registry;
 mod relay;
+mod sinks;
 mod state;
 mod supervisor;
 mod watcher;
@@ -13,8 +15,10 @@ pub use client_core::standalone::events::{AfterExit, StatusEventKind};
 use client_core::standalone::slots;
 use proto::ids::JobVersion;
 use proto::model::Job;
+pub use registry::Registration;
 pub use relay::Output;
-pub use supervisor::{Config, Line, Sinks, StartError, Supervisor, SupervisorCommand};
+pub use sinks::{Line, Observer, Report, Sinks};
+pub use supervisor::{Config, StartError, Supervisor, SupervisorCommand};
 
 /// Returns an error message for each port conflict that prevents these jobs from running on one host.
 #[must_use]

@@ -9,7 +9,7 @@ use executor::logs::Stream;
 use proto::time::Timestamp;
 use tokio::sync::{mpsc, watch};
 
-use super::supervisor::Line;
+use super::sinks::{Line, Report, Sinks};
 use crate::logs::reader::{Cursor, LOG_FOLLOW_POLL, Merged, ReadFrom};
 use crate::node::problems::Conditions;
 use crate::runner::allocs::view::View;
@@ -138,10 +138,11 @@ async fn wait_for_output(changes: &mut Option<watch::Receiver<()>>) {
 }
 
 /// Sends a status line whenever a condition of the agent begins or ends.
-pub(super) async fn forward_conditions(conditions: Conditions, lines: mpsc::Sender<Line>) {
+pub(super) async fn forward_conditions(conditions: Conditions, Sinks { lines, observer, .. }: Sinks) {
     let (mut reported, mut before) = (conditions.reported(), Vec::new());
     loop {
         let current = reported.borrow_and_update().clone();
+        observer(Report::Conditions(&current));
         let names: Vec<String> = current.iter().map(|condition| condition.name.clone()).collect();
         let begun = current.iter().filter(|condition| !before.contains(&condition.name));
         let begun = begun.map(|condition| format!("{}: {}", condition.name, condition.message));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use client_core::assignments;
 use client_core::spec::Spec;
 use client_core::standalone::completion::{Completion, evaluate};
-use client_core::standalone::events::{StatusEventKind, status_events};
+use client_core::standalone::events::status_events;
 use client_core::standalone::reconcile::{Step, steps};
 use client_core::standalone::slots::{Slot, label, slots};
 use proto::ids::{AllocId, JobVersion};
@@ -16,7 +16,9 @@ use proto::model::{Job, JobType, Lifecycle, TaskStatus};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::relay::{Output, Relay};
+use super::registry::{self, Registration};
+use super::relay::Relay;
+use super::sinks::{Line, Report, Sinks};
 use super::state::State;
 use super::watcher::Watcher;
 use crate::agent::{self, Agent};
@@ -30,13 +32,6 @@ use crate::runner::tasks::user::DefaultUser;
 
 /// Capacity of the queue of allocation changes. Senders wait when it is full.
 const CHANGE_QUEUE: usize = 64;
-
-/// Log chunks queued for standard output. If nothing reads it, further output stays in the log files.
-const OUTPUT_QUEUE: usize = 4;
-
-/// Status lines queued for standard error. Further lines are dropped and counted, so a blocked terminal
-/// cannot delay a restart.
-const LINE_QUEUE: usize = 1024;
 
 /// How long the supervisor tries to forward remaining output before it exits.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,6 +57,7 @@ pub struct Config {
     /// Default environment variables for every task. They are not interpolated, and a task's own `env`
     /// overrides them.
     pub environment: BTreeMap<String, String>,
+    pub registration: Registration,
 }
 
 /// An error while starting the supervisor.
@@ -89,43 +85,6 @@ pub enum SupervisorCommand {
     Kill,
     /// Send a signal to the critical tasks, or to the only task.
     Signal(i32),
-}
-
-/// A status line about one task or about the supervisor.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
-    /// The display name of the task. Empty for lines about the supervisor.
-    pub label: String,
-    /// The structured event, for scripts.
-    pub kind: StatusEventKind,
-    /// The human-readable message.
-    pub text: String,
-}
-
-impl Line {
-    /// Creates a line that has only a message.
-    #[must_use]
-    pub fn note(label: &str, text: impl Into<String>) -> Self {
-        Self { label: label.to_owned(), kind: StatusEventKind::Note, text: text.into() }
-    }
-}
-
-/// The bounded queues for task output and status lines. When they are full, output waits, while status lines
-/// are dropped and counted.
-#[derive(Clone, Debug)]
-pub struct Sinks {
-    pub output: mpsc::Sender<Output>,
-    pub lines: mpsc::Sender<Line>,
-}
-
-impl Sinks {
-    /// Creates both queues and returns their receivers.
-    #[must_use]
-    pub fn new() -> (Self, mpsc::Receiver<Output>, mpsc::Receiver<Line>) {
-        let (output, output_rx) = mpsc::channel(OUTPUT_QUEUE);
-        let (lines, lines_rx) = mpsc::channel(LINE_QUEUE);
-        (Self { output, lines }, output_rx, lines_rx)
-    }
 }
 
 /// The latest view of an allocation.
@@ -170,7 +129,9 @@ impl Supervisor {
         agent_config.permissions.root = proto::model::Namespaces::All;
         // The invoking user wrote the job files, so tasks may mount any path that this user can access.
         agent_config.permissions.paths = vec![proto::model::Grant::to_all("/")];
+        config.registration.configure(&mut agent_config);
         let agent = Agent::start(agent_config, driver.clone()).await?;
+        let registry_lines = registry::forward_status(agent.registry_status(), sinks.lines.clone());
         let manager = agent.manager();
         let registration = manager.registration().await?;
         let found = manager.views().await?;
@@ -197,8 +158,9 @@ impl Supervisor {
             exit_code: None,
             is_killing: false,
         };
-        let (conditions, lines) = (supervisor.driver.conditions(), supervisor.sinks.lines.clone());
-        supervisor.watchers.spawn(super::relay::forward_conditions(conditions, lines));
+        let (conditions, sinks) = (supervisor.driver.conditions(), supervisor.sinks.clone());
+        supervisor.watchers.spawn(super::relay::forward_conditions(conditions, sinks));
+        supervisor.watchers.spawn(registry_lines);
         for id in supervisor.recovered.clone() {
             supervisor.track(id).await?;
         }
@@ -237,11 +199,17 @@ impl Supervisor {
             self.notify("", "discarded the remaining output because it is not being read");
         }
         self.watchers.shutdown().await;
+        let registry_status = self.agent.registry_status();
         self.agent.stop().await;
+        registry::report_deregistration(registry_status, &self.sinks.lines);
         Ok(code)
     }
 
     async fn handle_command(&mut self, command: SupervisorCommand) {
+        // A shutdown that a failure has caused must not resolve the alert for that failure.
+        if matches!(command, SupervisorCommand::Stop | SupervisorCommand::Kill) && self.exit_code.is_none() {
+            (self.sinks.observer)(Report::Jobs(&[]));
+        }
         match command {
             SupervisorCommand::Load(_) if self.exit_code.is_some() => {}
             SupervisorCommand::Load(jobs) => self.load(&jobs),
@@ -257,6 +225,7 @@ impl Supervisor {
 
     /// Replaces the desired slots with those of `jobs`.
     fn load(&mut self, jobs: &[Job]) {
+        (self.sinks.observer)(Report::Jobs(jobs));
         self.version = self.version.next();
         let mut desired = slots(jobs, self.version);
         desired.values_mut().for_each(|spec| self.adapt(spec));
@@ -392,6 +361,7 @@ impl Supervisor {
     async fn handle_change(&mut self, id: AllocId, view: View) {
         let after = (view.spec.clone(), view.status.clone());
         if let Some(before) = self.state.update(id, view) {
+            (self.sinks.observer)(Report::Alloc(&after.0, &after.1));
             self.report_changes(&before.status.tasks, &after.0, &after.1.tasks);
         }
         if self.is_killing {

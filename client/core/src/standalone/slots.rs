@@ -55,6 +55,7 @@ pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
                     fence: None,
                     hold: false,
                     uid: None,
+                    run: None,
                 };
                 slots.insert(Slot::of(&spec), spec);
             }

@@ -357,8 +357,8 @@ fn handle_exit(
     // The executor adds a last line if it had to stop background processes after exit code 0.
     let has_note = end.tail.lines().next_back().is_some_and(|line| line.starts_with("minijob: "));
     let failed = reason != ExitReason::Stopped && (gave_up || has_note || !reason.is_success());
-    let last_exit =
-        TaskExit { reason, at: end.at, ran: end.ran, tail: if failed { end.tail } else { String::new() } };
+    let tail = if failed && !end.tail.is_empty() { end.tail } else { earlier_tail(&state, &reason) };
+    let last_exit = TaskExit { reason, at: end.at, ran: end.ran, tail };
     // If the exit arrived before the start notification, derive the start time from the run time.
     let started_at = match last_exit.reason {
         ExitReason::StartFailed { .. } | ExitReason::Unknown => state.started_at,
@@ -386,6 +386,11 @@ fn handle_exit(
         },
         effects,
     )
+}
+
+/// Returns the output for an exit that has none. A timeout between two attempts keeps that of the earlier one.
+fn earlier_tail(state: &TaskState, reason: &ExitReason) -> String {
+    state.last_exit.iter().filter(|_| *reason == ExitReason::Timeout).map(|exit| &*exit.tail).collect()
 }
 
 /// Returns the final phase of a stopped task. A stop caused by `max_run` is a failure.
@@ -433,7 +438,7 @@ fn end_without_attempt(
     reason: ExitReason,
     now: Now,
 ) -> (TaskState, Vec<Effect>) {
-    let end = TaskExit { reason, at: now.wall, ran: Duration::ZERO, tail: String::new() };
+    let end = TaskExit { tail: earlier_tail(&state, &reason), reason, at: now.wall, ran: Duration::ZERO };
     (TaskState { phase, last_exit: Some(end), ..state }, vec![Effect::Save, Effect::Report])
 }
 

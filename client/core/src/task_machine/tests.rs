@@ -128,6 +128,19 @@ fn stop_during_backoff_ends_the_task() {
 }
 
 #[test]
+fn timeout_keeps_the_output_of_the_earlier_attempt() {
+    let (backoff, _) = run(JobType::Batch, &POLICY, vec![TaskEvent::Start, started(1), exit(1, 1, 2)]);
+    let rules = TaskPolicy { timed_out: true, ..rules(JobType::Batch, &POLICY) };
+    let silent = TaskEvent::Unknown { attempt: 2 };
+    for events in [vec![TaskEvent::Stop], vec![TaskEvent::Timer, started(2), TaskEvent::Stop, silent]] {
+        let state =
+            events.into_iter().fold(backoff.clone(), |state, event| step(state, event, rules, at(5000)).0);
+        let exit = state.last_exit.expect("an exit");
+        assert_eq!((exit.reason, &*exit.tail), (ExitReason::Timeout, "last output"));
+    }
+}
+
+#[test]
 fn templates_changed_follows_the_current_attempt() {
     let rendered = |attempt, changed| TaskEvent::Rendered { attempt, changed };
     let is_changed_after = |event| {

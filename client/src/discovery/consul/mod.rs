@@ -14,6 +14,7 @@ mod wire;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use client_core::registry::diff::{Registered, Step, difference};
@@ -23,13 +24,29 @@ use proto::ids::NodeId;
 use proto::time::BootTime;
 
 use super::http::{Endpoint, HttpClient, HttpRequest};
-use super::{Registry, RegistryError};
+use super::{KEEPALIVE_INTERVAL, LIVENESS_TTL, Registry, RegistryError};
 
 /// Connection settings for the local Consul agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     pub endpoint: Endpoint,
     pub token: Token,
+    pub expiry: Expiry,
+}
+
+/// What Consul does with the services of an agent that was killed or hangs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    /// The services become critical after this time without a renewal.
+    pub ttl: Duration,
+    /// Consul removes the services after they have been critical for this long. At least one minute.
+    pub deregister_after: Duration,
+}
+
+impl Default for Expiry {
+    fn default() -> Self {
+        Self { ttl: LIVENESS_TTL, deregister_after: Duration::from_secs(60) }
+    }
 }
 
 /// A Consul ACL token.
@@ -65,6 +82,7 @@ pub(super) struct Consul {
     node: NodeId,
     client: HttpClient,
     token: Token,
+    expiry: Expiry,
     headers: Vec<(&'static str, String)>,
     /// Whether this process has registered the agent's liveness service.
     is_registered: bool,
@@ -73,11 +91,12 @@ pub(super) struct Consul {
 
 impl Consul {
     pub(super) fn new(config: Config, node: NodeId) -> Self {
-        let Config { endpoint, token } = config;
+        let Config { endpoint, token, expiry } = config;
         Self {
             node,
             client: HttpClient::new(endpoint),
             token,
+            expiry,
             headers: Vec::new(),
             is_registered: false,
             failed: dead_nodes::FailedNodes::default(),
@@ -123,6 +142,19 @@ impl Consul {
         wire::join_checks(self.node, Some(host), services, b"{}")
     }
 
+    /// Deregisters all services of this node. The liveness service goes last, because an alias of a missing
+    /// service counts as passing.
+    async fn deregister_all(&mut self) -> Result<(), RegistryError> {
+        let prefix = client_core::registry::prefix(self.node);
+        let listed = self.services(None).await?;
+        let mut ids: Vec<String> = listed.into_keys().filter(|id| id.starts_with(&prefix)).collect();
+        ids.sort_by_key(|id| *id == wire::liveness_id(self.node));
+        for id in ids {
+            self.apply(&Step::Remove(id)).await?;
+        }
+        Ok(())
+    }
+
     async fn put(&mut self, path: &str, body: String) -> Result<(), RegistryError> {
         self.request(Method::PUT, path, body).await.map(drop)
     }
@@ -133,7 +165,7 @@ impl Registry for Consul {
         let services = self.services(host).await?;
         // An alias of a missing service counts as passing, so the liveness service must be registered first.
         if !(self.is_registered && services.contains_key(&wire::liveness_id(self.node))) {
-            self.put(wire::REGISTER, wire::liveness_service(self.node)).await?;
+            self.put(wire::REGISTER, wire::liveness_service(self.node, self.expiry)).await?;
             self.is_registered = true;
         }
         // An existing liveness check keeps its old status, which may be critical.
@@ -154,6 +186,10 @@ impl Registry for Consul {
         renewed
     }
 
+    fn renew_interval(&self) -> Duration {
+        KEEPALIVE_INTERVAL.min(self.expiry.ttl / 3)
+    }
+
     async fn apply(&mut self, step: &Step) -> Result<(), RegistryError> {
         match step {
             Step::Remove(id) => match self.put(&format!("{}{id}", wire::DEREGISTER), String::new()).await {
@@ -163,7 +199,7 @@ impl Registry for Consul {
             },
             Step::Put(entry, passes) => {
                 let service = match &entry.checker {
-                    Checker::Agent => wire::service(self.node, entry, passes),
+                    Checker::Agent => wire::service(self.node, self.expiry, entry, passes),
                     Checker::Registry(check) => wire::unmanaged_service(entry, check.as_deref()),
                 };
                 self.put(wire::REGISTER, service).await
@@ -176,13 +212,8 @@ impl Registry for Consul {
     }
 
     async fn close(&mut self, is_empty: bool) -> Result<(), RegistryError> {
-        match is_empty {
-            true => {
-                self.put(&format!("{}{}", wire::DEREGISTER, wire::liveness_id(self.node)), String::new())
-                    .await
-            }
-            false => self.renew().await,
-        }
+        // The syncer may not have removed the service of the last task yet.
+        if is_empty { self.deregister_all().await } else { self.renew().await }
     }
 }
 
@@ -191,15 +222,7 @@ impl Registry for Consul {
 /// # Errors
 /// If Consul cannot be queried.
 pub(crate) async fn deregister_node(config: Config, node: NodeId) -> Result<(), String> {
-    let (mut consul, prefix) = (Consul::new(config, node), client_core::registry::prefix(node));
-    let listed = consul.services(None).await.map_err(|error| error.to_string())?;
-    // The liveness service goes last, because an alias of a missing service counts as passing.
-    let mut ids: Vec<String> = listed.into_keys().filter(|id| id.starts_with(&prefix)).collect();
-    ids.sort_by_key(|id| *id == wire::liveness_id(node));
-    for id in ids {
-        consul.apply(&Step::Remove(id)).await.map_err(|error| error.to_string())?;
-    }
-    Ok(())
+    Consul::new(config, node).deregister_all().await.map_err(|error| error.to_string())
 }
 
 /// Returns the services registered on `host` by ID, and the steps that would make them match `entries`.

@@ -15,7 +15,7 @@ use proto::time::BootTime;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::desired::{DEREGISTER_TIMEOUT, DesiredServices};
+use super::desired::DesiredServices;
 use super::{REGISTRY_RETRY_FIRST, REGISTRY_RETRY_MAX, Registry, RegistryError, Status};
 use crate::clock::Clock;
 use crate::node::problems::Problem;
@@ -27,8 +27,8 @@ const SYNC_DEBOUNCE: Duration = Duration::from_millis(10);
 /// others.
 const FULL_SYNC_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How often the agent renews its liveness in the registry.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
+/// How long the last requests may delay the agent's exit.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps a registry in sync with the desired services until `stop` is canceled.
 pub(super) async fn run(
@@ -53,8 +53,13 @@ pub(super) async fn run(
         }
     };
     if stop.run_until_cancelled(sync_loop).await.is_none() {
-        // Do not delay an agent restart for this. The next agent repairs any difference.
-        let _ = timeout(DEREGISTER_TIMEOUT, registry.close(services.is_empty())).await;
+        // After a failure, the services expire, or the next agent repairs the difference.
+        let closed = timeout(CLOSE_TIMEOUT, registry.close(services.is_empty())).await;
+        let status = match closed.unwrap_or_else(|_| Err(RegistryError::Unavailable("timed out".into()))) {
+            Ok(()) => Status::Up,
+            Err(error) => Status::Unavailable { registry: name, message: error.to_string() },
+        };
+        services.set_status(name, status);
     }
 }
 
@@ -161,7 +166,9 @@ fn publish_status(
     rejected: &BTreeMap<String, Rejection>,
 ) {
     // A task reports its own rejected service through its health.
-    let has_task = |id: &str| desired.get(id).is_some_and(|entry| entry.checker == Checker::Agent);
+    let has_task = |id: &str| {
+        services.affects_health && desired.get(id).is_some_and(|entry| entry.checker == Checker::Agent)
+    };
     let problem =
         rejected.iter().find(|(id, _)| !has_task(id)).map(|(id, Rejection { service, message })| {
             let action = if service.is_some() { "register" } else { "deregister" };
@@ -188,7 +195,7 @@ async fn fetch_registry(
     let mut registered = registry.fetch(host.as_deref()).await?;
     claimed.retain(|id| registered.get_mut(id).map(|existing| existing.is_ours = true).is_some());
     let now = Instant::now();
-    let (full_sync_at, renew_at) = (now + FULL_SYNC_INTERVAL, now + KEEPALIVE_INTERVAL);
+    let (full_sync_at, renew_at) = (now + FULL_SYNC_INTERVAL, now + registry.renew_interval());
     Ok(RegistryCache { host, registered, rejected: BTreeMap::new(), full_sync_at, renew_at })
 }
 
@@ -211,7 +218,7 @@ fn claim(
 async fn renew_if_due(registry: &mut impl Registry, cache: &mut RegistryCache) -> Result<(), RegistryError> {
     if Instant::now() >= cache.renew_at {
         registry.renew().await?;
-        cache.renew_at = Instant::now() + KEEPALIVE_INTERVAL;
+        cache.renew_at = Instant::now() + registry.renew_interval();
     }
     Ok(())
 }

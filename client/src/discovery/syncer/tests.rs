@@ -4,6 +4,7 @@ use std::time::Duration;
 use client_core::registry::{CheckHealth, Checker, Entry, ServiceInfo, TASK};
 
 use super::*;
+use crate::discovery::desired::DEREGISTER_TIMEOUT;
 
 const NODE: NodeId = NodeId(7);
 

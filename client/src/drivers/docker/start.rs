@@ -233,12 +233,13 @@ impl Shared {
             return Err(DockerError::Canceled);
         }
         self.connect_networks(client, docker_id).await?;
+        let requested_ms = clock::wall_ms();
         self.daemon.check(client.start_container(docker_id, None).await)?;
         let missing = || ApiError { status: 500, message: "the container was removed while starting".into() };
         let inspected = self.inspect_container(client, docker_id).await?.ok_or_else(missing)?;
         let pid = inspected.state.as_ref().and_then(|state| u32::try_from(state.pid?).ok()).unwrap_or(0);
         if container.settings.init {
-            self.wait_for_exec(client, docker_id, pid).await?;
+            self.wait_for_exec(client, docker_id, pid, requested_ms).await?;
         }
         Ok(inspected)
     }

@@ -401,7 +401,8 @@ impl Alloc {
 
     async fn step(&mut self, name: &str, mut event: TaskEvent) {
         self.redact(name, &mut event);
-        log::task_event(self.record.id, name, &event);
+        let has_process = self.record.tasks.get(name).is_some_and(|task| task.pid != 0);
+        log::task_event(self.record.id, name, &event, has_process);
         let (spec, timed_out) = (self.spec.clone(), self.record.flags.timed_out);
         let rules = TaskPolicy::for_task(self.record.id, name, spec.kind, &spec.group, timed_out);
         let (Some(rules), Some(task)) = (rules, self.record.tasks.get_mut(name)) else { return };

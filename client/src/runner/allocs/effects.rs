@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::alloc::Alloc;
 use super::fence::StartPermit;
+use crate::runner::tasks::artifacts;
 use crate::runner::tasks::perform::{self, attempt_id};
 use crate::store::file::FileError;
 
@@ -189,7 +190,7 @@ impl Alloc {
         }
     }
 
-    /// Removes the allocation's containers once its end is saved. They are kept across a host shutdown.
+    /// Removes the allocation's containers and artifacts once its end is saved. They are kept across a host shutdown.
     pub(super) fn release_if_ended(&mut self) {
         let is_saved = self.retry_save_at.is_none() && !self.record.flags.node_shutdown;
         let has_containers = self.spec.group.tasks.values().any(|task| task.container().is_some());
@@ -197,6 +198,14 @@ impl Alloc {
             let (driver, id) = (self.shared.tasks.driver.clone(), self.record.id);
             self.operations.push(Box::pin(async move {
                 driver.release(id).await;
+                None
+            }));
+        }
+        let has_artifacts = self.spec.group.tasks.values().any(|task| !task.artifacts.is_empty());
+        if is_saved && has_artifacts && has_ended(&self.record.tasks) {
+            let (tasks, spec, id) = (self.shared.tasks.clone(), self.spec.clone(), self.record.id);
+            self.operations.push(Box::pin(async move {
+                artifacts::remove(&tasks, &spec, id).await;
                 None
             }));
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use client_core::assignments::LocalAlloc;
 use client_core::retention::{self, TerminalAlloc};
 use client_core::spec::Spec;
-use proto::ids::{AllocId, ClusterEpoch};
+use proto::ids::{AllocId, ClusterEpoch, JobKey};
 use proto::model::{AllocState, AllocStatus, Resources};
 use proto::time::Timestamp;
 use proto::wire::{job, status, v1};
@@ -39,6 +39,11 @@ impl View {
         let retain = retention::retain(&self.spec.group);
         self.status.state.is_terminal().then(|| TerminalAlloc {
             id: self.status.id,
+            run: self
+                .spec
+                .run
+                .as_ref()
+                .map(|run| (JobKey::new(&self.spec.namespace, &self.spec.job), run.id)),
             ended_at: ended_at.or(self.released_at).unwrap_or(Timestamp(0)),
             released_at: self.released_at,
             retain,

@@ -42,6 +42,8 @@ pub struct TaskDirs {
     pub files: PathBuf,
     /// See [`super::renderings`].
     pub renderings: PathBuf,
+    /// See [`super::artifacts`]. Only the agent can enter it.
+    pub artifacts: PathBuf,
 }
 
 impl TaskDirs {
@@ -54,17 +56,19 @@ impl TaskDirs {
             logs: alloc.join("logs"),
             files: alloc.join("files").join(task),
             renderings: alloc.join("renderings").join(task),
+            artifacts: alloc.join("artifacts").join(task),
         }
     }
 
     /// Creates the directories for a container. The task directory is world-writable, because the image
-    /// decides which users exist. On the host, [`restrict`] protects it.
+    /// decides which users exist. On the host, [`restrict`] protects it. It has no sticky bit, with which
+    /// `fs.protected_symlinks` would let only the job's UID follow the links of an artifact.
     ///
     /// # Errors
     /// Returns the directory that could not be created.
     pub fn create_for_container(&self) -> Result<(), (PathBuf, io::Error)> {
         self.create(None)?;
-        let world_writable = std::fs::Permissions::from_mode(0o1777);
+        let world_writable = std::fs::Permissions::from_mode(0o777);
         let result = std::fs::set_permissions(&self.task, world_writable)
             .and_then(|()| std::fs::create_dir_all(&self.files));
         result.map_err(|error| (self.task.clone(), error))

@@ -4,6 +4,7 @@
 //! volumes. [`perform`] sends requests to the driver. [`preflight`] checks a start without performing it.
 
 pub mod additions;
+pub mod artifacts;
 pub mod container;
 pub mod dirs;
 pub mod env_files;

@@ -17,6 +17,7 @@ pub struct NodeSettings {
     pub volumes: VolumePolicy,
     /// The permissions of all namespaces. `users` and `volumes` allow nothing before [`Self::for_namespace`].
     pub permissions: Permissions,
+    pub artifacts: crate::artifacts::Limits,
 }
 
 /// The access to the node that the agent's configuration grants to jobs.

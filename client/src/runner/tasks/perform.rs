@@ -20,7 +20,8 @@ use tokio_util::task::TaskTracker;
 use super::node_settings::NodeSettings;
 use super::prepare::prepare;
 use super::secrets::{self, TaskSecrets};
-use super::templates;
+use super::{artifacts, templates};
+use crate::artifacts::Cache;
 use crate::discovery::lookup::Resolver;
 use crate::drivers::{
     AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, ExitCause, Exited, Program, StartSpec,
@@ -43,6 +44,7 @@ pub struct Context {
     /// Tracks background work, including blocking threads. The data directory is in use until all of it has
     /// finished.
     pub tracker: TaskTracker,
+    pub artifacts: Cache,
     /// Consul lookups for templates.
     pub lookup: Resolver,
     /// Limits concurrent blocking work to `MAX_DISK_OPS`.
@@ -64,7 +66,8 @@ impl Context {
     ) -> Self {
         let (disk, conditions) = (Semaphore::new(MAX_DISK_OPS), driver.conditions());
         let secrets_received = watch::Sender::default();
-        Self { driver, store, settings, tracker, lookup, disk, conditions, secrets_received }
+        let artifacts = Cache::new(store.root().with_file_name("artifacts"));
+        Self { driver, store, settings, tracker, artifacts, lookup, disk, conditions, secrets_received }
     }
 
     /// Runs blocking disk I/O on another thread, with limited concurrency.
@@ -110,6 +113,15 @@ pub async fn start(
             return TaskEvent::StartFailed { attempt, reason };
         }
     }
+    match cancel.run_until_cancelled(artifacts::install(&context, &spec, &id)).await {
+        Some(Err(reason)) => return TaskEvent::StartFailed { attempt, reason },
+        Some(Ok(has_waited)) if !has_waited || deadline.is_none() => {}
+        // A download can outlast the fence deadline. The start is requested again, with the current one.
+        _ => {
+            cancel.cancel();
+            return find(&context, &id).await;
+        }
+    }
     let rendered = tokio::select! {
         rendered = templates::render_all(&context, &spec, &id) => rendered,
         () = cancel.cancelled() => return find(&context, &id).await,
@@ -132,16 +144,20 @@ pub async fn start(
     if is_pulled && let Program::Container(container) = &mut start.program {
         container.mark_pulled();
     }
-    let mut backoff = DRIVER_RETRY_FIRST;
+    request_start(&context, &start, &cancel).await
+}
+
+async fn request_start(context: &Context, start: &StartSpec, cancel: &CancellationToken) -> TaskEvent {
+    let (id, attempt, mut backoff) = (&start.id, start.id.attempt, DRIVER_RETRY_FIRST);
     loop {
         if cancel.is_cancelled() {
-            return find(&context, &id).await;
+            return find(context, id).await;
         }
-        let mut result = context.driver.start((*start).clone());
+        let mut result = context.driver.start(start.clone());
         let result = tokio::select! {
             result = &mut result => result,
             () = cancel.cancelled() => {
-                context.driver.cancel_start(&id);
+                context.driver.cancel_start(id);
                 result.await
             }
         };

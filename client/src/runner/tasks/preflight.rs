@@ -1,7 +1,8 @@
-//! Prepares the tasks of an allocation that is on hold: pulls their images and checks that they could start.
+//! Prepares the tasks of an allocation that is on hold: gets their images and artifacts, and checks that they
+//! could start.
 //!
 //! The allocation that is being replaced still runs, so no check involves ports, containers or volume locks.
-//! Nothing is written to the allocation's directory, so a start may overtake the preparation.
+//! Only artifacts are written to the allocation's directory, so a start may overtake the preparation.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
@@ -16,7 +17,7 @@ use proto::model::{ExitReason, Task};
 
 use super::dirs::TaskDirs;
 use super::perform::{Context, attempt_id, with_node};
-use super::{container, prepare, templates};
+use super::{artifacts, container, prepare, templates};
 use crate::drivers::{AttemptId, Program, StartSpec};
 
 /// Prepares all tasks concurrently. `is_pulled` means that an earlier preparation has pulled the images.
@@ -63,6 +64,7 @@ async fn prepare_task(
 }
 
 async fn check_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Result<(), ExitReason> {
+    artifacts::install(context, spec, id).await?;
     templates::render_all(context, spec, id).await?;
     let (spec, name) = (spec.clone(), id.task.clone());
     let alloc = AllocId(id.alloc);

@@ -236,7 +236,7 @@ impl<'a> TaskSecrets<'a> {
         })
     }
 
-    fn text(&self, name: &str) -> Result<String, SecretError> {
+    pub(super) fn text(&self, name: &str) -> Result<String, SecretError> {
         String::from_utf8(self.value(name)?.to_vec())
             .map_err(|_| SecretError::NotText { name: name.to_owned(), problem: "is not UTF-8" })
     }

@@ -7,6 +7,7 @@ use client_core::spec::Spec;
 use jobspec::template::{self, VARIABLES};
 use proto::ids::AllocId;
 use proto::model::Task;
+use proto::time::Timestamp;
 
 /// The only variables that tasks inherit from the agent's environment.
 const INHERITED: [&str; 4] = ["PATH", "HOME", "LANG", "TZ"];
@@ -81,6 +82,14 @@ impl TaskVariables<'_> {
         put("MEMORY_BYTES".into(), self.task.resources.memory_bytes.to_string());
         if let Some(fence) = spec.fence {
             put("FENCE_TOKEN".into(), fence.token.to_string());
+        }
+        if let Some(run) = &spec.run {
+            put("RUN_ID".into(), run.id.to_string());
+            let whole_seconds = Timestamp(run.scheduled_at.0 / 1000 * 1000);
+            put("SCHEDULED_AT".into(), whole_seconds.to_string().replace(".000Z", "Z"));
+            for (name, value) in &run.parameters {
+                put(format!("PARAM_{}", variable_name(name)), value.clone());
+            }
         }
         env
     }

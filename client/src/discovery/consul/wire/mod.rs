@@ -1,6 +1,7 @@
 //! Request and response bodies of the Consul API.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use client_core::registry::diff::Registered;
 use client_core::registry::registrator::{self, Probe};
@@ -8,8 +9,7 @@ use client_core::registry::{Entry, NODE, ServiceInfo, prefix};
 use proto::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::RegistryError;
-use crate::discovery::LIVENESS_TTL;
+use super::{Expiry, RegistryError};
 
 /// Existing checks keep their status. Checks that are missing from the request are removed.
 pub(super) const REGISTER: &str = "/v1/agent/service/register?replace-existing-checks=true";
@@ -19,10 +19,6 @@ pub(super) const UPDATE: &str = "/v1/agent/check/update/";
 
 /// A TTL of ten years, so that a check keeps its last reported status.
 const INFINITE_TTL: &str = "87600h";
-/// The minimum that Consul allows. Consul looks for expired services every 30 s.
-const DEREGISTER_AFTER: &str = "1m";
-/// The liveness service must outlast the services that alias it.
-const LIVENESS_DEREGISTER_AFTER: &str = "2m";
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -48,8 +44,8 @@ struct Check<'a> {
     ttl: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     alias_service: String,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    deregister_critical_service_after: &'static str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    deregister_critical_service_after: String,
 }
 
 /// A check that Consul runs itself.
@@ -148,13 +144,14 @@ pub(super) fn check_update(passes: bool, output: &str) -> String {
 }
 
 /// Serializes the liveness service, which all other services of the node alias.
-pub(super) fn liveness_service(node: NodeId) -> String {
+pub(super) fn liveness_service(node: NodeId, expiry: Expiry) -> String {
     let check = Check {
         id: liveness_check_id(node),
         name: "minijob agent alive",
         status: check_status(true),
-        ttl: format!("{}s", LIVENESS_TTL.as_secs()),
-        deregister_critical_service_after: LIVENESS_DEREGISTER_AFTER,
+        ttl: duration(expiry.ttl),
+        // This service must outlast the services that alias it. Consul looks for expired ones every 30 s.
+        deregister_critical_service_after: duration(expiry.deregister_after.saturating_mul(2)),
         ..Check::default()
     };
     json(&Service {
@@ -170,7 +167,7 @@ pub(super) fn liveness_service(node: NodeId) -> String {
 }
 
 /// Serializes a service with all of its checks.
-pub(super) fn service(node: NodeId, entry: &Entry, passes: &[bool]) -> String {
+pub(super) fn service(node: NodeId, expiry: Expiry, entry: &Entry, passes: &[bool]) -> String {
     let ServiceInfo { name, tags, meta, address, port, checks } = &entry.service;
     let ttl_checks = checks.iter().zip(passes).enumerate().map(|(number, (name, passes))| Check {
         id: check_id(&entry.id, number),
@@ -184,7 +181,7 @@ pub(super) fn service(node: NodeId, entry: &Entry, passes: &[bool]) -> String {
         name: "minijob agent alive",
         status: check_status(true),
         alias_service: liveness_id(node),
-        deregister_critical_service_after: DEREGISTER_AFTER,
+        deregister_critical_service_after: duration(expiry.deregister_after),
         ..Check::default()
     };
     let checks = ttl_checks.chain([alias]).collect();
@@ -215,6 +212,10 @@ fn native_check(check: &registrator::Check) -> NativeCheck<'_> {
         Probe::Command(args) => NativeCheck { args, ..rest },
         Probe::Ttl(ttl) => NativeCheck { ttl: Some(ttl), ..rest },
     }
+}
+
+fn duration(duration: Duration) -> String {
+    format!("{}s", duration.as_secs_f64())
 }
 
 fn json(value: &impl Serialize) -> String {

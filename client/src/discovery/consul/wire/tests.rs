@@ -48,7 +48,10 @@ fn read(services: &Value, checks: &Value) -> BTreeMap<String, Registered> {
 #[test]
 fn registered_service_round_trips() {
     let entry = entry();
-    let registrations = [liveness_service(NODE_ID), service(NODE_ID, &entry, &[true, false])];
+    let registrations = [
+        liveness_service(NODE_ID, Expiry::default()),
+        service(NODE_ID, Expiry::default(), &entry, &[true, false]),
+    ];
     let (services, checks) = listed(&registrations);
     let expected =
         Registered { service: entry.service.clone(), passes: vec![Some(true), Some(false)], is_ours: true };
@@ -62,7 +65,7 @@ fn registered_service_round_trips() {
 #[test]
 fn service_without_liveness_alias_differs_from_desired() {
     let entry = entry();
-    let (services, mut checks) = listed(&[service(NODE_ID, &entry, &[true, true])]);
+    let (services, mut checks) = listed(&[service(NODE_ID, Expiry::default(), &entry, &[true, true])]);
     checks.as_object_mut().unwrap().remove(&alias_id(&entry.id)).unwrap();
     assert_ne!(read(&services, &checks)[&entry.id].service, entry.service);
 }
@@ -71,9 +74,10 @@ fn service_without_liveness_alias_differs_from_desired() {
 fn foreign_services_are_ignored() {
     let entry = entry();
     let others = [
-        service(NODE_ID, &Entry { id: "web".into(), ..entry.clone() }, &[true, true]),
+        service(NODE_ID, Expiry::default(), &Entry { id: "web".into(), ..entry.clone() }, &[true, true]),
         service(
             NodeId(8),
+            Expiry::default(),
             &Entry { service: ServiceInfo { meta: BTreeMap::new(), ..entry.service.clone() }, ..entry },
             &[true, true],
         ),
@@ -108,8 +112,12 @@ fn registrator_mode_claims_registrator_services_of_its_host() {
         let Checker::Registry(check) = &entry.checker else { unreachable!() };
         super::unmanaged_service(&entry, check.as_deref())
     };
-    let registrations =
-        [adopted("vm7:web:80"), adopted("web"), adopted("vm8:web:80"), liveness_service(NODE_ID)];
+    let registrations = [
+        adopted("vm7:web:80"),
+        adopted("web"),
+        adopted("vm8:web:80"),
+        liveness_service(NODE_ID, Expiry::default()),
+    ];
     assert!(registrations[0].contains(r#""TCP":"10.0.0.7:80""#), "{}", registrations[0]);
     let mut services = json!({});
     for text in &registrations {

@@ -233,6 +233,7 @@ fn build_start_spec(
         Program::Command(command) => drivers::Program::Command(command.clone()),
         Program::Container(settings) => {
             binds.extend(container::binds(&dirs, &container::split_files(&task.files).1));
+            binds.extend(super::artifacts::binds(task, &dirs));
             drivers::Program::Container(Box::new(container::container(
                 spec,
                 task_name,

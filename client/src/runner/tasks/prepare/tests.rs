@@ -8,7 +8,13 @@ use super::*;
 
 fn node_settings(volumes: VolumePolicy) -> NodeSettings {
     let users = UserPolicy { allow_root: true, ..UserPolicy::new(DefaultUser::SameAsAgent) };
-    NodeSettings { node: node(), users, volumes, permissions: Default::default() }
+    NodeSettings {
+        node: node(),
+        users,
+        volumes,
+        permissions: Default::default(),
+        artifacts: Default::default(),
+    }
 }
 
 fn prepared(change: impl FnOnce(&mut Task)) -> Result<StartSpec, PrepareError> {
