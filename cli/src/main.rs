@@ -23,6 +23,9 @@ use std::process::ExitCode;
 
 // No async runtime here: `dev` and `agent` fork the executor before any thread exists, and `version` needs no runtime.
 fn main() -> ExitCode {
+    if let Some(code) = client::artifacts::serve_if_requested() {
+        return code;
+    }
     completion::complete_if_requested();
     let cli = match args::parse() {
         Ok(cli) => cli,

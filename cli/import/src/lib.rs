@@ -35,6 +35,8 @@ pub struct Converted {
     /// to [`jobspec::yaml::ERRORS_PER_FILE`] entries; if it is truncated, the last one gives the number of
     /// omitted notes.
     pub notes: Vec<Note>,
+    /// The `consul` section, if this is a monexec file that has one.
+    pub consul: Option<monexec::ConsulSection>,
 }
 
 /// A warning about a setting that has no exact equivalent in a job.
@@ -99,6 +101,8 @@ pub struct Imported {
     pub notes: Vec<Note>,
     /// Project information, if this is a Compose file.
     pub project: Option<compose::ProjectInfo>,
+    /// The `consul` section, if this is a monexec file that has one.
+    pub consul: Option<monexec::ConsulSection>,
 }
 
 /// Options for reading a file.
@@ -121,8 +125,14 @@ pub fn read(file: &str, text: &str, given: &Inputs<'_>, options: &Options) -> Im
         Ok(format) => (format, None),
         Err(errors) => (Format::Job, Some(errors)),
     };
-    let with_jobs =
-        |jobs| Imported { format, jobs, variables: BTreeSet::new(), notes: Vec::new(), project: None };
+    let with_jobs = |jobs| Imported {
+        format,
+        jobs,
+        variables: BTreeSet::new(),
+        notes: Vec::new(),
+        project: None,
+        consul: None,
+    };
     match (errors, format) {
         (Some(errors), _) => with_jobs(Err(errors)),
         (None, Format::Job) => {
@@ -131,11 +141,11 @@ pub fn read(file: &str, text: &str, given: &Inputs<'_>, options: &Options) -> Im
             Imported { variables: read.variables, notes: truncate_notes(notes), ..with_jobs(read.jobs) }
         }
         (None, Format::Monexec) => {
-            let Converted { jobs, notes } = monexec::convert(file, text, given);
-            Imported { notes, ..with_jobs(jobs) }
+            let Converted { jobs, notes, consul } = monexec::convert(file, text, given);
+            Imported { notes, consul, ..with_jobs(jobs) }
         }
         (None, Format::Compose) => {
-            let (Converted { jobs, notes }, info) = compose::convert(file, text, given, &options.compose);
+            let (Converted { jobs, notes, .. }, info) = compose::convert(file, text, given, &options.compose);
             Imported { variables: info.variables.clone(), notes, project: Some(info), ..with_jobs(jobs) }
         }
     }
@@ -153,7 +163,7 @@ mod tests {
     fn format_is_detected() {
         let job = read_as("name: web\ncommand: /bin/web\n", None);
         assert_eq!((job.format, job.jobs.map(|jobs| jobs.len())), (Format::Job, Ok(1)));
-        let other = read_as("services: [{command: /bin/web}]\nconsul: {}\n", None);
+        let other = read_as("services: [{command: /bin/web}]\nrest: {}\n", None);
         assert_eq!((other.format, other.jobs.map(|jobs| jobs.len())), (Format::Monexec, Ok(1)));
         assert_eq!(other.notes.len(), 1);
         let compose = read_as("services: {web: {image: nginx}}\n", None);

@@ -54,8 +54,12 @@ impl FileSource for AnyFile {
 }
 
 /// Example directories without job files: Ansible playbooks, daemon configuration and alert files.
-const NON_JOB_DIRS: [&str; 3] =
-    ["examples/three-servers/ansible", "examples/three-servers/installed", "examples/alerts"];
+const NON_JOB_DIRS: [&str; 4] = [
+    "examples/three-servers/ansible",
+    "examples/three-servers/installed",
+    "examples/alerts",
+    "examples/supervise/alerts.yml",
+];
 
 #[test]
 fn every_example_is_a_valid_job_file() {

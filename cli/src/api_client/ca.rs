@@ -21,7 +21,7 @@ pub fn load(file: &Path) -> Result<Credentials, Error> {
     let shown = file.display();
     let text = read(file).map_err(|cause| {
         let error = Error::new(Kind::Invalid, format!("cannot read the CA in {shown}: {cause}"));
-        error.hint("use the file ca.pem in the data directory of any server in the cluster")
+        error.hint("use the file ca.pem in the data directory of any server that has joined the cluster")
     })?;
     let trust = Trust::from_pem(&text);
     trust.map(Credentials::for_client).map_err(|cause| Error::new(Kind::Invalid, format!("{shown}: {cause}")))

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use proto::error::{Error, Kind};
-use proto::ids::Revision;
-use proto::view::{AllocView, History, JobList, JobStatus, MonitoredList, NodeList, ServerList};
+use proto::ids::{JobKey, Revision};
+use proto::view::{
+    AllocView, History, JobList, JobStatus, MonitoredList, NodeList, RunList, RunView, ServerList,
+};
 use proto::wire::v1;
 use serde::de::DeserializeOwned;
 
@@ -113,6 +115,38 @@ pub async fn secrets(servers: &Servers, namespace: &str) -> Result<Document<prot
     let call = |client: Client| async move {
         let request = v1::ListSecretsRequest { namespace: namespace.to_owned() };
         v1::secrets_client::SecretsClient::new(client.transport).list_secrets(request).await
+    };
+    parse_document(servers.call(call).await?)
+}
+
+/// Fetches one run of a job. With `after`, blocks until the state passes that revision or [`MAX_WAIT`] elapses.
+///
+/// # Errors
+/// See [`Servers::call`].
+pub async fn run(
+    servers: &Servers,
+    job: &JobKey,
+    id: u64,
+    after: Option<Revision>,
+) -> Result<Document<RunView>, Error> {
+    let (wait, length) = wait_params(after);
+    let call = |client: Client| async move {
+        let request =
+            v1::GetRunRequest { namespace: job.namespace.clone(), name: job.name.clone(), id, wait };
+        v1::runs_client::RunsClient::new(client.transport).get_run(request).await
+    };
+    parse_document(servers.call_with_wait(length, call).await?)
+}
+
+/// Lists the runs of a job, newest first.
+///
+/// # Errors
+/// See [`Servers::call`].
+pub async fn runs(servers: &Servers, job: &JobKey, limit: Option<u32>) -> Result<Document<RunList>, Error> {
+    let call = |client: Client| async move {
+        let request = v1::ListRunsRequest { namespace: job.namespace.clone(), name: job.name.clone(), limit };
+        let client = v1::runs_client::RunsClient::new(client.transport);
+        client.max_decoding_message_size(proto::wire::MESSAGE_BYTES).list_runs(request).await
     };
     parse_document(servers.call(call).await?)
 }

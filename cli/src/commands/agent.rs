@@ -43,7 +43,7 @@ pub struct Args {
 /// # Errors
 /// Fails if the configuration is invalid, or if the agent cannot start or hits a fatal error.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let config = load(&args.flags, global)?;
+    let mut config = load(&args.flags, global)?;
     if args.flags.file.print_config {
         config::print_entries(&config.entries(), &mut Out::new(global))?;
         return Ok(Exit::SUCCESS);
@@ -85,6 +85,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             join_token,
             advertise: config.advertise.value.clone(),
             networks: config.networks.value.clone(),
+            artifacts: config.artifacts.value,
             docker: config.docker.value.clone(),
             registries,
             registrator: config.registrator.value.clone(),
@@ -95,7 +96,6 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         };
         let mut agent = daemon::agent::start(options).await?;
         info!("node {} started, servers {server_list}, data in {}", config.name.value, data_dir.display());
-        let mut active = config.clone();
         let ended = loop {
             let signal = tokio::select! {
                 error = agent.running.unexpected_exit() => break Err(error),
@@ -103,7 +103,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             };
             match signal {
                 SignalAction::Shutdown => break Ok(()),
-                SignalAction::Reload => reload(args, global, &mut active, &agent, &levels),
+                SignalAction::Reload => reload(args, global, &mut config, &agent, &levels),
             }
         };
         let stopped = tokio::select! {

@@ -25,6 +25,7 @@ Examples:
   minijob logs -t web                 Show timestamps
   minijob logs web --since 10m        Show the last ten minutes
   minijob logs shop shipper --stderr  Show the standard error of one task
+  minijob logs backup --run 17        Show one run of a scheduled job
 
 Stored logs are sorted by time, and followed logs are printed as they arrive.
 For each active slot, the newest allocation is shown, along with the one it
@@ -59,6 +60,9 @@ pub struct Args {
     /// Include older allocations and slots that were scaled down
     #[arg(long)]
     pub all: bool,
+    /// Show this run of a scheduled or parameterized job [default: the latest]
+    #[arg(long, value_name = "N", conflicts_with = "all")]
+    pub run: Option<u64>,
 }
 
 /// One log line in `--json` output.
@@ -112,6 +116,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             stderr: args.stderr,
             last_ms: args.since.map(|since| since.ago_ms(now())),
             all: args.all,
+            run: args.run,
             times: args.timestamps || out.json,
         };
         let merged = sources > 1 && (args.task.is_none() || matches!(found, Target::Job(_)));
@@ -144,6 +149,9 @@ fn empty_notice(args: &Args, found: &Target) -> String {
         Target::Job(job) => JobKey::new(&job.view.summary.namespace, &job.view.summary.name).to_string(),
         Target::Alloc(_) => subject.clone(),
     };
+    if matches!(found, Target::Job(job) if job.view.summary.runs.is_some()) {
+        return format!("{subject} has no matching logs; `minijob runs {explained}` lists its runs");
+    }
     if !tasks().any(has_run) {
         let reason = tasks().find_map(|task| task.last_exit.as_ref()).map(|end| end.reason.to_string());
         return match reason {
@@ -161,6 +169,10 @@ fn empty_notice(args: &Args, found: &Target) -> String {
 
 /// Counts the distinct slot and task pairs. An allocation and its replacement are one source.
 fn count_sources(job: &JobStatus) -> usize {
+    // Only one run is shown at first, and the runs may have had different slots.
+    if job.summary.runs.is_some() {
+        return job.allocs.first().map_or(0, |alloc| alloc.tasks.len());
+    }
     let slots: std::collections::BTreeSet<(&str, u32, &str)> = job.allocs.iter().flat_map(slots_of).collect();
     slots.len()
 }

@@ -28,6 +28,7 @@ mod registrator;
 mod restart;
 mod revert;
 mod run;
+mod runs;
 mod scale;
 mod schema;
 mod secret;
@@ -106,6 +107,7 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
             "secret",
         ],
     ),
+    ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
     ("Job files", &["validate", "plan", "convert", "export", "schema"]),
     ("Debugging", &["logs", "why", "events", "audit", "alloc", "exec", "signal", "uptime"]),
     ("Cluster", &["node", "join-token", "alert", "volume", "operator", "token", "whoami", "context"]),
@@ -154,6 +156,12 @@ pub enum Command {
     Revert(revert::Args),
     /// List, inspect, promote, pause and fail deployments
     Deployment(deployment::Args),
+    /// List the runs of a scheduled or parameterized job
+    Runs(runs::Args),
+    /// Run a scheduled job now
+    Trigger(runs::start::TriggerArgs),
+    /// Run a job with parameters
+    Dispatch(runs::start::DispatchArgs),
     /// Print a job as a job file
     Export(export::Args),
     /// Show job, node and cluster events
@@ -235,6 +243,9 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::History(args) => history::main(&args, &in_context()?),
         Command::Revert(args) => revert::main(&args, &in_context()?),
         Command::Deployment(args) => deployment::main(&args, &in_context()?),
+        Command::Runs(args) => runs::main(&args, &in_context()?),
+        Command::Trigger(args) => runs::start::trigger(&args, &in_context()?),
+        Command::Dispatch(args) => runs::start::dispatch(&args, &in_context()?),
         Command::Export(args) => export::main(&args, &in_context()?),
         Command::Events(args) => events::main(&args, &in_context()?),
         Command::Audit(args) => audit::main(&args, &in_context()?),

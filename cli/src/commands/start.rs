@@ -1,9 +1,12 @@
 //! `minijob start`: starts a stopped job with its existing definition.
 
+use proto::ids::JobKey;
+use proto::view::RunsSummary;
 use proto::wire::v1;
 
+use super::runs::schedule_line;
 use super::{target, write_result};
-use crate::api_client::{Client, Servers};
+use crate::api_client::{Client, Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -34,10 +37,10 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         async move { client.start_job(request).await }
     };
     let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async {
+    let (reply, runs) = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         match servers.call(call).await {
-            Ok(reply) => Ok(reply),
+            Ok(reply) => Ok((reply, runs_summary(&servers, &key).await)),
             Err(error) => Err(target::suggest_scale(&servers, global, &args.job, 1, error).await.into()),
         }
     })?;
@@ -46,5 +49,17 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         true => format!("{key}: starting, version {}", result.version),
         false => format!("{key}: nothing changed, it was not stopped"),
     };
-    write_result::show(&mut out, &result, Some(&key), &summary)
+    let schedule = runs.map(|runs| format!("\n{}", schedule_line(&key, &runs))).unwrap_or_default();
+    write_result::show(&mut out, &result, Some(&key), &format!("{summary}{schedule}"))
+}
+
+/// Returns `None` for a job without runs, or if the status cannot be read.
+async fn runs_summary(servers: &Servers, job: &JobKey) -> Option<RunsSummary> {
+    let status = read::job_status(servers, &job.namespace, &job.name, None).await.ok()?.view;
+    let runs = status.summary.runs?;
+    if runs.schedule.is_none() || runs.next_at.is_some() {
+        return Some(runs);
+    }
+    // The leader computes the next time shortly after the start.
+    read::job_status(servers, &job.namespace, &job.name, Some(status.revision)).await.ok()?.view.summary.runs
 }

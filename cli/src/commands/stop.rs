@@ -45,6 +45,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let servers = Servers::new(global)?;
         for job in &args.jobs {
             let key = global.key(job);
+            let note = runs_note(&servers, &key, args.purge).await?;
             let result = match stop(&servers, &key.namespace, &key.name, args.purge).await {
                 Err(error) => Err(target::suggest_scale(&servers, global, job, 0, error).await),
                 result => result,
@@ -53,6 +54,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 Err(error) if error.kind == Kind::NotFound && args.if_exists => None,
                 result => Some(result?),
             };
+            if let Some(note) = note.filter(|_| !out.json && written.as_ref().is_some_and(|it| it.changed)) {
+                out.line(&note)?;
+            }
             let waits = args.wait && written.is_some();
             if waits {
                 wait_until_ended(&servers, &key).await?;
@@ -87,6 +91,30 @@ pub async fn stop(servers: &Servers, namespace: &str, name: &str, purge: bool) -
     let reply = servers.call(call).await?;
     let (version, revision) = (JobVersion(reply.version), Revision(reply.revision));
     Ok(WriteResult { changed: reply.changed, version, revision, ..WriteResult::default() })
+}
+
+/// Describes the effect of a stop on a periodic or parameterized job. Must be called before the stop.
+async fn runs_note(servers: &Servers, job: &JobKey, purge: bool) -> Result<Option<String>, Error> {
+    let runs = match read::runs(servers, job, None).await {
+        Ok(list) => list.view.items,
+        Err(error) if error.kind == Kind::Unavailable => return Err(error),
+        // Either the job has no runs, or the stop reports the same error.
+        Err(_) => return Ok(None),
+    };
+    let status = read::job_status(servers, &job.namespace, &job.name, None).await;
+    let Some(summary) = status.ok().and_then(|status| status.view.summary.runs) else { return Ok(None) };
+    let open: Vec<_> = runs.iter().rev().filter(|run| run.status.is_in_progress()).collect();
+    let canceled = match open.as_slice() {
+        [] => "no run is in progress".to_owned(),
+        [only] => format!("canceling run {}", only.id),
+        several => format!("canceling {} runs", several.len()),
+    };
+    let paused = match summary.schedule {
+        _ if purge => String::new(),
+        Some(_) => format!("; the schedule is paused until `minijob start {job}`"),
+        None => format!("; the job accepts no runs until `minijob start {job}`"),
+    };
+    Ok(Some(format!("{job}: {canceled}{paused}")))
 }
 
 async fn wait_until_ended(servers: &Servers, job: &JobKey) -> Result<(), Error> {

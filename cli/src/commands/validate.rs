@@ -4,9 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use import::{Format, Note};
+use jobspec::schedule::preview;
 use jobspec::yaml::Diagnostic;
 use proto::model::Job;
 use proto::units::show_duration;
+use proto::view::RunsPreview;
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
@@ -61,6 +63,8 @@ struct JobReport {
     groups: usize,
     allocations: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
+    runs: Option<RunsPreview>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     explained: Option<String>,
 }
 
@@ -69,7 +73,8 @@ struct JobReport {
 /// # Errors
 /// [`proto::error::Kind::Invalid`] with all errors of all files.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let checked = files::check(&args.paths, &args.reading, global.namespace());
+    let mut checked = files::check(&args.paths, &args.reading, global.namespace());
+    files::reject_invalid_notifications(&mut checked);
     let mut out = Out::new(global);
     if out.json {
         out.write_json(&json_output(&checked, args.explain))?;
@@ -79,6 +84,11 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         for file in &checked {
             if let Ok(jobs) = &file.result {
                 out.line(&summary_line(&file.name, file.format, jobs))?;
+                for (job, runs) in
+                    jobs.iter().filter_map(|job| Some((job, preview(job, proto::time::now())?)))
+                {
+                    super::plan::show_schedule(&mut out, &job.key.name, &runs)?;
+                }
             }
         }
     }
@@ -109,7 +119,7 @@ fn summary_line(name: &str, format: Format, jobs: &[Job]) -> String {
     let allocations = jobs.iter().map(allocations).sum::<u64>();
     let mut sizes = vec![count(jobs.len(), "job"), count(groups, "group")];
     let has_system_group = jobs.iter().any(|job| job.groups.values().any(|group| group.kind.is_per_node()));
-    if allocations > 0 || !has_system_group {
+    if allocations > 0 || !(has_system_group || jobs.iter().any(Job::has_runs)) {
         sizes.push(count(usize::try_from(allocations).unwrap_or(usize::MAX), "allocation"));
     }
     if has_system_group {
@@ -123,9 +133,13 @@ fn summary_line(name: &str, format: Format, jobs: &[Job]) -> String {
     format!("{name}: ok{format} ({})", sizes.join(", "))
 }
 
-/// Counts a job's allocations, excluding groups that run on every node.
+/// Counts a job's allocations, excluding runs and groups that run on every node.
 fn allocations(job: &Job) -> u64 {
-    job.groups.values().filter(|group| !group.kind.is_per_node()).map(|group| u64::from(group.count)).sum()
+    job.groups
+        .values()
+        .filter(|group| !group.kind.is_per_node() && !job.has_runs())
+        .map(|group| u64::from(group.count))
+        .sum()
 }
 
 /// Renders the jobs of all valid files with `write` and joins them into one multi-document YAML file.
@@ -141,6 +155,7 @@ fn json_output(checked: &[CheckedFile], explain: bool) -> JsonOutput<'_> {
         name: job.key.name.clone(),
         groups: job.groups.len(),
         allocations: allocations(job),
+        runs: preview(job, proto::time::now()),
         explained: explain.then(|| jobspec::jobfile::explain(job)),
     };
     let files = checked.iter().map(|checked| {

@@ -28,7 +28,7 @@ pub use entry::{changes, log_changes, log_reload_error, print_entries};
 pub use flags::parse_flags;
 pub use origin::{ArgOrigins, Origin};
 pub use registrator::RegistratorConfig;
-pub use registries::parse_consul_address as consul_address;
+pub use registries::{Consul, parse_consul_address as consul_address};
 pub use values::ResourceAmounts;
 
 use std::path::PathBuf;

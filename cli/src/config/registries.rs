@@ -102,7 +102,8 @@ impl Consul {
             (None, Some(text)) => Token::Text(text),
             (None, None) => Token::None,
         };
-        Ok(consul::Config { endpoint: self.tls.clone().or_env(get_env).endpoint(&address), token })
+        let endpoint = self.tls.clone().or_env(get_env).endpoint(&address);
+        Ok(consul::Config { endpoint, token, expiry: consul::Expiry::default() })
     }
 }
 
@@ -178,7 +179,7 @@ impl Registries {
             let KvStore { endpoints, kind, layout, token_file, tls } = store.clone();
             let (endpoints, token) = if kind == Kind::Consul {
                 let consul = Consul { address: endpoints.into_iter().next(), token_file, tls };
-                let consul::Config { endpoint, token } = consul.resolve(&get_env)?;
+                let consul::Config { endpoint, token, .. } = consul.resolve(&get_env)?;
                 (vec![endpoint], token)
             } else {
                 (endpoints.iter().map(|endpoint| tls.endpoint(endpoint)).collect(), Token::None)

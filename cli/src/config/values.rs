@@ -176,6 +176,29 @@ pub(super) fn docker_config(reader: &mut Reader<'_>, node: &Node) -> Option<dock
     })
 }
 
+/// Decodes the `artifacts` section of agent.yml.
+pub(super) fn artifact_limits(reader: &mut Reader<'_>, node: &Node) -> Option<client::artifacts::Limits> {
+    use super::table::{Key, Table, supported};
+    const KEYS: &[Key] = &[
+        supported("max_download"),
+        supported("max_unpacked"),
+        supported("max_entries"),
+        supported("cache_size"),
+    ];
+    let table = Table::read(reader, "", Some(node), KEYS, "artifacts");
+    let defaults = client::artifacts::Limits::default();
+    let entries =
+        table.node("max_entries").and_then(|node| reader.integer(node, "max_entries", 1..=u32::MAX.into()));
+    let mut size =
+        |key, default| table.node(key).and_then(|node| reader.size(node, key, 1)).unwrap_or(default);
+    Some(client::artifacts::Limits {
+        max_download: size("max_download", defaults.max_download),
+        max_unpacked: size("max_unpacked", defaults.max_unpacked),
+        max_entries: entries.map_or(defaults.max_entries, i64::unsigned_abs),
+        cache_size: size("cache_size", defaults.cache_size),
+    })
+}
+
 /// Parses the path of the Docker socket, with an optional `unix://` prefix.
 ///
 /// # Errors

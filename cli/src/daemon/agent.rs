@@ -64,6 +64,7 @@ pub struct Options {
     pub networks: Networks,
     /// The settings that can change at run time.
     pub settings: ReloadableSettings,
+    pub artifacts: client::artifacts::Limits,
     pub docker: docker::Config,
     /// The registries in which the agent registers services.
     pub registries: Vec<discovery::Config>,
@@ -208,6 +209,7 @@ fn build_config(options: &Options) -> Result<Config, Error> {
         .then(|| options.registrator.resolve(&options.docker.socket, &config.address));
     config.registrator_config = registrator;
     config.watch = options.watch.clone();
+    config.artifacts = options.artifacts;
     config.docker_socket = Some(options.docker.socket.clone());
     options.settings.clone().apply_to(&mut config);
     if options.dev_mode {

@@ -3,12 +3,15 @@
 use std::io::IsTerminal;
 
 use proto::error::Error;
-use tracing::{Level, Metadata, Subscriber};
+use tracing::field::{Field, Visit};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent};
 use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::journal;
@@ -86,6 +89,56 @@ pub fn init(level: &str, json: bool, global: &Global) -> Result<LogLevelHandle, 
     let handle = builder.reload_handle();
     install(builder.finish());
     Ok(LogLevelHandle(Box::new(move |filter| handle.reload(filter).is_ok())))
+}
+
+/// Initializes logging for a command with its own output format. `line` formats a text such as
+/// `warning: message; field: value`.
+///
+/// # Errors
+/// Fails if the log level is invalid.
+pub fn init_with(
+    level: &str,
+    json: bool,
+    line: impl Fn(&str) -> String + Send + Sync + 'static,
+) -> Result<(), Error> {
+    let output = LogOutput::new(if json { Format::Json } else { Format::Text });
+    let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?).with_writer(output);
+    install(builder.event_format(LineFormat(line)).finish());
+    Ok(())
+}
+
+struct LineFormat<F>(F);
+
+impl<S, N, F> FormatEvent<S, N> for LineFormat<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: Fn(&str) -> String,
+{
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        let level = event.metadata().level().as_str().to_lowercase().replace("warn", "warning");
+        let mut parts = Parts(Vec::new());
+        event.record(&mut parts);
+        writeln!(writer, "{}", (self.0)(&format!("{level}: {}", parts.0.join("; "))))
+    }
+}
+
+/// The message and the fields of an event.
+struct Parts(Vec<String>);
+
+impl Visit for Parts {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.0.push(if field.name() == "message" { value.to_owned() } else { format!("{field}: {value}") });
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
+        self.record_str(field, &format!("{value:?}"));
+    }
 }
 
 /// Limits libraries to warnings and errors, whatever the log level. Their other lines contain requests, responses

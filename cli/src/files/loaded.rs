@@ -3,8 +3,12 @@
 use std::collections::BTreeSet;
 
 use import::compose::ProjectInfo;
+use import::monexec::ConsulSection;
+use import::monexec::Notifications;
 use import::{Format, Note};
-use proto::model::Job;
+use jobspec::yaml::Diagnostics;
+use proto::ids::JobKey;
+use proto::model::{Job, Service};
 
 use super::CheckedFile;
 use crate::output::Stderr;
@@ -16,7 +20,12 @@ pub struct Loaded {
     pub jobs: Vec<Job>,
     /// Information about the Compose projects among the files.
     pub projects: Vec<ProjectInfo>,
+    /// The `consul` sections of the monexec files, each with the name of its file.
+    pub consul: Vec<(String, ConsulSection)>,
+    /// The notification sections of the monexec files, each with the name of its file.
+    pub notifications: Vec<(String, Result<Notifications, Diagnostics>)>,
     formats: BTreeSet<Format>,
+    monexec_jobs: BTreeSet<JobKey>,
     /// Each formatted note, and whether it applies only to a cluster.
     notes: Vec<(String, bool)>,
 }
@@ -33,8 +42,13 @@ impl Loaded {
         let mut loaded = Self::default();
         for file in checked {
             let Ok(jobs) = file.result else { continue };
+            if file.format == Format::Monexec {
+                loaded.monexec_jobs.extend(jobs.iter().map(|job| job.key.clone()));
+            }
             loaded.jobs.extend(jobs);
             loaded.projects.extend(file.project);
+            loaded.consul.extend(file.consul.map(|section| (file.name.clone(), section)));
+            loaded.notifications.extend(file.notifications.map(|sections| (file.name.clone(), sections)));
             loaded.formats.insert(file.format);
             let tool = match file.format {
                 Format::Job => None,
@@ -48,6 +62,15 @@ impl Loaded {
             loaded.notes.extend(notes);
         }
         loaded
+    }
+
+    /// Registers all services of the monexec files, unless a `consul` section selects them.
+    pub fn register_monexec_services(&mut self) {
+        let jobs =
+            self.jobs.iter_mut().filter(|job| self.consul.is_empty() && self.monexec_jobs.contains(&job.key));
+        for (name, group) in jobs.flat_map(|job| &mut job.groups) {
+            group.services = vec![Service { name: Some(name.clone()), ..Service::new(name) }];
+        }
     }
 
     /// Returns whether no files were loaded.

@@ -4,7 +4,6 @@
 mod compose;
 mod disk;
 mod loaded;
-mod notifications;
 mod options;
 mod variables;
 
@@ -14,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use import::Note;
-use jobspec::yaml::{Diagnostic, Inputs};
+use import::monexec::Notifications;
+use jobspec::yaml::{Diagnostic, Diagnostics, Inputs};
 use proto::error::{Error, Kind};
 use proto::model::{DEFAULT_NAMESPACE, Job};
 
@@ -22,7 +22,6 @@ use crate::output::shell_quote;
 pub use compose::ComposeArgs;
 use disk::{Disk, io_message};
 pub use loaded::{Loaded, format_note, print_notes};
-pub use notifications::load_notifications;
 pub use options::{Format, ReadOptions};
 pub use variables::Variables;
 
@@ -41,8 +40,12 @@ pub struct CheckedFile {
     pub notes: Vec<Note>,
     /// Project information, if this is a Compose file.
     pub project: Option<import::compose::ProjectInfo>,
+    /// The `consul` section, if this is a monexec file that has one.
+    consul: Option<import::monexec::ConsulSection>,
     /// The result with `--embed-files`, for a Compose project whose node the command has yet to choose.
     pub embedded: Option<Box<CheckedFile>>,
+    /// The notification sections of a monexec file. Their errors matter only to the commands that use them.
+    pub notifications: Option<Result<Notifications, Diagnostics>>,
     /// The variables that the file's jobs declare.
     variables: BTreeSet<String>,
 }
@@ -56,7 +59,9 @@ impl CheckedFile {
             format,
             notes,
             project: None,
+            consul: None,
             embedded: None,
+            notifications: None,
             variables: BTreeSet::new(),
         }
     }
@@ -92,6 +97,7 @@ impl FileError {
 pub fn check(paths: &[PathBuf], options: &ReadOptions, namespace: Option<&str>) -> Vec<CheckedFile> {
     let mut checked = check_separately(paths, options, options.format, namespace);
     reject_duplicates(&mut checked);
+    share_consul_entries(&mut checked);
     checked
 }
 
@@ -265,11 +271,23 @@ fn check_one(path: &Path, context: ReadContext<'_>, origin: Option<&str>) -> Che
         with_namespace(job, context.namespace)
     };
     let read = |options: &import::Options| {
-        let import::Imported { format, jobs, notes, project, variables } =
+        let import::Imported { format, jobs, notes, project, consul, variables } =
             import::read(&name, &text, &given, options);
         let result = jobs.map_err(|errors| FileError::Diagnostics(errors.0));
         let result = result.map(|jobs| jobs.into_iter().map(finish_job).collect());
-        CheckedFile { name: name.clone(), result, format, notes, project, embedded: None, variables }
+        let notifications =
+            (format == import::Format::Monexec).then(|| Notifications::read(&name, &text, &given));
+        CheckedFile {
+            name: name.clone(),
+            notifications,
+            result,
+            format,
+            notes,
+            project,
+            consul,
+            embedded: None,
+            variables,
+        }
     };
     let mut file = read(context.import_options);
     if file.project.is_some() && context.options.compose.has_node {
@@ -308,6 +326,44 @@ fn reject_duplicates(checked: &mut [CheckedFile]) {
             file.result = Err(FileError::Unreadable(reason));
         } else {
             owners.extend(jobs.iter().map(|job| (job.key.clone(), file.name.clone())));
+        }
+    }
+}
+
+/// Rejects the monexec files whose notification sections `supervise` would reject.
+pub fn reject_invalid_notifications(checked: &mut [CheckedFile]) {
+    let sections = checked.iter().filter_map(|file| file.notifications.as_ref());
+    let errors = match sections.map(Result::as_ref).collect::<Result<Vec<_>, _>>() {
+        Ok(sections) => Notifications::for_supervisor(&sections, template_env).err(),
+        Err(errors) => Some(errors.clone()),
+    };
+    for file in checked.iter_mut().filter(|file| file.result.is_ok()) {
+        let own: Vec<_> =
+            errors.iter().flat_map(|all| &all.0).filter(|it| it.file == file.name).cloned().collect();
+        if !own.is_empty() {
+            file.result = Err(FileError::Diagnostics(own));
+        }
+    }
+}
+
+/// Returns the value for `env "NAME"` in a notification template.
+#[must_use]
+pub fn template_env(name: &str) -> String {
+    std::env::var(name).unwrap_or_default()
+}
+
+/// Applies the `consul` entries of each monexec file to the services of the others, because monexec merges its
+/// files.
+fn share_consul_entries(checked: &mut [CheckedFile]) {
+    for owner in 0..checked.len() {
+        for entry in checked[owner].consul.clone().into_iter().flat_map(|consul| consul.unmatched) {
+            let is_other =
+                |at: usize, file: &CheckedFile| at != owner && file.format == import::Format::Monexec;
+            let others = checked.iter_mut().enumerate().filter(|(at, file)| is_other(*at, file));
+            let jobs = others.flat_map(|(_, file)| file.result.iter_mut().flatten());
+            if jobs.map(|job| usize::from(entry.add_to_job(job))).sum::<usize>() > 0 {
+                checked[owner].notes.retain(|note| *note != entry.unmatched_note());
+            }
         }
     }
 }

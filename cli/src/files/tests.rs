@@ -134,7 +134,7 @@ fn referenced_files_are_relative_to_the_job_file() {
     assert_eq!((&task.files[0].content[..], task.env["A"].as_str()), (&b"hello"[..], "1"));
 }
 
-const SHOP: &str = "services:\n  - command: ./api\n    envFiles: [a.env, b.env]\n  - {command: ./worker, restart: 1}\nconsul: {}\n\
+const SHOP: &str = "services:\n  - command: ./api\n    envFiles: [a.env, b.env]\n  - {command: ./worker, restart: 1}\nrest: {}\n\
                     critical: [worker]\n";
 
 #[test]
@@ -158,7 +158,7 @@ fn monexec_file_is_converted_with_positioned_notes() {
         [
             "shop.yaml: read as a monexec file",
             "shop.yaml:3: file `b.env` does not exist and is ignored",
-            "shop.yaml:5: `consul` is ignored: register services with `services` in a job file and `registries` in agent.yml",
+            "shop.yaml:5: `rest` is ignored: minijob serves its own HTTP API on the server's port",
         ]
     );
     assert!(

@@ -12,7 +12,7 @@ use proto::ids::{AllocId, JobVersion, Revision};
 use proto::model::{AllocState, DeploymentStatus, TaskExit};
 use proto::names::group_name;
 use proto::time::Timestamp;
-use proto::view::{AllocView, GroupStatus, ImagePull, JobStatus, Placement, TaskView, Waiting};
+use proto::view::{AllocView, GroupStatus, Health, ImagePull, JobStatus, Placement, TaskView, Waiting};
 
 pub use outcome::{AllocFailure, FollowState, Outcome, alloc_failure};
 
@@ -87,6 +87,18 @@ impl Follower {
     pub fn observe(&mut self, status: JobStatus, now: Timestamp) -> FollowUpdate {
         if status.revision < self.goal.revision || status.summary.version < self.goal.version {
             return FollowUpdate { lines: Vec::new(), outcome: FollowState::InProgress };
+        }
+        if let Some(runs) = &status.summary.runs {
+            let outcome = match status.summary.health {
+                Health::Stopped => FollowState::Finished(Outcome::Stopped),
+                // The leader computes the next time shortly after the submission.
+                _ if runs.schedule.is_some() && runs.next_at.is_none() && self.last.is_none() => {
+                    FollowState::InProgress
+                }
+                _ => FollowState::Finished(Outcome::Scheduled),
+            };
+            self.last = Some(status);
+            return FollowUpdate { lines: Vec::new(), outcome };
         }
         if self.last.is_none() {
             let is_preexisting = |alloc: &&AllocView| {
@@ -289,7 +301,7 @@ fn group_detail(
         return Some((Tone::Bad, format!("{}{}", end.reason, format_next_attempt(task, now))));
     }
     if let Some(pull) = pulls(status, name).min_by_key(|pull| (pull.layers_done, pull.bytes_done)) {
-        return Some((Tone::Plain, format!("pulling image: {pull}")));
+        return Some((Tone::Plain, pull.describe()));
     }
     let mut tasks = of_group().flat_map(|alloc| &alloc.tasks);
     if let Some(check) =

@@ -36,6 +36,8 @@ pub enum Outcome {
     RolledBack { failed: Box<DeploymentView>, rollback: Box<DeploymentView> },
     /// A batch job completed successfully.
     Complete,
+    /// A periodic or parameterized job accepts runs. Their results do not concern the submission.
+    Scheduled,
     /// An allocation failed or is in a crash loop.
     Failed(Box<AllocFailure>),
     /// The job was stopped while it was being followed.

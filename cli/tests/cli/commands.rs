@@ -297,6 +297,7 @@ fn plan(changed: bool) -> Plan {
         changes_omitted: 0,
         groups: BTreeMap::from([("web".to_owned(), group)]),
         preempted: BTreeMap::new(),
+        runs: None,
         revision: Revision(10),
     }
 }

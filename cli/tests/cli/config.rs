@@ -50,6 +50,7 @@ allow_root: true                         # agent.yml:8
 allow_users: []                          # default
 default_user: web                        # agent.yml:9
 # drain_on_shutdown: not set             # default
+artifacts: {max_download: 2GiB, max_unpacked: 8GiB, max_entries: 200000, cache_size: 10GiB}  # default
 docker: {socket: /var/run/docker.sock, keep_images: 7d}  # default
 # registries: not set                    # default
 # registrator: not set                   # default

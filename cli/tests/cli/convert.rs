@@ -30,7 +30,7 @@ const NOTES: &str = "\
 minijob: shop.yaml:2: the label `shop api` becomes the name `shop-api`
 minijob: shop.yaml:6: file `gone.env` does not exist and is ignored
 minijob: shop.yaml:9: when `shop api` exhausts its restart attempts, `minijob supervise` stops all services; in a cluster, the other services keep running
-minijob: shop.yaml:10: `telegram` is ignored: convert it with `minijob convert --alerts FILE` and apply the result with `minijob alert apply`
+minijob: shop.yaml:10: `telegram` is ignored in a cluster: convert it with `minijob convert --alerts FILE` and apply the result with `minijob alert apply`
 ";
 
 #[test]

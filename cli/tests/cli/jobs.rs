@@ -387,6 +387,7 @@ fn sleep_plan(changes: Vec<Change>) -> serde_json::Value {
         changes_omitted: 0,
         groups: BTreeMap::new(),
         preempted: BTreeMap::new(),
+        runs: None,
         revision: Revision(10),
     };
     serde_json::to_value(plan).expect("serializes")

@@ -31,6 +31,20 @@ fn validate_counts_jobs_groups_and_allocations() {
 }
 
 #[test]
+fn validate_describes_a_schedule_and_supervise_refuses_it() {
+    let sandbox = Sandbox::new();
+    sandbox
+        .file("a.yml", "name: a\ncommand: /bin/true\nschedule: {cron: 30 2 * * *, timezone: Asia/Tokyo}\n");
+    let text = sandbox.run(&["validate", "a.yml"]).stdout;
+    let start = "a.yml: ok (1 job, 1 group)\na: runs at 02:30 every day (Asia/Tokyo)\na: next times: ";
+    assert!(text.starts_with(start) && text.matches("T02:30:00+09:00").count() == 3, "{text}");
+    let json = sandbox.run(&["validate", "a.yml", "--json"]).json();
+    assert_eq!(json["files"][0]["jobs"][0]["runs"]["next"].as_array().map(Vec::len), Some(3));
+    let refused = sandbox.run(&["supervise", "a.yml"]);
+    assert!(refused.code == Some(2) && refused.stderr.contains("cannot start runs"), "{refused:?}");
+}
+
+#[test]
 fn validate_reports_all_errors_and_valid_files() {
     let sandbox = Sandbox::new();
     sandbox.file("good.yml", "name: hello\ncommand: /bin/hello\n");

@@ -31,6 +31,7 @@ pub fn summary(name: &str, health: Health) -> JobSummary {
         down_since: None,
         message: String::new(),
         origin: None,
+        runs: None,
     }
 }
 
@@ -58,6 +59,7 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
         warnings: Vec::new(),
         groups: BTreeMap::from([(name.to_owned(), group)]),
         allocs,
+        recent_runs: Vec::new(),
     }
 }
 

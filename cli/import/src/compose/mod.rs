@@ -171,7 +171,7 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
         Some(errors) => Err(errors),
         None => Ok(converted.map(|(job, _)| job).into_iter().collect()),
     };
-    (Converted { jobs, notes: truncate_notes(notes) }, info)
+    (Converted { jobs, notes: truncate_notes(notes), consul: None }, info)
 }
 
 #[cfg(test)]

@@ -5,13 +5,15 @@
 //! and environment files that override inline variables.
 
 mod alerts;
+mod consul;
 mod environment;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-pub use alerts::{ConvertedAlerts, convert_alerts};
+pub use alerts::Notifications;
+pub use consul::{ConsulEntry, ConsulSection};
 use jobspec::validate::GROUPS_PER_JOB;
 use jobspec::yaml::{self, Inputs, Mark, Node, Reader, Value, did_you_mean, nearest, pairs, quote};
 use proto::ids::{DEFAULT_NAMESPACE, JobKey};
@@ -26,9 +28,9 @@ use super::{Converted, Note, round_trip, truncate_notes};
 const NOTIFICATIONS_NOTE: &str =
     "convert it with `minijob convert --alerts FILE` and apply the result with `minijob alert apply`";
 
-/// The top-level sections that are not converted, each with the text of its note.
+/// The top-level sections, each with the text of its note if it is not converted.
 const SECTIONS: [(&str, &str); 5] = [
-    ("consul", "register services with `services` in a job file and `registries` in agent.yml"),
+    ("consul", ""),
     ("telegram", NOTIFICATIONS_NOTE),
     ("email", NOTIFICATIONS_NOTE),
     ("http", NOTIFICATIONS_NOTE),
@@ -58,16 +60,21 @@ pub(super) fn marker(root: &Node) -> Option<(Mark, &'static str)> {
 /// A setting is an error if monexec would reject it or if a job cannot express it.
 #[must_use]
 pub fn convert(file: &str, text: &str, given: &Inputs<'_>) -> Converted {
-    let mut notes = Vec::new();
+    let (mut notes, mut consul) = (Vec::new(), None);
     let jobs = yaml::read(file, text, |reader, root| {
-        if root.is_none() {
+        let Some(root) = root else {
             no_services(reader, Mark::START);
-        }
-        root.and_then(|root| job(reader, root, file, given, &mut notes)).into_iter().collect()
+            return Vec::new();
+        };
+        let mut parts = read_sections(reader, root, given, &mut notes);
+        let job = job(reader, root, file, &mut parts, &mut notes);
+        consul = parts.consul;
+        job.into_iter().collect()
     });
+    notes.extend(consul.iter().flat_map(|consul| &consul.unmatched).map(ConsulEntry::unmatched_note));
     // The sort is stable, because a note may depend on an earlier one for the same line.
     notes.sort_by_key(|note| note.line);
-    Converted { jobs, notes: truncate_notes(notes) }
+    Converted { jobs, notes: truncate_notes(notes), consul }
 }
 
 fn no_services(reader: &mut Reader<'_>, at: Mark) {
@@ -79,6 +86,7 @@ fn no_services(reader: &mut Reader<'_>, at: Mark) {
 struct Sections {
     services: Vec<Service>,
     critical: Vec<(u32, String)>,
+    consul: Option<ConsulSection>,
     has_section: bool,
 }
 
@@ -86,24 +94,24 @@ fn job(
     reader: &mut Reader<'_>,
     root: &Node,
     file: &str,
-    given: &Inputs<'_>,
+    parts: &mut Sections,
     notes: &mut Vec<Note>,
 ) -> Option<Job> {
-    let mut parts = read_sections(reader, root, given, notes);
     if parts.services.is_empty() {
-        if reader.error_count() == 0 && !parts.has_section {
+        if reader.error_count() == 0 && !parts.has_section && parts.consul.is_none() {
             no_services(reader, root.at);
         }
         let labels: Vec<(u32, String)> = std::mem::take(&mut parts.critical);
         notes.extend(labels.into_iter().map(|(line, label)| unknown_label(line, &label)));
         return None;
     }
-    mark_critical(&mut parts, notes);
+    mark_critical(parts, notes);
     let is_single = parts.services.len() == 1;
     let mut groups = BTreeMap::new();
     let mut positions = BTreeMap::new();
     let mut taken = BTreeSet::new();
-    for service in parts.services {
+    let entries = parts.consul.as_ref().map(|consul| consul.unmatched.clone()).unwrap_or_default();
+    for service in std::mem::take(&mut parts.services) {
         let name = unique_name(&service.label, &taken);
         taken.insert(name.clone());
         if service.has_label && name != service.label {
@@ -111,7 +119,15 @@ fn job(
             notes.push(Note::new(service.at.line, text));
         }
         positions.insert(name.clone(), service.at);
-        groups.insert(name.clone(), service.into_group(name));
+        let label = service.label.clone();
+        let mut group = service.into_group(name.clone());
+        for entry in entries.iter().filter(|entry| entry.label == label) {
+            entry.add_to_group(&mut group, &name);
+        }
+        if let Some(consul) = &mut parts.consul {
+            consul.unmatched.retain(|entry| entry.label != label);
+        }
+        groups.insert(name, group);
     }
     let stem =
         Path::new(file).file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into_owned());
@@ -140,7 +156,8 @@ fn read_sections(
         match key_text(key) {
             _ if matches!(value.value, Value::Null) => {}
             "services" => parts.services = read_services(reader, value, given, notes),
-            "critical" => parts.critical = labels(reader, value),
+            "critical" => parts.critical = labels(reader, value, "critical"),
+            "consul" => parts.consul = Some(consul::read(reader, key.at.line, value, notes)),
             other => {
                 parts.has_section |= SECTIONS.iter().any(|(section, _)| *section == other);
                 notes.push(section_note(key, other));
@@ -168,11 +185,11 @@ fn read_services(
     items.iter().map(|item| service::service(reader, item, given, notes)).collect()
 }
 
-fn labels(reader: &mut Reader<'_>, node: &Node) -> Vec<(u32, String)> {
+fn labels(reader: &mut Reader<'_>, node: &Node, key: &str) -> Vec<(u32, String)> {
     let Value::List(items) = &node.value else {
-        return reader.expected(node, "critical", "a list of labels", "").unwrap_or_default();
+        return reader.expected(node, key, "a list of labels", "").unwrap_or_default();
     };
-    let label = |item: &std::rc::Rc<Node>| Some((item.at.line, reader.text(item, "critical")?.to_owned()));
+    let label = |item: &std::rc::Rc<Node>| Some((item.at.line, reader.text(item, key)?.to_owned()));
     items.iter().filter_map(label).collect()
 }
 
@@ -205,7 +222,11 @@ fn unknown_label(line: u32, label: &str) -> Note {
 
 fn section_note(key: &Node, name: &str) -> Note {
     let known = SECTIONS.iter().find(|(section, _)| *section == name);
-    let text = match known {
+    let text = match known.copied() {
+        Some((_, NOTIFICATIONS_NOTE)) => {
+            let text = format!("`{name}` is ignored in a cluster: {NOTIFICATIONS_NOTE}");
+            return Note { in_cluster_only: true, ..Note::new(key.at.line, text) };
+        }
         Some((_, advice)) => format!("`{name}` is ignored: {advice}"),
         None => {
             let words = SECTIONS.iter().map(|(section, _)| *section).chain(["services", "critical"]);

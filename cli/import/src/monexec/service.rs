@@ -265,8 +265,18 @@ fn read_duration(
     min: Duration,
     notes: &mut Vec<Note>,
 ) -> Option<Duration> {
+    duration_value(reader, entries.get(key)?, key, min, notes)
+}
+
+/// Like [`read_duration`], for the value of `key`.
+pub(super) fn duration_value(
+    reader: &mut Reader<'_>,
+    node: &Node,
+    key: &str,
+    min: Duration,
+    notes: &mut Vec<Note>,
+) -> Option<Duration> {
     const EXPECTED: &str = "a duration such as `5s` or `1m30s`";
-    let node = entries.get(key)?;
     let Value::Text { text, .. } = &node.value else { return reader.expected(node, key, EXPECTED, "") };
     let Some(exact) = duration::parse_monexec(text) else { return reader.expected(node, key, EXPECTED, "") };
     // Go's zero value is indistinguishable from an unset key.

@@ -5,7 +5,7 @@ use jobspec::yaml::{ERRORS_PER_FILE, FileSource};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::{option, sample};
-use proto::model::{Interval, OnExhausted, Task};
+use proto::model::{Interval, OnDown, OnExhausted, Task};
 use serde_json::json;
 
 use super::*;
@@ -138,10 +138,42 @@ fn ignored_settings_are_noted_with_their_line() {
             "line 7: file `gone.env` does not exist and is ignored",
             "line 14: when `shop api` exhausts its restart attempts, `minijob supervise` stops all services; in a cluster, the other services keep running",
             "line 14: `critical` entry `nobody` is ignored: no service in this file has that label",
-            "line 15: `consul` is ignored: register services with `services` in a job file and `registries` in agent.yml",
+            "line 15: `consul` becomes `services`, without `url`, `ttl` and `timeout`: a job registers in the `registries` of agent.yml, or with `minijob supervise --consul`",
+            "line 17: `shop api` is registered in Consul as `shop-api`",
             "line 18: unknown section `telegrm` is ignored; did you mean `telegram`?",
         ]
     );
+}
+
+#[test]
+fn consul_section_becomes_services() {
+    let text = "services: [{label: Web_1, command: x}, {label: db, command: y}, {label: log, command: z}]\n\
+                consul: {permanent: [db], register: [Web_1, db, other], tll: 3s}\n";
+    let (jobs, found) = converted(text);
+    let services = jobs[0].groups.values().flat_map(|group| &group.services);
+    let services: Vec<_> = services.map(|it| (it.name.as_deref(), it.task.as_str(), it.on_down)).collect();
+    assert_eq!(services, [(Some("db"), "db", OnDown::Critical), (Some("Web_1"), "web-1", OnDown::Remove)]);
+    for part in ["`consul` entry `other` is ignored", "unknown `consul` key `tll`"] {
+        assert!(found.iter().any(|note| note.text.contains(part)), "{part}: {found:?}");
+    }
+}
+
+#[test]
+fn consul_settings_have_monexec_defaults_and_limits() {
+    let section = |keys: &str| convert_in(None, &format!("consul: {{{keys}}}")).consul.expect("a section");
+    for (keys, ttl, timeout) in
+        [("", 120, 300), ("ttl: 3s, timeout: 10s", 3, 60), ("ttl: 10m", 600, 1200), ("ttl: 5", 1, 300)]
+    {
+        assert_eq!(
+            section(keys).expiry(),
+            (Duration::from_secs(ttl), Duration::from_secs(timeout)),
+            "{keys}"
+        );
+    }
+    let mut merged = section("url: 'http://localhost:8500', ttl: 3s");
+    assert_eq!(merged.merge(&section("url: 'a:1', ttl: 2m")), Ok(()));
+    assert_eq!(merged, section("url: 'a:1', ttl: 3s"));
+    assert_eq!(merged.merge(&section("url: 'b:1'")), Err("url"));
 }
 
 /// A service with unlimited restarts never stops the others, so it needs no note.

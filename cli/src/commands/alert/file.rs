@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use jobspec::alertfile::ALERT_SECRET_BYTES;
-use jobspec::alertfile::{self, SecretSource};
+use jobspec::alertfile::{self, Alerting, Secret, SecretSource};
 use jobspec::yaml::JOB_FILE_BYTES;
 use proto::error::{Error, Kind};
 use proto::view::{AlertList, WriteResult};
@@ -18,11 +18,24 @@ use crate::global::Global;
 use crate::output::{Out, count};
 use crate::runtime;
 
+/// Reads and validates an alert file. Also returns its text. With `env`, templates can read the environment.
+pub(crate) fn read(path: &Path, env: Option<fn(&str) -> String>) -> Result<(String, Alerting), Error> {
+    let (name, text) = (path.display().to_string(), read_limited(path, JOB_FILE_BYTES)?);
+    let file = alertfile::read_with_env(&name, &text, env).map_err(|errors| invalid_file(&name, &errors))?;
+    Ok((text, file))
+}
+
+/// Reads the secrets of the alert file at `path` from files and the environment. Skips the cluster's secrets.
+pub(crate) fn read_secrets(file: &Alerting, path: &Path) -> Result<BTreeMap<String, String>, Error> {
+    let read = |secret: &Secret| {
+        Some(resolve_secret(&secret.from, path.parent())?.map(|value| (secret.name.clone(), value)))
+    };
+    file.secrets().into_iter().filter_map(read).collect()
+}
+
 pub(super) fn apply(path: &Path, check: bool, global: &Global) -> Result<Exit, Failure> {
     let display_path = path.display().to_string();
-    let text = read_limited(path, JOB_FILE_BYTES)?;
-    let file = alertfile::read(&display_path, &text)
-        .map_err(|diagnostics| invalid_file(&display_path, &diagnostics))?;
+    let (text, file) = read(path, None)?;
     if !text.contains("channels") {
         let error = Error::new(Kind::Invalid, format!("{display_path} has no `channels` key"));
         return Err(error.hint("use `channels: {}` to disable all notifications").into());
@@ -31,11 +44,7 @@ pub(super) fn apply(path: &Path, check: bool, global: &Global) -> Result<Exit, F
         let summary = format!("{display_path}: ok, {}", count(file.channels.len(), "channel"));
         return Out::new(global).line(&summary).map(|()| Exit::SUCCESS);
     }
-    let mut secrets = BTreeMap::new();
-    for secret in file.secrets() {
-        let value = resolve_secret(&secret.from, path.parent()).transpose()?;
-        secrets.extend(value.map(|value| (secret.name.clone(), value)));
-    }
+    let secrets = read_secrets(&file, path)?;
     let mut out = Out::new(global);
     let result =
         runtime::single_threaded(async { Ok(put(&Servers::new(global)?, text, secrets, None).await?) })?;
@@ -54,7 +63,7 @@ pub(super) fn apply(path: &Path, check: bool, global: &Global) -> Result<Exit, F
 }
 
 /// Converts a file's diagnostics into an error.
-pub(super) fn invalid_file(display_path: &str, diagnostics: &jobspec::yaml::Diagnostics) -> Error {
+pub(crate) fn invalid_file(display_path: &str, diagnostics: &jobspec::yaml::Diagnostics) -> Error {
     let details = diagnostics.0.iter().map(ToString::to_string).collect();
     Error::new(Kind::Invalid, format!("{display_path}: {}", count(diagnostics.0.len(), "error")))
         .details(details)
@@ -85,7 +94,7 @@ fn resolve_secret(from: &SecretSource, base: Option<&Path>) -> Option<Result<Str
         }
         SecretSource::Variable(name) => std::env::var(name).map_err(|_| {
             Error::new(Kind::Invalid, format!("environment variable {name} is not set or is not valid UTF-8"))
-                .hint("set it in this shell; the value is read now and stored encrypted on the servers")
+                .hint("set it in the environment of this command; the value is read now")
         }),
     })
 }

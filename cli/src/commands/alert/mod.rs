@@ -1,7 +1,7 @@
 //! `minijob alert`: manages alerts and notification channels.
 
 mod add;
-mod file;
+pub(super) mod file;
 mod list;
 
 use std::path::PathBuf;

@@ -10,6 +10,7 @@ use proto::error::{Error, Kind};
 use serde::Serialize;
 
 use super::validate;
+use crate::commands::alert::file::invalid_file;
 use crate::exit::{Exit, Failure};
 use crate::files::{self, CheckedFile, FileError, ReadOptions};
 use crate::global::Global;
@@ -125,29 +126,27 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 
 /// Converts a monexec file's notification settings to an alert configuration file and prints it.
 fn alerts(paths: &[PathBuf], checked: &[CheckedFile], global: &Global) -> Result<Exit, Failure> {
-    let ([path], [file]) = (paths, checked) else {
+    let ([_], [file]) = (paths, checked) else {
         let error = Error::new(Kind::Invalid, "--alerts takes exactly one file");
         return Err(error.hint("`minijob alert apply` uses a single file for the whole cluster").into());
     };
     let job = file.result.as_ref().ok().and_then(|jobs| jobs.first()).map_or("", |job| job.key.name.as_str());
-    let messages = files::load_notifications(path, job)?;
-    if messages.file.is_empty() {
+    let sections =
+        file.notifications.clone().transpose().map_err(|errors| invalid_file(&file.name, &errors))?;
+    let Some(sections) = sections.filter(|sections| sections.channels().next().is_some()) else {
         let error = Error::new(Kind::NotFound, format!("{} has no notification settings", file.name));
         return Err(error
             .hint("it has no `telegram`, `email` or `http` key; add a channel with `minijob alert add`")
             .into());
-    }
+    };
+    let (text, notes) = sections.for_cluster(job);
     let mut out = Out::new(global);
     if out.json {
-        out.write_json(&serde_json::json!({"file": messages.file, "notes": messages.notes}))?;
+        out.write_json(&serde_json::json!({"file": text, "notes": notes}))?;
     } else {
-        out.document(&messages.file)?;
+        out.document(&text)?;
     }
-    let stderr = Stderr::new(global);
-    messages
-        .notes
-        .iter()
-        .for_each(|note| stderr.notice(&format!("{}:{}: {}", file.name, note.line, note.text)));
+    notes.iter().for_each(|note| Stderr::new(global).notice(&files::format_note(&file.name, note)));
     Ok(Exit::SUCCESS)
 }
 

@@ -173,6 +173,7 @@ impl Cluster {
             join_token: None,
             advertise: None,
             networks: BTreeMap::new(),
+            artifacts: Default::default(),
             docker: docker::Config::at(docker_socket),
             registries: Vec::new(),
             registrator: RegistratorConfig::default(),

@@ -7,7 +7,7 @@ mod rollout;
 use std::path::PathBuf;
 
 use proto::model::Job;
-use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan};
+use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan, RunsPreview};
 use proto::wire::v1;
 use similar::{ChangeTag, TextDiff};
 
@@ -15,7 +15,7 @@ use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Stderr, Table, Tone};
+use crate::output::{Cell, Out, Stderr, Table, Tone, count};
 use crate::{files, runtime};
 
 const EXAMPLES: &str = "\
@@ -96,11 +96,15 @@ pub async fn fetch_plan(servers: &Servers, job: &Job) -> Result<Plan, Failure> {
 
 fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {
     let Plan { name, version, .. } = plan;
+    let start = if plan.runs.is_some() { "resume" } else { "start" };
     let headline = match plan.present {
-        _ if !plan.changed => return out.line(&format!("{name}: nothing would change, version {version}")),
+        _ if !plan.changed => {
+            out.line(&format!("{name}: nothing would change, version {version}"))?;
+            return plan.runs.as_ref().map_or(Ok(()), |runs| show_runs(out, plan, runs));
+        }
         None => "new".to_owned(),
-        Some(_) if plan.starts && plan.changes.is_empty() => format!("would start, version {version}"),
-        Some(on_existing) if plan.starts => format!("would start, version {on_existing} -> {version}"),
+        Some(_) if plan.starts && plan.changes.is_empty() => format!("would {start}, version {version}"),
+        Some(on_existing) if plan.starts => format!("would {start}, version {on_existing} -> {version}"),
         Some(on_existing) => format!("version {on_existing} -> {version}"),
     };
     out.toned(Tone::Strong, &format!("{name}: {headline}"))?;
@@ -112,17 +116,16 @@ fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {
     if plan.changes_omitted > 0 {
         out.line(&format!("  and {} more", plan.changes_omitted))?;
     }
+    if let Some(runs) = &plan.runs {
+        return show_runs(out, plan, runs);
+    }
     let mut table =
         Table::new(out, &["GROUP", "DESIRED", "UNCHANGED", "IN PLACE", "REPLACED", "STOPPED", "PLACEMENTS"]);
     for (group, plan) in &plan.groups {
         table.row(row(group, plan));
     }
     out.line(&table.render())?;
-    if !plan.preempted.is_empty() {
-        let jobs: Vec<String> =
-            plan.preempted.iter().map(|(job, count)| format!("{job} ({count})")).collect();
-        out.toned(Tone::Warn, &format!("would preempt lower-priority jobs: {}", jobs.join(", ")))?;
-    }
+    show_preempted(out, plan, "")?;
     for (group, plan) in &plan.groups {
         for line in plan.rollout.iter().flat_map(|rollout| rollout::lines(group, rollout)) {
             out.toned(line.tone, &line.text)?;
@@ -139,6 +142,47 @@ fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {
         plan.choices.first().map_or(Ok(()), |choice| show_choice(out, choice))?;
     }
     Ok(())
+}
+
+fn show_preempted(out: &mut Out, plan: &Plan, subject: &str) -> Result<(), Failure> {
+    let jobs: Vec<String> = plan.preempted.iter().map(|(job, count)| format!("{job} ({count})")).collect();
+    if jobs.is_empty() {
+        return Ok(());
+    }
+    out.toned(Tone::Warn, &format!("{subject}would preempt lower-priority jobs: {}", jobs.join(", ")))
+}
+
+/// Prints when a job would run.
+pub(super) fn show_schedule(out: &mut Out, name: &str, runs: &RunsPreview) -> Result<(), Failure> {
+    let Some(schedule) = &runs.schedule else {
+        return out.line(&format!("{name}: runs only on request, with `minijob dispatch {name}`"));
+    };
+    out.line(&format!("{name}: runs {schedule}"))?;
+    out.line(&format!("{name}: next times: {}", runs.next.join(", ")))
+}
+
+/// Prints when a job would run, and whether a run would fit.
+fn show_runs(out: &mut Out, plan: &Plan, runs: &RunsPreview) -> Result<(), Failure> {
+    let name = &plan.name;
+    show_schedule(out, name, runs)?;
+    if let Some(queued) = runs.queued.filter(|_| plan.changed) {
+        out.line(&format!("{name}: {} would use the new version", count(queued, "queued run")))?;
+    }
+    for group in plan.groups.values() {
+        if group.unchanged > 0 && plan.changed {
+            out.line(&format!(
+                "{name}: {} in progress would continue unchanged",
+                count(group.unchanged as usize, "run")
+            ))?;
+        }
+        if let Some(node) = group.placed.keys().next() {
+            out.line(&format!("{name}: at present, a run would fit on {node}"))?;
+        }
+        if let Some(waiting) = &group.waiting {
+            out.toned(Tone::Warn, &format!("{name}: at present, a run would wait: {}", waiting.message()))?;
+        }
+    }
+    show_preempted(out, plan, &format!("{name}: a run "))
 }
 
 /// Prints the candidate nodes for one allocation, with their scores.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jobspec::{envfile, jobfile};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
-use proto::model::{DEFAULT_NAMESPACE, Group, Job, JobType, Port, Restart, Task};
+use proto::model::{DEFAULT_NAMESPACE, Group, Job, JobType, Port, Restart, Service, Task};
 use proto::names;
 use proto::units::parse_duration;
 
@@ -118,6 +118,19 @@ impl Args {
         let key = JobKey { namespace, name: name.clone() };
         let job = Job::new(key, kind, BTreeMap::from([(name, group)]));
         validate(&job).map(Some)
+    }
+
+    /// Adds a service with the job's name to the result of [`Self::job`]. It has the first `--port`, if any.
+    ///
+    /// # Errors
+    /// [`Kind::Invalid`] if the job becomes invalid.
+    pub fn with_service(&self, mut job: Job) -> Result<Job, Error> {
+        let port = self.port.first().map(|(name, _)| name.clone());
+        for (name, group) in &mut job.groups {
+            let checks = group.default_checks(port.as_deref());
+            group.services.push(Service { port: port.clone(), checks, ..Service::new(name) });
+        }
+        validate(&job)
     }
 
     fn task(

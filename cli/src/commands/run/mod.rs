@@ -129,7 +129,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         if args.prune {
             prune::prune(&servers, &jobs, &mut progress).await?;
         }
-        let needs_alerting = jobs.iter().any(|job| !job.is_batch() || !job.alerts.channels.is_empty());
+        let needs_alerting =
+            jobs.iter().any(|job| !job.is_batch() || job.has_runs() || !job.alerts.channels.is_empty());
         if !stderr.is_json() && needs_alerting {
             alert::print_warnings(&servers, &jobs, stderr).await;
         }
@@ -216,6 +217,13 @@ fn validate_flags(args: &Args, loaded: &Loaded) -> Result<(), Error> {
 /// Rejects `--wait` if none of the jobs is a batch job. Services submitted alongside one are followed until
 /// they are healthy.
 fn require_batch_job(jobs: &[Job]) -> Result<(), Error> {
+    let finishes = |job: &Job| job.is_batch() && !job.has_runs();
+    if let Some(Job { key, .. }) = jobs.iter().find(|job| job.has_runs() && !jobs.iter().any(finishes)) {
+        let message =
+            format!("submitting `{key}` starts no run, because the job has a schedule or parameters");
+        let hint = format!("omit --wait, then start a run with `minijob trigger {key} --wait`");
+        return Err(Error::new(Kind::Invalid, message).hint(hint));
+    }
     match jobs.first() {
         Some(first) if !jobs.iter().any(Job::is_batch) => {
             let message = format!("`{}` is a service and never finishes", first.key);

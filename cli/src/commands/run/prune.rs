@@ -75,6 +75,7 @@ mod tests {
             down_since: None,
             message: String::new(),
             origin: origin.map(str::to_owned),
+            runs: None,
         }
     }
 

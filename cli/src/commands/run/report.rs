@@ -8,6 +8,7 @@ use proto::view::{DeploymentView, Health, JobStatus, WriteResult};
 use serde::Serialize;
 
 use super::submit::Submitted;
+use crate::commands::runs::schedule_line;
 use crate::exit::{Exit, Failure};
 use crate::follow::{AllocFailure, Outcome};
 use crate::output::{
@@ -35,7 +36,7 @@ pub enum FollowResult {
 }
 
 /// The output of `run --json`, one line per job: [`WriteResult`] and the outcome. `outcome` is `healthy`,
-/// `complete`, `awaiting_promotion`, `failed`, `paused`, `rolled_back`, `stopped`, `superseded`, `timeout`,
+/// `complete`, `scheduled`, `awaiting_promotion`, `failed`, `paused`, `rolled_back`, `stopped`, `superseded`, `timeout`,
 /// `submitted` (with `--detach`) or `left` (after Ctrl-C).
 #[derive(Serialize)]
 struct JsonOutput<'a> {
@@ -62,7 +63,9 @@ impl Report {
     pub fn is_success(&self) -> bool {
         matches!(
             self.result,
-            FollowResult::Finished(Outcome::Healthy | Outcome::Complete | Outcome::AwaitingPromotion)
+            FollowResult::Finished(
+                Outcome::Healthy | Outcome::Complete | Outcome::Scheduled | Outcome::AwaitingPromotion
+            )
         )
     }
 
@@ -85,6 +88,14 @@ impl Report {
             ),
             FollowResult::Finished(Outcome::Healthy) => format!("{key}: healthy"),
             FollowResult::Finished(Outcome::Complete) => format!("{key}: complete"),
+            FollowResult::Finished(Outcome::Scheduled) => {
+                let job = &self.last.as_ref()?.summary;
+                let text = schedule_line(key, job.runs.as_ref()?);
+                if job.health.is_down() {
+                    return Some(Line::new(Tone::Warn, format!("{text}\n{key}{}", self.status_suffix())));
+                }
+                text
+            }
             FollowResult::Finished(Outcome::AwaitingPromotion) => format!(
                 "{key}: the canaries of v{version} are healthy; continue with `minijob deployment promote {key}`"
             ),
@@ -110,7 +121,9 @@ impl Report {
         let key = &self.key;
         let refused = |message: String, hint: String| Some(Error::new(Kind::Refused, message).hint(hint));
         match &self.result {
-            FollowResult::Finished(Outcome::Healthy | Outcome::Complete | Outcome::AwaitingPromotion) => None,
+            FollowResult::Finished(
+                Outcome::Healthy | Outcome::Complete | Outcome::Scheduled | Outcome::AwaitingPromotion,
+            ) => None,
             FollowResult::Finished(Outcome::Failed(failure)) => Some(self.failed(failure)),
             FollowResult::Finished(Outcome::Halted(deployment)) => Some(halted(key, deployment)),
             FollowResult::Finished(Outcome::RolledBack { failed, rollback }) => {
@@ -164,6 +177,10 @@ impl Report {
                 ("healthy", last.map_or_else(String::new, |last| last.summary.message.clone()), "")
             }
             FollowResult::Finished(Outcome::Complete) => ("complete", String::new(), ""),
+            FollowResult::Finished(Outcome::Scheduled) => {
+                let runs = self.last.as_ref().and_then(|last| last.summary.runs.as_ref());
+                ("scheduled", runs.map(|runs| schedule_line(&self.key, runs)).unwrap_or_default(), "")
+            }
             FollowResult::Finished(Outcome::Failed(failure)) => {
                 ("failed", format!("{}: {}", failure.alloc, failure.message), failure.tail.as_str())
             }
@@ -320,6 +337,9 @@ pub(super) fn interrupted(submitted: &[Submitted], progress: &mut Progress) -> R
 
 fn next_steps(report: &Report) -> Vec<String> {
     let key = &report.key;
+    if report.result == FollowResult::Finished(Outcome::Scheduled) {
+        return vec!["next:".to_owned(), format!("  minijob runs {key}")];
+    }
     let follow = if report.is_batch() { "" } else { "-f " };
     vec!["next:".to_owned(), format!("  minijob status {key}"), format!("  minijob logs {follow}{key}")]
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use proto::ids::JobVersion;
+use proto::ids::{JobKey, JobVersion};
 use proto::model::{AllocState, CheckResult, DEFAULT_NAMESPACE};
 use proto::time::Timestamp;
-use proto::view::{AllocRole, AllocView, Health, JobStatus, TaskView};
+use proto::view::{AllocRole, AllocView, Health, JobStatus, RunsSummary, TaskView};
 
 use super::list;
 use crate::commands::deployment::show::{details, latest_failure};
@@ -29,6 +29,9 @@ const SHORT_DIGEST_LEN: usize = 19;
 /// Prints a job's status. Shows only the newest terminal allocations unless `all` is set.
 pub(super) fn show(out: &mut Out, job: &JobStatus, all: bool, now: Timestamp) -> Result<(), Failure> {
     show_head(out, job, now)?;
+    if let Some(runs) = &job.summary.runs {
+        return show_runs(out, job, runs, all, now);
+    }
     show_groups(out, job, now)?;
     show_allocs(out, &job.allocs, all, now)?;
     let failed = latest_failure(job).filter(|_| job.summary.health != Health::Stopped);
@@ -52,6 +55,36 @@ pub(super) fn show(out: &mut Out, job: &JobStatus, all: bool, now: Timestamp) ->
         }
         None => Ok(()),
     }
+}
+
+/// Prints the schedule and the recent runs. Shows ended allocations only if `all` is set.
+fn show_runs(
+    out: &mut Out,
+    job: &JobStatus,
+    runs: &RunsSummary,
+    all: bool,
+    now: Timestamp,
+) -> Result<(), Failure> {
+    let next = match runs.next_at {
+        Some(at) => format!("; {}", with_due_time("next run", Some(at), now)),
+        None if runs.schedule.is_some() && job.summary.health == Health::Stopped => "; paused".to_owned(),
+        None => String::new(),
+    };
+    out.line(&format!("runs {}{next}", runs.schedule.as_deref().unwrap_or("on request")))?;
+    let success = runs.last_success_at.map_or_else(|| "never".to_owned(), |at| ago(now, at));
+    let queued = if runs.queued == 0 { String::new() } else { format!("; {} queued", runs.queued) };
+    out.line(&format!("last success: {success}{queued}"))?;
+    if !job.recent_runs.is_empty() {
+        out.line("")?;
+        let key = JobKey::new(&job.summary.namespace, &job.summary.name);
+        out.line(&crate::commands::runs::table(out, &key, &job.recent_runs, now))?;
+    }
+    show_waiting(out, job)?;
+    let allocs = job.allocs.iter().filter(|alloc| all || !alloc.state.is_terminal());
+    show_allocs(out, &allocs.cloned().collect::<Vec<_>>(), all, now)?;
+    let failed = job.recent_runs.iter().find(|run| !run.tail.is_empty());
+    let Some(run) = failed.filter(|_| job.summary.health == Health::Failing) else { return Ok(()) };
+    show_tail(out, &format!("last output of run {}:", run.id), &last_lines(&run.tail, FAILURE_TAIL_LINES))
 }
 
 fn show_head(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Failure> {
@@ -126,6 +159,10 @@ fn show_groups(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Fai
     }
     out.line("")?;
     out.line(&table.render())?;
+    show_waiting(out, job)
+}
+
+fn show_waiting(out: &mut Out, job: &JobStatus) -> Result<(), Failure> {
     for (name, group) in &job.groups {
         if let Some(waiting) = &group.waiting {
             let text = format_waiting(waiting, &format!("{} of {}", waiting.count, group.desired));
@@ -292,7 +329,7 @@ pub(super) fn attempt_text(task: &TaskView) -> String {
 /// pull.
 pub(super) fn last_exit_text(task: &TaskView, now: Timestamp) -> String {
     if let Some(pull) = &task.pull {
-        return format!("pulling image: {pull}");
+        return pull.describe();
     }
     let Some(end) = &task.last_exit else { return String::new() };
     let reason =

@@ -12,7 +12,7 @@ use crate::api_client::Servers;
 use crate::api_client::read::{self, Document};
 use crate::commands::members;
 use crate::exit::Failure;
-use crate::output::{Cell, Out, Table, Tone, format_duration, with_due_time};
+use crate::output::{Cell, Out, Table, Tone, ago, format_duration, with_due_time};
 
 /// Time between checks for a quorum while the job list is pending. An election takes about as long.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -122,12 +122,26 @@ fn row(job: &JobSummary, now: Timestamp) -> Vec<Cell> {
         job.running.to_string().into(),
         job.healthy.to_string().into(),
         job.down_since.map_or_else(String::new, |since| format_duration(now.since(since))).into(),
-        with_due_time(&job.message, job.next_at, now).into(),
+        reason(job, now).into(),
     ]
+}
+
+/// Returns the cause of a job's health. For a job with runs, adds the last result and the next time.
+fn reason(job: &JobSummary, now: Timestamp) -> String {
+    let cause = with_due_time(&job.message, job.next_at, now);
+    let Some(runs) = &job.runs else { return cause };
+    let last = match runs.last_status.zip(runs.last_ended_at) {
+        _ if job.health == Health::Failing => None,
+        Some((status, at)) => Some(format!("last run {} {}", status.as_str(), ago(now, at))),
+        None => Some("no result yet".to_owned()),
+    };
+    let next = runs.next_at.map(|at| with_due_time("next run", Some(at), now));
+    let parts = Some(cause).filter(|it| !it.is_empty()).into_iter().chain(last).chain(next);
+    parts.collect::<Vec<_>>().join("; ")
 }
 
 /// Returns a job's colored health label. A healthy job with no desired allocations is shown as `scaled to 0`.
 pub(super) fn health(job: &JobSummary) -> Cell {
-    let is_scaled_to_zero = job.health == Health::Healthy && job.desired == 0;
+    let is_scaled_to_zero = job.health == Health::Healthy && job.desired == 0 && job.runs.is_none();
     if is_scaled_to_zero { Cell::toned(Tone::Dim, "scaled to 0") } else { crate::output::health(job.health) }
 }

@@ -4,15 +4,18 @@
 //! - SIGHUP reloads the job files. With `-- COMMAND`, it is forwarded to the critical task.
 //! - SIGUSR1 and SIGUSR2 are forwarded to the critical task.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use client::standalone::SupervisorCommand;
 use proto::error::{Error, Kind};
+use server::alerts::standalone::Memory;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::alerts::Alerts;
 use super::show::print_notice;
 use super::source::Source;
 use crate::exit::Exit;
@@ -69,10 +72,18 @@ impl SignalHandler {
         signals: Signals,
         requests: mpsc::Sender<SupervisorCommand>,
         source: Source,
+        alerts: &Alerts,
         stderr: Stderr,
     ) -> Self {
         let forced = Arc::new(AtomicU8::new(0));
-        let task = tokio::spawn(listen(signals, requests, source, stderr, forced.clone()));
+        let task = tokio::spawn(listen(
+            signals,
+            requests,
+            (source, alerts.memory()),
+            stderr,
+            forced.clone(),
+            alerts.stopped_at.clone(),
+        ));
         Self { forced, _task: AbortOnDropHandle::new(task) }
     }
 
@@ -86,26 +97,26 @@ impl SignalHandler {
 async fn listen(
     mut signals: Signals,
     requests: mpsc::Sender<SupervisorCommand>,
-    source: Source,
+    (source, alerts): (Source, Option<Arc<Memory>>),
     stderr: Stderr,
     forced: Arc<AtomicU8>,
+    stopped_at: Arc<OnceLock<Instant>>,
 ) {
-    let mut is_stopping = false;
     loop {
         let signal = signals.next().await;
         let number = signal.as_raw_value();
         let is_termination =
             [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
-        let request = if is_termination && is_stopping {
+        let request = if is_termination && stopped_at.get().is_some() {
             forced.store(u8::try_from(number).unwrap_or(1), Ordering::Relaxed);
             print_notice(stderr, "killing the remaining tasks");
             Some(SupervisorCommand::Kill)
         } else if is_termination {
-            is_stopping = true;
+            stopped_at.get_or_init(Instant::now);
             print_notice(stderr, "stopping all tasks; send the signal again to kill them");
             Some(SupervisorCommand::Stop)
         } else if signal == SignalKind::hangup() && source.command.is_none() {
-            reload(&source, stderr).await
+            reload(&source, alerts.as_deref(), stderr).await
         } else {
             Some(SupervisorCommand::Signal(number))
         };
@@ -117,13 +128,19 @@ async fn listen(
     }
 }
 
-/// Reloads the job files. If they are invalid, prints the error and returns `None`.
-async fn reload(source: &Source, stderr: Stderr) -> Option<SupervisorCommand> {
-    let source = source.clone();
-    let read = tokio::task::spawn_blocking(move || source.read()).await;
+/// Reloads the job files and the alert configuration. If they are invalid, prints the error and returns `None`.
+async fn reload(source: &Source, alerts: Option<&Memory>, stderr: Stderr) -> Option<SupervisorCommand> {
+    let (source, consul_settings) = (source.clone(), source.consul_settings.clone());
+    let read = tokio::task::spawn_blocking(move || {
+        let loaded = source.read_again()?;
+        source.alerting.load(&loaded, stderr).map(|config| (loaded, config))
+    })
+    .await;
     match read {
-        Ok(Ok(loaded)) => {
+        Ok(Ok((loaded, config))) => {
+            super::alerts::reconfigure(alerts, config, stderr);
             loaded.print_notes(stderr, false);
+            super::consul::warn_unregistered(&loaded, consul_settings.as_ref(), stderr);
             print_notice(stderr, "reloaded the job files");
             Some(SupervisorCommand::Load(loaded.jobs))
         }

@@ -1,6 +1,8 @@
 //! `minijob supervise`: runs jobs with the agent's task runner but without servers, on one host or in one
 //! container.
 
+mod alerts;
+mod consul;
 mod data;
 mod json;
 mod listen;
@@ -27,8 +29,9 @@ use crate::daemon::{self, logging};
 use crate::exit::{Exit, Failure};
 use crate::files::{self, Loaded};
 use crate::global::Global;
-use crate::output::Stderr;
+use crate::output::{Out, Stderr, shell_quote};
 use crate::runtime;
+use alerts::Alerts;
 use data::DataDir;
 use source::Source;
 
@@ -41,6 +44,8 @@ Examples:
   minijob supervise shop.yml               Run all tasks of a job file
   minijob supervise jobs/                  Run a directory; SIGHUP reloads it
   minijob supervise --restart -1 -- ./app  Run one command, always restarting it
+  minijob supervise --consul -- ./app      Also register it in Consul
+  minijob supervise --alerts a.yml jobs/   Send notifications about failures
 
 Exits with the exit code of the command or the critical task. Without one, exits
 with 0 if all tasks succeeded and 1 if any failed.";
@@ -53,7 +58,7 @@ minijob supervise [OPTIONS] <FILE>...
 #[command(after_help = EXAMPLES, override_usage = USAGE)]
 pub struct Args {
     /// Job files, directories of *.yml and *.yaml files, or `-` for standard input
-    #[arg(required_unless_present_any = ["command", "files"], conflicts_with = "command", value_name = "FILE")]
+    #[arg(required_unless_present_any = ["command", "files", "consul"], conflicts_with = "command", value_name = "FILE")]
     pub paths: Vec<PathBuf>,
     /// Print task output without prefixes, keeping standard error separate
     #[arg(long)]
@@ -64,6 +69,13 @@ pub struct Args {
     /// Pass this process's environment to tasks from job files (always done for -- COMMAND and monexec files)
     #[arg(long)]
     pub inherit_env: bool,
+    #[command(flatten)]
+    pub registry: consul::Args,
+    #[command(flatten)]
+    pub alerting: alerts::Args,
+    /// Print the job file for -- COMMAND instead of running it
+    #[arg(long, requires = "command")]
+    pub generate: bool,
     #[command(flatten)]
     pub docker: DockerSocket,
     /// Log level [default: error]
@@ -88,20 +100,57 @@ pub struct Args {
 /// Fails before starting anything if a job file is invalid. Also fails if the supervisor or the executor
 /// does.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let source = job_source(args, global)?;
+    let mut source = job_source(args, global)?;
+    if let Some(job) = source.command.as_ref().filter(|_| args.generate) {
+        let usage = format!("# Run with: minijob supervise {} FILE\n", file_flags(args));
+        return Out::new(global).document(&(usage + &jobspec::jobfile::brief(job))).map(|()| Exit::SUCCESS);
+    }
     let loaded = source.read()?;
+    source.consul_settings = source.consul.settings(&loaded)?;
     loaded.print_notes(Stderr::new(global), false);
     warn_ignored_settings(&loaded, Stderr::new(global));
+    consul::warn_unregistered(&loaded, source.consul_settings.as_ref(), Stderr::new(global));
+    let alerts = args.alerting.load(&loaded, Stderr::new(global))?;
     let data = DataDir::open(args.data_dir.as_deref())?;
     let executor_handle = daemon::executor_process::ensure(data.path(), Some(data.removals()))?;
-    logging::init(&args.log_level, false, global)?;
+    // The failures of alert channels are warnings, and nothing else would show them.
+    let level = if args.log_level == "error" { "error,server::alerts=warn" } else { &args.log_level };
+    if global.json || args.log_level == "error" {
+        let stderr = Stderr::new(global);
+        logging::init_with(level, global.json, move |text| show::notice_line(stderr, text))?;
+    } else {
+        logging::init(level, false, global)?;
+    }
     runtime::exit_on_panic();
-    let result = runtime::single_threaded(supervise(args, global, source, &loaded, &data, executor_handle));
+    let result = runtime::single_threaded(async {
+        let alerts = Alerts::start(alerts).await;
+        let result = supervise(args, global, source, &loaded, (&data, executor_handle), &alerts).await;
+        alerts.finish(result.as_ref().err(), args.alerting.alerts_timeout, Stderr::new(global)).await;
+        Ok(result?)
+    });
     // Remove the temporary data even after a failure.
     let removed = data.close();
     let exit = result?;
     removed?;
     Ok(exit)
+}
+
+/// Returns the flags that a job file from `--generate` cannot express.
+fn file_flags(args: &Args) -> String {
+    let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+    let values = [
+        ("--advertise", args.registry.advertise.clone()),
+        ("--alerts", path(&args.alerting.alerts)),
+        ("--alerts-timeout", args.alerting.alerts_timeout.map(proto::units::show_duration)),
+        ("--data-dir", path(&args.data_dir)),
+    ];
+    let mut words = vec!["--inherit-env"];
+    words.extend(args.raw.then_some("--raw"));
+    if let Some(address) = &args.registry.consul {
+        words.extend(std::iter::once("--consul").chain(address.as_deref()));
+    }
+    words.extend(values.iter().filter_map(|(flag, value)| Some([*flag, value.as_deref()?])).flatten());
+    shell_quote(&words)
 }
 
 /// Warns about job settings that have no effect without servers: placement rules, dependencies, fences and
@@ -142,19 +191,26 @@ async fn supervise(
     global: &Global,
     source: Source,
     loaded: &Loaded,
-    data: &DataDir,
-    executor_handle: Connector,
-) -> Result<Exit, Failure> {
+    (data, executor_handle): (&DataDir, Connector),
+    alerts: &Alerts,
+) -> Result<Exit, Error> {
     let start_error =
         |cause: &dyn std::fmt::Display| Error::new(Kind::Internal, format!("cannot start: {cause}"));
-    client::standalone::init::reap_if_pid1().map_err(|cause| start_error(&cause))?;
+    client::standalone::init::reap_if_pid1(&server::alerts::receivers::RUNNING_COMMANDS)
+        .map_err(|cause| start_error(&cause))?;
     let signals = listen::Signals::new()?;
     let stderr = Stderr::new(global);
-    let (sinks, output, lines) = Sinks::new();
+    let (sinks, output, lines) = Sinks::new(alerts.observer());
     let printer =
         show::Printer::start(output, lines, args.raw, global).map_err(|cause| start_error(&cause))?;
     let environment = environment(args, &source, loaded, stderr);
-    let config = Config { data_dir: data.path().to_owned(), keeps_output: data.is_persistent(), environment };
+    let registration = source.consul.registration(source.consul_settings.clone(), stderr)?;
+    let config = Config {
+        data_dir: data.path().to_owned(),
+        keeps_output: data.is_persistent(),
+        registration,
+        environment,
+    };
     let has_containers =
         loaded.jobs.iter().any(|job| job.groups.values().any(|group| group.has_containers()));
     let drivers = has_containers.then(|| {
@@ -169,7 +225,7 @@ async fn supervise(
         }
     };
     let (requests, receiver) = mpsc::channel(SIGNAL_QUEUE);
-    let handler = listen::SignalHandler::spawn(signals, requests, source, stderr);
+    let handler = listen::SignalHandler::spawn(signals, requests, source, alerts, stderr);
     let supervision = async {
         let supervisor = Supervisor::start(config, driver, sinks).await;
         let supervisor =
@@ -180,7 +236,7 @@ async fn supervise(
     let code = tokio::select! {
         code = supervision => code?,
         reason = daemon::agent::wait_for_executor_loss(status) => {
-            return Err(daemon::agent::executor_lost_error(data.path(), &reason).into());
+            return Err(daemon::agent::executor_lost_error(data.path(), &reason));
         }
     };
     printer.finish();
@@ -217,7 +273,25 @@ fn inherited_environment() -> BTreeMap<String, String> {
 
 fn job_source(args: &Args, global: &Global) -> Result<Source, Error> {
     let cwd = std::env::current_dir().ok();
-    let command = args.command.job(global, cwd.as_deref(), "supervise")?;
+    let mut command = args.command.job(global, cwd.as_deref(), "supervise")?;
+    let (mut consul, mut files) = (args.registry.clone(), args.paths.clone());
+    if command.is_none() {
+        files = consul.take_file().into_iter().chain(files).collect();
+        if files.is_empty() && args.reading.compose.files.is_empty() {
+            let hint = "write `minijob supervise --consul [ADDR] FILE`, or put a command after `--`";
+            return Err(Error::new(Kind::Invalid, "no job file or command was given").hint(hint));
+        }
+    } else if consul.consul.is_some() {
+        command = command.map(|job| args.command.with_service(job)).transpose()?;
+    }
     let namespace = global.namespace().map(str::to_owned);
-    Ok(Source { files: args.paths.clone(), reading: args.reading.clone(), namespace, command })
+    Ok(Source {
+        files,
+        consul,
+        consul_settings: None,
+        alerting: args.alerting.clone(),
+        reading: args.reading.clone(),
+        namespace,
+        command,
+    })
 }

@@ -118,10 +118,23 @@ pub(super) fn print_notice(stderr: Stderr, text: &str) {
     }
 }
 
+/// Formats a log message like a notice.
+pub(super) fn notice_line(stderr: Stderr, text: &str) -> String {
+    if stderr.is_json() {
+        json_line(&Line::note("", text))
+    } else {
+        escape(&format!("minijob: {text}")).replace('\n', " ")
+    }
+}
+
+fn json_line(line: &Line) -> String {
+    // Serialization cannot fail.
+    escape(&serde_json::to_string(&json_event(line, now())).unwrap_or_default())
+}
+
 fn write_json_event(line: &Line) {
-    // Serialization cannot fail, and a closed pipe must not stop the tasks.
-    let json = serde_json::to_string(&json_event(line, now())).unwrap_or_default();
-    let _ = write(io::stderr(), (escape(&json) + "\n").as_bytes());
+    // A closed pipe must not stop the tasks.
+    let _ = write(io::stderr(), (json_line(line) + "\n").as_bytes());
 }
 
 fn show_lines(mut lines: mpsc::Receiver<Line>, json: bool, stderr: Stderr, exits: &PrintedExits) {

@@ -6,6 +6,7 @@ use client::standalone;
 use proto::error::{Error, Kind};
 use proto::model::Job;
 
+use super::consul;
 use crate::files::{self, Loaded};
 
 /// The source of the jobs: files or a command.
@@ -16,18 +17,43 @@ pub(super) struct Source {
     pub(super) namespace: Option<String>,
     /// The job from `-- COMMAND`. It is never reloaded.
     pub(super) command: Option<Job>,
+    pub(super) alerting: super::alerts::Args,
+    pub(super) consul: consul::Args,
+    /// The Consul settings that `supervise` started with.
+    pub(super) consul_settings: Option<consul::Settings>,
 }
 
 impl Source {
+    /// Like [`Self::read`], but also fails if the files need other Consul settings than at the start.
+    pub(super) fn read_again(&self) -> Result<Loaded, Error> {
+        let loaded = self.read()?;
+        if self.consul.settings(&loaded)? == self.consul_settings {
+            return Ok(loaded);
+        }
+        Err(Error::new(
+            Kind::Invalid,
+            "the Consul settings have changed, which requires a restart of `supervise`",
+        ))
+    }
+
     /// Loads the jobs and checks that they can run together on one host.
     pub(super) fn read(&self) -> Result<Loaded, Error> {
-        let loaded = match &self.command {
+        let mut loaded = match &self.command {
             Some(job) => Loaded::from_job(job.clone()),
             None => files::load(&self.files, &self.reading, self.namespace.as_deref())
                 .map_err(|error| files::with_command_hint(error, &self.files, "supervise"))
                 .map_err(|error| files::with_default_hint(error, "nothing was started"))?,
         };
+        if self.consul.consul.is_some() {
+            loaded.register_monexec_services();
+        }
         for job in &loaded.jobs {
+            if job.has_runs() {
+                let key = if job.schedule.is_some() { "schedule" } else { "parameters" };
+                let message = format!("job {} has `{key}`, but `supervise` cannot start runs", job.key.name);
+                let hint = "submit it with `minijob run`; `minijob up` sets up a cluster of one host";
+                return Err(Error::new(Kind::Invalid, message).hint(hint));
+            }
             let mut tasks = job.groups.values().flat_map(|group| group.tasks.values());
             if let Some(name) = tasks.find_map(|task| jobspec::template::task_secret_names(task).pop_first())
             {

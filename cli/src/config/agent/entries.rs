@@ -60,6 +60,7 @@ impl Config {
                 entry::optional(timeout.map(show_duration).as_deref())
             })
             .reloadable(),
+            Entry::new("artifacts", &self.artifacts, artifacts_to_yaml),
             Entry::new("docker", &self.docker, |config| {
                 let auth_file = config.auth_file.iter().map(|file| ("auth_file", entry::path(file)));
                 let keep = ("keep_images", show_duration(config.keep_images));
@@ -77,6 +78,15 @@ impl Config {
         }
         entries
     }
+}
+
+fn artifacts_to_yaml(limits: &client::artifacts::Limits) -> Option<String> {
+    Some(entry::mapping([
+        ("max_download", show_size(limits.max_download)),
+        ("max_unpacked", show_size(limits.max_unpacked)),
+        ("max_entries", limits.max_entries.to_string()),
+        ("cache_size", show_size(limits.cache_size)),
+    ]))
 }
 
 /// Formats the amounts as YAML. Returns `None` if neither is set.

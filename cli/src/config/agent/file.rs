@@ -40,6 +40,7 @@ const KEYS: &[Key] = &[
     supported("allow_users"),
     supported("default_user"),
     supported("drain_on_shutdown"),
+    supported("artifacts"),
     supported("docker"),
     supported("registries"),
     supported("registrator"),
@@ -70,6 +71,7 @@ pub(super) struct FileSettings {
     pub(super) allow_users: Option<Setting<Vec<Grant<String>>>>,
     pub(super) default_user: Option<Setting<Option<String>>>,
     pub(super) drain_on_shutdown: Option<Setting<Option<Duration>>>,
+    pub(super) artifacts: Option<Setting<client::artifacts::Limits>>,
     pub(super) docker: Option<Setting<docker::Config>>,
     pub(super) registries: Option<Setting<Registries>>,
     pub(super) registrator: Option<Setting<RegistratorConfig>>,
@@ -110,6 +112,7 @@ pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -
         drain_on_shutdown: table.get(reader, "drain_on_shutdown", |reader, node| {
             reader.duration(node, "drain_on_shutdown", MIN_DRAIN_TIMEOUT).map(Some)
         }),
+        artifacts: table.get(reader, "artifacts", values::artifact_limits),
         docker: table.get(reader, "docker", values::docker_config),
         registries: table.get(reader, "registries", registries::decode),
         registrator: table.get(reader, "registrator", registrator::decode),

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use client::artifacts::Limits;
 use client::drivers::docker;
 use proto::error::Error;
 use proto::model::{Grant, Namespaces};
@@ -89,6 +90,9 @@ pub struct Flags {
     /// Drain the node before exiting, for at most this long [default: leave tasks running]
     #[arg(long, env = "MINIJOB_DRAIN_ON_SHUTDOWN", value_name = "TIME", value_parser = values::parse_positive_duration, hide_env_values = true)]
     pub drain_on_shutdown: Option<Duration>,
+    /// Maximum size of one artifact download [default: 2GiB]
+    #[arg(long = "max-download", env = "MINIJOB_MAX_DOWNLOAD", value_name = "SIZE", value_parser = proto::units::parse_size, hide_env_values = true)]
+    pub artifacts_max_download: Option<u64>,
     /// Path of the Docker socket [default: /var/run/docker.sock]
     #[arg(long, env = "MINIJOB_DOCKER_SOCKET", value_name = "FILE", value_parser = values::parse_docker_socket, hide_env_values = true)]
     pub docker_socket: Option<PathBuf>,
@@ -145,6 +149,7 @@ pub struct Config {
     pub default_user: Setting<Option<String>>,
     /// Maximum time to drain the node before the agent exits. `None` leaves the tasks running.
     pub drain_on_shutdown: Setting<Option<Duration>>,
+    pub artifacts: Setting<Limits>,
     pub docker: Setting<docker::Config>,
     /// The registries in which the agent registers services.
     pub registries: Setting<Registries>,
@@ -218,6 +223,7 @@ pub fn load(flags: &Flags, global: &Global) -> Result<Config, Error> {
         ),
         default_user: optional!(default_user),
         drain_on_shutdown: optional!(drain_on_shutdown),
+        artifacts: merge_artifacts(flags, file.artifacts),
         docker: merge_docker(flags, file.docker),
         registries: merge_registries(flags, file.registries),
         registrator: merge_registrator(flags, file.registrator),
@@ -226,6 +232,13 @@ pub fn load(flags: &Flags, global: &Global) -> Result<Config, Error> {
         log_json: origins.resolve("log_json", json, file.log_json, false),
         token: origins.resolve("token", Some(token), None, token),
     })
+}
+
+/// Overrides `max_download` with `--max-download` and keeps the other limits from the file.
+fn merge_artifacts(flags: &Flags, file: Option<Setting<Limits>>) -> Setting<Limits> {
+    let rest = file.as_ref().map(|file| file.value).unwrap_or_default();
+    let given = flags.artifacts_max_download.map(|max_download| Limits { max_download, ..rest });
+    flags.origins.resolve("artifacts_max_download", given, file, Limits::default())
 }
 
 /// Overrides the socket path with `--docker-socket` and keeps the other Docker settings from the file.

@@ -40,7 +40,9 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
             down_since: None,
             message: String::new(),
             origin: None,
+            runs: None,
         },
+        recent_runs: Vec::new(),
         created_at: Timestamp(0),
         submitted_at: Timestamp(0),
         revision: Revision(10),
@@ -467,7 +469,13 @@ fn live_lines_show_counts_and_detail() {
     let mut status = job(Health::Failing, 1, vec![failed(0)]);
     status.groups.get_mut("web").expect("group exists").next_at = Some(NOW.plus(Duration::from_secs(5)));
     assert_eq!(texts(&status), ["web  1 desired, 0 running, 0 healthy - rescheduling in 5s"]);
-    let pull = ImagePull { layers_done: 2, layers: 5, bytes_done: 41_000_000, bytes: 120_000_000 };
+    let pull = ImagePull {
+        layers_done: 2,
+        layers: 5,
+        bytes_done: 41_000_000,
+        bytes: 120_000_000,
+        is_artifact: false,
+    };
     let starting = TaskView { pull: Some(pull), ..task("starting") };
     let alloc = AllocView { tasks: vec![starting], ..alloc(0, AllocState::Pending) };
     let expected = "web  1 desired, 0 running, 0 healthy - pulling image: 2 of 5 layers, 41 of 120 MB";

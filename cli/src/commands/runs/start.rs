@@ -1,0 +1,163 @@
+//! `minijob trigger` and `minijob dispatch`: start a run and optionally wait for its result.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::error::{Error, Kind};
+use proto::ids::JobKey;
+use proto::model::RunStatus;
+use proto::time::now;
+use proto::view::{RunView, StartedRun};
+use proto::wire::v1;
+
+use super::summary;
+use crate::api_client::{Client, RETRY_DELAY, Servers, read};
+use crate::commands::write_result;
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::{Line, Progress, Stderr, Tone};
+use crate::runtime;
+
+/// Minimum time between two reads of a run, because any change in the cluster wakes a blocking read.
+const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
+
+const TRIGGER_EXAMPLES: &str = "\
+Examples:
+  minijob trigger backup         Start a run now
+  minijob trigger backup --wait  Also wait, and exit with code 1 unless it succeeds
+
+The schedule does not change. The job's `overlap` setting applies to the run.";
+
+const DISPATCH_EXAMPLES: &str = "\
+Examples:
+  minijob dispatch report customer=42 format=pdf --wait
+  minijob dispatch report customer=42 --idempotency-key invoice-981
+
+The task gets each value as MINIJOB_PARAM_<KEY>. Everybody who can read the job
+can read the values, so do not pass secrets.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = TRIGGER_EXAMPLES)]
+pub struct TriggerArgs {
+    /// Job with a schedule or parameters
+    pub job: String,
+    /// Wait until the run ends, and fail unless it succeeds
+    #[arg(long)]
+    pub wait: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = DISPATCH_EXAMPLES)]
+pub struct DispatchArgs {
+    /// Job with parameters
+    pub job: String,
+    /// Values of the job's parameters
+    #[arg(value_name = "KEY=VALUE")]
+    pub parameters: Vec<String>,
+    /// Wait until the run ends, and fail unless it succeeds
+    #[arg(long)]
+    pub wait: bool,
+    /// Start no new run if one of the job's last 100 runs has this key
+    #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub idempotency_key: Option<String>,
+}
+
+pub fn trigger(args: &TriggerArgs, global: &Global) -> Result<Exit, Failure> {
+    let (job, wait) = (args.job.clone(), args.wait);
+    dispatch(&DispatchArgs { job, parameters: Vec::new(), wait, idempotency_key: None }, global)
+}
+
+pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
+    let key = global.key(&args.job);
+    let request = v1::StartRunRequest {
+        request_id: write_result::request_id(),
+        namespace: key.namespace.clone(),
+        name: key.name.clone(),
+        parameters: parse_parameters(&args.parameters)?,
+        idempotency_key: args.idempotency_key.clone(),
+    };
+    let call = |client: Client| {
+        let request = request.clone();
+        async move { v1::runs_client::RunsClient::new(client.transport).start_run(request).await }
+    };
+    let (mut progress, stderr) = (Progress::new(global), Stderr::new(global));
+    runtime::single_threaded(async {
+        // A follower may not have the run yet.
+        let servers = Servers::new(&Global { stale: false, ..global.clone() })?;
+        let started = read::parse_document::<StartedRun>(servers.call(call).await?)?.view;
+        let action = if started.is_new { "requested" } else { "already has this idempotency key" };
+        let id = started.id;
+        progress.text(&format!("{key}: run {id} {action}; see `minijob runs {key} {id}`"));
+        if !args.wait {
+            return progress.write_json(&started).map(|()| Exit::SUCCESS);
+        }
+        let view = tokio::select! {
+            view = wait_until_ended(&servers, &key, id, &mut progress, stderr) => view?,
+            _ = tokio::signal::ctrl_c() => {
+                stderr.notice(&format!("{key}: stopped waiting; run {id} continues"));
+                return Ok(Exit::INTERRUPTED);
+            }
+        };
+        progress.write_json(&view)?;
+        let (run, text) = (&view.run, summary(&key, &view, now()));
+        if run.status == RunStatus::Succeeded {
+            progress.line(&Line::new(Tone::Good, text));
+            return Ok(Exit::SUCCESS);
+        }
+        let output = run.tail.lines().map(|line| format!("| {line}")).collect();
+        let hint = run.started_at.map(|_| format!("run `minijob logs {key} --run {id}` for the full output"));
+        stderr.error(&Error::new(Kind::Refused, text).details(output).hint(hint.unwrap_or_default()));
+        Ok(Exit::FAILED)
+    })
+}
+
+fn parse_parameters(arguments: &[String]) -> Result<BTreeMap<String, String>, Error> {
+    let mut parameters = BTreeMap::new();
+    for argument in arguments {
+        let Some((name, value)) = argument.split_once('=') else {
+            return Err(Error::new(Kind::Invalid, format!("`{argument}` does not have the form KEY=VALUE")));
+        };
+        if parameters.insert(name.to_owned(), value.to_owned()).is_some() {
+            return Err(Error::new(Kind::Invalid, format!("parameter `{name}` is given twice")));
+        }
+    }
+    Ok(parameters)
+}
+
+/// Prints each change of a run until it has a result. Keeps retrying while the servers are unreachable.
+async fn wait_until_ended(
+    servers: &Servers,
+    job: &JobKey,
+    id: u64,
+    progress: &mut Progress,
+    stderr: Stderr,
+) -> Result<RunView, Error> {
+    let (mut after, mut shown, mut disconnected) = (None, None, false);
+    loop {
+        let view = match read::run(servers, job, id, after).await {
+            Ok(document) => document.view,
+            Err(error) if matches!(error.kind, Kind::Unavailable | Kind::NotLeader) => {
+                if !std::mem::replace(&mut disconnected, true) {
+                    stderr.notice(&format!("{}; retrying", error.message));
+                }
+                tokio::time::sleep(RETRY_DELAY * 2).await;
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        if !view.run.status.is_in_progress() {
+            return Ok(view);
+        }
+        let reason = view.waiting.as_ref().map(|waiting| waiting.message.clone());
+        let state = Some((view.run.status, view.run.alloc, view.retry_at, reason));
+        if state != shown {
+            let is_delayed = view.waiting.is_some() || view.retry_at.is_some();
+            progress.line(&Line::new(
+                if is_delayed { Tone::Warn } else { Tone::Plain },
+                summary(job, &view, now()),
+            ));
+        }
+        (after, shown, disconnected) = (Some(view.revision), state, false);
+        tokio::time::sleep(MIN_READ_INTERVAL).await;
+    }
+}
