@@ -51,7 +51,7 @@ async fn concurrent_requests_share_one_pull() {
         let outcome = outcome.expect("the pull succeeds");
         assert_eq!((outcome.digest.as_deref(), outcome.is_new), (Some(digest.as_str()), true));
     }
-    let Progress { layers_done, layers, bytes_done, bytes } = *progress.borrow();
+    let Progress { layers_done, layers, bytes_done, bytes, .. } = *progress.borrow();
     assert_eq!((layers_done, layers), (1, 1), "the only layer is complete");
     assert_eq!(bytes_done, bytes);
 

@@ -8,6 +8,7 @@ mod docker;
 mod jobs;
 mod logs;
 mod recovery;
+mod runs;
 mod scheduling;
 mod security;
 mod standalone;

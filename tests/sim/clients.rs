@@ -70,6 +70,14 @@ impl Sim {
         }
     }
 
+    /// Schedules one more request.
+    pub fn add_request(&mut self, at: u64, kind: Kind) {
+        let number = self.clients.requests.len();
+        let id = RequestId(u128::from(self.seed) << 64 | (number as u128 + 1));
+        self.clients.requests.push(Request { id, kind: Operation::Job(kind), acked: None });
+        self.queue.at(at, Event::Client(number));
+    }
+
     /// Sends a request and schedules retries until it is answered.
     pub fn send_request(&mut self, at: usize) {
         if self.clients.requests[at].acked.is_some() {
@@ -109,7 +117,7 @@ impl Sim {
         // Retries must send the same command, even if the machine or the job has changed.
         request.kind = Operation::Job(kind.clone());
         if self.bug.acknowledges_before_commit() {
-            let now = self.server_time(server);
+            let now = self.steady_time(server);
             let mut view =
                 self.servers[server].leader.as_ref().map(|proc| proc.view.clone()).unwrap_or_default();
             let command =
@@ -268,7 +276,7 @@ fn kind(rng: &mut Rng) -> JobType {
     }
 }
 
-fn group(rng: &mut Rng, kind: JobType, machines: usize) -> Group {
+pub fn group(rng: &mut Rng, kind: JobType, machines: usize) -> Group {
     let batch = kind.is_batch();
     let mut tasks = BTreeMap::new();
     for name in ["main", "side"].iter().take(if rng.chance(300) { 2 } else { 1 }) {

@@ -108,6 +108,7 @@ impl Sim {
         let result = result.and_then(|()| lifecycle_order::start(record, &machine.processes, attempt));
         let result =
             result.and_then(|()| self.invariants.stop_first.start(&self.state, &self.machines, attempt));
+        let result = result.and_then(|()| self.invariants.runs.start(attempt.alloc));
         let slot = record.and_then(fence_exclusion::slot);
         // A poststop task may run late and be rejected by storage. That is harmless, so its token is not
         // checked.

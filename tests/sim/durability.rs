@@ -43,6 +43,7 @@ fn key_of(kind: &Kind) -> Option<&JobKey> {
         Kind::PutJob { job, .. } => Some(&job.key),
         Kind::StopJob { key, .. }
         | Kind::StartJob { key }
+        | Kind::StartRun { key, .. }
         | Kind::ScaleJob { key, .. }
         | Kind::RevertJob { key, .. }
         | Kind::ChangeDeployment { key, .. }

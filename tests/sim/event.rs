@@ -60,6 +60,8 @@ pub enum Event {
     FailChecks(usize),
     /// The templates of a job render differently than at the start of its tasks, or the same again.
     Render { job: String, changed: bool },
+    /// The wall clocks of all servers are set to this many milliseconds ahead of the true time.
+    SetClocks(i64),
     /// A random fault is injected.
     Fault,
     /// Fault injection ends.

@@ -30,8 +30,8 @@ impl Count {
     pub fn step(&mut self, step: &Step<'_>) -> Result<(), Violation> {
         for (_, record) in step.after.jobs.iter() {
             check_roles(step.after, record)?;
-            // A returning node may bring back lost allocations.
-            if !matches!(step.command.kind, Kind::RegisterNode { .. }) {
+            // A returning node may bring back lost allocations. The module `runs` checks the number of runs.
+            if !matches!(step.command.kind, Kind::RegisterNode { .. }) && !record.current().job.has_runs() {
                 check_growth(step, record)?;
             }
             for new in present(step.after, record) {

@@ -81,7 +81,7 @@ impl Alerter {
             for alert in messages.iter().filter(|(_, it)| is_news(it.action)).flat_map(|(_, it)| &it.alerts) {
                 *self.notifications.entry(alert.subject.clone()).or_default() += 1;
             }
-            self.alerting.apply(Command::internal(now, Kind::ChangeAlerts(Box::new(change))));
+            self.alerting.apply_at(now, Kind::ChangeAlerts(Box::new(change)));
         }
         let open = &self.alerting.alerts.open;
         let subjects: BTreeSet<&String> = open.values().map(|alert| &alert.subject).collect();
@@ -104,8 +104,11 @@ impl HealthAndAlerts {
         let changes = &step.applied.changes;
         let with_events = changes.events.iter().filter_map(|event| event.subject.job_key());
         let mut jobs: BTreeSet<JobKey> = with_events.chain(changes.jobs.iter().cloned()).collect();
-        // A new leader knows only the replicated state.
-        if matches!(step.command.kind, Kind::EstablishLeadership { .. }) {
+        if let Kind::StepClock { .. } = step.command.kind {
+            self.alerter.alerting.apply(step.command.clone());
+        }
+        // A new leader knows only the replicated state, and a clock step restarts the leader's loops.
+        if matches!(step.command.kind, Kind::EstablishLeadership { .. } | Kind::StepClock { .. }) {
             self.alerter.observed = Observed::default();
             jobs.extend(step.after.jobs.iter().map(|(key, _)| key.clone()));
         }
@@ -129,6 +132,8 @@ impl HealthAndAlerts {
                 Health::Failing | Health::Waiting => {
                     open.contains(&*subject) || explanations.any(|it| open.contains(it))
                 }
+                // Missed and skipped runs raise alerts, but do not affect the health.
+                Health::Healthy if record.current().job.has_runs() => true,
                 Health::Healthy | Health::Complete | Health::Stopped => !open.contains(&*subject),
                 Health::Pending => true,
             };
@@ -180,6 +185,7 @@ fn check_health(state: &State, record: &JobRecord) -> Result<Health, Violation> 
     let interval = health_interval(state, record, state.now);
     let holds = match interval.health {
         Health::Stopped => record.stopped,
+        Health::Healthy if record.current().job.has_runs() => !record.stopped,
         Health::Healthy | Health::Complete => {
             !record.stopped && record.current().job.groups.keys().all(|name| is_served(state, record, name))
         }

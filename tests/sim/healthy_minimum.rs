@@ -30,7 +30,7 @@ impl HealthyMinimum {
     /// `known_healthy` holds the allocations that the scheduler cannot have seen as unhealthy.
     pub fn step(&mut self, step: &Step<'_>, known_healthy: &BTreeSet<AllocId>) -> Result<(), Violation> {
         let passing = step.after.allocs.iter().filter(|(_, alloc)| alloc.passing_since.is_some());
-        let since = |id| self.passing.get(&id).copied().unwrap_or(step.after.now);
+        let since = |id| self.passing.get(&id).copied().unwrap_or(step.after.steady_time());
         self.passing = passing.map(|(id, _)| (id, since(id))).collect();
         for (id, old) in step.before.allocs.iter().filter(|(_, alloc)| is_serving(alloc)) {
             let desired = step.after.allocs.get(id).map(|alloc| alloc.desired);
@@ -64,7 +64,8 @@ impl HealthyMinimum {
         let minimum = count(step.before, record, group, old).saturating_sub(dip);
         let counts = |alloc: &&Alloc| {
             let is_new = current.spec_version.get(&*alloc.group) == Some(&alloc.spec_version);
-            let is_proven = |since: &Timestamp| since.plus(group.update.min_healthy_time) <= step.after.now;
+            let is_proven =
+                |since: &Timestamp| since.plus(group.update.min_healthy_time) <= step.after.steady_time();
             is_serving(alloc) && (!is_new || self.passing.get(&alloc.id).is_some_and(is_proven))
         };
         let left: Vec<u64> = peers(step.after, old).filter(counts).map(|alloc| alloc.id.0).collect();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use client_core::assignments::{Action, Decision, LocalAlloc, Position};
 use client_core::task_machine::{Effect, Outcome, Phase, TaskState};
 use proto::ids::{AllocId, JobKey, RequestId};
-use proto::model::{AlertKind, DeploymentStatus};
+use proto::model::{AlertKind, DeploymentStatus, OnLoss, Overlap};
 use server_core::alerts::Observed;
 use server_core::fence::Fences;
 use server_core::state::{Applied, Command, Kind, Plan, PlanStep, RolloutStep, State};
@@ -46,6 +46,16 @@ pub enum Bug {
     LeaderForgetsFailure,
     /// A job's alert notifies once for each kind of failure, and not when a group goes down.
     AlertsOnlyByKind,
+    /// The scheduled times that passed without a leader get no records.
+    ForgetsMissedTimes,
+    /// A new leader starts each schedule again from its beginning.
+    RewindsSchedules,
+    /// A run whose node is lost is placed again, although the job does not ask for that.
+    ReplacesLostRuns,
+    /// Every schedule behaves as with `overlap: allow`.
+    AllowsOverlap,
+    /// Every schedule behaves as with `overlap: replace`.
+    ReplacesRuns,
 }
 
 impl Bug {
@@ -55,7 +65,13 @@ impl Bug {
         if self == Self::NoDeduplication {
             taken.request = RequestId(0);
         }
+        self.distort_runs(&mut taken.kind);
         let applied = state.apply(taken);
+        if self == Self::RewindsSchedules && matches!(command.kind, Kind::EstablishLeadership { .. }) {
+            for key in state.jobs.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+                state.jobs.get_mut(&key).unwrap().runs.cursor.iter_mut().for_each(|it| it.at = it.since);
+            }
+        }
         if self == Self::OverCommit
             && let Kind::RegisterNode { identity, .. } = &command.kind
             && let Some(mut node) = state.nodes.get_mut(&identity.id)
@@ -67,6 +83,24 @@ impl Bug {
             forget_failures(state);
         }
         applied
+    }
+
+    fn distort_runs(self, kind: &mut Kind) {
+        match (self, kind) {
+            (Self::ForgetsMissedTimes, Kind::AdvanceSchedules(steps)) => {
+                steps.iter_mut().for_each(|step| step.missed.clear());
+            }
+            (Self::ReplacesLostRuns, Kind::PutJob { job, .. }) if job.has_runs() => {
+                job.groups.values_mut().for_each(|group| group.on_loss = OnLoss::KeepReplacement);
+            }
+            (Self::AllowsOverlap, Kind::PutJob { job, .. }) => {
+                job.schedule.iter_mut().for_each(|schedule| schedule.overlap = Overlap::Allow);
+            }
+            (Self::ReplacesRuns, Kind::PutJob { job, .. }) => {
+                job.schedule.iter_mut().for_each(|schedule| schedule.overlap = Overlap::Replace);
+            }
+            _ => {}
+        }
     }
 
     /// Runs after the alert conditions have been evaluated.

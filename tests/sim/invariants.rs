@@ -13,6 +13,7 @@ use crate::healthy_minimum::HealthyMinimum;
 use crate::leader_epochs::LeaderEpochs;
 use crate::monotonicity::Monotonicity;
 use crate::rollout_coverage::RolloutCoverage;
+use crate::runs::RunChecks;
 use crate::sim::Violation;
 use crate::stop_first::StopFirst;
 use crate::uniqueness::Uniqueness;
@@ -33,6 +34,7 @@ pub struct Invariants {
     pub failed_versions: FailedVersions,
     pub stop_first: StopFirst,
     pub rollout_coverage: RolloutCoverage,
+    pub runs: RunChecks,
 }
 
 /// An applied command, with the states before and after it.
@@ -61,6 +63,7 @@ impl Invariants {
         self.uniqueness.step(&step)?;
         self.epochs.step(&step)?;
         self.failed_versions.step(&step)?;
+        self.runs.step(&step)?;
         self.stop_first.step(&step);
         self.rollout_coverage.step(&step);
         crate::clock_steps::check(&step)?;

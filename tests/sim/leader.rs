@@ -6,7 +6,8 @@ use proto::ids::{ClusterEpoch, JobKey, LeaderEpoch, NodeId, RequestId, ServerId}
 use server_core::controllers::liveness::Leases;
 use server_core::controllers::mass_loss::mass_loss;
 use server_core::controllers::{
-    AllocHealthController, Controller, DrainController, GcController, MassLossController, Step,
+    AllocHealthController, Controller, DrainController, GcController, MassLossController, ScheduleController,
+    Step,
 };
 use server_core::fence::Fences;
 use server_core::scheduler::{SchedulerState, SchedulingQueue, schedule_with};
@@ -19,8 +20,8 @@ use crate::sessions::Session;
 use crate::sim::{Sim, trace_line};
 
 /// The controllers that the leader runs in addition to leases and the scheduler.
-const CONTROLLERS: [&dyn Controller; 4] =
-    [&AllocHealthController, &GcController, &DrainController, &MassLossController];
+const CONTROLLERS: [&dyn Controller; 5] =
+    [&AllocHealthController, &GcController, &DrainController, &MassLossController, &ScheduleController];
 const NO_REQUEST_ID: RequestId = RequestId(0);
 const JOBS_PER_DECISION: usize = 4;
 
@@ -36,6 +37,8 @@ pub struct Leader {
     /// The fence heartbeats that this leader has acknowledged.
     pub fences: Fences,
     liveness_in_flight: bool,
+    /// The controllers and the scheduler pause while a clock step is in flight.
+    pub is_stepping_clock: bool,
     pub queue: SchedulingQueue,
     pub memory: SchedulerState,
     pub dirty: BTreeSet<JobKey>,
@@ -66,6 +69,7 @@ impl Leader {
             leases: None,
             fences: Fences::default(),
             liveness_in_flight: false,
+            is_stepping_clock: false,
             queue: SchedulingQueue::default(),
             memory: SchedulerState::default(),
             dirty: BTreeSet::new(),
@@ -120,6 +124,11 @@ impl Sim {
     pub fn publish(&mut self, server: usize, changes: Changes) {
         let host = &mut self.servers[server];
         let Some(leader) = &mut host.leader else { return };
+        if leader.view.clock_offset_ms != host.replica.state.clock_offset_ms {
+            // The loops restart after a clock step, because their timers hold state times.
+            (leader.queue, leader.memory, leader.controllers) = Default::default();
+            leader.controllers.iter_mut().for_each(|slot| slot.dirty = true);
+        }
         leader.view = host.replica.state.clone();
         leader.changes.merge(changes);
         let lead = leader.lead;
@@ -142,6 +151,11 @@ impl Sim {
             Proposer::Liveness => {
                 if let Some(leader) = self.leader(lead) {
                     leader.liveness_in_flight = false;
+                }
+            }
+            Proposer::Clock => {
+                if let Some(leader) = self.leader(lead) {
+                    leader.is_stepping_clock = false;
                 }
             }
             // The related command follows in the log and has its own response.
@@ -213,6 +227,7 @@ impl Sim {
         let stalls = !self.faults_ended && self.rng.faults.chance(3);
         let next = if stalls { self.rng.faults.within(1000, 6000) } else { 100 };
         self.queue.at(self.now + next, Event::Tick(lead));
+        self.follow_wall_clock(lead);
         let now = self.server_boottime(lead.server);
         let time = self.server_time(lead.server);
         let Some(leader) = self.leader(lead).filter(|leader| leader.epoch.is_some()) else { return };
@@ -233,7 +248,7 @@ impl Sim {
     fn run_controllers(&mut self, lead: Leadership) {
         let now = self.server_time(lead.server);
         for (at, controller) in CONTROLLERS.into_iter().enumerate() {
-            let Some(leader) = self.leader(lead) else { return };
+            let Some(leader) = self.leader(lead).filter(|leader| !leader.is_stepping_clock) else { return };
             let slot = &mut leader.controllers[at];
             let due = slot.dirty || slot.wake_at.is_some_and(|wake_at| wake_at <= now);
             if slot.in_flight || !due {
@@ -252,7 +267,7 @@ impl Sim {
         let (now, boot) = (self.server_time(lead.server), self.server_boottime(lead.server));
         let bug = self.bug;
         loop {
-            let Some(leader) = self.leader(lead) else { return };
+            let Some(leader) = self.leader(lead).filter(|leader| !leader.is_stepping_clock) else { return };
             let (Some(epoch), None) = (leader.epoch, &leader.plan) else { return };
             leader.memory.fences = bug.fences(Fences { now: Some(boot), ..leader.fences.clone() });
             let (dirty, gained) = (std::mem::take(&mut leader.dirty), std::mem::take(&mut leader.gained));

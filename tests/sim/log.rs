@@ -56,6 +56,7 @@ pub enum Proposer {
     Plan(u64),
     Controller(usize),
     Liveness,
+    Clock,
     Ignored,
     Register(u64),
     Status(u64),
@@ -76,7 +77,7 @@ impl Log {
 impl Sim {
     /// Proposes a command on behalf of a leader, which may already have been deposed.
     pub fn propose(&mut self, lead: Leadership, proposer: Proposer, kind: Kind, request: RequestId) {
-        let now = self.server_time(lead.server);
+        let now = self.steady_time(lead.server);
         let actor = if request.is_none() { "server" } else { "somebody" };
         let command = Command { now, request, actor: actor.to_owned(), source: String::new(), kind };
         let mut delay = self.rng.log.within(1, 15);
@@ -198,7 +199,7 @@ impl Sim {
 /// Returns whether a command is tied to its leader's term. Such a command never commits after a later
 /// leader's commands.
 fn is_tied_to_term(kind: &Kind) -> bool {
-    matches!(kind, Kind::RegisterNode { .. } | Kind::EstablishLeadership { .. })
+    matches!(kind, Kind::RegisterNode { .. } | Kind::EstablishLeadership { .. } | Kind::StepClock { .. })
 }
 
 /// Encodes a state as a snapshot.

@@ -19,12 +19,17 @@ impl Monotonicity {
         ensure(INVARIANT, step.after.revision.0 == step.before.revision.0 + 1, || {
             "a command must advance the revision by one".into()
         })?;
-        ensure(INVARIANT, step.after.now >= step.before.now, || "state time went back".into())?;
+        ensure(INVARIANT, step.after.steady_time() >= step.before.steady_time(), || {
+            "the steady time went back".into()
+        })?;
         ensure(INVARIANT, step.after.next_id >= step.before.next_id, || "next_id went back".into())?;
         for (id, after) in step.after.allocs.iter() {
             if let Some(before) = step.before.allocs.get(id) {
                 check_immutable_fields(before, after)?;
-                check_observed(&step.command.kind, before, after)?;
+                // A clock step moves the times in the reports.
+                if !matches!(step.command.kind, Kind::StepClock { .. }) {
+                    check_observed(&step.command.kind, before, after)?;
+                }
                 check_desired(&step.command.kind, before, after)?;
             }
         }
@@ -92,12 +97,15 @@ fn check_observed(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Viol
     ensure(INVARIANT, is_frozen, || format!("{id} changed after it became terminal"))
 }
 
-/// Checks the desired state, which only plans, node registration, allocation restarts and drains may change.
+/// Checks the desired state, which only plans, node registration, allocation restarts, drains and new runs may change.
 /// In addition, a replacement or a step is abandoned when its deployment fails or its node is lost.
 fn check_desired(kind: &Kind, before: &Alloc, after: &Alloc) -> Result<(), Violation> {
     let id = before.id.0;
     let by_server = match kind {
         Kind::ApplyPlan(_) | Kind::RegisterNode { .. } => true,
+        Kind::StartRun { .. } | Kind::AdvanceSchedules(_) => {
+            after.desired == Desired::Stop(StopReason::Replaced)
+        }
         Kind::RestartAlloc { alloc } => *alloc == before.id,
         Kind::DrainNode { node, step: DrainStep::Advance } => *node == before.node,
         Kind::NodeLiveness(_) => {

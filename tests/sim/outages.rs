@@ -62,13 +62,14 @@ impl Outages {
                     .filter_map(|id| state.allocs.get(*id))
                     .filter(|alloc| *alloc.group == **name && alloc.is_active())
             };
-            let has_served =
-                group.serving_since.is_some_and(|since| state.now.since(since) >= SEPARATING_SERVICE);
+            let has_served = group
+                .serving_since
+                .is_some_and(|since| state.steady_time().since(since) >= SEPARATING_SERVICE);
             if health == Health::Healthy || has_served {
                 group.began_after = None;
             }
             if allocs().any(|alloc| alloc.healthy) {
-                group.serving_since.get_or_insert(state.now);
+                group.serving_since.get_or_insert(state.steady_time());
                 group.is_unchecked = true;
                 continue;
             }

@@ -11,7 +11,8 @@ use proto::time::Timestamp;
 use server_core::scheduler::{self, DesiredSlots};
 use server_core::state::{Alloc, Cause, JobRecord, NodeRecord, State};
 
-use crate::sim::Sim;
+use crate::run_clients::CLOCK_TOLERANCE_MS;
+use crate::sim::{FAULT_PERIOD, START_TIME, Sim};
 
 impl Sim {
     /// Describes the first reason why the cluster has not converged, if any.
@@ -24,6 +25,9 @@ impl Sim {
         }
         if let Some(at) = self.clients.requests.iter().position(|request| request.acked.is_none()) {
             return Some(format!("request {at} was never acknowledged"));
+        }
+        if self.state.clock_offset_ms.unsigned_abs() > CLOCK_TOLERANCE_MS {
+            return Some("the state time does not follow the wall clock".into());
         }
         let now = self.server_time(self.leading.map_or(0, |lead| lead.server));
         let jobs = self.state.jobs.iter();
@@ -79,6 +83,9 @@ fn unsettled(state: &State, record: &JobRecord, now: Timestamp) -> Option<String
     let is_node_down = |node| state.nodes.get(&node).is_some_and(|node| node.liveness == Liveness::Down);
     if let Some(alloc) = live().find(|alloc| alloc.lost && !is_node_down(alloc.node)) {
         return Some(format!("{} is lost, but its node is up", alloc.name()));
+    }
+    if record.current().job.has_runs() && !record.stopped {
+        return crate::runs::unsettled(state, record, Timestamp(START_TIME + FAULT_PERIOD));
     }
     let mut present = live().filter(|alloc| !alloc.lost);
     if let Some(alloc) = present.find(|alloc| alloc.desired != Desired::Run) {

@@ -4,12 +4,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::injected_bugs::Bug;
+use crate::run_clients::FIRST_SEED_WITH_RUNS;
 use crate::sim::{Sim, Violation};
 
 /// The number of trace lines to print for a failed seed.
 const TRACE_TAIL_LINES: usize = 50;
-/// The number of seeds unless `MJ_SIM_SEEDS` sets it. `tests/run --long simulation` runs 6,000.
+/// The numbers of seeds unless `MJ_SIM_SEEDS` sets them. `tests/run --long simulation` runs 6,000 of each kind.
 const SEEDS: u64 = 150;
+const SEEDS_WITH_RUNS: u64 = 25;
 
 fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
@@ -36,15 +38,26 @@ fn invariants_hold_for_every_seed() {
         assert_eq!(violation, None, "seed {seed}");
         return;
     }
-    let seeds = env_number("MJ_SIM_SEEDS").unwrap_or(SEEDS);
-    let next = AtomicU64::new(0);
+    check_seeds(0, SEEDS);
+}
+
+#[test]
+fn invariants_hold_with_runs_and_clock_steps() {
+    if env_number("MJ_SIM_SEED").is_none() {
+        check_seeds(FIRST_SEED_WITH_RUNS, SEEDS_WITH_RUNS);
+    }
+}
+
+fn check_seeds(first: u64, default_count: u64) {
+    let seeds = env_number("MJ_SIM_SEEDS").unwrap_or(default_count);
+    let next = AtomicU64::new(first);
     let failed: Mutex<Vec<(u64, Violation)>> = Mutex::default();
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds {
+                    if seed >= first + seeds {
                         return;
                     }
                     if let Some(violation) = run(seed, Bug::None) {
@@ -78,6 +91,12 @@ fn poststop_task_does_not_run_beside_a_replacement() {
     assert_eq!(run(456, Bug::None), None);
 }
 
+/// In this seed, a job is stopped and started while the clock is 25 days behind.
+#[test]
+fn corrected_clock_does_not_repeat_the_times_before_a_start() {
+    assert_eq!(run(FIRST_SEED_WITH_RUNS + 104, Bug::None), None);
+}
+
 /// Each injected bug and the invariant that must detect it.
 const INJECTED_BUGS: &[(Bug, &str)] = &[
     (Bug::OverCommit, "capacity"),
@@ -96,13 +115,30 @@ const INJECTED_BUGS: &[(Bug, &str)] = &[
     (Bug::UnconfirmedFenceAck, "fence_exclusion"),
 ];
 
+const INJECTED_RUN_BUGS: &[(Bug, &str)] = &[
+    (Bug::ForgetsMissedTimes, "scheduled_times"),
+    (Bug::RewindsSchedules, "scheduled_times"),
+    (Bug::ReplacesLostRuns, "single_start"),
+    (Bug::AllowsOverlap, "run_limit"),
+    (Bug::ReplacesRuns, "undisturbed_runs"),
+];
+
 /// The number of seeds within which a bug must be detected.
 const MAX_SEEDS: u64 = 1000;
 
 #[test]
 fn every_injected_bug_is_detected_by_its_invariant() {
-    for (bug, invariant) in INJECTED_BUGS {
-        let mut failures = (0..MAX_SEEDS).filter_map(|seed| Some((seed, run(seed, *bug)?)));
+    check_detection(0, INJECTED_BUGS);
+}
+
+#[test]
+fn every_injected_bug_in_runs_is_detected_by_its_invariant() {
+    check_detection(FIRST_SEED_WITH_RUNS, INJECTED_RUN_BUGS);
+}
+
+fn check_detection(first: u64, bugs: &[(Bug, &str)]) {
+    for (bug, invariant) in bugs {
+        let mut failures = (first..first + MAX_SEEDS).filter_map(|seed| Some((seed, run(seed, *bug)?)));
         let Some((seed, violation)) = failures.find(|(_, violation)| violation.invariant == *invariant)
         else {
             panic!("{bug:?} is not detected by {invariant} in {MAX_SEEDS} seeds");

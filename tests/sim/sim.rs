@@ -14,11 +14,12 @@ use crate::invariants::Invariants;
 use crate::log::Log;
 use crate::machine::Machine;
 use crate::network::Conn;
+use crate::run_clients::FIRST_SEED_WITH_RUNS;
 use crate::servers::Server;
 use crate::trace::Trace;
 
 /// The wall-clock time at the start of a run, in Unix milliseconds.
-const START_TIME: u64 = 1_700_000_000_000;
+pub const START_TIME: u64 = 1_700_000_000_000;
 /// The duration of fault injection, in milliseconds.
 pub const FAULT_PERIOD: u64 = 40_000;
 /// Milliseconds after the fault period within which the cluster must converge.
@@ -69,6 +70,8 @@ pub struct Sim {
     pub conns: BTreeMap<u64, Conn>,
     pub clients: Clients,
     pub invariants: Invariants,
+    /// How far the wall clocks of the servers are ahead of the true time.
+    pub clock_error_ms: i64,
     /// Fault injection has ended.
     pub faults_ended: bool,
     /// No further fault is injected before this time.
@@ -103,6 +106,7 @@ impl Sim {
             conns: BTreeMap::new(),
             clients: Clients::default(),
             invariants: Invariants::default(),
+            clock_error_ms: 0,
             faults_ended: false,
             faults_paused_until: 0,
             done: false,
@@ -129,6 +133,9 @@ impl Sim {
         }
         self.schedule_requests();
         self.schedule_rollout_inputs();
+        if self.seed >= FIRST_SEED_WITH_RUNS {
+            self.schedule_runs();
+        }
         self.queue.at(100, Event::Elect);
         self.queue.at(5000, Event::Fault);
         self.queue.at(FAULT_PERIOD, Event::EndFaults);
@@ -179,6 +186,7 @@ impl Sim {
             Event::Client(request) => self.send_request(request),
             Event::FailChecks(machine) => self.fail_checks(machine),
             Event::Render { job, changed } => self.render(&job, changed),
+            Event::SetClocks(error_ms) => self.set_clocks(error_ms),
             Event::Fault => self.fault(),
             Event::EndFaults => self.end_faults(),
             Event::CheckConverged => self.check_converged(),
@@ -191,8 +199,13 @@ impl Sim {
         self.violation.get_or_insert(Violation { invariant, message });
     }
 
-    /// Returns a server's wall-clock time.
+    /// Returns a server's state time, which includes the clock steps that it has applied.
     pub fn server_time(&self, server: usize) -> Timestamp {
+        self.steady_time(server).shifted(self.servers[server].replica.state.clock_offset_ms)
+    }
+
+    /// Returns the time that a server puts into its commands.
+    pub fn steady_time(&self, server: usize) -> Timestamp {
         Timestamp(START_TIME + self.now + self.servers[server].skew)
     }
 
@@ -201,12 +214,12 @@ impl Sim {
         BootTime(self.now + 7_000_000 * (server as u64 + 1))
     }
 
-    /// Returns a machine's monotonic and wall-clock times.
+    /// Returns a machine's monotonic time, and its wall-clock time as the leader converts it.
     pub fn machine_time(&self, machine: usize) -> client_core::task_machine::Now {
         let machine = &self.machines[machine];
         client_core::task_machine::Now {
             boot: BootTime(1000 + self.now - machine.booted_at),
-            wall: Timestamp(START_TIME + self.now + machine.skew),
+            wall: Timestamp(START_TIME + self.now + machine.skew).shifted(self.state.clock_offset_ms),
         }
     }
 }

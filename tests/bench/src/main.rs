@@ -7,6 +7,7 @@ mod containers;
 mod nomad;
 mod report;
 mod restart;
+mod schedules;
 mod task;
 mod wait;
 
@@ -26,6 +27,8 @@ const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
     ("containers", "Time to start containers, compared with Docker alone", containers::run),
     ("consul", "Time to register and deregister a service in Consul", consul::run),
     ("alerts", "Time from a crash to its notification", alerts::run),
+    ("schedules", "Start delay of scheduled runs, and CPU time of idle schedules", schedules::run),
+    ("runs", "Memory use after many runs of one job", schedules::memory),
 ];
 
 /// Measure the minijob binary that MINIJOB_BIN names
@@ -41,6 +44,9 @@ struct Options {
     /// Repeat each short measurement this many times
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
+    /// Start this many runs in the benchmark `runs`
+    #[arg(long, default_value_t = 100_000)]
+    runs: usize,
     /// Use a tenth of the tasks and of the waiting time, to check that a benchmark works
     #[arg(long)]
     quick: bool,

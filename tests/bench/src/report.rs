@@ -13,6 +13,10 @@ impl Row {
         Self { name: name.into(), unit, values: Vec::new(), baselines: Vec::new() }
     }
 
+    pub(crate) fn of(name: String, unit: &'static str, values: &[f64]) -> Self {
+        Self { values: values.to_vec(), ..Self::new(name, unit) }
+    }
+
     pub(crate) fn add(&mut self, value: f64) {
         self.values.push(value);
     }

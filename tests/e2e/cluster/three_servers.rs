@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use support::cluster::pids;
 use support::command::{CommandOutput, clean_command};
+use support::daemon::is_enrolled;
 use support::job;
 use support::process::{is_alive, kill_mentioning, signal};
 use support::receivers::webhook::{ReceivedRequest, Webhook};
@@ -112,7 +113,9 @@ impl ThreeServers {
         let members = self.members(&[0, 1, 2])?;
         let reachable = members.iter().filter(|one| one["voter"] == true && one["reachable"] == true).count();
         let has_leader = members.iter().any(|one| one["leader"] == true);
-        if reachable == expected && has_leader { Ok(()) } else { Err(format!("{members:?}")) }
+        let data_dir = |one: &Value| self.dir.path().join(one["name"].as_str().unwrap_or_default());
+        let are_enrolled = members.iter().all(|one| is_enrolled(&data_dir(one)));
+        if reachable == expected && has_leader && are_enrolled { Ok(()) } else { Err(format!("{members:?}")) }
     }
 
     pub(crate) fn leader(&self) -> usize {

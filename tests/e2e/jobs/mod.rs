@@ -1,5 +1,6 @@
 //! The life cycle of jobs: submitting, health checks, restarts, `exec` and stopping.
 
+mod artifacts;
 mod batch;
 mod checks;
 mod crash_loops;

@@ -22,6 +22,8 @@ fn logs_of_terminal_allocation_expire_after_retention() {
         let result = cluster.run(&["logs", name]);
         assert_eq!((result.code, result.stdout.as_str()), (0, "the last words\n"), "{result:?}");
     }
+    cluster.submit(&job::with("report", "batch", 1, "echo done", "parameters: {}\nlogs: {retain: 1s}"));
+    assert_eq!(cluster.run(&["trigger", "report", "--wait"]).code, 0);
     until(CLEANUP_TIMEOUT, "the expired logs are removed", || {
         if log_dirs(&cluster, 0).len() == 1 { Ok(()) } else { Err(format!("{:?}", log_dirs(&cluster, 0))) }
     });
@@ -29,6 +31,8 @@ fn logs_of_terminal_allocation_expire_after_retention() {
     let gone = cluster.run(&["logs", "brief"]);
     let notices = gone.stderr.matches("not found on its node: logs are deleted").count();
     assert_eq!((gone.code, gone.stdout.as_str(), notices), (0, "", 1), "{gone:?}");
+    let run = cluster.run(&["logs", "report", "--run", "1"]);
+    assert!(run.code == 1 && run.stderr.contains("the logs of run 1 have expired"), "{run:?}");
     let status = cluster.status("brief").expect("job status");
     assert_eq!(status["allocs"][0]["state"], "complete", "{status}");
 }

@@ -130,7 +130,7 @@ fn supervise_runs_monexec_file_unmodified() {
         "minijob: shop.yaml: read as a monexec file\n",
         "minijob: shop.yaml:6: the label `polite one` becomes the name `polite-one`\n",
         "minijob: shop.yaml:10: file `gone.env` does not exist and is ignored\n",
-        "minijob: shop.yaml:12: `consul` is ignored: register services with `services` in a job file and `registries` in agent.yml\n",
+        "minijob: registering services in Consul at localhost:8500, with the address of Consul's node\n",
     ] {
         assert!(notes.contains(part), "{part:?} is missing: {notes}");
     }

@@ -1,3 +1,4 @@
+use support::daemon::is_enrolled;
 use support::wait::until;
 
 use crate::cluster::{Cluster, LONG_TIMEOUT};
@@ -24,6 +25,10 @@ fn restore_onto_new_servers_restarts_no_task() {
     cluster.credentials.clear_cache();
     (0..3).for_each(|number| cluster.start_server(number));
     cluster.wait_for_servers(3);
+    until(LONG_TIMEOUT, "the new servers are enrolled", || {
+        let pending = (0..3).find(|number| !is_enrolled(&cluster.hosts[*number].server_dir()));
+        pending.map_or(Ok(()), |number| Err(format!("server {number}")))
+    });
     assert_eq!(cluster.run(&["status", "web"]).code, 3, "the new servers have no jobs");
     assert_eq!(cluster.task_pids(), before, "the new servers must not stop any task");
 

@@ -40,6 +40,7 @@ fn seeds() -> Vec<Vec<u8>> {
         fence: None,
         dependencies: Default::default(),
         uid: Default::default(),
+        run: None,
     };
     let fresh = Record::new(AllocId(1), ClusterEpoch(5), spec, "boot".into());
     let mut released = fresh.clone();

@@ -111,6 +111,7 @@ fn seeds() -> Vec<Vec<u8>> {
         fence: None,
         dependencies: Default::default(),
         uid: Default::default(),
+        run: None,
         hold: true,
     };
     let assignment = |order: v1::DesiredStatus| v1::Assignment {

@@ -22,6 +22,8 @@ pub struct Consul {
     /// Whether TLS and default-deny ACLs are enabled.
     is_secured: bool,
     topology: Topology,
+    /// The address on which the HTTP API listens.
+    listen: &'static str,
     daemon: Option<Daemon>,
 }
 
@@ -49,6 +51,15 @@ impl Consul {
     #[must_use]
     pub fn start() -> Self {
         Self::start_as(false, Topology::SingleServer)
+    }
+
+    /// Prepares a single server that containers can reach, for [`Consul::launch`]. It listens on all addresses,
+    /// so it must be launched in the network namespace of a test's Docker daemon.
+    #[must_use]
+    pub fn for_containers() -> Self {
+        let mut consul = Self::prepare(false, Topology::SingleServer);
+        consul.listen = "0.0.0.0";
+        consul
     }
 
     /// Starts a client agent that joins `server`, as if on another host.
@@ -103,7 +114,7 @@ impl Consul {
             std::fs::write(dir.path().join("key.pem"), certified.signing_key.serialize_pem())
                 .expect("write the key");
         }
-        Self { dir, ports, is_secured, topology, daemon: None }
+        Self { dir, ports, is_secured, topology, listen: "127.0.0.1", daemon: None }
     }
 
     /// Starts Consul on its existing data and waits until it responds.
@@ -144,7 +155,7 @@ impl Consul {
         // `--pdeathsig` kills the process when this thread exits for any reason.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(program).arg("agent").arg("-data-dir").arg(self.dir.path());
-        command.args(["-bind", "127.0.0.1", "-client", "127.0.0.1", "-node", &name, "-disable-host-node-id"]);
+        command.args(["-bind", "127.0.0.1", "-client", self.listen, "-node", &name, "-disable-host-node-id"]);
         command.args(["-log-level", "warn", "-hcl", &config]);
         self.daemon = Some(Daemon::spawn(command));
     }

@@ -12,7 +12,7 @@ use super::namespaces::Namespaces;
 use crate::process::{is_alive, signal};
 
 /// Time allowed for `dockerd` to respond. It restores all containers first.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) struct Dockerd {
     // Must be cleaned up before `namespaces`, whose destructor waits until all processes have exited.

@@ -1,0 +1,5 @@
+//! Periodic and parameterized jobs.
+
+mod alerts;
+mod commands;
+mod faults;

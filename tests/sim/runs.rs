@@ -1,0 +1,209 @@
+//! Invariants of jobs with runs:
+//!
+//! - `scheduled_times`: each scheduled time has exactly one record, and none before its time.
+//! - `single_start`: a run starts in one allocation, unless the job asks for retries or replacements.
+//! - `run_limit`: no more runs are placed at once than the job allows.
+//! - `undisturbed_runs`: only `stop`, a node, a preemption or `overlap: replace` stops a run. A new version does not.
+//!
+//! The checks take the job from the submitted command, compute the scheduled times by themselves and never read the
+//! cursor. Unlike the servers, they know when the wall clock is wrong.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::ids::{AllocId, JobKey, Revision};
+use proto::model::{Desired, Job, OnLoss, Overlap, RunStatus, StopReason, Times};
+use proto::time::Timestamp;
+use server_core::state::{Alloc, JobRecord, Kind, Outcome, State};
+
+use crate::group_count::present;
+use crate::injected_bugs::Bug;
+use crate::invariants::{Step, ensure};
+use crate::run_clients::FIRST_SEED_WITH_RUNS;
+use crate::sim::{Sim, Violation};
+
+/// If this many times are due at once, the earlier ones get no records.
+const MOST_RECORDS_AT_ONCE: u64 = 100;
+/// The times that a clock passed while it was this far ahead are due again after its correction.
+const FAR_AHEAD_MS: i64 = 10_000;
+/// A time that ran less early than this must not run again.
+const SLIGHTLY_EARLY_MS: u64 = 600_000;
+
+#[derive(Default)]
+pub struct RunChecks {
+    /// The jobs by the revision that created them.
+    jobs: BTreeMap<Revision, JobChecks>,
+    /// The job and the run of each allocation that must be the only one of its run to start.
+    single: BTreeMap<AllocId, (Revision, u64)>,
+    started: BTreeMap<(Revision, u64), AllocId>,
+    /// The statuses and the reasons of the runs.
+    seen: BTreeSet<String>,
+}
+
+struct JobChecks {
+    job: Job,
+    /// The time between two scheduled times, while the schedule is in effect.
+    period_ms: Option<u64>,
+    recorded: BTreeMap<Timestamp, RunStatus>,
+    /// The scheduled times up to this one need no further record.
+    settled: Timestamp,
+    /// The times that a clock reached slightly early. They need no further record.
+    early: BTreeSet<Timestamp>,
+    /// A version of the job has had `overlap: replace`.
+    may_replace: bool,
+}
+
+impl RunChecks {
+    pub fn step(&mut self, step: &Step<'_>) -> Result<(), Violation> {
+        for (key, record) in step.after.jobs.iter().filter(|(_, it)| it.current().job.has_runs()) {
+            if let Some(job) = submitted(step, key) {
+                self.jobs.entry(record.created).or_insert_with(|| JobChecks::new(job)).job = job.clone();
+            }
+            let checks = self.jobs.get_mut(&record.created).expect("a job begins with a submission");
+            checks.check_times(step, record)?;
+            checks.check_limit(step, record)?;
+            checks.check_stops(step, record)?;
+            let group = &checks.job.groups["a"];
+            if group.reschedule.attempts == Some(0) && group.on_loss == OnLoss::Wait {
+                let runs =
+                    present(step.after, record).filter_map(|it| Some((it.id, (record.created, it.run?))));
+                self.single.extend(runs);
+            }
+            if step.applied.changes.jobs.contains(key) {
+                let names = record.runs.iter().flat_map(|run| [run.status.as_str(), &run.reason]);
+                let new: Vec<&str> = names.filter(|name| !self.seen.contains(*name)).collect();
+                self.seen.extend(new.into_iter().map(str::to_owned));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a process start.
+    pub fn start(&mut self, alloc: AllocId) -> Result<(), Violation> {
+        let Some(run) = self.single.get(&alloc) else { return Ok(()) };
+        let first = *self.started.entry(*run).or_insert(alloc);
+        ensure("single_start", first == alloc, || {
+            format!("run {} starts in alloc {} after alloc {}", run.1, alloc.0, first.0)
+        })
+    }
+}
+
+/// Returns the job that this command has stored under `key`.
+fn submitted<'s>(step: &Step<'s>, key: &JobKey) -> Option<&'s Job> {
+    let Kind::PutJob { job, .. } = &step.command.kind else { return None };
+    let Outcome::Written { revision, .. } = step.applied.outcome else { return None };
+    (job.key == *key && revision == step.after.revision).then_some(&**job)
+}
+
+impl JobChecks {
+    fn new(job: &Job) -> Self {
+        let (recorded, settled) = (BTreeMap::new(), Timestamp(0));
+        Self {
+            job: job.clone(),
+            period_ms: None,
+            recorded,
+            settled,
+            early: BTreeSet::new(),
+            may_replace: false,
+        }
+    }
+
+    fn check_times(&mut self, step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
+        let (key, now) = (&record.key, step.after.now);
+        if now < step.before.now && step.before.clock_offset_ms >= FAR_AHEAD_MS {
+            // The times that the wrong clock has skipped over may still run.
+            self.settled = self.settled.min(now);
+            let is_slight = step.before.now.0 - now.0 < SLIGHTLY_EARLY_MS;
+            self.early = self.recorded.keys().copied().filter(|time| is_slight && *time > now).collect();
+            self.recorded.retain(|time, status| (*time <= now || is_slight) && *status != RunStatus::Missed);
+        }
+        let last_id = step.before.jobs.get(key).map_or(0, |before| before.runs.last_id);
+        let is_truncated = record.runs.last_id.saturating_sub(last_id) >= MOST_RECORDS_AT_ONCE;
+        for run in (last_id + 1..=record.runs.last_id).filter_map(|id| record.runs.get(id)) {
+            let Some(time) = run.scheduled_at else { continue };
+            let Some(period) = self.period_ms.filter(|period| time.0.is_multiple_of(*period) && time <= now)
+            else {
+                return ensure("scheduled_times", false, || format!("{time} of {key} is not due at {now}"));
+            };
+            let is_first = self.recorded.insert(time, run.status).is_none();
+            ensure("scheduled_times", is_first, || format!("{time} of {key} has two records"))?;
+            let mut later = (self.settled.0 / period + 1..).map(|number| Timestamp(number * period));
+            let next = later.find(|time| !self.early.contains(time)).unwrap();
+            ensure("scheduled_times", time <= next || is_truncated, || {
+                format!("{next} of {key} has no record")
+            })?;
+            self.settled = self.settled.max(time);
+        }
+        let period_ms = self.job.schedule.as_ref().filter(|_| !record.stopped).map(|it| match &it.times {
+            Times::Cron { .. } => 60_000,
+            Times::Every(interval) => interval.as_millis() as u64,
+        });
+        if std::mem::replace(&mut self.period_ms, period_ms) != period_ms {
+            self.settled = self.settled.max(now);
+        }
+        if period_ms.is_none() {
+            // A user can repeat the times that a backward step has held, by stopping and starting the job.
+            self.recorded.retain(|time, _| *time <= now);
+        }
+        Ok(())
+    }
+
+    fn check_limit(&self, step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
+        let is_serial = self.job.schedule.as_ref().is_some_and(|it| it.overlap != Overlap::Allow);
+        let limit = if is_serial { 1 } else { self.job.max_concurrent_runs.unwrap() as usize };
+        // Only a placement is checked, because a new version may lower the limit and a lost node may return.
+        let count = present(step.after, record).count();
+        let is_placed = present(step.after, record).any(|alloc| alloc.created == step.after.revision);
+        ensure("run_limit", count <= limit || !is_placed, || {
+            format!("{} has {count} runs at once, but the limit is {limit}", record.key)
+        })
+    }
+
+    fn check_stops(&mut self, step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
+        use StopReason::{Drained, JobStopped, NodeLost, NodeUnsuitable, Preempted};
+        self.may_replace |= self.job.schedule.as_ref().is_some_and(|it| it.overlap == Overlap::Replace);
+        let was_running =
+            |alloc: &&Alloc| step.before.allocs.get(alloc.id).is_some_and(|it| it.desired == Desired::Run);
+        for alloc in present(step.after, record).filter(was_running) {
+            let Desired::Stop(reason) = alloc.desired else { continue };
+            let is_replaced = self.may_replace && alloc.run < Some(record.runs.last_id);
+            let holds =
+                is_replaced || [JobStopped, NodeLost, NodeUnsuitable, Preempted, Drained].contains(&reason);
+            ensure("undisturbed_runs", holds, || format!("alloc {} is stopped for {reason:?}", alloc.id.0))?;
+        }
+        Ok(())
+    }
+}
+
+/// Describes why a job's runs have not recovered from the faults that ended at `calm`: the earlier runs must end,
+/// and a schedule must start a later run.
+pub fn unsettled(state: &State, record: &JobRecord, calm: Timestamp) -> Option<String> {
+    if record.group("a").is_some_and(|group| group.wait.is_some()) {
+        return None;
+    }
+    let is_fenced = |id: &AllocId| state.allocs.get(*id).is_some_and(|it| it.lost && it.fence.is_some());
+    if record.live.iter().any(is_fenced) {
+        return None;
+    }
+    let is_periodic = record.current().job.schedule.is_some();
+    if let Some(open) = record.runs.in_progress().find(|it| !is_periodic || it.run.created_at <= calm) {
+        return Some(format!("{} has the unfinished run {open:?}", record.key));
+    }
+    let has_started = record.runs.iter().any(|run| run.scheduled_at > Some(calm) && run.started_at.is_some());
+    (is_periodic && !has_started).then(|| format!("{} starts no run: {:?}", record.key, record.runs.cursor))
+}
+
+#[test]
+fn simulation_reaches_every_run_status() {
+    let statuses =
+        ["queued", "pending", "running", "succeeded", "failed", "lost", "canceled", "skipped", "missed"];
+    let mut missing: BTreeSet<&str> = statuses.into_iter().chain(["replaced"]).collect();
+    for seed in FIRST_SEED_WITH_RUNS..FIRST_SEED_WITH_RUNS + 200 {
+        let mut sim = Sim::new(seed, Bug::None, false);
+        assert_eq!(sim.run(), None, "seed {seed}");
+        missing.retain(|name| !sim.invariants.runs.seen.contains(*name));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("200 seeds do not reach {missing:?}");
+}
