@@ -1,4 +1,4 @@
-# A syntax reference that shows every supported key. To run these jobs, the agent must run as root and allow
+# A syntax reference that shows every key. To run these jobs, the agent must run as root and allow
 # the path /tmp.
 name: full
 namespace: default
@@ -83,6 +83,9 @@ groups:
         sensitive_env: [OWNER]
         # For example `{name: db-password, env: DB_PASSWORD}` or `{name: tls-key, file: tls.key}`.
         secrets: []
+        # For example `{url: https://example.com/app, sha256: CHECKSUM, to: bin/app, unpack: false, mode: 0755,
+        # headers: {Authorization: {secret: token, prefix: "Bearer "}}}`.
+        artifacts: []
         env_files:
           - {path: /etc/default/minijob-example, on_node: true, optional: true}
         files:
@@ -267,3 +270,17 @@ docker:
   gpu_capabilities: []
   cpu_shares: 512
   # memswap_limit: 1GiB
+---
+name: full-report
+command: /bin/echo
+args: ["${env.MINIJOB_PARAM_FORMAT} report for ${env.MINIJOB_SCHEDULED_AT}"]
+schedule:
+  cron: ["30 2 * * mon-fri", "@monthly"]
+  timezone: Europe/Berlin
+  # Instead of `cron` and `timezone`:
+  # every: 10m
+  overlap: allow
+  if_missed: skip
+parameters:
+  format: {default: csv}
+max_concurrent_runs: 2
