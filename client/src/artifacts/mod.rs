@@ -180,7 +180,7 @@ impl Cache {
             let path = path.clone();
             blocking(move || {
                 let file = File::open(path)?;
-                // Eviction goes by this time.
+                // The file with the oldest modification time is evicted first.
                 nix::sys::stat::futimens(&file, &NOW, &NOW)?;
                 Ok(file)
             })
