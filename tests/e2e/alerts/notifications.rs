@@ -66,7 +66,11 @@ fn telegram_bot_discovers_the_chat_and_sends_alerts() {
         let list = cluster.run(&["alert"]).stdout;
         if list.contains("ann (telegram)") { Ok(()) } else { Err(list) }
     });
-    let answers: Vec<String> = telegram.answered().into_iter().map(|(_, text)| text).collect();
+    // The bot answers only after the acknowledgment is committed.
+    let answers = until(DEFAULT_TIMEOUT, "both presses are answered", || {
+        let answers: Vec<String> = telegram.answered().into_iter().map(|(_, text)| text).collect();
+        if answers.len() >= 2 { Ok(answers) } else { Err(format!("{answers:?}")) }
+    });
     assert!(
         answers[0].contains("Permission denied") && answers[1].contains("is acknowledged"),
         "{answers:?}"
