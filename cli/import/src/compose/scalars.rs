@@ -95,9 +95,16 @@ pub(super) fn reformat(text: &str) -> Option<String> {
     }
     let plain = text.replace('_', "").to_lowercase();
     let digits = plain.strip_prefix(['+', '-']).unwrap_or(&plain);
-    let has_stray_underscore = text.starts_with(['_', '.']) && text.contains('_');
+    // A number that starts with a dot may have underscores only between digits.
+    let is_between_digits = |at: usize| shape[..at].ends_with('0') && shape[at + 1..].starts_with('0');
+    let has_stray_underscore =
+        text.starts_with(['_', '.']) && !shape.match_indices('_').all(|(at, _)| is_between_digits(at));
     if has_stray_underscore || !digits.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
         return None;
+    }
+    if digits == "0" {
+        // Compose reads exactly `-0` as a float, which keeps its sign. `-0_` is an integer.
+        return Some(if text == "-0" { "-0" } else { "0" }.to_owned());
     }
     let bases = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)];
     let (rest, base) = bases.iter().find_map(|(prefix, base)| Some((digits.strip_prefix(prefix)?, *base)))?;
@@ -129,6 +136,28 @@ fn parse_size(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unquoted_numbers_are_printed_like_compose_does() {
+        for (text, expected) in [
+            ("-0", "-0"),
+            ("-0.0", "-0"),
+            ("-0_", "0"),
+            ("-_0", "0"),
+            ("-00", "0"),
+            ("+0", "0"),
+            ("010", "8"),
+            ("08", "8"),
+            ("1.10", "1.1"),
+            ("_1", "_1"),
+            (".1_8", "0.18"),
+            ("._1", "._1"),
+            (".1_", ".1_"),
+            (".1__8", ".1__8"),
+        ] {
+            assert_eq!(reformat(text).as_deref().unwrap_or(text), expected, "{text:?}");
+        }
+    }
 
     #[test]
     fn sizes_are_parsed_like_docker_does() {
