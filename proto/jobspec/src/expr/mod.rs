@@ -9,9 +9,11 @@ mod check;
 mod references;
 mod version;
 
+use std::sync::{Arc, LazyLock};
+
 pub use attributes::{NodeAttributes, Path};
 use cel::parser::Parser;
-use cel::{Context, IdedExpr, Value};
+use cel::{Context, Env, IdedExpr, Value};
 use proto::panic::contain;
 use references::References;
 
@@ -99,7 +101,9 @@ impl Expr {
     }
 
     fn context(&self, attrs: &NodeAttributes) -> Context<'static, 'static> {
-        let mut context = Context::default();
+        // Building CEL's standard library costs more than evaluating a typical expression.
+        static STANDARD_LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
+        let mut context = Context::with_env(Arc::clone(&STANDARD_LIBRARY));
         for (root, values) in attrs.values(&self.references) {
             context.add_variable_from_value(root, values);
         }
