@@ -18,9 +18,9 @@ use server_core::state::{AlertChange, Command, JobRecord, Kind, State};
 
 use crate::group_count::present;
 use crate::injected_bugs::Bug;
-use crate::invariants::{Step, ensure};
+use crate::invariants::{Invariants, Step, ensure};
 use crate::outages::{self, Outages};
-use crate::sim::{Sim, Violation};
+use crate::sim::Violation;
 
 const INVARIANT: &str = "health_and_alerts";
 const CONFIG_TEXT: &str = "channels: {ops: {command: [/bin/true]}}";
@@ -214,8 +214,8 @@ fn is_served(state: &State, record: &JobRecord, name: &str) -> bool {
     }
 }
 
-#[test]
-fn simulation_reaches_every_health_status_and_the_main_alert_kinds() {
+/// Asserts that the runs together reach every health status and the main alert kinds.
+pub fn assert_coverage(runs: &[Invariants]) {
     let alerts = BTreeSet::from([
         AlertKind::NodeLost,
         AlertKind::Unplaceable,
@@ -224,14 +224,12 @@ fn simulation_reaches_every_health_status_and_the_main_alert_kinds() {
         AlertKind::RetriesExhausted,
     ]);
     let (mut seen_health, mut seen_alerts) = (BTreeSet::new(), BTreeSet::new());
-    for seed in 0..200 {
-        let mut sim = Sim::new(seed, Bug::None, false);
-        assert_eq!(sim.run(), None, "seed {seed}");
-        seen_health.append(&mut sim.invariants.health_and_alerts.seen_health);
-        seen_alerts.append(&mut sim.invariants.health_and_alerts.seen_alerts);
-        if seen_health.len() == 6 && seen_alerts.is_superset(&alerts) {
-            return;
-        }
+    for run in runs {
+        seen_health = &seen_health | &run.health_and_alerts.seen_health;
+        seen_alerts = &seen_alerts | &run.health_and_alerts.seen_alerts;
     }
-    panic!("200 seeds reach only {seen_health:?} and {seen_alerts:?}");
+    assert!(
+        seen_health.len() == 6 && seen_alerts.is_superset(&alerts),
+        "the seeds reach only {seen_health:?} and {seen_alerts:?}"
+    );
 }

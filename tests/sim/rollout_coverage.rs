@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use proto::model::{DeploymentStatus, Order};
 use server_core::state::{Cause, Kind};
 
-use crate::injected_bugs::Bug;
-use crate::invariants::Step;
-use crate::sim::Sim;
+use crate::invariants::{Invariants, Step};
 
 /// The names of the situations that a run has reached.
 #[derive(Default)]
@@ -49,21 +47,16 @@ impl RolloutCoverage {
     }
 }
 
-#[test]
-fn simulation_reaches_every_deployment_outcome_and_both_orders() {
+/// Asserts that the runs together reach every deployment outcome and both update orders.
+pub fn assert_coverage(runs: &[Invariants]) {
     let outcomes = ["successful", "rolled back", "superseded", "failed", "paused"];
     let interruptions = ["leader change", "lost node", "promotion"];
     let handovers = ["fenced handover", "static port handover", "drain handover", "template handover"];
     let mut missing: BTreeSet<&str> = outcomes.into_iter().chain(interruptions).chain(handovers).collect();
     let mut orders = BTreeSet::from([Order::StartFirst, Order::StopFirst]);
-    for seed in 0..200 {
-        let mut sim = Sim::new(seed, Bug::None, false);
-        assert_eq!(sim.run(), None, "seed {seed}");
-        missing = &missing - &sim.invariants.rollout_coverage.0;
-        orders = &orders - &sim.invariants.healthy_minimum.seen_orders;
-        if missing.is_empty() && orders.is_empty() {
-            return;
-        }
+    for run in runs {
+        missing = &missing - &run.rollout_coverage.0;
+        orders = &orders - &run.healthy_minimum.seen_orders;
     }
-    panic!("200 seeds do not reach {missing:?} and {orders:?}");
+    assert!(missing.is_empty() && orders.is_empty(), "the seeds do not reach {missing:?} and {orders:?}");
 }

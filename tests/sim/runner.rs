@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::injected_bugs::Bug;
+use crate::invariants::Invariants;
 use crate::run_clients::FIRST_SEED_WITH_RUNS;
 use crate::sim::{Sim, Violation};
 
@@ -38,7 +39,11 @@ fn invariants_hold_for_every_seed() {
         assert_eq!(violation, None, "seed {seed}");
         return;
     }
-    check_seeds(0, SEEDS);
+    let checked = check_seeds(0, SEEDS);
+    if checked.len() as u64 == SEEDS {
+        crate::health_and_alerts::assert_coverage(&checked);
+        crate::rollout_coverage::assert_coverage(&checked);
+    }
 }
 
 #[test]
@@ -48,10 +53,12 @@ fn invariants_hold_with_runs_and_clock_steps() {
     }
 }
 
-fn check_seeds(first: u64, default_count: u64) {
+/// Returns the invariant checkers of the first `default_count` seeds, which record the situations that each run reached.
+fn check_seeds(first: u64, default_count: u64) -> Vec<Invariants> {
     let seeds = env_number("MJ_SIM_SEEDS").unwrap_or(default_count);
     let next = AtomicU64::new(first);
     let failed: Mutex<Vec<(u64, Violation)>> = Mutex::default();
+    let checked = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
@@ -60,8 +67,11 @@ fn check_seeds(first: u64, default_count: u64) {
                     if seed >= first + seeds {
                         return;
                     }
-                    if let Some(violation) = run(seed, Bug::None) {
+                    let mut sim = Sim::new(seed, Bug::None, false);
+                    if let Some(violation) = sim.run() {
                         failed.lock().unwrap().push((seed, violation));
+                    } else if seed < first + default_count {
+                        checked.lock().unwrap().push(sim.invariants);
                     }
                 }
             });
@@ -83,6 +93,7 @@ fn check_seeds(first: u64, default_count: u64) {
             all.join("\n"),
         );
     }
+    checked.into_inner().unwrap()
 }
 
 /// In this seed, a fence expires while its allocation is stopping, and the allocation has a poststop task.
@@ -97,30 +108,31 @@ fn corrected_clock_does_not_repeat_the_times_before_a_start() {
     assert_eq!(run(FIRST_SEED_WITH_RUNS + 104, Bug::None), None);
 }
 
-/// Each injected bug and the invariant that must detect it.
-const INJECTED_BUGS: &[(Bug, &str)] = &[
-    (Bug::OverCommit, "capacity"),
-    (Bug::EarlyAcknowledgement, "durability"),
-    (Bug::ReusedIds, "uniqueness"),
-    (Bug::AbsenceIsAStop, "explicit_stop"),
-    (Bug::RestartOfStopped, "monotonicity"),
-    (Bug::NoDeduplication, "durability"),
-    (Bug::ReplayedTwice, "determinism"),
-    (Bug::SessionsOutliveEpoch, "leader_epochs"),
-    (Bug::AcceptsAnyEpoch, "leader_epochs"),
-    (Bug::IgnoresFences, "fence_exclusion"),
-    (Bug::IgnoresMinHealthyTime, "healthy_minimum"),
-    (Bug::LeaderForgetsFailure, "failed_versions"),
-    (Bug::AlertsOnlyByKind, "outages"),
-    (Bug::UnconfirmedFenceAck, "fence_exclusion"),
+/// Each injected bug, the invariant that must detect it, and the seed to try first, counted from the first seed of its kind.
+/// An outdated seed only makes the test slower. Run the test with `--nocapture` to see the current seeds.
+const INJECTED_BUGS: &[(Bug, &str, u64)] = &[
+    (Bug::OverCommit, "capacity", 1),
+    (Bug::EarlyAcknowledgement, "durability", 0),
+    (Bug::ReusedIds, "uniqueness", 1),
+    (Bug::AbsenceIsAStop, "explicit_stop", 6),
+    (Bug::RestartOfStopped, "monotonicity", 1),
+    (Bug::NoDeduplication, "durability", 0),
+    (Bug::ReplayedTwice, "determinism", 0),
+    (Bug::SessionsOutliveEpoch, "leader_epochs", 3),
+    (Bug::AcceptsAnyEpoch, "leader_epochs", 13),
+    (Bug::IgnoresFences, "fence_exclusion", 64),
+    (Bug::IgnoresMinHealthyTime, "healthy_minimum", 3),
+    (Bug::LeaderForgetsFailure, "failed_versions", 13),
+    (Bug::AlertsOnlyByKind, "outages", 1),
+    (Bug::UnconfirmedFenceAck, "fence_exclusion", 23),
 ];
 
-const INJECTED_RUN_BUGS: &[(Bug, &str)] = &[
-    (Bug::ForgetsMissedTimes, "scheduled_times"),
-    (Bug::RewindsSchedules, "scheduled_times"),
-    (Bug::ReplacesLostRuns, "single_start"),
-    (Bug::AllowsOverlap, "run_limit"),
-    (Bug::ReplacesRuns, "undisturbed_runs"),
+const INJECTED_RUN_BUGS: &[(Bug, &str, u64)] = &[
+    (Bug::ForgetsMissedTimes, "scheduled_times", 0),
+    (Bug::RewindsSchedules, "scheduled_times", 0),
+    (Bug::ReplacesLostRuns, "single_start", 0),
+    (Bug::AllowsOverlap, "run_limit", 0),
+    (Bug::ReplacesRuns, "undisturbed_runs", 1),
 ];
 
 /// The number of seeds within which a bug must be detected.
@@ -136,9 +148,10 @@ fn every_injected_bug_in_runs_is_detected_by_its_invariant() {
     check_detection(FIRST_SEED_WITH_RUNS, INJECTED_RUN_BUGS);
 }
 
-fn check_detection(first: u64, bugs: &[(Bug, &str)]) {
-    for (bug, invariant) in bugs {
-        let mut failures = (first..first + MAX_SEEDS).filter_map(|seed| Some((seed, run(seed, *bug)?)));
+fn check_detection(first: u64, bugs: &[(Bug, &str, u64)]) {
+    for (bug, invariant, known) in bugs {
+        let seeds = std::iter::once(first + known).chain(first..first + MAX_SEEDS);
+        let mut failures = seeds.filter_map(|seed| Some((seed, run(seed, *bug)?)));
         let Some((seed, violation)) = failures.find(|(_, violation)| violation.invariant == *invariant)
         else {
             panic!("{bug:?} is not detected by {invariant} in {MAX_SEEDS} seeds");
