@@ -253,6 +253,7 @@ fn operator_commands(history: &mut History) {
         change(Setting::Heartbeat, SettingValue::Time(Duration::from_millis(500))),
         change(Setting::JobHistoryLimit, SettingValue::Count(5)),
         change(Setting::Preemption, SettingValue::Switch(true)),
+        change(Setting::PublicUrl, SettingValue::Url("https://jobs.example".to_owned())),
     ];
     history.apply(14, Kind::SetSettings(changes));
 }

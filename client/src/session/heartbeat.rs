@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use client_core::fence;
+use futures::{FutureExt, StreamExt};
 use proto::wire::v1::server_message;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::uplink::Uplink;
 use crate::clock::Clock;
+use crate::node::host_usage;
 
 /// How often heartbeats are sent, and whether they renew fences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,10 +42,13 @@ impl Schedule {
 /// Sends heartbeats until the session ends. The first one, and the first after a change of the schedule, are sent
 /// immediately.
 pub(super) async fn run(uplink: Uplink, clock: Clock, mut schedule: watch::Receiver<Schedule>) {
+    let mut samples = std::pin::pin!(host_usage::samples().fuse());
     loop {
         let Schedule { interval, fenced } = *schedule.borrow_and_update();
         let next = Instant::now() + interval;
-        if uplink.heartbeat(clock.boot(), fenced).is_err() {
+        // A heartbeat never waits for a measurement.
+        let usage = samples.next().now_or_never().flatten();
+        if uplink.heartbeat(clock.boot(), fenced, usage).is_err() {
             return;
         }
         tokio::select! {
@@ -55,7 +60,6 @@ pub(super) async fn run(uplink: Uplink, clock: Clock, mut schedule: watch::Recei
 
 #[cfg(test)]
 mod tests {
-    use futures::StreamExt;
     use proto::wire::v1::agent_message::Kind;
 
     use super::super::uplink::uplink;

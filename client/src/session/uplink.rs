@@ -5,7 +5,7 @@ use futures::Stream;
 use futures::stream::{self, PollNext};
 use proto::time::BootTime;
 use proto::wire::v1::agent_message::Kind;
-use proto::wire::v1::{AgentMessage, Heartbeat, NeedComplete};
+use proto::wire::v1::{AgentMessage, Heartbeat, HostUsage, NeedComplete};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -54,8 +54,13 @@ impl Uplink {
     }
 
     /// Queues a heartbeat with timestamp `now`, ahead of all other messages.
-    pub(super) fn heartbeat(&self, now: BootTime, fenced: bool) -> Result<(), Closed> {
-        let kind = Kind::Heartbeat(Heartbeat { boottime_ms: now.0, fenced });
+    pub(super) fn heartbeat(
+        &self,
+        now: BootTime,
+        fenced: bool,
+        usage: Option<HostUsage>,
+    ) -> Result<(), Closed> {
+        let kind = Kind::Heartbeat(Heartbeat { boottime_ms: now.0, fenced, usage });
         match self.heartbeats.try_send(stamped(kind)) {
             Err(mpsc::error::TrySendError::Closed(_)) => Err(Closed),
             Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),

@@ -9,3 +9,5 @@ pub const ENROLL: &str = "enroll";
 pub const AUTHORITY: &str = "authority";
 /// Wraps the key that encrypts secrets. Also the label for [`crate::seal`].
 pub const SECRETS: &str = "secrets";
+/// Encrypts the session cookies of the web UI. Also the label for [`crate::seal`].
+pub const SESSION: &str = "session";

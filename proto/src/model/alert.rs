@@ -177,6 +177,10 @@ pub struct Alert {
     /// A command that shows more details.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub next: String,
+    /// The page of the web UI that shows the problem. Only in notifications, and only if the cluster setting
+    /// `public_url` is set.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub url: String,
     /// The current and recent causes, by an ID that stays the same for as long as the cause does.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub causes: BTreeMap<String, AlertCause>,
@@ -258,6 +262,25 @@ pub struct Mute {
     pub until: Timestamp,
     /// The user who created the mute.
     pub by: String,
+}
+
+impl Mute {
+    /// Returns the subject to mute for an alert. The mute of a job also covers its deployments and rollouts, such as
+    /// `deployment default/web v3`.
+    #[must_use]
+    pub fn subject_for(alert_subject: &str) -> String {
+        let mut words = alert_subject.split(' ');
+        match (words.next(), words.next()) {
+            (Some("deployment" | "rollout"), Some(job)) => format!("job {job}"),
+            _ => alert_subject.to_owned(),
+        }
+    }
+
+    /// Returns whether this mute applies to the alerts of a subject.
+    #[must_use]
+    pub fn covers(&self, subject: &str) -> bool {
+        self.subject == subject || self.subject == "*" || self.subject == Self::subject_for(subject)
+    }
 }
 
 /// The alert transition that a notification reports.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::List;
 use crate::ids::Revision;
-use crate::model::{Alert, Mute};
+use crate::model::{Alert, AlertCause, Mute};
 use crate::time::Timestamp;
 
 /// Telegram chats in which a bot recently received messages.
@@ -29,6 +29,43 @@ pub struct AlertList {
     /// Warnings about the configuration, such as a missing channel.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+impl AlertList {
+    /// Returns the mute that suppresses the notifications of an alert.
+    #[must_use]
+    pub fn mute_of(&self, alert: &Alert) -> Option<&Mute> {
+        self.mutes.iter().find(|mute| mute.covers(&alert.subject))
+    }
+
+    /// Says which channels have received an open alert, such as `via ops, 2 times`, or why none has.
+    #[must_use]
+    pub fn notification_status(&self, alert: &Alert) -> String {
+        let is_muted = self.mute_of(alert).is_some();
+        let is_delayed = |cause: &AlertCause| {
+            !cause.acknowledged && !cause.channels.is_empty() && cause.notified.is_empty()
+        };
+        match (alert.notification_count, is_muted) {
+            (0, true) => "muted".to_owned(),
+            (0, false) => "not yet".to_owned(),
+            _ if alert.causes.values().any(is_delayed) => {
+                if is_muted { "muted" } else { "a new cause is delayed" }.to_owned()
+            }
+            (count, _) => {
+                let names = |is_delivered: bool| {
+                    let some = alert.channels.iter().filter(|(_, name)| name.is_empty() != is_delivered);
+                    some.map(|(channel, _)| channel.clone()).collect::<Vec<_>>().join(", ")
+                };
+                let (delivered, waiting) = (names(true), names(false));
+                let again = if count > 1 { format!(", {count} times") } else { String::new() };
+                match (delivered.is_empty(), waiting.is_empty()) {
+                    (true, _) => format!("not yet: delivery to {waiting} is pending"),
+                    (false, true) => format!("via {delivered}{again}"),
+                    (false, false) => format!("via {delivered}{again}; pending for {waiting}"),
+                }
+            }
+        }
+    }
 }
 
 /// A notification channel and its delivery status.

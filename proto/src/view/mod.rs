@@ -8,6 +8,7 @@ mod alerts;
 mod audit;
 mod deployments;
 mod explanation;
+mod job_details;
 mod loss;
 mod members;
 mod nodes;
@@ -25,11 +26,12 @@ pub use alerts::{AlertList, ChannelView, ChatList, ChatView};
 pub use audit::{AuditEntry, AuditList, AuditResult};
 pub use deployments::{DeploymentList, DeploymentView, GroupDeploymentView, RolloutPlan};
 pub use explanation::{Explanation, ExplanationLine};
+pub use job_details::ServiceSummary;
 pub use loss::{GroupLossView, JobLoss, LossView, Move};
 pub use members::{JoinTokenList, JoinTokenView, KeyHolder, KeyStatus, MemberList, MemberView, NewJoinToken};
 pub use nodes::{
-    DrainView, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList, ServerView, SlotView,
-    VolumeList, VolumeView,
+    DrainView, HostUsage, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList, ServerView,
+    SlotView, VolumeList, VolumeView,
 };
 pub use run_records::{RunList, RunView, StartedRun};
 use schemars::JsonSchema;
@@ -37,8 +39,8 @@ pub use secrets::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretW
 use serde::{Deserialize, Serialize};
 pub use settings::{SettingList, SettingView};
 pub use tasks::{ImagePull, ServiceView, SignalResult, TaskUsage};
-pub use tokens::{NewToken, TokenList, TokenView};
-pub use uptime::{UptimeList, UptimeView};
+pub use tokens::{LoginCode, NewToken, TokenList, TokenView};
+pub use uptime::{UptimeDay, UptimeList, UptimeView};
 pub use versions::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, RunsPreview, VersionView};
 
 use crate::ids::{AllocId, JobVersion, NodeId, Revision};
@@ -138,6 +140,12 @@ pub struct JobStatus {
     /// If the current version is an automatic rollback: the deployment that failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<DeploymentView>,
+    /// The version that `minijob revert` would select. Absent if no earlier stable version differs from the current one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_target: Option<JobVersion>,
+    /// The names of the parameters of a run, and whether each one is required.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parameters: BTreeMap<String, bool>,
     /// For a colocated job: its node, and whether the job fails over to another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub colocation: Option<String>,
@@ -168,6 +176,11 @@ pub struct GroupStatus {
     pub running: u32,
     /// Number of healthy allocations.
     pub healthy: u32,
+    /// The count that `minijob scale` changes. Absent if the group runs on every node, or if the job has runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<u32>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<ServiceSummary>,
     /// Number of slots that have exited successfully and are not restarted.
     pub complete: u32,
     /// Number of slots that have failed and are not retried.
@@ -268,9 +281,15 @@ pub struct AllocView {
     /// When the allocation became terminal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<Timestamp>,
+    /// The CPU and memory that the allocation reserves on its node.
+    #[serde(default)]
+    pub reserved: Resources,
     /// Host ports by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub ports: BTreeMap<String, u16>,
+    /// The `host:port` of each TCP port while the allocation runs, unless only its own node can connect to it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
+    pub addresses: BTreeMap<String, String>,
     /// The allocation that this one replaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces: Option<AllocId>,
@@ -351,6 +370,10 @@ pub struct NodeView {
     pub capacity: Resources,
     /// The resources reserved by tasks.
     pub used: Resources,
+    /// The measured usage. Absent if the agent is not connected to the server that responds, and in the first seconds
+    /// of a connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<HostUsage>,
     /// Number of non-terminal allocations.
     pub allocs: u32,
     /// When `liveness` last changed.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AllocView, List, NodeView, Version};
 use crate::ids::{NodeId, Revision, ServerId};
-use crate::model::{Event, MonitoredResource};
+use crate::model::{Event, MonitoredResource, Resources};
 use crate::time::Timestamp;
 
 /// The detailed status of a node.
@@ -27,6 +27,15 @@ pub struct NodeStatus {
     pub events: Vec<Event>,
     /// The state revision that this document reflects.
     pub revision: Revision,
+}
+
+/// The CPU and memory of a node's host, including the programs that minijob does not run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HostUsage {
+    /// The CPU average of the last few seconds, and the memory that the kernel cannot reclaim.
+    pub used: Resources,
+    /// The host's size. It differs from the node's capacity if the agent sets `reserve` or `capacity`.
+    pub total: Resources,
 }
 
 /// The monitored resources of all nodes.
@@ -128,8 +137,8 @@ pub struct ServerView {
     /// Free bytes on the file system of the data directory, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub free_disk: Option<u64>,
-    /// When the server's certificate expires. It is normally renewed long before. Absent if unknown or if the
-    /// server has no certificate.
+    /// When the server's certificate expires, or its `tls_cert` if that is earlier. Both are normally renewed
+    /// long before. Absent if unknown or if the server has no certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_expires_at: Option<Timestamp>,
     /// Milliseconds by which the server's clock is ahead of the queried server's, negative if it is behind.

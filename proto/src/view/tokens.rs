@@ -33,3 +33,12 @@ pub struct NewToken {
     #[serde(flatten)]
     pub view: TokenView,
 }
+
+/// A single-use code with which a browser logs in to the web UI.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LoginCode {
+    pub code: String,
+    /// The setting `public_url`, which may be empty.
+    pub public_url: String,
+    pub expires_at: Timestamp,
+}

@@ -13,10 +13,11 @@ use crate::time::Timestamp;
 pub type UptimeList = List<UptimeView>;
 
 impl UptimeView {
-    /// Drops all intervals except the current one.
+    /// Drops the days, and all intervals except the current one.
     #[must_use]
     pub fn without_history(mut self) -> Self {
         self.intervals.truncate(1);
+        self.days.clear();
         self
     }
 }
@@ -36,4 +37,17 @@ pub struct UptimeView {
     pub healthy_percent: BTreeMap<String, f64>,
     /// The health history, newest first. A list of all jobs contains only the current interval.
     pub intervals: Vec<HealthInterval>,
+    /// Those of the last 90 days on which the job was supposed to run, oldest first. Absent in a list of all jobs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub days: Vec<UptimeDay>,
+}
+
+/// The uptime of a job on one day in UTC.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct UptimeDay {
+    pub start: Timestamp,
+    /// 0 is today.
+    pub days_ago: u32,
+    /// Short interruptions are not stored with their times, so they are spread evenly over their interval.
+    pub healthy_percent: f64,
 }

@@ -32,6 +32,9 @@ pub struct VersionView {
     /// The job file keys that changed from the previous version, such as `groups.web.count`. Empty for the
     /// oldest retained version.
     pub changes: Vec<String>,
+    /// The same keys with their old and new values, as in a plan.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub diff: Vec<Change>,
     /// Number of changed keys that are not listed.
     pub changes_omitted: u32,
 }

@@ -73,7 +73,7 @@ pub fn differences(before: &Job, after: &Job) -> Vec<Difference> {
 }
 
 /// Stands for a value that a diff does not show.
-const SENSITIVE: &str = "(sensitive value)";
+pub const SENSITIVE: &str = "(sensitive value)";
 
 /// Returns whether `key` is a variable that the task lists in `sensitive_env`.
 fn is_sensitive(job: &Job, key: &[String]) -> bool {

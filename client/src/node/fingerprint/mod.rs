@@ -34,7 +34,7 @@ pub fn read() -> Fingerprint {
     };
     let host_name = name(|names| names.nodename());
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
-    let memory_bytes = memory_total(&text("/proc/meminfo"));
+    let memory_bytes = meminfo_bytes(&text("/proc/meminfo"), "MemTotal:");
     let machine_id = Some(text("/etc/machine-id")).filter(|id| !id.is_empty());
     let attributes = [
         ("os", std::env::consts::OS.to_owned()),
@@ -58,9 +58,9 @@ pub fn read() -> Fingerprint {
     }
 }
 
-/// Returns `MemTotal` from `/proc/meminfo` in bytes, or 0 if it is missing.
-fn memory_total(meminfo: &str) -> u64 {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+/// Returns a value of `/proc/meminfo` in bytes, or 0 if it is missing. `label` includes the colon.
+pub(super) fn meminfo_bytes(meminfo: &str, label: &str) -> u64 {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix(label));
     let kibibytes = line.and_then(|rest| rest.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
     kibibytes.unwrap_or(0).saturating_mul(1024)
 }
@@ -77,6 +77,7 @@ mod tests {
 
     #[test]
     fn total_memory_is_read_in_bytes() {
+        let memory_total = |meminfo| meminfo_bytes(meminfo, "MemTotal:");
         assert_eq!(memory_total("MemTotal:       16309284 kB\nMemFree: 1 kB\n"), 16_309_284 * 1024);
         assert_eq!(memory_total("MemFree: 1 kB"), 0);
         assert_eq!(memory_total("MemTotal: lots kB"), 0);

@@ -16,7 +16,7 @@ use crate::sandbox;
 use crate::template::TEMPLATE_STEPS;
 
 /// The variables available in a notification template, with their descriptions.
-pub const VARIABLES: [(&str, &str); 21] = [
+pub const VARIABLES: [(&str, &str); 22] = [
     ("label", "the job name, or the name of the alert's subject"),
     ("action", "what happened: `failed`, `recovered`, or a process supervisor's `spawned` and `stopped`"),
     ("error", "the cause of the failure, or empty if there is none"),
@@ -37,6 +37,7 @@ pub const VARIABLES: [(&str, &str); 21] = [
     ("reason", "the cause as one word: `exit`, `oom`"),
     ("tail", "the last lines of output"),
     ("next", "a command that shows more information"),
+    ("url", "the page of the web UI, or empty if the setting `public_url` is not set"),
     ("link", "the `link` from the alert file"),
 ];
 
@@ -241,6 +242,7 @@ pub fn context(message: &Message, alert: &Alert) -> NotificationContext {
         ("reason", alert.reason.clone()),
         ("tail", alert.tail.clone()),
         ("next", alert.next.clone()),
+        ("url", alert.url.clone()),
         ("link", String::new()),
     ])
 }

@@ -9,9 +9,10 @@ use rustls::ServerConfig;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
+use super::connect::SNI_NAME;
 use super::keyed::{self, Keys};
 use super::verifier::REVOKED;
 use super::{BINDING_LABEL, Credentials};
@@ -23,12 +24,15 @@ use crate::tls::HANDSHAKE_TIMEOUT;
 /// The first byte of every TLS connection: the handshake record type. Plain HTTP never starts with it.
 const HANDSHAKE: u8 = 22;
 /// The response body for plain HTTP requests to a TLS port.
-const USE_TLS: &str = "this port requires TLS: use https:// instead of http://, with the cluster's ca.pem\n";
+const USE_TLS: &str = "this port requires TLS: use https:// instead of http://; the CLI and curl also need the cluster's ca.pem\n";
 
 /// Accepts TLS connections. Clones share their credentials.
 #[derive(Clone)]
 pub struct Acceptor {
-    tls: TlsAcceptor,
+    /// For the clients that send [`SNI_NAME`].
+    members: Arc<ServerConfig>,
+    /// Requests no client certificate, because a browser would ask its user to choose one.
+    others: Arc<ServerConfig>,
     credentials: Credentials,
     keys: Option<Keys>,
 }
@@ -71,8 +75,13 @@ impl Peer {
 }
 
 impl Acceptor {
-    pub(super) fn new(config: Arc<ServerConfig>, credentials: Credentials, keys: Option<Keys>) -> Self {
-        Self { tls: config.into(), credentials, keys }
+    pub(super) fn new(
+        members: Arc<ServerConfig>,
+        others: Arc<ServerConfig>,
+        credentials: Credentials,
+        keys: Option<Keys>,
+    ) -> Self {
+        Self { members, others, credentials, keys }
     }
 
     /// Waits until the member with this ID is revoked.
@@ -100,7 +109,13 @@ impl Acceptor {
         }
         let to_error =
             |error| REVOKED.with(Cell::take).map_or(AcceptError::Handshake(error), AcceptError::Revoked);
-        let accept = async { self.tls.accept(stream).await.map_err(to_error) };
+        let accept = async {
+            let hello = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream);
+            let started = hello.await.map_err(AcceptError::Handshake)?;
+            let is_member = started.client_hello().server_name() == Some(SNI_NAME);
+            let config = if is_member { &self.members } else { &self.others };
+            started.into_stream(config.clone()).await.map_err(to_error)
+        };
         let mut stream = REVOKED.scope(Cell::new(None), accept).await?;
         let mut peer = peer(&stream).map_err(AcceptError::Handshake)?;
         if let Some(keys) = self.keys.as_ref().filter(|_| is_keyed(&stream)) {

@@ -24,8 +24,8 @@ use crate::tls::HANDSHAKE_TIMEOUT;
 const REJECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The fixed SNI value. It does not reveal the target server to observers; the server is identified by its
-/// certificate.
-const SNI_NAME: &str = "server.minijob";
+/// certificate. Servers use it to tell members and the CLI from browsers and other clients.
+pub(super) const SNI_NAME: &str = "server.minijob";
 
 /// Opens TLS connections. Clones share their configuration.
 #[derive(Clone)]

@@ -1,22 +1,23 @@
 //! This process's certificate, trusted CAs and revocation list. All can be replaced at run time.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use proto::time::Timestamp;
 use rustls::client::{ResolvesClientCert, Resumption};
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoClientAuth, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use tokio::sync::watch;
 
 use super::accept::Acceptor;
-use super::connect::Connector;
+use super::connect::{Connector, SNI_NAME};
 use super::keyed::{self, Keys};
 use super::verifier::{ClientVerifier, ExpectedServer, ServerVerifier};
-use super::{PROTOCOLS, PROVIDER, Trust};
+use super::{OperatorCertificate, PROTOCOLS, PROVIDER, Trust};
 use crate::ca::{self, Ca};
 use crate::certificate::CertificateInfo;
 use crate::identity::{self, Identity, PendingIdentity};
@@ -30,6 +31,7 @@ pub struct Credentials(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     certificate: ArcSwapOption<Identity>,
+    operator_certificate: OnceLock<OperatorCertificate>,
     trust: ArcSwap<Trust>,
     revoked: watch::Sender<BTreeSet<u64>>,
 }
@@ -61,6 +63,7 @@ impl Credentials {
     pub fn for_client(trust: Trust) -> Self {
         Self(Arc::new(Shared {
             certificate: ArcSwapOption::empty(),
+            operator_certificate: OnceLock::new(),
             trust: ArcSwap::from_pointee(trust),
             revoked: watch::Sender::default(),
         }))
@@ -69,6 +72,17 @@ impl Credentials {
     /// Replaces the certificate for future handshakes.
     pub fn set_identity(&self, identity: &Identity) {
         self.0.certificate.store(Some(Arc::new(identity.clone())));
+    }
+
+    /// Presents this certificate to the clients that ask for one of its names. Members and the CLI never do.
+    /// A second call does nothing.
+    pub fn set_operator_certificate(&self, certificate: OperatorCertificate) {
+        self.0.operator_certificate.get_or_init(|| certificate);
+    }
+
+    #[must_use]
+    pub fn operator_certificate(&self) -> Option<&OperatorCertificate> {
+        self.0.operator_certificate.get()
     }
 
     /// Creates a signing request for the key of the current certificate, or for a new key if there is none.
@@ -129,17 +143,21 @@ impl Credentials {
     }
 
     fn build_acceptor(&self, keys: Option<Keys>) -> Acceptor {
+        let members = self.server_config(Arc::new(ClientVerifier(self.clone())), keys.as_ref());
+        Acceptor::new(members, self.server_config(Arc::new(NoClientAuth), None), self.clone(), keys)
+    }
+
+    fn server_config(&self, clients: Arc<dyn ClientCertVerifier>, keys: Option<&Keys>) -> Arc<ServerConfig> {
         let config = ServerConfig::builder_with_provider(PROVIDER.clone()).with_protocol_versions(&[&TLS13]);
         let config = config.expect("the provider has TLS 1.3");
-        let mut config = config
-            .with_client_cert_verifier(Arc::new(ClientVerifier(self.clone())))
-            .with_cert_resolver(Arc::new(Resolver(self.clone())));
+        let mut config =
+            config.with_client_cert_verifier(clients).with_cert_resolver(Arc::new(Resolver(self.clone())));
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
-        config.alpn_protocols.extend(keys.as_ref().map(|_| keyed::PROTOCOL.to_vec()));
+        config.alpn_protocols.extend(keys.map(|_| keyed::PROTOCOL.to_vec()));
         // Disable resumption, because a resumed session skips certificate verification.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
-        Acceptor::new(Arc::new(config), self.clone(), keys)
+        Arc::new(config)
     }
 
     /// Returns a connector that verifies the server against the trusted CAs and `expected`.
@@ -180,8 +198,11 @@ fn to_ca_error(error: identity::Error) -> ca::Error {
 struct Resolver(Credentials);
 
 impl ResolvesServerCert for Resolver {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.key()
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        match (hello.server_name(), self.0.operator_certificate()) {
+            (Some(name), Some(operator)) if name != SNI_NAME && operator.covers(name) => Some(operator.key()),
+            _ => self.0.key(),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ mod errors;
 mod external;
 mod foreign;
 mod keyed;
+mod operator;
 mod signatures;
 mod trust;
 mod verifier;
@@ -22,6 +23,7 @@ pub use errors::{explain, with_explanation};
 pub use external::{ExternalTls, ExternalTlsOptions};
 pub use foreign::is_unknown_ca;
 pub use keyed::{KEYS_MAX, KeyConnector, Keys};
+pub use operator::{OperatorCertificate, OperatorCertificateError};
 use rustls::crypto::{CryptoProvider, ring};
 /// The client side of a TLS connection.
 pub use tokio_rustls::client::TlsStream;

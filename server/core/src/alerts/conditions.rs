@@ -127,6 +127,7 @@ pub fn new_alert(kind: AlertKind, subject: String, since: Timestamp, summary: St
         reason: String::new(),
         tail: String::new(),
         next: String::new(),
+        url: String::new(),
         causes: Default::default(),
         updates: 0,
         notified_severity: None,

@@ -180,14 +180,7 @@ impl Alerts {
     /// Returns the time until which `subject` is muted, or `None` if it is not muted.
     #[must_use]
     pub fn muted_until(&self, subject: &str, now: Timestamp) -> Option<Timestamp> {
-        // The mute of a job also covers its deployments and rollouts, such as `deployment default/web v3`.
-        let mut words = subject.split(' ');
-        let job =
-            words.next().filter(|kind| ["deployment", "rollout"].contains(kind)).and_then(|_| words.next());
-        let covers = |muted: &str| {
-            muted == subject || muted == "*" || job.is_some_and(|job| muted.strip_prefix("job ") == Some(job))
-        };
-        let mutes = self.mutes.iter().filter(|mute| covers(&mute.subject));
+        let mutes = self.mutes.iter().filter(|mute| mute.covers(subject));
         mutes.map(|mute| mute.until).filter(|until| *until > now).max()
     }
 }

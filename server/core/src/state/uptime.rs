@@ -83,11 +83,25 @@ fn healthy_ms(interval: &HealthInterval, duration_ms: u64) -> u64 {
 /// which the job should have been running counts. Returns `None` if there is no such time.
 #[must_use]
 pub fn healthy_basis_points(intervals: &[HealthInterval], from: Timestamp, now: Timestamp) -> Option<u32> {
+    healthy_basis_points_until(intervals, from, now, now)
+}
+
+/// Like [`healthy_basis_points`], for a period that ends at `to`. The last interval lasts until `now`.
+#[must_use]
+pub fn healthy_basis_points_until(
+    intervals: &[HealthInterval],
+    from: Timestamp,
+    to: Timestamp,
+    now: Timestamp,
+) -> Option<u32> {
     let (mut healthy, mut desired) = (0u128, 0u128);
     for (at, interval) in intervals.iter().enumerate().filter(|(_, interval)| interval.health.should_run()) {
         let end = intervals.get(at + 1).map_or(now, |next| next.since).min(now);
         let duration_ms = millis(end.since(interval.since));
-        let part = u128::from(millis(end.since(interval.since.max(from))));
+        let part = u128::from(millis(end.min(to).since(interval.since.max(from))));
+        if part == 0 {
+            continue;
+        }
         desired += part;
         // The times of the breaks are not stored, so assume that they are spread evenly over the interval.
         healthy += u128::from(healthy_ms(interval, duration_ms)) * part / u128::from(duration_ms.max(1));

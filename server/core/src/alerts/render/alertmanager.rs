@@ -50,7 +50,7 @@ fn alert_json(alert: &Alert, (update, severity): (u32, Severity), ends: Timestam
     label("node", alert.node.as_deref().filter(|_| alert.job.is_none()));
     label("alert_id", Some(&alert.id.to_string()));
     label("update", Some(&update.to_string()));
-    json!({
+    let mut json = json!({
         "labels": labels,
         "annotations": {
             "summary": alert.summary,
@@ -61,5 +61,9 @@ fn alert_json(alert: &Alert, (update, severity): (u32, Severity), ends: Timestam
         },
         "startsAt": alert.since,
         "endsAt": ends,
-    })
+    });
+    if !alert.url.is_empty() {
+        json["generatorURL"] = json!(alert.url);
+    }
+    json
 }

@@ -106,7 +106,7 @@ pub fn plain(templated: &Templated, message: &Message) -> String {
             out.extend(alert.tail.lines().map(|line| format!("  | {line}")));
         }
         out.push(footer(alert));
-        out.extend(templated.link(alert));
+        out.extend(templated.urls(alert).cloned());
         out.push(String::new());
     }
     out.extend(omission_notes(message));

@@ -24,8 +24,8 @@ fn default_text(templated: &Templated, message: &Message) -> String {
                 block += &format!("\n```\n{}\n```", escape(&alert.tail).replace("```", "'''"));
             }
         }
-        if let Some(link) = templated.link(alert) {
-            block += &format!("\n{}", escape(&link));
+        for url in templated.urls(alert) {
+            block += &format!("\n{}", escape(url));
         }
         blocks.push(format!("{block}\n{}", escape(&footer(alert))));
     }

@@ -51,8 +51,8 @@ fn default_text(
         if is_firing && tails && !alert.tail.is_empty() {
             block += &format!("\n<pre>{}</pre>", escape(&alert.tail));
         }
-        if let Some(link) = templated.link(alert) {
-            block += &format!("\n{}", escape(&link));
+        for url in templated.urls(alert) {
+            block += &format!("\n{}", escape(url));
         }
         blocks.push(format!("{block}\n{}", escape(&footer(alert))));
     }

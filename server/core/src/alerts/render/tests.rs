@@ -84,3 +84,29 @@ fn alertmanager_gets_new_labels_for_a_new_cause_and_ends_the_old_ones() {
     let reminder = alertmanager(&message(Action::Repeat, vec![Alert { updates: 2, ..known }]));
     assert_eq!((&reminder[0]["labels"], reminder.get(1)), (&second[0]["labels"], None));
 }
+
+#[test]
+fn every_format_links_to_the_page_of_the_subject() {
+    let job = Alert { node: Some("n1".into()), ..alert(7, "x") };
+    let node = Alert { job: None, ..job.clone() };
+    let other = Alert { node: None, ..node.clone() };
+    for (alert, path) in [
+        (Alert { reason: "purged".into(), ..job.clone() }, "/ui/alerts/7"),
+        (Alert { id: 0, kind: AlertKind::NoLeader, ..other.clone() }, "/ui/cluster"),
+        (Alert { id: 0, kind: AlertKind::Test, ..other.clone() }, "/ui/alerts"),
+        (job, "/ui/jobs/default/j7"),
+        (node, "/ui/nodes/n1"),
+        (other, "/ui/alerts/7"),
+    ] {
+        let unlinked = message(Action::Firing, vec![alert]);
+        assert_eq!(with_urls(&unlinked, ""), unlinked);
+        assert_eq!(alertmanager(&unlinked)[0].get("generatorURL"), None);
+        let (linked, url) = (with_urls(&unlinked, "https://a"), format!("https://a{path}"));
+        assert_eq!(alertmanager(&linked)[0]["generatorURL"], url);
+        let none = Templated::default();
+        let slack = slack(&none, &linked)["text"].as_str().expect("a text").to_owned();
+        for text in [plain(&none, &linked), telegram(&none, &linked), slack] {
+            assert!(text.lines().any(|line| line == url), "{text}");
+        }
+    }
+}

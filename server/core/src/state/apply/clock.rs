@@ -302,7 +302,7 @@ fn visit_alert(alert: &mut Alert, visit: Visitor<'_>) {
         since, first_notified_at, last_notified_at, acknowledged, ended, causes,
         id: _, subject: _, kind: _, severity: _, namespace: _, job: _, alloc: _, task: _, node: _, summary: _,
         details: _, reason: _, tail: _, next: _, notification_count: _, channels: _, escalated: _,
-        updates: _, notified_severity: _,
+        updates: _, notified_severity: _, url: _,
     } = alert;
     // Reminders and escalation count from the notifications while the alert is open.
     let notified = if ended.is_some() { Record } else { Timer };

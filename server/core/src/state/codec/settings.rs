@@ -19,6 +19,7 @@ pub(super) fn settings_to_wire(settings: &Settings) -> v1::Settings {
         mass_loss_threshold: settings.mass_loss_threshold as u32,
         reschedule_pause_ms: millis(settings.reschedule_pause),
         dead_server_timeout_ms: millis(settings.dead_server_timeout),
+        public_url: settings.public_url.clone(),
     }
 }
 
@@ -34,5 +35,6 @@ pub(super) fn settings_from_wire(settings: &v1::Settings) -> Settings {
         mass_loss_threshold: settings.mass_loss_threshold as usize,
         reschedule_pause: Duration::from_millis(settings.reschedule_pause_ms),
         dead_server_timeout: Duration::from_millis(settings.dead_server_timeout_ms),
+        public_url: settings.public_url.clone(),
     }
 }

@@ -1,5 +1,6 @@
 //! The cluster settings, with their ranges and the constraints between them.
 
+use core::net::Ipv6Addr;
 use std::fmt;
 use std::time::Duration;
 
@@ -34,6 +35,10 @@ const ALLOC_GC_THRESHOLD: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(30 * 24 * 3600));
 /// Upper limit for the versions retained per job. All of them must fit in one snapshot record.
 const JOB_HISTORY_MAX: u64 = 100;
+/// The text for an empty URL.
+const NO_URL: &str = "none";
+/// Maximum length of a host name (RFC 1035).
+const HOST_BYTES_MAX: usize = 253;
 
 /// The cluster-wide settings. They are changed by replicated commands, so all servers agree on them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +64,9 @@ pub struct Settings {
     /// How long a server may be unreachable before it is removed from the cluster, provided that enough other
     /// servers remain.
     pub dead_server_timeout: Duration,
+    /// The address at which browsers reach the web UI, or an empty string. It has the form of an `Origin`
+    /// header: `https://host[:port]` in lowercase, without the scheme's default port or a trailing slash.
+    pub public_url: String,
 }
 
 impl Default for Settings {
@@ -74,6 +82,7 @@ impl Default for Settings {
             mass_loss_threshold: 34,
             reschedule_pause: Duration::from_secs(60),
             dead_server_timeout: DEAD_SERVER_TIMEOUT,
+            public_url: String::new(),
         }
     }
 }
@@ -91,19 +100,22 @@ pub enum Setting {
     MassLossThreshold,
     ReschedulePause,
     DeadServerTimeout,
+    PublicUrl,
 }
 
 /// The value of a setting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettingValue {
     /// A duration with millisecond precision.
     Time(#[serde(with = "stored")] Duration),
     Count(u64),
     Switch(bool),
+    /// A result of [`SettingValue::parse_url`], or an empty string.
+    Url(String),
 }
 
 /// A new value for one setting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingChange {
     #[serde(with = "stored")]
     pub setting: Setting,
@@ -116,11 +128,12 @@ pub enum SettingRange {
     Time(Duration, Duration),
     Count(u64, u64),
     Switch,
+    Url,
 }
 
 impl Setting {
     /// All settings, in documentation order.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Heartbeat,
         Self::NodeTimeout,
         Self::EventsPerSubject,
@@ -131,6 +144,7 @@ impl Setting {
         Self::MassLossThreshold,
         Self::ReschedulePause,
         Self::DeadServerTimeout,
+        Self::PublicUrl,
     ];
 
     /// Returns the setting with this name.
@@ -153,6 +167,7 @@ impl Setting {
             Self::MassLossThreshold => "mass_loss_threshold",
             Self::ReschedulePause => "reschedule_pause",
             Self::DeadServerTimeout => "dead_server_timeout",
+            Self::PublicUrl => "public_url",
         }
     }
 
@@ -180,6 +195,7 @@ impl Setting {
             Self::DeadServerTimeout => {
                 "time after which an unreachable server is removed, if all other servers are up and at least three are voters"
             }
+            Self::PublicUrl => "address at which browsers reach the web UI; notifications link to it",
         }
     }
 
@@ -197,6 +213,7 @@ impl Setting {
             Self::MassLossThreshold => SettingRange::Count(1, 100),
             Self::ReschedulePause => SettingRange::Time(RESCHEDULE_PAUSE.0, RESCHEDULE_PAUSE.1),
             Self::DeadServerTimeout => SettingRange::Time(DEAD_SERVER_TIMEOUTS.0, DEAD_SERVER_TIMEOUTS.1),
+            Self::PublicUrl => SettingRange::Url,
         }
     }
 
@@ -213,7 +230,7 @@ impl Setting {
 
     /// Returns this setting's value in `settings`.
     #[must_use]
-    pub const fn get(self, settings: &Settings) -> SettingValue {
+    pub fn get(self, settings: &Settings) -> SettingValue {
         match self {
             Self::Heartbeat => SettingValue::Time(settings.heartbeat),
             Self::NodeTimeout => SettingValue::Time(settings.node_timeout),
@@ -225,11 +242,12 @@ impl Setting {
             Self::MassLossThreshold => SettingValue::Count(settings.mass_loss_threshold as u64),
             Self::ReschedulePause => SettingValue::Time(settings.reschedule_pause),
             Self::DeadServerTimeout => SettingValue::Time(settings.dead_server_timeout),
+            Self::PublicUrl => SettingValue::Url(settings.public_url.clone()),
         }
     }
 
     /// Returns `settings` with this setting changed, or a rejection if the value is out of range.
-    fn put(self, settings: Settings, value: SettingValue) -> Result<Settings, Rejection> {
+    fn put(self, settings: Settings, value: &SettingValue) -> Result<Settings, Rejection> {
         let reject = || {
             let message = format!("{} cannot be {value}: expected {}", self.name(), self.rule());
             Rejection::new(ErrorKind::Invalid, message)
@@ -237,7 +255,7 @@ impl Setting {
         if !self.allowed().contains(value) {
             return Err(reject());
         }
-        Ok(match (self, value) {
+        Ok(match (self, value.clone()) {
             (Self::Heartbeat, SettingValue::Time(heartbeat)) => Settings { heartbeat, ..settings },
             (Self::NodeTimeout, SettingValue::Time(node_timeout)) => Settings { node_timeout, ..settings },
             (Self::EventsPerSubject, SettingValue::Count(count)) => {
@@ -262,19 +280,30 @@ impl Setting {
             (Self::DeadServerTimeout, SettingValue::Time(dead_server_timeout)) => {
                 Settings { dead_server_timeout, ..settings }
             }
+            (Self::PublicUrl, SettingValue::Url(public_url)) => Settings { public_url, ..settings },
             _ => return Err(reject()),
         })
     }
 }
 
 impl Settings {
+    /// Returns the host of `public_url`, without a port or the brackets of an IPv6 address.
+    #[must_use]
+    pub fn public_host(&self) -> Option<&str> {
+        let (_, authority) = self.public_url.split_once("://")?;
+        match authority.strip_prefix('[') {
+            Some(ipv6) => ipv6.split(']').next(),
+            None => authority.split(':').next(),
+        }
+    }
+
     /// Returns a copy with `changes` applied. If a setting is listed twice, the last value wins.
     ///
     /// # Errors
     /// Returns an `Invalid` rejection if a value is out of range, or if the change leaves fewer than three
     /// heartbeats per `node_timeout`. An existing violation does not block changes to other settings.
     pub fn with_changes(&self, changes: &[SettingChange]) -> Result<Self, Rejection> {
-        let put = |settings, change: &SettingChange| change.setting.put(settings, change.value);
+        let put = |settings, change: &SettingChange| change.setting.put(settings, &change.value);
         let after = changes.iter().try_fold(self.clone(), put)?;
         let touched = (after.heartbeat, after.node_timeout) != (self.heartbeat, self.node_timeout);
         if touched && after.heartbeat * HEARTBEATS_PER_TIMEOUT > after.node_timeout {
@@ -306,12 +335,56 @@ impl Settings {
 }
 
 impl SettingRange {
-    fn contains(self, value: SettingValue) -> bool {
+    fn contains(self, value: &SettingValue) -> bool {
         match (self, value) {
-            (Self::Time(min, max), SettingValue::Time(time)) => (min..=max).contains(&time),
-            (Self::Count(min, max), SettingValue::Count(count)) => (min..=max).contains(&count),
+            (Self::Time(min, max), SettingValue::Time(time)) => (min..=max).contains(time),
+            (Self::Count(min, max), SettingValue::Count(count)) => (min..=max).contains(count),
             (Self::Switch, SettingValue::Switch(_)) => true,
+            (Self::Url, SettingValue::Url(url)) => {
+                url.is_empty() || SettingValue::parse_url(url).as_ref() == Ok(value)
+            }
             _ => false,
+        }
+    }
+}
+
+impl SettingValue {
+    /// Parses `none`, or a URL without a path, and converts it to the form of [`Settings::public_url`].
+    ///
+    /// # Errors
+    /// Returns the reason, which does not repeat the text because it may contain a password.
+    pub fn parse_url(text: &str) -> Result<Self, &'static str> {
+        if text == NO_URL {
+            return Ok(Self::Url(String::new()));
+        }
+        let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+        let (scheme, authority, default_port) = match text.split_once("://") {
+            Some(("http", authority)) => ("http", authority, 80),
+            Some(("https", authority)) => ("https", authority, 443),
+            _ => return Err("the URL must start with http:// or https://"),
+        };
+        if authority.contains('@') {
+            return Err("the URL cannot have a user name or a password, because notifications show it");
+        }
+        if authority.contains(['/', '?', '#']) {
+            return Err("the URL cannot have a path or a query, because the web UI is always at /ui");
+        }
+        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
+            Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port != 0)),
+            None => (authority, Some(default_port)),
+        };
+        let is_name = (1..=HOST_BYTES_MAX).contains(&host.len())
+            && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+        let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')?.parse::<Ipv6Addr>().ok());
+        let host = match ipv6 {
+            Some(address) => format!("[{address}]"),
+            None if is_name => host.to_owned(),
+            None => return Err("the URL's host is neither an ASCII host name nor an IP address"),
+        };
+        match port {
+            Some(port) if port == default_port => Ok(Self::Url(format!("{scheme}://{host}"))),
+            Some(port) => Ok(Self::Url(format!("{scheme}://{host}:{port}"))),
+            None => Err("the URL's port must be a number from 1 to 65535"),
         }
     }
 }
@@ -322,6 +395,7 @@ impl fmt::Display for SettingRange {
             Self::Time(min, max) => write!(f, "{} to {}", show_duration(*min), show_duration(*max)),
             Self::Count(min, max) => write!(f, "{min} to {max}"),
             Self::Switch => f.write_str("true or false"),
+            Self::Url => f.write_str("http://HOST[:PORT] or https://HOST[:PORT]"),
         }
     }
 }
@@ -333,6 +407,7 @@ impl fmt::Display for SettingValue {
             Self::Time(time) => f.write_str(&show_duration(*time)),
             Self::Count(count) => write!(f, "{count}"),
             Self::Switch(on) => write!(f, "{on}"),
+            Self::Url(url) => f.write_str(if url.is_empty() { NO_URL } else { url }),
         }
     }
 }

@@ -6,6 +6,10 @@ fn time(text: &str) -> SettingValue {
     SettingValue::Time(parse_duration(text).expect("a duration"))
 }
 
+fn url(text: &str) -> SettingValue {
+    SettingValue::Url(text.to_owned())
+}
+
 fn change(setting: Setting, value: SettingValue) -> SettingChange {
     SettingChange { setting, value }
 }
@@ -42,21 +46,22 @@ fn range_limits_are_inclusive_and_named_in_errors() {
             SettingRange::Switch => {
                 ([true, false].map(SettingValue::Switch), [0, 1].map(SettingValue::Count))
             }
+            SettingRange::Url => (["", "https://a.example"].map(url), ["a.example", "http://a/"].map(url)),
         };
         for value in ends {
             // Adjust the related setting, so that only the range is tested.
-            let with = match (setting, value) {
-                (Setting::Heartbeat, _) => vec![change(Setting::NodeTimeout, time("10m"))],
-                (Setting::NodeTimeout, _) => vec![change(Setting::Heartbeat, time("100ms"))],
+            let with = match setting {
+                Setting::Heartbeat => vec![change(Setting::NodeTimeout, time("10m"))],
+                Setting::NodeTimeout => vec![change(Setting::Heartbeat, time("100ms"))],
                 _ => vec![],
             };
-            let all: Vec<_> = with.into_iter().chain([change(setting, value)]).collect();
+            let all: Vec<_> = with.into_iter().chain([change(setting, value.clone())]).collect();
             let after =
                 defaults.with_changes(&all).unwrap_or_else(|rejection| panic!("{value}: {rejection:?}"));
             assert_eq!(setting.get(&after), value);
         }
         for value in beyond {
-            let (message, _) = rejection(&defaults, &[change(setting, value)]);
+            let (message, _) = rejection(&defaults, &[change(setting, value.clone())]);
             assert!(message.starts_with(&format!("{} cannot be {value}", setting.name())), "{message}");
             assert!(message.contains(&setting.allowed().to_string()), "{message}");
         }
@@ -90,7 +95,7 @@ fn existing_heartbeat_conflict_does_not_block_other_changes() {
 fn defaults_and_ranges_are_formatted_for_users() {
     let shown: Vec<String> =
         Setting::ALL.iter().map(|setting| setting.get(&Settings::default()).to_string()).collect();
-    assert_eq!(shown, ["1s", "4s", "200", "100", "1d", "10", "false", "34", "1m", "3d"]);
+    assert_eq!(shown, ["1s", "4s", "200", "100", "1d", "10", "false", "34", "1m", "3d", "none"]);
     let rules: Vec<String> = Setting::ALL.iter().map(|setting| setting.rule()).collect();
     assert_eq!(
         rules,
@@ -104,7 +109,34 @@ fn defaults_and_ranges_are_formatted_for_users() {
             "true or false",
             "1 to 100",
             "1s to 1d",
-            "1m to 365d"
+            "1m to 365d",
+            "http://HOST[:PORT] or https://HOST[:PORT]"
         ]
     );
+}
+
+#[test]
+fn public_url_is_stored_in_the_form_of_an_origin() {
+    for (text, stored, host) in [
+        ("HTTPS://Jobs.Example:443/", "https://jobs.example", Some("jobs.example")),
+        ("http://10.0.0.1:443", "http://10.0.0.1:443", Some("10.0.0.1")),
+        ("http://[0::1]", "http://[::1]", Some("::1")),
+        ("https://[::1]:4650", "https://[::1]:4650", Some("::1")),
+        ("none", "", None),
+    ] {
+        assert_eq!(SettingValue::parse_url(text), Ok(url(stored)));
+        assert_eq!(Settings { public_url: stored.to_owned(), ..Settings::default() }.public_host(), host);
+    }
+    for (text, reason) in [
+        ("jobs.example", "must start with"),
+        ("javascript://a", "must start with"),
+        ("https://a/ui", "a path"),
+        ("https://a?b", "a query"),
+        ("https://ann:secret@a", "a password"),
+        ("https://:1", "host"),
+        ("https://a\"><b", "host"),
+        ("https://a:65536", "port"),
+    ] {
+        assert!(SettingValue::parse_url(text).is_err_and(|error| error.contains(reason)), "{text}");
+    }
 }

@@ -299,6 +299,7 @@ fn settings() -> impl Strategy<Value = Settings> {
                 mass_loss_threshold,
                 reschedule_pause,
                 dead_server_timeout: timeout,
+                public_url: format!("https://example.com:{mass_loss_threshold}"),
             }
         },
     )
@@ -309,6 +310,7 @@ fn setting_change() -> impl Strategy<Value = SettingChange> {
         millis().prop_map(SettingValue::Time),
         any::<u64>().prop_map(SettingValue::Count),
         any::<bool>().prop_map(SettingValue::Switch),
+        any::<String>().prop_map(SettingValue::Url),
     ];
     let setting = proptest::sample::select(Setting::ALL.as_slice());
     (setting, value).prop_map(|(setting, value)| SettingChange { setting, value })
