@@ -118,7 +118,7 @@ async fn notify(alerting: &Alerting, mut incident: Incident) {
             return;
         }
     }
-    let prefix = incident.prefix.clone();
+    let (prefix, public_url) = (incident.prefix.clone(), &state.settings.public_url);
     let message = |action: Action, ended: Option<Timestamp>| {
         let (id, alerts) = (format!("{prefix}-{}", action.as_str()), vec![Alert { ended, ..alert.clone() }]);
         Message { id, action, at: alerting.cluster.now(), quiet: false, alerts, more: 0, dropped: 0 }
@@ -131,7 +131,7 @@ async fn notify(alerting: &Alerting, mut incident: Incident) {
     };
     let mut queues: Vec<Queue> = selected.channels.into_iter().map(queue).collect();
     loop {
-        send(&config, &mut queues, &[&firing]).await;
+        send(&config, public_url, &mut queues, &[&firing]).await;
         let notified = queues.iter().filter(|queue| queue.delivered > 0).map(|queue| queue.channel.clone());
         let notified: BTreeSet<String> = notified.collect();
         if notified != incident.notified {
@@ -145,7 +145,8 @@ async fn notify(alerting: &Alerting, mut incident: Incident) {
     let resolved = message(Action::Resolved, Some(alerting.cluster.now()));
     for _ in 0..MAX_ATTEMPTS {
         // Stop retrying if the leader is lost again, so that the new alert is not delayed.
-        if send(&config, &mut queues, &[&firing, &resolved]).await || !has_leader_within(Duration::ZERO).await
+        if send(&config, public_url, &mut queues, &[&firing, &resolved]).await
+            || !has_leader_within(Duration::ZERO).await
         {
             return;
         }
@@ -163,13 +164,14 @@ struct Queue {
 }
 
 /// Delivers to each channel, in order, the messages that it has not accepted yet. Returns whether none is left.
-async fn send(config: &ConfigCache, queues: &mut [Queue], messages: &[&Message]) -> bool {
+async fn send(config: &ConfigCache, public_url: &str, queues: &mut [Queue], messages: &[&Message]) -> bool {
     let (file, secrets) = (&*config.file, &*config.secrets);
     for queue in queues.iter_mut() {
         while let Some((message, channel)) =
             messages.get(queue.delivered).zip(file.channels.get(&queue.channel))
         {
-            let delivery = Delivery { file, channel, secrets, message, reference: "", done: &mut queue.done };
+            let done = &mut queue.done;
+            let delivery = Delivery { file, channel, secrets, message, public_url, reference: "", done };
             if let Err(error) = deliver(delivery).await {
                 tracing::warn!(
                     channel = queue.channel,

@@ -155,6 +155,7 @@ impl Sender {
             channel,
             secrets: &self.config.secrets,
             message: &message,
+            public_url: &state.settings.public_url,
             reference: &reference,
             done: &mut self.done,
         };

@@ -87,7 +87,7 @@ fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> {
     });
     let expiring = server.certificate_expires_at.filter(|expires_at| expires_at.since(now) < EXPIRY_WARNING_THRESHOLD).map(|expires_at| {
         let summary =
-            format!("the certificate of server {name} expires at {expires_at} and has not been renewed; see the server log for the cause");
+            format!("a certificate of server {name} expires at {expires_at} and has not been renewed; see the server log for the cause");
         let level = if expires_at <= now { "expired" } else { "" };
         Condition::with_causes(new_alert(AlertKind::CertificateExpiring, certificate, now, summary), [level])
     });

@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use http::{HeaderMap, Method, Uri, header};
+use http::{HeaderMap, Method, StatusCode, Uri, header};
 use pki::tls::Peer;
 use pki::{Member, Role};
 use proto::error::{Error, Kind};
@@ -17,7 +18,9 @@ use super::credential::Credential;
 use super::http::HttpError;
 use super::routes::{Access, GRPC_PREFIX, Mode};
 use super::serve::Gate;
-use super::{Context, forward, revocation};
+use super::ui::responses::{error_page, is_page, to_login};
+use super::ui::session::{self, Session};
+use super::{Context, forward, origin, revocation, ui};
 use crate::api::handlers::{Caller, Capability};
 
 /// The middleware in front of every route. Adds the [`Caller`] to the extensions of a request that is handled here.
@@ -27,9 +30,17 @@ pub(super) async fn guard(
     next: Next,
 ) -> Response {
     let grpc = is_grpc(request.uri());
+    let page = is_page(request.method(), request.uri()).then(|| request.uri().clone());
     let mut attempt = Attempt::new(&request, source(&request));
     let response = dispatch(&context, access, mode, request, next, &mut attempt).await;
-    let response = response.unwrap_or_else(|error| error_response(grpc, error));
+    let has_ended = |it: &Credential| it.session_expires_at.is_some() && it.caller(&context.cluster).is_err();
+    let response = response.unwrap_or_else(|error| match page {
+        Some(page) if error.kind == Kind::Forbidden && attempt.credential.as_ref().is_some_and(has_ended) => {
+            to_login(&page)
+        }
+        Some(_) => error_page(&context, error),
+        None => error_response(grpc, error),
+    });
     attempt.record_if_denied(&context.cluster, &response);
     context.metrics.count_request(if grpc { "grpc" } else { "http" }, response.status());
     response
@@ -44,7 +55,28 @@ async fn dispatch(
     attempt: &mut Attempt,
 ) -> Result<Response, Error> {
     match authenticate(context, access, &request)? {
-        Sender::Anyone => {}
+        Sender::Anyone => {
+            check_body(&request)?;
+            // A browser may use a connection for nothing but assets.
+            let session = Session::find(&context.logins, request.headers());
+            if session
+                .is_some_and(|session| session.credential(context, None).caller(&context.cluster).is_ok())
+            {
+                admit(request.extensions().get());
+            }
+        }
+        Sender::Browser(None, _) if is_page(request.method(), request.uri()) => {
+            return Ok(to_login(request.uri()));
+        }
+        Sender::Browser(session, capability) => {
+            let session = session.ok_or_else(|| session::login_required("the session has ended"))?;
+            let credential = session.credential(context, source(&request));
+            attempt.credential = Some(credential.clone());
+            if !is_page(request.method(), request.uri()) {
+                check_session_request(&session, capability, request.headers())?;
+            }
+            return serve_client(context, (credential, capability), mode, request, next).await;
+        }
         Sender::Member(caller) => {
             admit(request.extensions().get());
             let source = source(&request);
@@ -66,6 +98,19 @@ enum Sender {
     Member(Caller),
     /// A client whose credential is not verified yet, and the capability that it needs.
     Client(Credential, Capability),
+    /// A browser without a bearer token, its session if it has one, and the capability that it needs.
+    Browser(Option<Session>, Capability),
+}
+
+/// Checks a request that has a session cookie and does more than read a page.
+fn check_session_request(session: &Session, needed: Capability, headers: &HeaderMap) -> Result<(), Error> {
+    session.check_csrf(headers)?;
+    if needed == Capability::Admin {
+        let error =
+            Error::new(Kind::Forbidden, "a browser session cannot make requests that need the role admin");
+        return Err(error.hint("use the CLI, or send a token in the `Authorization` header"));
+    }
+    Ok(())
 }
 
 /// Checks a client's credential, and forwards or handles its request.
@@ -94,8 +139,7 @@ async fn serve_client(
         }
         Err(error) => return Err(error),
     };
-    if let Some(leader) = forward::destination(context, mode, request.headers()).await? {
-        let response = forward::to_leader(context, &credential, &leader, request).await?;
+    if let Some(response) = try_leader(context, &credential, mode, &mut request).await? {
         if response.status().is_success() && !response.headers().contains_key(tonic::Status::GRPC_STATUS) {
             admit(gate.as_ref());
         }
@@ -109,14 +153,50 @@ async fn serve_client(
         admit(gate.as_ref());
     }
     request.extensions_mut().insert(caller);
+    request.extensions_mut().insert(credential.clone());
     revocation::run_while_valid(&context.cluster, credential, may_revoke_itself, request, next).await
+}
+
+/// Forwards the request if another server must answer it. Returns `None` if this server handles it.
+async fn try_leader(
+    context: &Context,
+    credential: &Credential,
+    mode: Mode,
+    request: &mut Request,
+) -> Result<Option<Response>, Error> {
+    let destination = forward::destination(context, mode, request.headers()).await;
+    if mode != Mode::PreferLeader {
+        let Some(leader) = destination? else { return Ok(None) };
+        return forward::to_leader(context, credential, &leader, std::mem::take(request)).await.map(Some);
+    }
+    match destination {
+        Ok(None) => return Ok(None),
+        Ok(Some(leader)) => {
+            let (parts, _) = std::mem::take(request).into_parts();
+            *request = Request::from_parts(parts.clone(), Body::empty());
+            let response =
+                forward::to_leader(context, credential, &leader, Request::from_parts(parts, Body::empty()));
+            if let Some(response) =
+                response.await.ok().filter(|it| it.status() != StatusCode::MISDIRECTED_REQUEST)
+            {
+                return Ok(Some(response));
+            }
+        }
+        // The status of `not_leader` makes the forwarding server answer from its own state.
+        Err(error) if request.headers().contains_key(forward::CALLER) => {
+            return Err(Error { kind: Kind::NotLeader, ..error });
+        }
+        Err(_) => {}
+    }
+    request.extensions_mut().insert(ui::Stale);
+    Ok(None)
 }
 
 fn admit(gate: Option<&Arc<Gate>>) {
     gate.inspect(|gate| gate.admit());
 }
 
-fn source(request: &Request) -> Option<IpAddr> {
+pub(super) fn source(request: &Request) -> Option<IpAddr> {
     Some(request.extensions().get::<TcpConnectInfo>()?.remote_addr?.ip().to_canonical())
 }
 
@@ -126,11 +206,7 @@ pub(super) fn is_grpc(uri: &Uri) -> bool {
 
 /// Encodes an error in the caller's protocol.
 pub(super) fn error_response(grpc: bool, error: Error) -> Response {
-    if grpc {
-        tonic::Status::from(error).into_http::<axum::body::Body>()
-    } else {
-        HttpError(error).into_response()
-    }
+    if grpc { tonic::Status::from(error).into_http::<Body>() } else { HttpError(error).into_response() }
 }
 
 /// Identifies the sender of a request, and checks a member against the access rule.
@@ -146,14 +222,8 @@ fn authenticate(context: &Context, access: Access, request: &Request) -> Result<
         return Err(Error::new(Kind::Forbidden, message));
     }
     // A browser has neither a member certificate nor the key, and a member may use a name that this server does not know.
-    let check_browser = || {
-        if member.is_some() || knows_key {
-            return Ok(());
-        }
-        let host = host(request.uri(), headers)?;
-        check_host(&context.hosts, &host)?;
-        check_origin(&host, headers)
-    };
+    let check_browser =
+        || if member.is_some() || knows_key { Ok(()) } else { origin::check(context, request) };
     let capability = match access {
         Access::Public => return check_browser().map(|()| Sender::Anyone),
         Access::Enrollment => return Ok(Sender::Anyone),
@@ -165,6 +235,15 @@ fn authenticate(context: &Context, access: Access, request: &Request) -> Result<
         Access::Needs(capability) | Access::NeedsOrKey(capability) => capability,
     };
     check_browser()?;
+    if member.is_none() && !is_grpc(request.uri()) && !headers.contains_key(header::AUTHORIZATION) {
+        let session = Session::find(&context.logins, headers);
+        if session.is_some()
+            || headers.contains_key(session::CSRF)
+            || is_page(request.method(), request.uri())
+        {
+            return Ok(Sender::Browser(session, capability));
+        }
+    }
     let bearer = || Credential::bearer(context, headers, source(request));
     match member {
         Some(member) => by_certificate(member, capability, headers),
@@ -237,42 +316,6 @@ fn by_certificate(member: &Member, needed: Capability, headers: &HeaderMap) -> R
     Ok(Sender::Member(caller))
 }
 
-/// Returns the host that the client addressed, without the port.
-fn host(uri: &Uri, headers: &HeaderMap) -> Result<String, Error> {
-    let bad = || Error::new(Kind::Invalid, "the Host header is missing or invalid");
-    let authority = match uri.authority() {
-        Some(authority) => authority.clone(),
-        None => {
-            let value = headers.get(header::HOST).and_then(|value| value.to_str().ok()).ok_or_else(bad)?;
-            value.parse().map_err(|_| bad())?
-        }
-    };
-    Ok(authority.host().trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase())
-}
-
-/// Rejects unknown host names to prevent DNS rebinding, in which a browser sends the attacker's host name.
-fn check_host(allowed: &[String], host: &str) -> Result<(), Error> {
-    let known = host == "localhost"
-        || host.parse::<IpAddr>().is_ok()
-        || allowed.iter().any(|name| name.eq_ignore_ascii_case(host));
-    if known {
-        return Ok(());
-    }
-    let shown: String = host.chars().take(100).collect();
-    let error = Error::new(Kind::Forbidden, format!("`{shown}` is not a known host name of this server"));
-    Err(error.hint("use the server's IP address, or start the server with that name in --advertise"))
-}
-
-/// Rejects cross-origin requests from browsers.
-fn check_origin(host: &str, headers: &HeaderMap) -> Result<(), Error> {
-    let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
-    let uri: Option<Uri> = origin.to_str().ok().and_then(|text| text.parse().ok());
-    let named = uri.as_ref().and_then(Uri::host);
-    let same = named
-        .is_some_and(|named| named.trim_start_matches('[').trim_end_matches(']').eq_ignore_ascii_case(host));
-    if same { Ok(()) } else { Err(Error::new(Kind::Forbidden, "cross-origin requests are not allowed")) }
-}
-
 /// Requires JSON for POST requests to prevent CSRF. A cross-site form can post other content types without a
 /// preflight request.
 fn check_body(request: &Request) -> Result<(), Error> {
@@ -286,44 +329,4 @@ fn check_body(request: &Request) -> Result<(), Error> {
     }
     let error = Error::new(Kind::Invalid, "a POST must be JSON");
     Err(error.hint("send the header `Content-Type: application/json`"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn accepts_addresses_localhost_and_configured_names() {
-        let ours = ["s1.example".to_owned()];
-        for host in ["127.0.0.1", "::1", "10.1.2.3", "localhost", "s1.example"] {
-            assert_eq!(check_host(&ours, host), Ok(()), "{host}");
-        }
-        for host in ["evil.example", "s1.example.evil", "localhost.evil", "127.0.0.1.evil", ""] {
-            assert!(check_host(&ours, host).is_err(), "{host}");
-        }
-    }
-
-    #[test]
-    fn the_host_is_read_without_its_port() {
-        let host_of = |text: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::HOST, text.parse().expect("a header"));
-            host(&Uri::from_static("/v1/jobs"), &headers)
-        };
-        assert_eq!(host_of("S1.example:4650").as_deref(), Ok("s1.example"));
-        assert_eq!(host_of("[::1]:4650").as_deref(), Ok("::1"));
-        assert!(host_of("a b").is_err());
-        assert!(host(&Uri::from_static("/"), &HeaderMap::new()).is_err());
-    }
-
-    #[test]
-    fn origin_must_match_host() {
-        let check = |origin: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::ORIGIN, origin.parse().expect("a header"));
-            check_origin("10.0.0.1", &headers).is_ok()
-        };
-        assert!(check("http://10.0.0.1:4650") && check("https://10.0.0.1"));
-        assert!(!check("null") && !check("https://evil.example") && !check("http://10.0.0.10") && !check(""));
-    }
 }

@@ -4,11 +4,13 @@ use std::net::IpAddr;
 
 use http::{HeaderMap, header};
 use proto::error::{Error, Kind};
+use proto::time::Timestamp;
 use proto::token::{self, TokenHash};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
 use super::Context;
+use super::ui::session::login_required;
 use crate::caller::Caller;
 use crate::cluster::Cluster;
 use crate::membership::certificates::Certificates;
@@ -24,11 +26,13 @@ pub(super) struct Credential {
     /// predate its cluster key, or one that is derived from a current cluster key.
     pub(super) is_initial: bool,
     pub(super) source: Option<IpAddr>,
+    /// The end of the browser session that has presented the token. `None` for a bearer token.
+    pub(super) session_expires_at: Option<Timestamp>,
 }
 
 impl Credential {
     pub(super) const fn cluster_key(source: Option<IpAddr>) -> Self {
-        Self { hash: None, has_prefix: false, is_initial: false, source }
+        Self { hash: None, has_prefix: false, is_initial: false, source, session_expires_at: None }
     }
 
     /// Reads the bearer token from the `Authorization` header.
@@ -51,17 +55,29 @@ impl Credential {
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"bearer "));
         let presented = parts.map(|(_, token)| token.trim_ascii()).unwrap_or_default();
         let (hash, has_prefix) = (token::hash(presented), presented.starts_with(token::PREFIX.as_bytes()));
+        Ok(Self::from_hash(context, hash, has_prefix, source))
+    }
+
+    pub(super) fn from_hash(
+        context: &Context,
+        hash: TokenHash,
+        has_prefix: bool,
+        source: Option<IpAddr>,
+    ) -> Self {
         let is_derived = |keys: &Certificates| keys.tokens().iter().any(|known| known.ct_eq(&hash).into());
-        let is_initial = context.token.matches(presented)
+        let is_initial = context.token.has_hash(&hash)
             || (!has_prefix && context.enrollment.as_ref().is_some_and(is_derived));
-        Ok(Self { hash: Some(hash), has_prefix, is_initial, source })
+        Self { hash: Some(hash), has_prefix, is_initial, source, session_expires_at: None }
     }
 
     /// Looks the credential up in this server's current state.
     ///
     /// # Errors
-    /// `forbidden` if the token is unknown, revoked, rotated or expired.
+    /// `forbidden` if the token is unknown, revoked, rotated or expired, or if its session has expired.
     pub(super) fn caller(&self, cluster: &Cluster) -> Result<Caller, Error> {
+        if self.session_expires_at.is_some_and(|at| at <= cluster.now()) {
+            return Err(login_required("the session has expired"));
+        }
         let admin = || Ok(Caller { source: self.source, ..Caller::admin() });
         // The key is enough to become a server, so it already allows everything.
         let Some(hash) = &self.hash else { return admin() };

@@ -39,11 +39,13 @@ const RETRY_HINT: &str =
     "retry with the same request id: a new leader will be elected shortly if a quorum of servers is up";
 
 /// Headers that are not forwarded: hop-by-hop headers, and those that this server has already checked.
-const NOT_FORWARDED: [HeaderName; 9] = [
+const NOT_FORWARDED: [HeaderName; 11] = [
     header::CONNECTION,
     header::HOST,
     header::ORIGIN,
     header::AUTHORIZATION,
+    header::COOKIE,
+    super::ui::session::CSRF,
     header::TRANSFER_ENCODING,
     header::UPGRADE,
     HeaderName::from_static("keep-alive"),
@@ -125,13 +127,13 @@ pub(super) async fn destination(
     match mode {
         Mode::LocalRead | Mode::LocalWrite => return Ok(None),
         Mode::LeaderRead if is_stale(headers) => return Ok(None),
-        Mode::LeaderRead | Mode::LeaderWrite => {}
+        Mode::LeaderRead | Mode::PreferLeader | Mode::LeaderWrite => {}
     }
     let leadership = wait_for_leader(context.cluster.leadership()).await;
     if leadership.is_leader {
         // A write needs no separate check, because committing it proves leadership. However, a new leader may
         // not have applied the revocation of its token yet.
-        if mode == Mode::LeaderRead || context.cluster.leader_epoch().is_none() {
+        if mode != Mode::LeaderWrite || context.cluster.leader_epoch().is_none() {
             context.cluster.confirm_leadership().await?;
         }
         return Ok(None);

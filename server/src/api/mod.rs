@@ -1,7 +1,8 @@
 //! The server's port: gRPC and HTTP/JSON.
 //!
 //! `routes` lists every route and `access` enforces it. `grpc` and `http` decode requests and call the
-//! transport-independent [`handlers`], which build their responses with [`views`].
+//! transport-independent [`handlers`], which build their responses with [`views`]. `ui` calls the same handlers
+//! and renders their results as web pages.
 
 mod access;
 mod audit;
@@ -10,15 +11,17 @@ mod forward;
 mod grpc;
 pub mod handlers;
 mod http;
+mod origin;
 mod revocation;
 mod routes;
 mod serve;
 mod token;
+mod ui;
 pub mod views;
 
 use std::sync::Arc;
 
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, State};
 use axum::handler::Handler as _;
 use axum::http::{Method, Uri};
 use axum::response::Response;
@@ -32,6 +35,7 @@ use proto::wire::v1::control_server::ControlServer;
 use proto::wire::v1::secrets_server::SecretsServer;
 use tonic::service::Routes;
 
+pub use self::ui::session::Logins;
 pub use audit::run_audit;
 pub use forward::Forwarder;
 pub use serve::serve;
@@ -60,6 +64,8 @@ pub struct Context {
     pub hub: Hub,
     /// The token that every request except `/health` must present.
     pub token: Arc<Token>,
+    /// Verifies the cookies and login codes of browsers.
+    pub logins: Logins,
     /// The cluster keys, from which the initial token is derived. `None` if this server has no key.
     pub enrollment: Option<Certificates>,
     /// The TLS credentials that verify members. `None` without TLS, in which case no caller is a member.
@@ -79,6 +85,10 @@ pub struct Context {
     pub address: Arc<str>,
     /// The metrics served at `/metrics`.
     pub metrics: Metrics,
+    /// The simulated loss of each node, for the web UI.
+    pub losses: handlers::LossCache,
+    /// The status of the servers, for the web UI.
+    pub servers: ui::servers::ServerCache,
 }
 
 /// Builds the router from the route table. `services` are the gRPC services of other modules, such as the agent service
@@ -89,7 +99,7 @@ pub fn router(context: Context, services: Routes) -> Router {
         .max_decoding_message_size(MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES);
     let services = services.add_service(AuditServer::new(grpc::audit::Audit(context.cluster.clone())));
-    let tokens = grpc::tokens::Tokens(context.cluster.clone());
+    let tokens = grpc::tokens::Tokens(context.clone());
     let services = services.add_service(proto::wire::v1::tokens_server::TokensServer::new(tokens));
     let join_tokens = grpc::join_tokens::JoinTokens(context.clone());
     let services =
@@ -99,7 +109,7 @@ pub fn router(context: Context, services: Routes) -> Router {
     let grpc = services.add_service(control).prepare().into_axum_router();
     let guard = |access, mode| middleware::from_fn_with_state((context.clone(), access, mode), access::guard);
     let mut router = Router::new();
-    for Endpoint { path, access, mode, handler, .. } in routes::endpoints() {
+    for Endpoint { path, access, mode, handler, .. } in routes::endpoints().chain(routes::ui_routes()) {
         router = router.route(path, handler().route_layer(guard(access, mode)));
     }
     router = router.layer(DefaultBodyLimit::max(HTTP_BODY_BYTES));
@@ -113,6 +123,7 @@ pub fn router(context: Context, services: Routes) -> Router {
         .fallback(unlisted_path.layer(unlisted.clone()))
         .method_not_allowed_fallback(unlisted_method.layer(unlisted))
         .layer(middleware::from_fn(contain_panic))
+        .layer(middleware::from_fn(ui::responses::add_headers))
         .with_state(context)
 }
 
@@ -123,8 +134,14 @@ async fn contain_panic(request: axum::extract::Request, next: middleware::Next) 
     response.unwrap_or_else(|| access::error_response(is_grpc, handlers::panicked()))
 }
 
-async fn unlisted_path(uri: Uri) -> Response {
+async fn unlisted_path(State(context): State<Context>, method: Method, uri: Uri) -> Response {
     let path: String = uri.path().chars().take(200).collect();
+    if ui::responses::is_page(&method, &uri) {
+        return ui::responses::error_page(
+            &context,
+            Error::new(Kind::NotFound, format!("page `{path}` not found")),
+        );
+    }
     let error = if access::is_grpc(&uri) {
         Error::new(Kind::Forbidden, format!("the method `{path}` is not in this server's route table"))
             .hint("check that the client and the server have the same version")
@@ -148,9 +165,10 @@ async fn unlisted_method(method: Method, uri: Uri) -> Response {
 pub(crate) fn all_routes() -> Vec<(String, String, bool)> {
     let grpc =
         routes::RPCS.iter().map(|(name, ..)| ("POST".to_owned(), format!("{GRPC_PREFIX}{name}"), false));
-    let http = routes::endpoints().map(|Endpoint { method, path, params, .. }| {
-        (method.to_uppercase(), path.to_owned(), params.iter().any(|param| param.0 == "namespace"))
-    });
+    let http =
+        routes::endpoints().chain(routes::ui_routes()).map(|Endpoint { method, path, params, .. }| {
+            (method.to_uppercase(), path.to_owned(), params.iter().any(|param| param.0 == "namespace"))
+        });
     grpc.chain(http).collect()
 }
 

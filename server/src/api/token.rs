@@ -4,6 +4,7 @@
 use std::fmt;
 
 use proto::key::ClusterKey;
+use proto::token::{TokenHash, hash};
 use subtle::ConstantTimeEq;
 
 /// Minimum token length, so that an empty or truncated file never grants access.
@@ -56,10 +57,10 @@ impl Token {
         &self.0
     }
 
-    /// Compares `presented` with the token in constant time.
+    /// Compares `presented` with the token's hash in constant time.
     #[must_use]
-    pub fn matches(&self, presented: &[u8]) -> bool {
-        self.0.as_bytes().ct_eq(presented).into()
+    pub fn has_hash(&self, presented: &TokenHash) -> bool {
+        hash(self.0.as_bytes()).ct_eq(presented).into()
     }
 }
 
@@ -77,9 +78,9 @@ mod tests {
     fn token_matches_only_itself_and_is_hidden_from_debug() {
         let (token, other) = (Token::random(), Token::random());
         assert_eq!(token.reveal().len(), 32);
-        assert!(token.matches(token.reveal().as_bytes()));
-        assert!(!token.matches(other.reveal().as_bytes()));
-        assert!(!token.matches(b"") && !token.matches(&token.reveal().as_bytes()[..31]));
+        let matches = |text: &str| token.has_hash(&hash(text.as_bytes()));
+        assert!(matches(token.reveal()) && !matches(other.reveal()));
+        assert!(!matches("") && !matches(&token.reveal()[..31]));
         assert!(!format!("{token:?}").contains(token.reveal()));
     }
 

@@ -5,6 +5,7 @@ mod audit;
 mod clock;
 mod disk;
 mod skew;
+mod usage;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -39,6 +40,7 @@ struct Shared {
     member: Member,
     clock: Clock,
     skew: ClockSkew,
+    usage: usage::Usage,
     disk: disk::Disk,
     audit: Mutex<audit::Queue>,
     /// This server's leader epoch while its leader loops run. Only `leader::epoch` sets it.
@@ -58,8 +60,10 @@ impl Cluster {
         let clock = Clock::new(view.clone());
         let skew = ClockSkew::default();
         let leader_epoch = watch::Sender::new(None);
-        let audit = Mutex::default();
-        Ok(Self { shared: Arc::new(Shared { raft, view, member, clock, skew, disk, audit, leader_epoch }) })
+        let (audit, usage) = Default::default();
+        Ok(Self {
+            shared: Arc::new(Shared { raft, view, member, clock, skew, usage, disk, audit, leader_epoch }),
+        })
     }
 
     /// Proposes an internal command and waits until it is applied. A rejection by the state machine is
@@ -273,6 +277,10 @@ impl Cluster {
 
     pub(crate) fn skew(&self) -> &ClockSkew {
         &self.shared.skew
+    }
+
+    pub(crate) fn usage(&self) -> &usage::Usage {
+        &self.shared.usage
     }
 
     pub(crate) fn clock(&self) -> &Clock {

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use pki::tls::Credentials;
+use pki::tls::{Credentials, OperatorCertificate};
 use pki::{Member, Role};
 use proto::key::ClusterKey;
 use proto::time::now;
@@ -47,6 +47,8 @@ pub struct Config {
     pub key: Option<ClusterKey>,
     /// The previous cluster key, which is also accepted during a key rotation.
     pub old_key: Option<ClusterKey>,
+    /// The certificate for browsers. It needs `key`.
+    pub tls_cert: Option<OperatorCertificate>,
     /// Addresses of other servers as `host:port`, possibly including this one. If empty, a new server
     /// bootstraps a single-server cluster.
     pub join: Vec<String>,
@@ -69,6 +71,7 @@ impl Config {
             overrides: Overrides::default(),
             key: None,
             old_key: None,
+            tls_cert: None,
             join: Vec::new(),
             expect: 0,
             snapshots: None,
@@ -87,6 +90,7 @@ impl Config {
             advertise: self.advertise.clone(),
             key: self.key.clone(),
             old_key: self.old_key.clone(),
+            tls_cert: self.tls_cert.clone(),
             join: self.join.clone(),
             snapshots: self.snapshots.clone(),
             ..*self
@@ -143,21 +147,18 @@ pub struct Handle {
 /// # Errors
 /// See [`StartError`].
 pub async fn start(config: Config) -> Result<Handle, StartError> {
-    let Config { data_dir, name, listener, advertise, timings, .. } = config;
+    let Config { data_dir, name, listener, advertise, timings, tls_cert, .. } = config;
     let Config { overrides, key, old_key, join, expect, snapshots, .. } = config;
     let is_multi_server = !join.is_empty() || expect > 1;
     check_preconditions(&data_dir, is_multi_server, key.as_ref())?;
     let (listener, addr) = into_async_listener(listener).map_err(StartError::Listen)?;
-    let shared_token = key.as_ref().map(api::Token::from_key);
-    let shared = shared_token.as_ref().map(api::Token::reveal);
-    let identity = Identity::open_with(&data_dir, shared).map_err(StartError::Identity)?;
-    let token = api::Token::parse(&identity.token).map_err(StartError::Token)?;
+    let (identity, token) = open_identity(&data_dir, key.as_ref())?;
     let advertised = advertise.unwrap_or_else(|| addr.to_string());
     let waits_for_peers =
         is_multi_server || membership::has_bootstrap_intent(&data_dir).map_err(StartError::Membership)?;
     let own = Server { id: identity.member.server.0, addr: advertised.clone(), name: name.clone() };
     let keys = key.into_iter().chain(old_key).collect();
-    let certificates = open_certificates(keys, &data_dir, &own, addr).map_err(StartError::Certificates)?;
+    let certificates = open_certificates(keys, tls_cert, &data_dir, &own, addr)?;
     let (dialers, cluster_id) = (Dialers::new(certificates.as_ref()), ClusterId::default());
     let log = raft::Config {
         timings,
@@ -178,12 +179,19 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let hub = Hub::new(cluster.clone(), leases.clone(), secret_store.clone());
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     let metrics = new_metrics(snapshots.as_ref());
-    let monitored = hub.monitored().clone();
     let alerts = Alerting::new(cluster.clone(), secret_store.clone(), Some(membership.clone()), &name);
     tasks.spawn(stop.clone().run_until_cancelled_owned(notify_when_leaderless(alerts.clone())));
     let leader = {
         let (cluster, membership) = (cluster.clone(), certificates.is_some().then(|| membership.clone()));
-        LeaderContext { cluster, membership, leases, monitored, overrides, snapshots, alerts }
+        LeaderContext {
+            cluster,
+            membership,
+            leases,
+            monitored: hub.monitored().clone(),
+            overrides,
+            snapshots,
+            alerts,
+        }
     };
     tasks.spawn(leader::run(leader, cluster.leadership(), stop.clone()));
     spawn_background_tasks((&tasks, &stop), &cluster, &hub, &membership, certificates.clone());
@@ -193,6 +201,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         sources: Arc::new(hub.clone()),
         hub: hub.clone(),
         token: Arc::new(token),
+        logins: api::Logins::new(certificates.clone(), membership.data_dir()),
         enrollment: certificates.clone(),
         members: certificates.as_ref().map(|certificates| certificates.credentials().clone()),
         forward: api::Forwarder::new(dialers.members),
@@ -202,6 +211,8 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         name: name.as_str().into(),
         address: advertised.as_str().into(),
         metrics,
+        losses: Default::default(),
+        servers: Default::default(),
     };
     let tls = certificates.as_ref().map(Certificates::acceptor);
     tasks.spawn(stop.clone().run_until_cancelled_owned(api::run_audit(context.clone())));
@@ -210,6 +221,15 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     let failure = watch_for_failure(cluster.clone(), membership.clone(), fatal_tx);
     tasks.spawn(stop.clone().run_until_cancelled_owned(failure));
     Ok(Handle { cluster, hub, addr, identity, certificates, membership, stop, tasks, fatal })
+}
+
+/// Loads or creates this server's identity and its admin token, which derives from the key if there is one.
+fn open_identity(data_dir: &Path, key: Option<&ClusterKey>) -> Result<(Identity, api::Token), StartError> {
+    let shared_token = key.map(api::Token::from_key);
+    let shared = shared_token.as_ref().map(api::Token::reveal);
+    let identity = Identity::open_with(data_dir, shared).map_err(StartError::Identity)?;
+    let token = api::Token::parse(&identity.token).map_err(StartError::Token)?;
+    Ok((identity, token))
 }
 
 /// Spawns the tasks for agent sessions, membership and certificates.
@@ -263,17 +283,23 @@ fn new_metrics(snapshots: Option<&ScheduledBackups>) -> Metrics {
 /// Loads this server's certificates. Returns `None` if there is no cluster key.
 fn open_certificates(
     keys: Vec<ClusterKey>,
+    tls_cert: Option<OperatorCertificate>,
     data_dir: &Path,
     own: &Server,
     listen_addr: SocketAddr,
-) -> Result<Option<Certificates>, certificates::Error> {
+) -> Result<Option<Certificates>, StartError> {
     let config = (!keys.is_empty()).then(|| certificates::Config {
         data_dir: data_dir.to_owned(),
         own: Member { role: Role::Server, name: own.name.clone(), id: own.id },
         hosts: hosts(&own.addr, listen_addr),
         keys,
     });
-    config.map(|config| Certificates::open(config, now())).transpose()
+    let Some(config) = config else { return Ok(None) };
+    let certificates = Certificates::open(config, now()).map_err(StartError::Certificates)?;
+    if let Some(tls_cert) = tls_cert {
+        certificates.credentials().set_operator_certificate(tls_cert);
+    }
+    Ok(Some(certificates))
 }
 
 fn into_async_listener(listener: TcpListener) -> std::io::Result<(tokio::net::TcpListener, SocketAddr)> {

@@ -266,6 +266,7 @@ impl Hub {
         let mut sessions = self.sessions();
         if sessions.get(&node).is_some_and(|entry| entry.generation == generation) {
             sessions.remove(&node);
+            self.shared.cluster.usage().remove(node);
         }
         drop(sessions);
         self.shared.monitored.remove(node, generation);

@@ -26,7 +26,7 @@ pub(crate) struct LiveCluster {
     pub(crate) hub: Hub,
     stop: CancellationToken,
     _guard: DropGuard,
-    _dir: TempDir,
+    pub(crate) dir: TempDir,
 }
 
 impl LiveCluster {
@@ -74,7 +74,7 @@ impl LiveCluster {
             };
             tokio::spawn(leader::run(context, cluster.leadership(), stop.clone()));
         }
-        Self { cluster, hub, _guard: stop.clone().drop_guard(), stop, _dir: dir }
+        Self { cluster, hub, _guard: stop.clone().drop_guard(), stop, dir }
     }
 
     /// Returns a token that is canceled when the cluster is dropped.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use jobspec::alertfile::{Alerting, Channel, Secret, SecretSource};
 use proto::model::Message;
+use server_core::alerts::render;
 
 use super::secrets::Secrets;
 pub use command::RUNNING_COMMANDS;
@@ -46,6 +47,8 @@ pub struct Delivery<'a> {
     /// Decrypted channel secrets.
     pub secrets: &'a Secrets,
     pub message: &'a Message,
+    /// The cluster setting `public_url`.
+    pub public_url: &'a str,
     /// The receiver's id for the earlier message about the first alert, used for threading. Empty if there is
     /// none.
     pub reference: &'a str,
@@ -58,6 +61,8 @@ pub struct Delivery<'a> {
 /// # Errors
 /// Fails if the message was rejected or only partly delivered. `done` records the delivered parts.
 pub async fn deliver(delivery: Delivery<'_>) -> Result<String, DeliveryError> {
+    let message = render::with_urls(delivery.message, delivery.public_url);
+    let delivery = Delivery { message: &message, ..delivery };
     match delivery.channel {
         Channel::Telegram(telegram) => telegram::deliver(telegram, delivery).await,
         Channel::Email(email) => email::deliver(email, delivery).await,

@@ -406,6 +406,7 @@ impl v1::control_server::Control for Control {
             stdout: body.stdout,
             stderr: body.stderr,
             all: body.all,
+            omit_quietly: false,
             timestamps: body.times,
             run: body.run,
         };

@@ -159,6 +159,7 @@ pub async fn test_channel(
         channel,
         secrets: &secrets,
         message: &message,
+        public_url: &state.settings.public_url,
         reference: "",
         done: &mut done,
     };
@@ -231,7 +232,8 @@ pub async fn acknowledge_alert(
     write_result(cluster.write(caller, request, Kind::ChangeAlerts(Box::new(change))).await?)
 }
 
-/// Mutes the alerts of a job, a node, or everything (`*`) for `time`. `None` removes the mute.
+/// Mutes the alerts of a job, a node, or everything (`*`) for `time`. `None` removes the mute. `node NAME`
+/// selects a node even if a job has the same name.
 ///
 /// # Errors
 /// `forbidden`, `not_found`, `invalid` if `time` exceeds a year, or any write error.
@@ -249,7 +251,8 @@ pub async fn mute_alerts(
     }
     let state = cluster.snapshot();
     let key = JobKey::new(caller.namespace(namespace)?, target);
-    let node = format!("node {target}");
+    let node_name = target.strip_prefix("node ").unwrap_or(target);
+    let node = format!("node {node_name}");
     // A purged node may still have a mute.
     let is_muted = || state.alerts.mutes.iter().any(|mute| mute.subject == node);
     let subject = if target == "*" {
@@ -257,7 +260,7 @@ pub async fn mute_alerts(
         target.to_owned()
     } else if state.jobs.get(&key).is_some() && caller.can_see(&key) {
         conditions::subject_of_job(&key)
-    } else if state.nodes.named(target).next().is_some() || (time.is_none() && is_muted()) {
+    } else if state.nodes.named(node_name).next().is_some() || (time.is_none() && is_muted()) {
         caller.require(Capability::Operator)?;
         node
     } else {

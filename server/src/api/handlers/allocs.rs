@@ -64,7 +64,7 @@ pub fn why(cluster: &Cluster, caller: &Caller, namespace: &str, text: &str) -> R
             if caller.is_scoped()
                 && resolve::node(&state, text).is_ok_and(|node| node.identity.name == text) =>
         {
-            return Err(caller.refusal("to explain a node, which needs a token without a scope"));
+            return super::explain_node(cluster, caller, text);
         }
         Err(error) if error.kind == Kind::NotFound && !caller.is_scoped() => {
             let node = resolve::node(&state, text).map(|node| views::of_node(&state, node, cluster.now()));

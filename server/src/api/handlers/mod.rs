@@ -18,6 +18,7 @@ mod join_tokens;
 mod keys;
 pub mod logs;
 mod loss;
+mod loss_cache;
 mod members;
 mod nodes;
 mod prometheus;
@@ -52,9 +53,11 @@ pub use jobs::{PutJob, authorize_job, job_status, list_jobs, parse_jobs, put_job
 pub use join_tokens::{JoinTokenLimits, create_join_token, list_join_tokens, revoke_join_token};
 pub use keys::{key_status, set_operator_token};
 pub use loss::{LostNodes, plan_loss};
+pub use loss_cache::LossCache;
 pub use members::{list_members, reinstate_member, revoke_member};
 pub use nodes::{
-    Drain, cancel_drain, drain_node, list_nodes, node_status, purge_node, set_eligibility, stop_unknown,
+    Drain, cancel_drain, drain_node, explain_node, list_nodes, list_running, node_status, purge_node,
+    set_eligibility, stop_unknown,
 };
 pub use prometheus::scrape_targets;
 pub use reschedule_pause::resume_rescheduling;
@@ -64,7 +67,9 @@ pub use settings::{list_settings, set_settings, setting};
 pub use signal::{RunningTask, TaskQuery, signal};
 pub use stats::{add_progress, add_usage};
 pub use uptime::list_uptime;
-pub use versions::{export_job, job_history, plan_job, restart_job, revert_job, scale_job, start_job};
+pub use versions::{
+    export_job, job_history, plan_job, restart_job, revert_job, scale_job, shorten_export, start_job,
+};
 pub use volumes::{list_volumes, move_volume, release_volume, remove_volume};
 pub use wait::Wait;
 

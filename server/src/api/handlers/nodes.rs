@@ -6,7 +6,7 @@ use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, RequestId};
 use proto::model::Eligibility;
 use proto::units::show_duration;
-use proto::view::{NodeList, NodeStatus, WriteResult};
+use proto::view::{AllocView, Explanation, NodeList, NodeStatus, WriteResult};
 use server_core::state::{DrainStep, Kind};
 
 use super::jobs::write_result;
@@ -27,7 +27,35 @@ const DRAIN_MESSAGE_BYTES: usize = 1024;
 /// `forbidden` without the `read` capability.
 pub async fn list_nodes(cluster: &Cluster, caller: &Caller, wait: Wait) -> Result<NodeList, Error> {
     caller.require(Capability::Read)?;
-    Ok(views::node_list(&*wait.snapshot(cluster).await))
+    let mut list = views::node_list(&*wait.snapshot(cluster).await);
+    list.items.iter_mut().for_each(|node| cluster.usage().add_to(node));
+    Ok(list)
+}
+
+/// Lists the non-terminal allocations of all nodes that the caller may access.
+///
+/// # Errors
+/// `forbidden` without the `read` capability.
+pub fn list_running(cluster: &Cluster, caller: &Caller) -> Result<Vec<AllocView>, Error> {
+    caller.require(Capability::Read)?;
+    let state = cluster.snapshot();
+    let all =
+        state.nodes.iter().flat_map(|(_, node)| node.allocs.iter()).filter_map(|id| state.allocs.get(*id));
+    let running = all.filter(|alloc| !alloc.is_terminal() && caller.can_see(&alloc.job));
+    Ok(running.map(|alloc| views::alloc(&state, alloc)).collect())
+}
+
+/// Explains the state of a node, even if a job has the same name.
+///
+/// # Errors
+/// The errors of [`node_status`], or `forbidden` for a token with a scope, because the text can name any job.
+pub fn explain_node(cluster: &Cluster, caller: &Caller, text: &str) -> Result<Explanation, Error> {
+    caller.require(Capability::Read)?;
+    if caller.is_scoped() {
+        return Err(caller.refusal("to explain a node, which needs a token without a scope"));
+    }
+    let state = cluster.snapshot();
+    Ok(views::of_node(&state, resolve::node(&state, text)?, cluster.now()))
 }
 
 /// Returns the status of a node, identified by name, ID or unique ID prefix. Includes only allocations that
@@ -39,6 +67,7 @@ pub fn node_status(cluster: &Cluster, caller: &Caller, text: &str) -> Result<Nod
     caller.require(Capability::Read)?;
     let state = cluster.snapshot();
     let mut status = views::node_status(&state, resolve::node(&state, text)?);
+    cluster.usage().add_to(&mut status.node);
     status.running.retain(|alloc| caller.can_see(&JobKey::new(&alloc.namespace, &alloc.job)));
     let job_of = |slot: &str| slot.split('.').next().unwrap_or_default().to_owned();
     status.waiting.retain(|slot| caller.can_see(&JobKey::new(&slot.namespace, job_of(&slot.name))));

@@ -66,7 +66,7 @@ fn view(setting: Setting, settings: &Settings) -> SettingView {
         value: value.to_string(),
         value_ms: match value {
             SettingValue::Time(time) => Some(millis(time)),
-            SettingValue::Count(_) | SettingValue::Switch(_) => None,
+            SettingValue::Count(_) | SettingValue::Switch(_) | SettingValue::Url(_) => None,
         },
         default: setting.get(&Settings::default()).to_string(),
         allowed: setting.rule(),
@@ -114,6 +114,7 @@ fn parse_value(setting: Setting, text: &str) -> Result<SettingValue, Error> {
             .parse()
             .map(SettingValue::Switch)
             .map_err(|_| format!("`{}` is neither true nor false", escape_for_message(text))),
+        SettingRange::Url => SettingValue::parse_url(text).map_err(str::to_owned),
     };
     parsed.map_err(|reason| {
         let message = format!("{}: {reason}", setting.name());
@@ -149,7 +150,7 @@ mod tests {
             ("heartbeat", "default"),
         ];
         let read = parse_changes(&pairs(&result)).expect("read");
-        let values: Vec<SettingValue> = read.iter().map(|change| change.value).collect();
+        let values: Vec<SettingValue> = read.iter().map(|change| change.value.clone()).collect();
         let expected = [
             SettingValue::Time(Duration::from_millis(1500)),
             SettingValue::Count(3),
@@ -175,6 +176,7 @@ mod tests {
             refusal(&[("job_history_limit", "1"), ("job_history_limit", "2")]).1,
             "job_history_limit is specified twice"
         );
+        assert!(refusal(&[("public_url", "http://a/ui")]).1.contains("cannot have a path"));
         assert_eq!(refusal(&[]).2, LIST_HINT);
     }
 }

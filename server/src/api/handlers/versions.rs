@@ -1,10 +1,12 @@
 //! Job versions: history, export, plan, scale, start, restart and rollback.
 
+use jobspec::jobfile;
 use jobspec::validate::ALLOCATIONS_PER_GROUP;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, JobVersion, RequestId};
 use proto::model::Job;
 use proto::view::{Export, History, Plan, WriteResult};
+use server_core::job_diff::SENSITIVE;
 use server_core::scheduler::dry_run;
 use server_core::state::Kind;
 use server_core::state::images::carry_over;
@@ -26,10 +28,9 @@ pub fn job_history(cluster: &Cluster, caller: &Caller, key: &JobKey) -> Result<H
     let state = cluster.snapshot();
     let mut history = views::history(&state, resolve::job(&state, caller, &key)?);
     if !caller.has(Capability::Submit) {
-        history
-            .items
-            .iter_mut()
-            .for_each(|version| (version.changes, version.changes_omitted) = (Vec::new(), 0));
+        for version in &mut history.items {
+            (version.changes, version.diff, version.changes_omitted) = (Vec::new(), Vec::new(), 0);
+        }
     }
     Ok(history)
 }
@@ -50,6 +51,25 @@ pub fn export_job(
     let state = cluster.snapshot();
     let record = resolve::job(&state, caller, &key)?;
     Ok(views::export(record, resolve::version(record, version)?))
+}
+
+/// Returns an exported job file without its default values. With `hide_sensitive`, a placeholder replaces the values of
+/// the variables in `sensitive_env`.
+///
+/// # Errors
+/// `invalid` if the file cannot be parsed, or `unavailable` if its templates cannot be checked.
+pub async fn shorten_export(caller: &Caller, export: Export, hide_sensitive: bool) -> Result<String, Error> {
+    run_blocking(caller, move || {
+        let mut job = jobfile::parse("the exported job file", &export.job_file)?.remove(0);
+        for task in
+            job.groups.values_mut().flat_map(|group| group.tasks.values_mut()).filter(|_| hide_sensitive)
+        {
+            let sensitive = task.env.iter_mut().filter(|(name, _)| task.sensitive_env.contains(*name));
+            sensitive.for_each(|(_, value)| SENSITIVE.clone_into(value));
+        }
+        Ok(jobfile::brief(&job))
+    })
+    .await
 }
 
 /// Rolls a job back by submitting the spec of an earlier version as a new version. Changes nothing if that

@@ -38,7 +38,7 @@ pub(crate) struct AlertsBody {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MuteBody {
-    /// A job, a node, or `*` for all alerts.
+    /// A job, a node, or `*` for all alerts. `node NAME` selects a node even if a job has the same name.
     target: String,
     /// The job's namespace. Defaults to the token's namespace, or else `default`.
     #[serde(default)]

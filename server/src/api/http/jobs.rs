@@ -26,6 +26,9 @@ pub(crate) struct PutBody {
     message: String,
     #[serde(default)]
     expected_version: Option<u64>,
+    /// The `origin` from the job's status. Without it, the job no longer belongs to the directory that it came from.
+    #[serde(default)]
+    origin: Option<String>,
     #[serde(default)]
     request_id: Option<String>,
 }
@@ -78,6 +81,7 @@ pub(crate) async fn put(
     let first = request_id(body.request_id.as_deref())?;
     let mut jobs = handlers::parse_jobs(&caller, body.file, body.job_file).await?;
     authorize(&caller, &mut jobs)?;
+    jobs.iter_mut().for_each(|job| job.origin.clone_from(&body.origin));
     let expected = body.expected_version.map(JobVersion);
     if expected.is_some() && jobs.len() > 1 {
         let message = format!("`expected_version` requires a single job, but the file has {}", jobs.len());
@@ -100,7 +104,7 @@ pub(crate) async fn put(
 
 /// Moves the jobs of a file from the default namespace to that of the caller, as the CLI does. Rejects the whole
 /// file if the caller may not submit one of them.
-pub(super) fn authorize(caller: &Caller, jobs: &mut [proto::model::Job]) -> Result<(), Error> {
+pub(in crate::api) fn authorize(caller: &Caller, jobs: &mut [proto::model::Job]) -> Result<(), Error> {
     for job in jobs {
         if job.key.namespace == proto::model::DEFAULT_NAMESPACE {
             job.key.namespace = caller.namespace("")?;

@@ -22,3 +22,4 @@ pub(super) mod versions;
 pub(super) mod volumes;
 
 pub(super) use failure::HttpError;
+pub(super) use query::Body;

@@ -2,6 +2,7 @@
 
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
+use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion};
 use proto::view::{Export, History, List, Plan, WriteResult};
 use schemars::JsonSchema;
@@ -34,6 +35,10 @@ pub(crate) struct RevertBody {
     /// differs from the current one, ignoring counts.
     #[serde(default)]
     version: Option<u64>,
+    /// Rejects the request if the job has another version when the request arrives. This includes the retry of a
+    /// request that has succeeded.
+    #[serde(default)]
+    expected_version: Option<u64>,
     /// An idempotency key of 32 hexadecimal digits.
     #[serde(default)]
     request_id: Option<String>,
@@ -127,6 +132,13 @@ pub(crate) async fn revert(
     Body(body): Body<RevertBody>,
 ) -> Result<Json<WriteResult>, HttpError> {
     let (id, key) = (request_id(body.request_id.as_deref())?, JobKey::new(params.namespace, name));
+    if let Some(expected) = body.expected_version {
+        let current = handlers::deployment(&context.cluster, &caller, &key, None)?.version;
+        if current != JobVersion(expected) {
+            let message = format!("job `{}` is at version {current}, not {expected}", key.name);
+            return Err(Error::new(Kind::Conflict, message).hint("review the current version first").into());
+        }
+    }
     Ok(Json(handlers::revert_job(&context.cluster, &caller, id, &key, body.version.map(JobVersion)).await?))
 }
 

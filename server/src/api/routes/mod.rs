@@ -4,11 +4,13 @@
 //! document is built from the same rows.
 
 mod table;
+mod ui_table;
 
 use axum::routing::MethodRouter;
 use schemars::{Schema, SchemaGenerator};
 
 pub(super) use table::{RPCS, endpoints};
+pub(super) use ui_table::ui_routes;
 
 use super::Context;
 use crate::api::handlers::Capability;
@@ -36,6 +38,9 @@ pub(super) enum Mode {
     /// Forwarded to the leader, which confirms its leadership with a quorum before it answers. A request that allows a
     /// stale read is answered locally instead.
     LeaderRead,
+    /// Like `LeaderRead`, but answered locally and marked as stale if no leader answers. Only for requests without
+    /// a body.
+    PreferLeader,
     /// Forwarded to the leader. It changes the replicated state or has another side effect.
     LeaderWrite,
     /// Answered by the server that receives it.

@@ -94,6 +94,7 @@ pub(in crate::api) const RPCS: &[Rpc] = &[
     ("Tokens/RevokeToken", Needs(Admin), LeaderWrite),
     ("Tokens/ListTokens", Needs(Admin), LeaderRead),
     ("Tokens/WhoAmI", Needs(Read), LeaderRead),
+    ("Tokens/CreateLoginCode", Needs(Read), LocalWrite),
     // Join tokens.
     ("JoinTokens/Create", Needs(Admin), LeaderWrite),
     ("JoinTokens/Revoke", Needs(Admin), LeaderWrite),

@@ -13,7 +13,7 @@ const ENDPOINTS: [&str; 14] = [
     "GET /v1/events",
     "GET /v1/version",
     "GET /metrics",
-    "GET /",
+    "GET /uix",
     "GET /nothing/here",
     "PUT /v1/jobs",
     "POST /health/",
@@ -61,7 +61,16 @@ async fn foreign_hosts_origins_and_forms_are_rejected() {
         assert_eq!(get(&[host]).await, 403, "{host}");
     }
     assert_eq!(get(&[]).await, 400, "no host");
-    assert_eq!(get(&["Host: localhost", "Origin: http://localhost:4650"]).await, 200);
+    assert_eq!(get(&["Host: localhost:4650", "Origin: http://localhost:4650"]).await, 200);
+    for origin in [
+        "Origin: http://localhost:8080",
+        "Origin: http://localhost",
+        "Origin: https://localhost:4650",
+        "Origin: ",
+    ] {
+        assert_eq!(get(&["Host: localhost:4650", origin]).await, 403, "{origin}");
+    }
+    assert_eq!(get(&["Host: a b"]).await, 400);
     for origin in ["Origin: https://evil.example", "Origin: null", "Origin: http://s1.example"] {
         assert_eq!(get(&["Host: localhost", origin]).await, 403, "{origin}");
     }

@@ -14,3 +14,4 @@ mod routes;
 mod settings;
 mod tls;
 mod tokens;
+mod ui;

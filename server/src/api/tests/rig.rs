@@ -68,6 +68,7 @@ impl Rig {
             sources: Arc::new(live.hub.clone()),
             hub: live.hub.clone(),
             token: Arc::new(token),
+            logins: crate::api::Logins::new(None, live.dir.path()),
             enrollment: None,
             members: None,
             secret_store: live.hub.secret_store().clone(),
@@ -77,6 +78,8 @@ impl Rig {
             name: "s1".into(),
             address: addr.to_string().into(),
             metrics: Metrics::default(),
+            losses: Default::default(),
+            servers: Default::default(),
         };
         let mut services = Routes::new(live.hub.service()).into_axum_router();
         for path in UNLISTED {

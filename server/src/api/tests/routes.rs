@@ -9,7 +9,7 @@ use tower::ServiceExt as _;
 
 use super::rig::{Rig, UNLISTED};
 use crate::api::handlers::Capability;
-use crate::api::routes::{Access, GRPC_PREFIX, Mode, RPCS, endpoints};
+use crate::api::routes::{Access, GRPC_PREFIX, Mode, RPCS, endpoints, ui_routes};
 
 const PROTO_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/api/minijob/v1");
 
@@ -53,10 +53,16 @@ fn the_table_lists_exactly_the_methods_of_the_proto_files() {
 
 #[test]
 fn the_read_capability_allows_no_write() {
-    let http = endpoints().map(|endpoint| (endpoint.path, endpoint.access, endpoint.mode));
+    let http = endpoints().chain(ui_routes()).map(|endpoint| (endpoint.path, endpoint.access, endpoint.mode));
     for (route, access, mode) in RPCS.iter().copied().chain(http) {
         if matches!(access, Access::Public | Access::Needs(Capability::Read)) {
-            assert!(matches!(mode, Mode::LeaderRead | Mode::LocalRead), "{route}");
+            // Login codes are only in one server's memory.
+            let is_login =
+                mode == Mode::LocalWrite && ["Tokens/CreateLoginCode", "/ui/login"].contains(&route);
+            assert!(
+                is_login || matches!(mode, Mode::LeaderRead | Mode::PreferLeader | Mode::LocalRead),
+                "{route}"
+            );
         }
     }
 }

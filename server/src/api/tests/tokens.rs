@@ -101,14 +101,24 @@ async fn a_scoped_token_sees_no_other_job_in_any_read() {
     let mute = json!({ "namespace": "bank", "target": "xvault", "for": "1h" });
     assert_eq!(rig.post("/v1/mutes", &mute).await.status, 200);
     let scoped = create(&rig, "team", "operator", &["shop/web", "shop/xhidde", "bank/xvaul"]).await;
-    let mut requests = vec![("POST /v1/plan".to_owned(), job("shop", "web", port))];
-    for (_, path, has_namespace) in
-        crate::api::all_routes().into_iter().filter(|(method, ..)| method == "GET")
+    let mut requests =
+        Vec::from(["POST /v1/plan", "POST /ui/plan"].map(|it| (it.to_owned(), job("shop", "web", port))));
+    // The stream of log lines never ends. It has the same source as the download.
+    for (_, path, has_namespace) in crate::api::all_routes()
+        .into_iter()
+        .filter(|(method, path, _)| method == "GET" && !path.ends_with("/stream"))
     {
         for name in ["web", "n1", "xvaul", "xhidde", &alloc, &alloc[..4]] {
             let path =
                 ["{name}", "{id}", "{target}"].iter().fold(path.clone(), |path, it| path.replace(it, name));
             let path = path.replace("/loss", "/loss?nodes=n1");
+            if path.contains("{namespace}") {
+                requests.extend(
+                    ["shop", "bank"]
+                        .map(|it| (format!("GET {}", path.replace("{namespace}", it)), Value::Null)),
+                );
+                continue;
+            }
             let queries = ["", "?namespace=shop", "?namespace=bank"].into_iter().take(if has_namespace {
                 3
             } else {

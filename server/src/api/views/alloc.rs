@@ -1,10 +1,14 @@
 //! The allocation document.
 
-use proto::model::{Desired, ExitReason, TaskExit, TaskPhase, TaskStatus};
+use std::collections::BTreeMap;
+
+use proto::model::{AllocState, Desired, ExitReason, Protocol, TaskExit, TaskPhase, TaskStatus};
 use proto::view::{AllocRole, AllocView, TaskView};
 use server_core::format::{approx_duration, node_name};
 use server_core::health::{RescheduleInfo, after_failure};
 use server_core::state::{Alloc, Role, State, stop_reason_code};
+
+use super::prometheus::bracketed;
 
 /// Builds the view of an allocation.
 #[must_use]
@@ -46,13 +50,33 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&Resched
         draining: alloc.is_active() && state.nodes.is_draining(alloc.node),
         created_at: alloc.created_at,
         ended_at: alloc.ended_at,
+        reserved: alloc.resources,
         ports: alloc.ports.iter().cloned().collect(),
+        addresses: addresses(state, alloc).unwrap_or_default(),
         replaces: alloc.previous,
         replacements: alloc.replacements,
         next_at: next.as_ref().and_then(|next| next.at),
         next: next.map(|next| next.to_string()).unwrap_or_default(),
         tasks: alloc.tasks.iter().map(task).collect(),
     }
+}
+
+fn addresses(state: &State, alloc: &Alloc) -> Option<BTreeMap<String, String>> {
+    if alloc.ports.is_empty() || alloc.state != AllocState::Running || alloc.lost {
+        return None;
+    }
+    let group = state.jobs.get(alloc.job.as_ref())?.version(alloc.version)?.job.groups.get(&*alloc.group)?;
+    let node = &state.nodes.get(&alloc.node)?.identity.address;
+    let address = |(name, number): &(String, u16)| {
+        let port = group.ports.get(name).filter(|port| port.protocol != Protocol::Udp)?;
+        let host = match port.address.filter(|address| !address.is_unspecified()) {
+            Some(address) if address.is_loopback() && address.to_string() != *node => return None,
+            Some(address) => bracketed(&address.to_string()),
+            None => bracketed(node),
+        };
+        Some((name.clone(), format!("{host}:{number}")))
+    };
+    Some(alloc.ports.iter().filter_map(address).collect())
 }
 
 fn task(task: &TaskStatus) -> TaskView {

@@ -4,10 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use proto::ids::Revision;
-use proto::model::{Desired, EventKind, Group};
+use proto::model::{Check, Desired, EventKind, Group, Service};
+use proto::text::format_duration;
 use proto::time::{Timestamp, millis};
 use proto::view::{
-    AllocView, GroupPlacement, GroupStatus, Health, JobList, JobStatus, JobSummary, Placement, Waiting,
+    AllocView, GroupPlacement, GroupStatus, Health, JobList, JobStatus, JobSummary, Placement,
+    ServiceSummary, Waiting,
 };
 use server_core::controllers::mass_loss::pause_warning;
 use server_core::format::node_name;
@@ -51,6 +53,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
     let shown = |(name, group_count): (&&str, &GroupCounts)| {
         ((*name).to_owned(), group_status(state, record, name, group_count))
     };
+    let parameters = record.current().job.parameters.iter().flatten();
     JobStatus {
         summary: summary(record, &counts, job_health(state, record, &counts, now)),
         created_at: record.created_at,
@@ -59,6 +62,8 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         images: all(&record.current().job),
         deployment: deployment_view(state, record, record.current(), now),
         rolled_back: rolled_back(state, record, now),
+        rollback_target: record.revert_target().map(|target| target.version),
+        parameters: parameters.map(|(name, it)| (name.clone(), it.default.is_none())).collect(),
         colocation: server_core::format::colocation(state, record),
         warnings: conditions::of_job(state, record).into_iter().map(|line| line.text).collect(),
         uid: state.job_uids.get(&record.key).filter(|_| uses_own_uid(&record.current().job)),
@@ -67,6 +72,21 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
         recent_runs: super::run_status::recent(record),
     }
+}
+
+fn services(job: &str, group: &Group) -> Vec<ServiceSummary> {
+    let check = |check: &Check| {
+        // A query string may contain a password.
+        let probe = check.probe.to_string();
+        format!("{} every {}", probe.split('?').next().unwrap_or_default(), format_duration(check.interval))
+    };
+    let summary = |service: &Service| ServiceSummary {
+        name: group.service_name(job, service),
+        task: service.task.clone(),
+        port: service.port.clone(),
+        checks: service.checks.iter().map(check).collect(),
+    };
+    group.services.iter().map(summary).collect()
 }
 
 /// Returns whether a process of the job runs with the job's UID, or a container's host files are opened with it.
@@ -164,9 +184,12 @@ fn group_status(state: &State, record: &JobRecord, name: &str, group_count: &Gro
     let is_step = |spec: &Group| spec.kind.is_batch() && (spec.rerun || steps(job).contains(name));
     let failed =
         record.group(name).map_or(0, |it| it.failed.values().filter(|slot| slot.due.is_none()).count());
+    let spec = job.groups.get(name);
     GroupStatus {
+        count: spec.filter(|spec| !spec.kind.is_per_node() && !job.has_runs()).map(|spec| spec.count),
+        services: spec.map(|spec| services(&record.key.name, spec)).unwrap_or_default(),
         failed: u32::try_from(failed).unwrap_or(u32::MAX),
-        step: !job.is_batch() && job.groups.get(name).is_some_and(|spec| is_step(spec)),
+        step: !job.is_batch() && spec.is_some_and(|spec| is_step(spec)),
         crash_tolerance_ms: crash_tolerance(job, name).map(millis),
         desired: group_count.desired,
         running: group_count.running,

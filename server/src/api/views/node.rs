@@ -71,6 +71,7 @@ pub fn node(state: &State, record: &NodeRecord) -> NodeView {
         version: record.identity.version.clone(),
         capacity: record.identity.capacity,
         used: record.used,
+        usage: None,
         allocs: u32::try_from(record.allocs.iter().filter(runs).count()).unwrap_or(u32::MAX),
         since: record.since,
         attributes: record.identity.attributes.clone(),

@@ -66,7 +66,7 @@ fn host(group: &Group, service: &Service, node: &NodeIdentity) -> Option<String>
     address.filter(|address| !address.is_unspecified()).map(|address| bracketed(&address.to_string()))
 }
 
-fn bracketed(address: &str) -> String {
+pub(super) fn bracketed(address: &str) -> String {
     if address.contains(':') && !address.starts_with('[') {
         format!("[{address}]")
     } else {

@@ -69,13 +69,14 @@ fn healthy_job_serializes_to_expected_json() {
         "namespace": "default", "name": "web", "type": "service", "version": 1,
         "health": "healthy", "desired": 1, "running": 1, "healthy": 1, "message": "",
         "created_at": "2023-11-14T22:13:20.000Z", "submitted_at": "2023-11-14T22:13:20.000Z", "revision": 6,
-        "groups": {"web": {"desired": 1, "running": 1, "healthy": 1, "complete": 0, "failed": 0}},
+        "groups": {"web": {"desired": 1, "running": 1, "healthy": 1, "complete": 0, "failed": 0, "count": 1}},
         "allocs": [{
             "id": "ALLOC", "name": "web.0", "namespace": "default", "job": "web", "version": 1,
             "group": "web", "index": 0, "node": "NODE", "node_name": "n1",
             "desired": "run", "state": "running", "healthy": true, "lost": false,
             "created_at": "2023-11-14T22:13:20.000Z", "ports": {"http": 20000}, "replacements": 0,
-            "role": "occupant",
+            "addresses": {"http": "10.0.0.1:20000"},
+            "role": "occupant", "reserved": {"cpu_millis": 50, "memory_bytes": 33554432},
             "tasks": [{
                 "name": "web", "phase": "running", "attempt": 1, "restart_attempt": 1, "max_attempts": 4, "pid": 4711,
                 "started_at": "2023-11-14T22:13:20.000Z", "last_exit_text": ""

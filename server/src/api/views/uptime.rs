@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use proto::model::HealthInterval;
 use proto::time::Timestamp;
-use proto::view::UptimeView;
+use proto::view::{UptimeDay, UptimeView};
 use server_core::health::health_interval;
-use server_core::state::uptime::{append, healthy_basis_points};
+use server_core::state::uptime::{append, healthy_basis_points, healthy_basis_points_until};
 use server_core::state::{JobRecord, State};
 
+const DAY_MS: u64 = 24 * 3_600_000;
 /// The reporting periods, as a label and a number of hours.
 const SPANS: [(&str, u64); 4] = [("1h", 1), ("1d", 24), ("7d", 7 * 24), ("90d", 90 * 24)];
 
@@ -35,6 +37,7 @@ pub fn uptime(state: &State, record: &JobRecord, now: Timestamp) -> UptimeView {
         }
         shorter = from;
     }
+    let days = days(&intervals, now);
     intervals.reverse();
     UptimeView {
         namespace: record.key.namespace.clone(),
@@ -43,5 +46,38 @@ pub fn uptime(state: &State, record: &JobRecord, now: Timestamp) -> UptimeView {
         since: intervals.first().map_or(now, |present| present.since),
         healthy_percent,
         intervals,
+        days,
+    }
+}
+
+fn days(intervals: &[HealthInterval], now: Timestamp) -> Vec<UptimeDay> {
+    let day = |days_ago: u32| {
+        let start = Timestamp((now.0 / DAY_MS).checked_sub(days_ago.into())? * DAY_MS);
+        let hundredths = healthy_basis_points_until(intervals, start, Timestamp(start.0 + DAY_MS), now)?;
+        Some(UptimeDay { start, days_ago, healthy_percent: f64::from(hundredths) / 100.0 })
+    };
+    (0..90).rev().filter_map(day).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::model::Health::{Failing, Healthy, Stopped};
+
+    use super::*;
+
+    #[test]
+    fn days_share_the_breaks_of_their_interval_and_omit_stopped_time() {
+        let at = |hour: u64| Timestamp(hour * DAY_MS / 24);
+        let history = [(Healthy, 0, DAY_MS / 50), (Stopped, 48, 0), (Failing, 72, 0), (Healthy, 75, 0)];
+        let history = history.map(|(health, hour, breaks_ms)| HealthInterval {
+            health,
+            since: at(hour),
+            message: String::new(),
+            times: 1,
+            breaks_ms,
+        });
+        let days: Vec<_> =
+            days(&history, at(84)).iter().map(|it| (it.days_ago, it.healthy_percent)).collect();
+        assert_eq!(days, [(3, 99.0), (2, 99.0), (0, 75.0)]);
     }
 }

@@ -33,6 +33,7 @@ pub fn history(state: &State, record: &JobRecord) -> History {
                 actor: version.actor.clone(),
                 message: version.message.clone(),
                 changes: changes.iter().take(CHANGES_IN_HISTORY).map(|change| change.key.clone()).collect(),
+                diff: changes.iter().take(CHANGES_IN_HISTORY).map(change).collect(),
                 changes_omitted: omitted_count(&changes, CHANGES_IN_HISTORY),
             }
         };
@@ -114,11 +115,17 @@ fn choice(state: &State, placed: &PlacementInfo) -> Choice {
     }
 }
 
+/// Shortens long values to the part around their first difference.
 fn change(difference: &Difference) -> Change {
+    let [before, after] =
+        [&difference.before, &difference.after].map(|it| it.as_deref().unwrap_or_default().chars());
+    let common = before.zip(after).take_while(|(old, new)| old == new).count();
+    let skipped = if common > VALUE_CHARS * 3 / 4 { common - VALUE_CHARS / 4 } else { 0 };
     let short = |value: &Option<String>| {
         value.as_ref().map(|value| {
-            let mut chars = value.chars();
-            let mut shown: String = chars.by_ref().take(VALUE_CHARS).collect();
+            let mut chars = value.chars().skip(skipped);
+            let mut shown = String::from(if skipped > 0 { "…" } else { "" });
+            shown.extend(chars.by_ref().take(VALUE_CHARS));
             if chars.next().is_some() {
                 shown.push('…');
             }

@@ -19,6 +19,8 @@ pub(super) struct Key {
     pub(super) authority: Secret,
     /// The secret that wraps the data key of the cluster's secrets.
     pub(super) wrapping: Secret,
+    /// The secret that encrypts the web UI's cookies.
+    pub(super) session: Secret,
 }
 
 pub(super) struct KeyRing {
@@ -42,6 +44,7 @@ impl KeyRing {
             enroll: key.secret(purpose::ENROLL),
             authority: key.secret(purpose::AUTHORITY),
             wrapping: key.secret(purpose::SECRETS),
+            session: key.secret(purpose::SESSION),
         };
         *self.keys.lock().unwrap_or_else(PoisonError::into_inner) =
             Arc::new(keys.iter().map(derived).collect());

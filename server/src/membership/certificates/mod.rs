@@ -5,6 +5,7 @@
 
 mod keys;
 mod reconcile;
+mod reload;
 mod service;
 
 use std::path::PathBuf;
@@ -125,10 +126,11 @@ impl Certificates {
         &self.shared.credentials
     }
 
-    /// Returns the expiry time of this server's certificate, if it has one.
+    /// Returns the expiry time of this server's certificate, or of the operator's if that is earlier.
     #[must_use]
     pub fn certificate_expires_at(&self) -> Option<Timestamp> {
-        Some(self.credentials().identity()?.expires_at)
+        let operator = self.credentials().operator_certificate().map(|it| it.expires_at());
+        self.credentials().identity().map(|it| it.expires_at).into_iter().chain(operator).min()
     }
 
     /// Returns the secrets that authenticate servers before they have certificates.
@@ -177,6 +179,12 @@ impl Certificates {
         self.shared.keys.current().iter().map(|key| (key.fingerprint, key.wrapping)).collect()
     }
 
+    /// Returns the secrets that encrypt the web UI's cookies, newest first.
+    #[must_use]
+    pub fn session_keys(&self) -> Vec<Secret> {
+        self.shared.keys.current().iter().map(|key| key.session).collect()
+    }
+
     /// Derives the join token that a request creates, so that a retry returns the same token. Returns `None`
     /// until the state has a CA.
     #[must_use]
@@ -212,10 +220,11 @@ impl Certificates {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Syncs the CA and the revocation list with the state, and renews this server's certificate. Runs until
-    /// canceled.
+    /// Syncs the CA and the revocation list with the state, renews this server's certificate, and reloads
+    /// the operator's. Runs until canceled.
     pub async fn run(self, cluster: Cluster) {
-        reconcile::run(&self, &cluster).await;
+        let operator = self.credentials().operator_certificate();
+        tokio::join!(reconcile::run(&self, &cluster), reload::run(operator));
     }
 
     /// Creates the cluster CA and this server's certificate, unless they exist. Blocks on disk I/O.

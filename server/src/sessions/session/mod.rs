@@ -178,6 +178,9 @@ impl Session {
         if state.must_register_again(self.node, self.hub.cluster().now()) {
             return Err(conflict("the fence of the previous boot has expired; registering again").into());
         }
+        if let Some(usage) = heartbeat.usage {
+            self.hub.cluster().usage().record(self.node, usage);
+        }
         if heartbeat.fenced {
             self.fences.begin(self.hub.cluster(), heartbeat.boottime_ms);
         }

@@ -52,6 +52,8 @@ pub struct LogsQuery {
     pub stderr: bool,
     /// For a job or slot, whether to include all older allocations.
     pub all: bool,
+    /// Whether to skip the notice about omitted older allocations, because the client lists them itself.
+    pub omit_quietly: bool,
     /// Whether to split chunks by timestamp. Otherwise chunks are as large as possible and have no timestamp.
     pub timestamps: bool,
     /// The run of a periodic or parameterized job. Defaults to the latest run and, with `follow`, the later ones.
@@ -247,7 +249,7 @@ impl LogReader {
 
     /// Notifies the client if older allocations are omitted.
     async fn notify_omitted(&self, allocs: usize) {
-        if let Some(message) = omitted_notice(allocs) {
+        if let Some(message) = omitted_notice(allocs).filter(|_| !self.query.omit_quietly) {
             self.notify(LogChunk::notice(message, false)).await;
         }
     }

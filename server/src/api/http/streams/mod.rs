@@ -4,6 +4,7 @@ mod audit;
 mod sse;
 
 pub(crate) use audit::audit;
+pub(in crate::api) use sse::accepts_events;
 
 use axum::body::Body;
 use axum::extract::{Path, State};
@@ -78,7 +79,7 @@ pub(crate) async fn events(
     headers: HeaderMap,
 ) -> Result<Response, HttpError> {
     let max = EVENTS_PER_LIST;
-    let (is_sse, seen) = (sse::is_accepted(&headers), sse::last_event_id(&headers));
+    let (is_sse, seen) = (accepts_events(&headers), sse::last_event_id(&headers));
     let query = EventsQuery {
         namespace: params.namespace,
         subject: params.subject,
@@ -130,6 +131,7 @@ pub(crate) async fn logs(
         stdout: params.stdout,
         stderr: params.stderr,
         all: params.all,
+        omit_quietly: false,
         timestamps: params.timestamps,
         run: params.run,
     };

@@ -11,7 +11,7 @@ use proto::view::EventList;
 type EventId = (Revision, u32);
 
 /// Returns whether the `Accept` header lists server-sent events.
-pub(super) fn is_accepted(headers: &HeaderMap) -> bool {
+pub(in crate::api) fn accepts_events(headers: &HeaderMap) -> bool {
     let accepted = headers.get_all(header::ACCEPT).into_iter().filter_map(|value| value.to_str().ok());
     accepted.flat_map(|value| value.split(',')).any(|kind| kind.trim().starts_with("text/event-stream"))
 }
@@ -46,10 +46,10 @@ mod tests {
     #[test]
     fn accept_and_last_event_id_are_parsed() {
         let mut headers = HeaderMap::new();
-        assert!(!is_accepted(&headers) && last_event_id(&headers).is_none());
+        assert!(!accepts_events(&headers) && last_event_id(&headers).is_none());
         headers.insert(header::ACCEPT, HeaderValue::from_static("text/html, text/event-stream;q=0.9"));
         headers.insert("last-event-id", HeaderValue::from_static("42.1"));
-        assert!(is_accepted(&headers));
+        assert!(accepts_events(&headers));
         assert_eq!(last_event_id(&headers), Some((Revision(42), 1)));
         headers.insert("last-event-id", HeaderValue::from_static("x"));
         assert_eq!(last_event_id(&headers), None);

@@ -23,6 +23,7 @@ use crate::raft::Purpose;
 mod access;
 mod agents;
 mod forwarding;
+mod login;
 mod restore;
 mod secrets;
 

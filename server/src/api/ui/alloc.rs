@@ -1,0 +1,61 @@
+//! The source of an allocation's page.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use proto::error::Error;
+use proto::view::AllocView;
+use serde::Deserialize;
+use tokio::time::Instant;
+use ui::Page;
+use ui::pages::alloc::{AllocHeader, AllocPage};
+use ui::pages::usage::Usage;
+
+use super::{Source, viewer};
+use crate::api::Context;
+use crate::api::handlers::{self, Caller, EventsQuery};
+
+/// The shortest time between two queries of the agent, however often the state changes.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(1500);
+
+#[derive(Deserialize)]
+pub(in crate::api) struct Alloc {
+    id: String,
+    #[serde(skip)]
+    usage: Usage,
+    /// The time of the latest query, and its result.
+    #[serde(skip)]
+    measured: Option<(Instant, AllocView)>,
+}
+
+impl Source for Alloc {
+    fn refresh(&self) -> Duration {
+        Duration::from_secs(2)
+    }
+
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let cluster = &context.cluster;
+        let mut alloc = handlers::alloc_status(cluster, caller, "", &self.id)?;
+        let why = handlers::why(cluster, caller, "", &alloc.id.to_string())?;
+        let query = EventsQuery {
+            namespace: alloc.namespace.clone(),
+            subject: alloc.job.clone(),
+            ..Default::default()
+        };
+        let lists: Vec<_> = handlers::events(cluster, caller, query)?.collect().await;
+        let events = lists.into_iter().flat_map(|list| list.items);
+        let events = events.filter(|event| event.subject.alloc == Some(alloc.id)).collect();
+        let before = self.measured.as_ref().map(|(at, _)| *at);
+        if !alloc.state.is_terminal() && before.is_none_or(|at| at.elapsed() >= SAMPLE_INTERVAL) {
+            let measured = handlers::add_usage(&context.hub, alloc.clone()).await;
+            self.usage.record(before.map(|at| at.elapsed()).unwrap_or_default(), &measured.tasks);
+            self.measured = Some((Instant::now(), measured));
+        }
+        for (task, measured) in alloc.tasks.iter_mut().zip(self.measured.iter().flat_map(|(_, it)| &it.tasks))
+        {
+            task.pull.clone_from(&measured.pull);
+        }
+        let header = AllocHeader { viewer: viewer(caller), alloc, tab: "Overview" };
+        Ok(AllocPage { header, why, events, usage: &self.usage }.page())
+    }
+}

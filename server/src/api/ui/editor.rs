@@ -1,0 +1,87 @@
+//! The sources of the editor's pages, and its request for a plan.
+
+use axum::Extension;
+use axum::extract::State;
+use axum::response::Html;
+use proto::error::{Error, Kind};
+use proto::ids::{JobKey, JobVersion};
+use proto::view::Plan;
+use serde::Deserialize;
+use ui::Page;
+use ui::pages::editor::{self, Planned, Rejected};
+
+use super::Source;
+use crate::api::Context;
+use crate::api::handlers::{self, Caller, Wait};
+use crate::api::http::{Body, HttpError, jobs};
+
+#[derive(Deserialize)]
+pub(in crate::api) struct New {}
+
+impl Source for New {
+    async fn render(&mut self, _: &Context, _: &Caller) -> Result<Page, Error> {
+        Ok(editor::page(None))
+    }
+}
+
+#[derive(Deserialize)]
+pub(in crate::api) struct Edit {
+    namespace: String,
+    name: String,
+}
+
+impl Source for Edit {
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let key = JobKey::new(&self.namespace, &self.name);
+        let job = handlers::job_status(&context.cluster, caller, key.clone(), Wait::default()).await?.summary;
+        let export = handlers::export_job(&context.cluster, caller, &key, Some(job.version))?;
+        Ok(editor::page(Some((&job, &handlers::shorten_export(caller, export, false).await?))))
+    }
+}
+
+#[derive(Deserialize)]
+pub(in crate::api) struct PlanBody {
+    job_file: String,
+    /// The job and the version that the editor was opened with.
+    base: Option<(JobKey, JobVersion)>,
+}
+
+/// Responds with the HTML of a file's plan, or of the reasons why the file cannot be submitted.
+pub(in crate::api) async fn plan(
+    State(context): State<Context>,
+    Extension(caller): Extension<Caller>,
+    Body(body): Body<PlanBody>,
+) -> Result<Html<String>, HttpError> {
+    Ok(Html(match plan_file(&context, &caller, body.job_file.clone()).await {
+        Ok((plan, origin)) => Planned {
+            plan: &plan,
+            job_file: &body.job_file,
+            base: body.base.as_ref(),
+            origin: origin.as_deref(),
+        }
+        .to_string(),
+        // These are not errors of the file, and a refusal must reach the audit log.
+        Err(error) if matches!(error.kind, Kind::Forbidden | Kind::Unavailable | Kind::Internal) => {
+            return Err(error.into());
+        }
+        Err(error) => Rejected { error: &error }.to_string(),
+    }))
+}
+
+/// Plans a file with one job. The job keeps its origin, which a file cannot state, and which is returned too.
+async fn plan_file(
+    context: &Context,
+    caller: &Caller,
+    text: String,
+) -> Result<(Plan, Option<String>), Error> {
+    let mut all = handlers::parse_jobs(caller, None, text).await?;
+    jobs::authorize(caller, &mut all)?;
+    let [mut job] = <[_; 1]>::try_from(all).map_err(|all| {
+        Error::new(Kind::Invalid, format!("the file has {} jobs, but the editor submits only one", all.len()))
+            .hint("submit the jobs one at a time, or use `minijob run FILE`")
+    })?;
+    let current = handlers::job_status(&context.cluster, caller, job.key.clone(), Wait::default()).await;
+    let origin = current.ok().and_then(|current| current.summary.origin);
+    job.origin.clone_from(&origin);
+    Ok((handlers::plan_job(&context.cluster, caller, job).await?, origin))
+}

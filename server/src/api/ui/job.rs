@@ -1,0 +1,121 @@
+//! The sources of the list of jobs, and of the tabs Overview, Events and Runs of a job.
+
+use futures::StreamExt;
+use proto::error::Error;
+use proto::ids::JobKey;
+use proto::model::Event;
+use proto::view::UptimeView;
+use serde::Deserialize;
+use ui::Page;
+use ui::pages::job_header::JobHeader;
+use ui::pages::{job, jobs};
+
+use super::{Source, viewer};
+use crate::api::Context;
+use crate::api::handlers::{self, Caller, EventsQuery, Wait};
+
+/// The number of events on a job's overview.
+const LATEST_EVENTS: usize = 6;
+
+pub(super) async fn header(
+    context: &Context,
+    caller: &Caller,
+    namespace: &str,
+    name: &str,
+    tab: &'static str,
+) -> Result<JobHeader, Error> {
+    let job =
+        handlers::job_status(&context.cluster, caller, JobKey::new(namespace, name), Wait::default()).await?;
+    Ok(JobHeader { viewer: viewer(caller), job, tab })
+}
+
+/// Returns `None` if the job has been purged since it was read.
+fn uptime(context: &Context, caller: &Caller, namespace: &str, name: &str) -> Option<UptimeView> {
+    handlers::list_uptime(&context.cluster, caller, namespace, name).ok()?.items.pop()
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(in crate::api) struct Jobs {
+    q: String,
+    health: String,
+    namespace: String,
+    page: usize,
+}
+
+impl Source for Jobs {
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let all = handlers::list_jobs(&context.cluster, caller, "", Wait::default()).await?;
+        let Self { q: search, health, namespace, page } = self;
+        let filter = jobs::Filter { search, health, namespace, page: *page };
+        let list = jobs::Jobs::new(viewer(caller), &all, filter, |job| {
+            uptime(context, caller, &job.namespace, &job.name)
+        });
+        Ok(list.page())
+    }
+}
+
+#[derive(Deserialize)]
+pub(in crate::api) struct Overview {
+    namespace: String,
+    name: String,
+}
+
+impl Source for Overview {
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let Self { namespace, name } = self;
+        let header = header(context, caller, namespace, name, "Overview").await?;
+        let overview = job::Overview {
+            why: handlers::why(&context.cluster, caller, namespace, name)?,
+            uptime: uptime(context, caller, namespace, name),
+            events: events(context, caller, &header, "", LATEST_EVENTS).await?,
+            header,
+        };
+        Ok(overview.page())
+    }
+}
+
+/// Returns the latest events of a job that have at least this severity, oldest first.
+async fn events(
+    context: &Context,
+    caller: &Caller,
+    header: &JobHeader,
+    severity: &str,
+    limit: usize,
+) -> Result<Vec<Event>, Error> {
+    let (namespace, subject) = (header.job.summary.namespace.clone(), header.job.summary.name.clone());
+    let query =
+        EventsQuery { namespace, subject, severity: severity.to_owned(), limit, ..EventsQuery::default() };
+    Ok(handlers::events(&context.cluster, caller, query)?.map(|list| list.items).concat().await)
+}
+
+#[derive(Deserialize)]
+pub(in crate::api) struct Events {
+    namespace: String,
+    name: String,
+    #[serde(default)]
+    severity: String,
+}
+
+impl Source for Events {
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let header = header(context, caller, &self.namespace, &self.name, "Events").await?;
+        let events = events(context, caller, &header, &self.severity, job::EVENTS_SHOWN).await?;
+        Ok(job::Events { header, severity: self.severity.clone(), events }.page())
+    }
+}
+
+#[derive(Deserialize)]
+pub(in crate::api) struct Runs {
+    namespace: String,
+    name: String,
+}
+
+impl Source for Runs {
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let header = header(context, caller, &self.namespace, &self.name, "Runs").await?;
+        let key = JobKey::new(&self.namespace, &self.name);
+        let runs = handlers::runs::list_runs(&context.cluster, caller, &key, None)?.items;
+        Ok(job::Runs { header, runs }.page())
+    }
+}

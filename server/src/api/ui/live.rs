@@ -1,0 +1,143 @@
+//! Live updates: renders an open page again when the state changes, and sends it if it differs.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use futures::{Stream, StreamExt, stream};
+use proto::error::{Error, Kind};
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Source;
+use crate::api::Context;
+use crate::api::handlers::Caller;
+use crate::api::http::HttpError;
+
+/// The most pages that one server keeps up to date.
+const MAX_PAGES: usize = 500;
+/// The most of those that one token can have, so that it cannot stop the updates of other users.
+const PAGES_PER_TOKEN: usize = 100;
+/// The bounds of the time between two updates of a page.
+const MIN_PAUSE: Duration = Duration::from_millis(200);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+/// While the state changes constantly, all pages together use about one part in this many of a core.
+const CORE_FRACTION: u32 = 3;
+/// How long a page shows one server's own state before the browser asks for the leader again.
+const STALE_LIFETIME: Duration = Duration::from_secs(3);
+/// Time between two comments, from which `assets/live.js` knows that the connection works.
+const HEARTBEAT: Duration = Duration::from_secs(2);
+
+/// The token of each open page.
+static PAGES: Mutex<Vec<Weak<str>>> = Mutex::new(Vec::new());
+
+fn open_pages() -> MutexGuard<'static, Vec<Weak<str>>> {
+    let mut pages = PAGES.lock().unwrap_or_else(PoisonError::into_inner);
+    pages.retain(|page| page.strong_count() > 0);
+    pages
+}
+
+/// Counts a page as open until the result is dropped. Returns `None` if that would exceed a limit.
+fn open(token: &str) -> Option<Arc<str>> {
+    let mut pages = open_pages();
+    let own = pages.iter().filter_map(Weak::upgrade).filter(|other| **other == *token).count();
+    let page = (pages.len() < MAX_PAGES && own < PAGES_PER_TOKEN).then(|| Arc::from(token))?;
+    pages.push(Arc::downgrade(&page));
+    Some(page)
+}
+
+pub(super) fn stream<S: Source>(source: S, context: Context, caller: Caller, is_stale: bool) -> Response {
+    let Some(permit) = open(&caller.actor) else {
+        return HttpError(Error::new(Kind::Unavailable, "too many pages are open")).into_response();
+    };
+    let start = (source, context.clone(), caller, None, permit);
+    let updates = stream::unfold(start, move |(mut source, context, caller, sent, permit)| async move {
+        let mut last = sent;
+        let page = next(&mut source, &context, &caller, &mut last).await;
+        let update = json!({ "title": page.title(), "content": page.content(), "stale": is_stale });
+        Some((update, (source, context, caller, last, permit)))
+    });
+    let retry =
+        async move { if is_stale { sleep(STALE_LIFETIME).await } else { std::future::pending().await } };
+    events(&context, updates.take_until(retry))
+}
+
+/// The latest rendering of a page.
+struct Rendered {
+    page: ui::Page,
+    revision: proto::ids::Revision,
+    cost: Duration,
+}
+
+/// Returns the page as soon as it differs from the last one.
+async fn next<S: Source>(
+    source: &mut S,
+    context: &Context,
+    caller: &Caller,
+    last: &mut Option<Rendered>,
+) -> ui::Page {
+    loop {
+        if let Some(Rendered { revision, cost, .. }) = last {
+            let open = open_pages().len() as u32;
+            let pause = (*cost * open * CORE_FRACTION).clamp(MIN_PAUSE, MAX_PAUSE);
+            sleep(pause).await;
+            let mut revisions = context.cluster.revisions();
+            timeout(source.refresh().saturating_sub(pause), revisions.wait_for(|now| now != revision))
+                .await
+                .ok();
+        }
+        let revision = *context.cluster.revisions().borrow();
+        let (page, cost) = busy_time(source.render(context, caller)).await;
+        let page = page.unwrap_or_else(|error| ui::pages::error::page(&error));
+        let before = last.replace(Rendered { page: page.clone(), revision, cost });
+        if before.is_none_or(|before| before.page != page) {
+            return page;
+        }
+    }
+}
+
+/// Runs a future and measures how long it computes, without the time for which it waits.
+async fn busy_time<T>(future: impl Future<Output = T>) -> (T, Duration) {
+    let (mut future, mut total) = (std::pin::pin!(future), Duration::ZERO);
+    let output = std::future::poll_fn(|context| {
+        let start = Instant::now();
+        let poll = future.as_mut().poll(context);
+        total += start.elapsed();
+        poll
+    });
+    (output.await, total)
+}
+
+/// Sends each item as a server-sent event. The stream ends when the leader changes, so that the browser connects
+/// again and reaches the new leader.
+pub(super) fn events(
+    context: &Context,
+    items: impl Stream<Item = impl Serialize> + Send + 'static,
+) -> Response {
+    let mut leadership = context.cluster.leadership();
+    let leader = |it: &crate::raft::Leadership| (it.is_leader, it.leader.clone());
+    let first = leader(&leadership.borrow());
+    let changed = async move { leadership.wait_for(|now| leader(now) != first).await.is_ok() };
+    let event = |item| Ok::<_, Infallible>(Event::default().json_data(item).unwrap_or_default());
+    let events =
+        Sse::new(items.take_until(changed).map(event)).keep_alive(KeepAlive::new().interval(HEARTBEAT));
+    // nginx would otherwise buffer the events.
+    ([("x-accel-buffering", "no")], events).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_token_cannot_take_all_pages() {
+        let mut pages: Vec<_> = std::iter::from_fn(|| open("greedy")).collect();
+        assert_eq!(pages.len(), PAGES_PER_TOKEN);
+        assert!(open("other").is_some());
+        pages.pop();
+        assert!(open("greedy").is_some());
+    }
+}

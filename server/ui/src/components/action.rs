@@ -1,0 +1,100 @@
+//! Buttons that change something.
+
+use askama::Template;
+
+use super::Prose;
+
+/// A button that asks for confirmation and then sends one request to the HTTP API. The request's JSON body consists
+/// of the action's fields. See `assets/actions.js`.
+#[derive(Debug, Template)]
+#[template(path = "components/action.html")]
+pub struct Action {
+    label: String,
+    method: &'static str,
+    url: String,
+    question: String,
+    consequence: String,
+    /// The message after a success. If it is empty, the message says whether anything has changed.
+    done: &'static str,
+    class: &'static str,
+    fields: Vec<Field>,
+}
+
+#[derive(Debug)]
+struct Field {
+    name: String,
+    /// The field is hidden if this is empty.
+    label: String,
+    value: String,
+    is_number: bool,
+    /// Whether a string must be entered, or else is left out if it is empty. `None` sends it in any case.
+    is_required: Option<bool>,
+    /// The value and the label of each option of a drop-down list.
+    options: Vec<(String, String)>,
+}
+
+impl Action {
+    /// `label` is the verb on the button, such as `Restart`.
+    pub fn post(label: &str, url: String) -> Self {
+        let (label, question, consequence) = (label.to_owned(), format!("{label}?"), String::new());
+        Self { label, method: "POST", url, question, consequence, done: "", class: "", fields: Vec::new() }
+    }
+
+    pub fn delete(label: &str, url: String) -> Self {
+        Self { method: "DELETE", ..Self::post(label, url) }
+    }
+
+    /// Sets the dialog's title, which names the object, and the sentence that says what will happen to it.
+    pub fn confirm(self, question: impl Into<String>, consequence: impl Into<String>) -> Self {
+        Self { question: question.into(), consequence: consequence.into(), ..self }
+    }
+
+    pub fn done(self, done: &'static str) -> Self {
+        Self { done, ..self }
+    }
+
+    /// Marks an action that interrupts a service.
+    pub fn danger(self) -> Self {
+        Self { class: "danger", ..self }
+    }
+
+    /// Marks the action that the user most likely wants next.
+    pub fn primary(self) -> Self {
+        Self { class: "primary", ..self }
+    }
+
+    /// Adds a string. With an empty label, the user does not see it. A dot in the name nests it in an object.
+    pub fn text(mut self, name: &str, label: &str, value: &str) -> Self {
+        let (name, label, value) = (name.to_owned(), label.to_owned(), value.to_owned());
+        self.fields.push(Field {
+            name,
+            label,
+            value,
+            is_number: false,
+            is_required: None,
+            options: Vec::new(),
+        });
+        self
+    }
+
+    /// Like [`Self::text`], for an integer that is not negative.
+    pub fn number(self, name: &str, label: &str, value: u64) -> Self {
+        self.text(name, label, &value.to_string()).with_last_field(|field| field.is_number = true)
+    }
+
+    /// Requires the user to fill in the last field, or lets the server use its default if the field stays empty.
+    pub fn required(self, is_required: bool) -> Self {
+        self.with_last_field(|field| field.is_required = Some(is_required))
+    }
+
+    /// Turns the last field into a drop-down list of values and their labels.
+    pub fn options(self, options: &[(&str, &str)]) -> Self {
+        let options = options.iter().map(|&(value, label)| (value.to_owned(), label.to_owned())).collect();
+        self.with_last_field(|field| field.options = options)
+    }
+
+    fn with_last_field(mut self, change: impl FnOnce(&mut Field)) -> Self {
+        self.fields.last_mut().map(change);
+        self
+    }
+}

@@ -1,0 +1,107 @@
+//! An allocation's page: its state, tasks, checks, usage and attempts.
+
+use askama::Template;
+use askama::filters::HtmlSafe;
+use proto::links;
+use proto::model::{CheckStatus, Event, ExitReason};
+use proto::view::{AllocRole, AllocView, Explanation, TaskView};
+
+use super::usage::Usage;
+use crate::components::{Action, Badge, Prose, Tabs, Time, Timeline, Tone, Why, job_name};
+use crate::layout::{Page, Section};
+use crate::viewer::Viewer;
+
+/// The most events on the page.
+const EVENTS_SHOWN: usize = 20;
+
+/// The top of an allocation's pages.
+#[derive(Debug, Template)]
+#[template(path = "pages/alloc_header.html")]
+pub struct AllocHeader {
+    pub viewer: Viewer,
+    pub alloc: AllocView,
+    pub tab: &'static str,
+}
+
+impl HtmlSafe for AllocHeader {}
+
+impl AllocHeader {
+    fn tabs(&self) -> Tabs {
+        let url = links::alloc(self.alloc.id);
+        Tabs { items: vec![("Overview", url.clone()), ("Logs", format!("{url}/logs"))], current: self.tab }
+    }
+
+    fn restart(&self) -> Option<Action> {
+        let AllocView { id, name, node_name, .. } = &self.alloc;
+        let action = Action::post("Restart", format!("/v1/allocs/{id}/restart"));
+        let question = format!("Restart {name} on {node_name}?");
+        match &self.alloc {
+            _ if !self.viewer.can_deploy => None,
+            alloc if alloc.role != AllocRole::Occupant || alloc.desired != "run" || alloc.lost => None,
+            alloc if !alloc.state.is_terminal() => Some(action.danger().confirm(
+                question,
+                "Its tasks stop, and then a new allocation starts, on the same node if possible. It serves no requests \
+                 in between.",
+            )),
+            alloc if alloc.next.is_empty() => None,
+            _ => Some(action.confirm(question, "A new allocation starts in place of this failed one.")),
+        }
+    }
+}
+
+#[derive(Debug, Template)]
+#[template(path = "pages/alloc.html")]
+pub struct AllocPage<'a> {
+    pub header: AllocHeader,
+    pub why: Explanation,
+    /// The allocation's events, oldest first.
+    pub events: Vec<Event>,
+    pub usage: &'a Usage,
+}
+
+impl AllocPage<'_> {
+    #[must_use]
+    pub fn page(&self) -> Page {
+        Page::new(Section::Jobs, &self.header.alloc.name, self)
+    }
+
+    fn explanation(&self) -> Why<'_> {
+        Why::new(&self.why, Badge::alloc(&self.header.alloc).tone)
+    }
+
+    fn timeline(&self) -> Timeline<'_> {
+        Timeline::new(&self.events[self.events.len().saturating_sub(EVENTS_SHOWN)..])
+    }
+}
+
+fn phase(task: &TaskView) -> Badge {
+    let has_failed = task
+        .last_exit
+        .as_ref()
+        .is_some_and(|it| !matches!(it.reason, ExitReason::Exit(0) | ExitReason::Stopped));
+    let tone = match task.phase.as_str() {
+        "running" => Tone::Good,
+        "backoff" => Tone::Bad,
+        "ended" if has_failed => Tone::Bad,
+        "ended" => Tone::Idle,
+        _ => Tone::Busy,
+    };
+    Badge::new(tone, &task.phase)
+}
+
+fn check(status: &CheckStatus) -> Badge {
+    let tone = match status {
+        CheckStatus::Passing => Tone::Good,
+        CheckStatus::Failing => Tone::Bad,
+        CheckStatus::Starting | CheckStatus::Unknown => Tone::Busy,
+    };
+    Badge::new(tone, &format!("checks {}", status.as_str()))
+}
+
+fn attempt(task: &TaskView) -> String {
+    match task.max_attempts {
+        _ if task.attempt == 0 => "not started".to_owned(),
+        Some(max) => format!("attempt {} of {max}", task.restart_attempt),
+        None => format!("attempt {}", task.attempt.max(task.restart_attempt)),
+    }
+}
