@@ -173,6 +173,12 @@ impl Servers {
         self.token.as_ref()?.path.as_deref()
     }
 
+    /// Returns the URL of the most recently used server.
+    #[must_use]
+    pub fn current_url(&self) -> String {
+        self.order().first().map(|index| self.addresses[*index].url()).unwrap_or_default()
+    }
+
     /// Builds the client. It uses TLS if a CA file is given or is found next to a local server's token file.
     fn from_parts(
         addresses: Vec<Address>,

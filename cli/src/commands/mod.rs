@@ -40,6 +40,7 @@ mod status;
 mod stop;
 mod supervise;
 pub mod token;
+mod ui;
 mod up;
 mod uptime;
 mod validate;
@@ -109,7 +110,7 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
     ("Job files", &["validate", "plan", "convert", "export", "schema"]),
-    ("Debugging", &["logs", "why", "events", "audit", "alloc", "exec", "signal", "uptime"]),
+    ("Debugging", &["ui", "logs", "why", "events", "audit", "alloc", "exec", "signal", "uptime"]),
     ("Cluster", &["node", "join-token", "alert", "volume", "operator", "token", "whoami", "context"]),
     ("Setup", &["dev", "up", "down", "server", "agent", "supervise", "registrator"]),
     ("Other", &["completion", "man", "version"]),
@@ -130,6 +131,8 @@ pub enum Command {
     Schema(schema::Args),
     /// Show the status of all jobs, a job or an allocation
     Status(status::Args),
+    /// Open the web UI in a browser
+    Ui(ui::Args),
     /// Show task logs
     Logs(logs::Args),
     /// Run a command in a running task
@@ -230,6 +233,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Convert(args) => convert::main(&args, global),
         Command::Schema(args) => schema::main(&args, global),
         Command::Status(args) => status::main(&args, &in_context()?),
+        Command::Ui(args) => ui::main(&args, &in_context()?),
         Command::Logs(args) => logs::main(&args, &in_context()?),
         Command::Exec(args) => exec::main(&args, &in_context()?),
         Command::Signal(args) => signal::main(&args, &in_context()?),

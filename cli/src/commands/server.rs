@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
+use pki::tls::OperatorCertificate;
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 use tokio::sync::watch;
@@ -45,7 +46,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         return Ok(Exit::SUCCESS);
     }
     config.check_network()?;
-    let keys = read_keys(&config)?;
+    let (keys, tls_cert) = (read_keys(&config)?, config.operator_certificate()?);
     let levels = logging::init(&config.log_level.value, config.log_json.value, global)?;
     let data_dir = config.data_dir.value.clone();
     daemon::check_data_dir(&data_dir)?;
@@ -56,7 +57,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let mut signals = Signals::new()?.with_reload()?;
         let listener = listen(config.listen.value)?;
         let address = listener.local_addr().unwrap_or(config.listen.value);
-        let mut serving = daemon::server::start(options(&config, listener, keys)).await?;
+        let mut serving = daemon::server::start(options(&config, listener, keys, tls_cert)).await?;
         let scheme = if config.key_file.value.is_some() { "https" } else { "http" };
         info!("serving at {scheme}://{address}, data in {}", data_dir.display());
         if serving.first_start {
@@ -105,7 +106,12 @@ fn reload_keys(config: &Config, to: &watch::Sender<Vec<ClusterKey>>) {
     }
 }
 
-fn options(config: &Config, listener: TcpListener, keys: Vec<ClusterKey>) -> daemon::server::Options {
+fn options(
+    config: &Config,
+    listener: TcpListener,
+    keys: Vec<ClusterKey>,
+    tls_cert: Option<OperatorCertificate>,
+) -> daemon::server::Options {
     let mut keys = keys.into_iter();
     let election = config.raft_election_timeout.value;
     daemon::server::Options {
@@ -124,6 +130,7 @@ fn options(config: &Config, listener: TcpListener, keys: Vec<ClusterKey>) -> dae
         },
         key: keys.next(),
         old_key: keys.next(),
+        tls_cert,
         join: config.peers().iter().map(Address::host_and_port).collect(),
         bootstrap_expect: config.bootstrap_expect.value,
         snapshots: config.snapshot_schedule(),

@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::path::PathBuf;
 
+use pki::tls::OperatorCertificate;
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 use server::server::{Config, Handle};
@@ -33,6 +34,8 @@ pub struct Options {
     pub key: Option<ClusterKey>,
     /// The previous cluster key, during a key rotation.
     pub old_key: Option<ClusterKey>,
+    /// The certificate for browsers.
+    pub tls_cert: Option<OperatorCertificate>,
     /// The servers to join, as `host:port`. The list may include this server.
     pub join: Vec<String>,
     /// Number of servers that form a new cluster. With 0, the server does not bootstrap with others.
@@ -68,6 +71,7 @@ pub async fn start(options: Options) -> Result<RunningServer, Error> {
         overrides,
         key,
         old_key,
+        tls_cert,
         join,
         bootstrap_expect,
         snapshots,
@@ -77,7 +81,7 @@ pub async fn start(options: Options) -> Result<RunningServer, Error> {
     config.advertise = advertise;
     (config.timings, config.overrides) = (timings, overrides);
     (config.key, config.old_key, config.join, config.expect) = (key, old_key, join, bootstrap_expect);
-    config.snapshots = snapshots;
+    (config.snapshots, config.tls_cert) = (snapshots, tls_cert);
     let handle = start_copy(&config).await?;
     let (token, first_start) = (handle.token().to_owned(), handle.is_first_start());
     let stop = CancellationToken::new();

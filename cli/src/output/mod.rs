@@ -10,26 +10,19 @@ mod paragraph;
 mod progress;
 mod sanitize;
 mod shell;
-mod size;
 mod stderr;
 mod table;
 pub mod terminal;
 
-pub use age::{ago, format_duration, until, with_due_time};
+pub use age::{ago, until, with_due_time};
 pub use health::health;
 pub use line::{ATTEMPT_TAIL_LINES, FAILURE_TAIL_LINES, Line, last_lines};
 pub use out::Out;
 pub use paint::{Paint, Tone};
 pub use paragraph::wrap_after;
 pub use progress::{Progress, REDRAW_INTERVAL};
-pub use sanitize::{escape, printable, sanitize};
+pub use proto::text::{count, format_duration, sanitize, size};
+pub use sanitize::{escape, printable};
 pub use shell::shell_quote;
-pub use size::size;
 pub use stderr::Stderr;
 pub use table::{Cell, Table};
-
-/// Formats a count with its pluralized noun: `1 job`, `2 jobs`.
-#[must_use]
-pub fn count(number: usize, noun: &str) -> String {
-    if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
-}

@@ -5,34 +5,11 @@
 
 use std::sync::LazyLock;
 
+use proto::text::{is_unsafe, sanitize};
+
 /// Introduces the CLI's own color codes until they are printed. The random number prevents forgery.
 static OWN_COLOR: LazyLock<String> =
     LazyLock::new(|| format!("\u{1b}[{}:", proto::ids::random_request_id().0));
-
-/// Returns whether a character can control a terminal or reorder the text around it.
-fn is_unsafe(char: char) -> bool {
-    let is_bidi = matches!(char, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    is_bidi || (char.is_control() && !matches!(char, '\t' | '\n'))
-}
-
-/// Removes escape sequences and unsafe characters. The payload of a sequence such as OSC stays as plain text.
-#[must_use]
-pub fn sanitize(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    let mut rest = text.chars().peekable();
-    while let Some(char) = rest.next() {
-        if char == '\u{1b}' {
-            // A CSI sequence has parameters before its final character.
-            if rest.next_if_eq(&'[').is_some() {
-                while rest.next_if(|char| (' '..='?').contains(char)).is_some() {}
-            }
-            rest.next_if(char::is_ascii_graphic);
-        } else if !is_unsafe(char) {
-            shown.push(char);
-        }
-    }
-    shown
-}
 
 /// Marks the color codes in trusted text, so that [`printable`] keeps them.
 pub(super) fn keep_colors(trusted: &str) -> String {

@@ -57,6 +57,7 @@ fn history_lists_versions_and_their_changes() {
         actor: "ann".into(),
         message: message.into(),
         changes: changes.iter().map(|key| (*key).to_owned()).collect(),
+        diff: Vec::new(),
         changes_omitted: 0,
     };
     let items = vec![
@@ -420,6 +421,7 @@ pub fn node(name: &str, liveness: Liveness) -> NodeView {
         version: "0.1.0".into(),
         capacity: Resources { cpu_millis: 4000, memory_bytes: 8 << 30 },
         used: Resources { cpu_millis: 250, memory_bytes: 64 << 20 },
+        usage: None,
         allocs: 2,
         since: three_minutes_ago(),
         failure_domain: None,

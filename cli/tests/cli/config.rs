@@ -81,6 +81,8 @@ raft:
 # join: not set                   # default
 # bootstrap_expect: not set       # default
 # key_file: not set               # default
+# tls_cert: not set               # default
+# tls_key: not set                # default
 snapshots:
   # to: not set                   # default
   every: 1h                       # default

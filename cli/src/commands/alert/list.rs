@@ -1,6 +1,6 @@
 //! Lists firing alerts, resolved alerts and channels.
 
-use proto::model::{Alert, AlertCause};
+use proto::model::Alert;
 use proto::time::{Timestamp, now};
 use proto::view::{AlertList, ChannelView};
 
@@ -70,31 +70,9 @@ fn id(alert: &Alert) -> Cell {
 }
 
 fn notification_status(list: &AlertList, alert: &Alert, now: Timestamp) -> String {
-    if let Some(ack) = &alert.acknowledged {
-        return format!("acknowledged by {}, {}", ack.by, ago(now, ack.at));
-    }
-    let is_muted = list.mutes.iter().any(|mute| mute.subject == alert.subject || mute.subject == "*");
-    let is_delayed =
-        |cause: &AlertCause| !cause.acknowledged && !cause.channels.is_empty() && cause.notified.is_empty();
-    match (alert.notification_count, is_muted) {
-        (0, true) => "muted".to_owned(),
-        (0, false) => "not yet".to_owned(),
-        _ if alert.causes.values().any(is_delayed) => {
-            if is_muted { "muted" } else { "a new cause is delayed" }.to_owned()
-        }
-        (count, _) => {
-            let names = |is_delivered: bool| {
-                let some = alert.channels.iter().filter(|(_, name)| name.is_empty() != is_delivered);
-                some.map(|(channel, _)| channel.clone()).collect::<Vec<_>>().join(", ")
-            };
-            let (delivered, waiting) = (names(true), names(false));
-            let again = if count > 1 { format!(", {count} times") } else { String::new() };
-            match (delivered.is_empty(), waiting.is_empty()) {
-                (true, _) => format!("not yet: delivery to {waiting} is pending"),
-                (false, true) => format!("via {delivered}{again}"),
-                (false, false) => format!("via {delivered}{again}; pending for {waiting}"),
-            }
-        }
+    match &alert.acknowledged {
+        Some(ack) => format!("acknowledged by {}, {}", ack.by, ago(now, ack.at)),
+        None => list.notification_status(alert),
     }
 }
 

@@ -159,6 +159,7 @@ impl Cluster {
             overrides: daemon::server::Overrides::default(),
             key: None,
             old_key: None,
+            tls_cert: None,
             join: Vec::new(),
             bootstrap_expect: 0,
             snapshots: None,

@@ -9,7 +9,7 @@ use proto::model::{Job, Liveness, Severity};
 use proto::wire::v1;
 
 use crate::api_client::{Servers, read};
-use crate::commands::{events, logs, run};
+use crate::commands::{events, logs, run, ui};
 use crate::exit::Failure;
 use crate::global::Global;
 use crate::output::merge::Merger;
@@ -47,6 +47,10 @@ pub(super) async fn run_and_follow(
         format!("minijob dev is listening on {url}; press Ctrl-C to stop the cluster and its tasks"),
     ));
     let reported = run_all(&servers, jobs, progress, stderr).await?;
+    match ui::login_link(&servers, None).await {
+        Ok(link) => progress.text(&format!("web UI: {}", link.url)),
+        Err(error) => stderr.error(&error),
+    }
     next_steps(url, jobs, progress);
     let mut outputs: FuturesUnordered<_> =
         jobs.iter().map(|job| follow_logs(&servers, job, global, stderr)).collect();
@@ -135,6 +139,7 @@ fn next_steps(url: &str, jobs: &[Job], progress: &mut Progress) {
             progress.text(&format!("  minijob status{addr}"));
         }
     }
+    progress.text(&format!("  minijob ui{addr}  # the link above works once; this opens a new one"));
 }
 
 /// Follows events and prints the warnings and critical ones. With `--json`, prints all events.

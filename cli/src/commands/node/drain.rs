@@ -130,7 +130,7 @@ async fn follow(servers: &Servers, node: &str, out: &mut Out) -> Result<Exit, Fa
             }
             return Ok(Exit::SUCCESS);
         }
-        let summary = describe_remaining(servers, id, &view, drain).await?;
+        let Some(summary) = describe_remaining(servers, id, &view, drain).await? else { continue };
         if summary != last_printed && !out.json {
             out.line(&format!("{node}: {summary}"))?;
         }
@@ -151,20 +151,21 @@ async fn status(servers: &Servers, node: &str) -> Result<NodeStatus, Failure> {
     Ok(read::parse_document::<NodeStatus>(servers.call(call).await?)?.view)
 }
 
-/// Describes the allocations that remain on a draining node.
+/// Describes the allocations that remain on a draining node. Returns `None` if the last one has just stopped.
 async fn describe_remaining(
     servers: &Servers,
     id: NodeId,
     view: &NodeView,
     drain: &DrainView,
-) -> Result<String, Failure> {
+) -> Result<Option<String>, Failure> {
     if view.liveness == Liveness::Down {
-        return Ok("node is down; the drain continues when it is back".to_owned());
+        return Ok(Some("node is down; the drain continues when it is back".to_owned()));
     }
     let running = status(servers, &id.to_string()).await?.running;
     let names: Vec<&str> = running.iter().take(MAX_NAMES).map(|alloc| alloc.name.as_str()).collect();
     let more = running.len().saturating_sub(MAX_NAMES);
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
     let overdue = if drain.overdue { "; the deadline has passed, stopping them" } else { "" };
-    Ok(format!("{} remaining: {}{more}{overdue}", drain.remaining, names.join(", ")))
+    let summary = format!("{} remaining: {}{more}{overdue}", running.len(), names.join(", "));
+    Ok((!running.is_empty()).then_some(summary))
 }

@@ -52,6 +52,9 @@ pub(super) fn details(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Res
         ("cpu", cpu(node.used, node.capacity)),
         ("memory", memory(node.used, node.capacity)),
     ];
+    let usage =
+        node.usage.map(|it| format!("cpu {}, memory {}", cpu(it.used, it.total), memory(it.used, it.total)));
+    fields.extend(usage.map(|usage| ("in use", usage)));
     fields.extend(node.drain.as_ref().map(|item| ("drain", drain_summary(item, now))));
     fields.extend(node.failure_domain.clone().map(|domain| ("failure domain", domain)));
     fields.extend(node.attributes.iter().map(|(key, value)| (key.as_str(), value.clone())));

@@ -65,6 +65,7 @@ fn node(name: &str) -> NodeView {
         version: String::new(),
         capacity: Resources::default(),
         used: Resources::default(),
+        usage: None,
         allocs: 0,
         since: proto::time::Timestamp(0),
         attributes: ["driver.docker", "volume./srv", &format!("volume.{}", std::env::temp_dir().display())]

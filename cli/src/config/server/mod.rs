@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use jobspec::yaml::{Node, Reader};
+use pki::tls::OperatorCertificate;
 use proto::error::{Error, Kind};
 use proto::units::show_duration;
 use server::backup::scheduled::ScheduledBackups;
@@ -32,6 +33,8 @@ const KEYS: &[Key] = &[
     supported("join"),
     supported("bootstrap_expect"),
     supported("key_file"),
+    supported("tls_cert"),
+    supported("tls_key"),
     unsupported("failure_domain", "failure domains apply to nodes: set `failure_domain` in agent.yml"),
     supported("snapshots"),
 ];
@@ -96,6 +99,13 @@ pub struct Flags {
     /// Cluster key file, the same on every server; create it with `minijob operator key FILE`
     #[arg(long, env = "MINIJOB_KEY_FILE", value_name = "FILE", hide_env_values = true)]
     pub key_file: Option<PathBuf>,
+    /// Certificate chain (PEM) for browsers, reloaded when it changes [default: a certificate of the cluster's
+    /// CA]
+    #[arg(long, env = "MINIJOB_TLS_CERT", value_name = "FILE", hide_env_values = true)]
+    pub tls_cert: Option<PathBuf>,
+    /// Private key (PEM) of --tls-cert
+    #[arg(long, env = "MINIJOB_TLS_KEY", value_name = "FILE", hide_env_values = true)]
+    pub tls_key: Option<PathBuf>,
     #[command(flatten)]
     pub logging: logging::Args,
     #[command(flatten)]
@@ -125,6 +135,9 @@ pub struct Config {
     pub bootstrap_expect: Setting<u32>,
     /// The cluster key file. Without it, the server must run alone and listen on loopback.
     pub key_file: Setting<Option<PathBuf>>,
+    /// The operator's certificate chain for browsers.
+    pub tls_cert: Setting<Option<PathBuf>>,
+    pub tls_key: Setting<Option<PathBuf>>,
     /// Directory to which the leader writes periodic snapshots. `None` disables them.
     pub snapshots_to: Setting<Option<PathBuf>>,
     /// Interval between periodic snapshots.
@@ -149,6 +162,8 @@ struct FileSettings {
     join: Option<Setting<Vec<Address>>>,
     bootstrap_expect: Option<Setting<u32>>,
     key_file: Option<Setting<Option<PathBuf>>>,
+    tls_cert: Option<Setting<Option<PathBuf>>>,
+    tls_key: Option<Setting<Option<PathBuf>>>,
     snapshots_to: Option<Setting<Option<PathBuf>>>,
     snapshots_every: Option<Setting<Duration>>,
     snapshots_keep: Option<Setting<u32>>,
@@ -168,6 +183,7 @@ pub fn load(flags: &Flags) -> Result<Config, Error> {
     let election = DurationRange { min: defaults.election_min, max: defaults.election_max };
     let json = Some(flags.logging.log_json);
     let join = flags.join.as_deref().map(Address::parse_list).transpose()?;
+    let path = |id, flag: &Option<PathBuf>, file| origins.resolve(id, flag.clone().map(Some), file, None);
     let config = Config {
         name: origins.resolve("name", flags.name.clone(), file.name, host::host_name()),
         data_dir: origins.resolve(
@@ -199,13 +215,10 @@ pub fn load(flags: &Flags) -> Result<Config, Error> {
             file.bootstrap_expect,
             0,
         ),
-        key_file: origins.resolve("key_file", flags.key_file.clone().map(Some), file.key_file, None),
-        snapshots_to: origins.resolve(
-            "snapshots_to",
-            flags.snapshots_to.clone().map(Some),
-            file.snapshots_to,
-            None,
-        ),
+        key_file: path("key_file", &flags.key_file, file.key_file),
+        tls_cert: path("tls_cert", &flags.tls_cert, file.tls_cert),
+        tls_key: path("tls_key", &flags.tls_key, file.tls_key),
+        snapshots_to: path("snapshots_to", &flags.snapshots_to, file.snapshots_to),
         snapshots_every: origins.resolve(
             "snapshots_every",
             flags.snapshots_every,
@@ -252,6 +265,9 @@ fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -> FileSetti
     let optional = |reader: &mut Reader<'_>, key: &str| {
         table.get(reader, key, |reader, node| reader.duration(node, key, min).map(Some))
     };
+    let optional_path = |reader: &mut Reader<'_>, key: &str| {
+        table.get(reader, key, |reader, node| values::path(reader, node, key).map(Some))
+    };
     FileSettings {
         name: table.get(reader, "name", values::node_name),
         data_dir: table.get(reader, "data_dir", |reader, node| values::path(reader, node, "data_dir")),
@@ -269,8 +285,9 @@ fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -> FileSetti
         bootstrap_expect: table.get(reader, "bootstrap_expect", |reader, node| {
             values::parse_with(reader, node, "bootstrap_expect", parse_bootstrap_expect)
         }),
-        key_file: table
-            .get(reader, "key_file", |reader, node| values::path(reader, node, "key_file").map(Some)),
+        key_file: optional_path(reader, "key_file"),
+        tls_cert: optional_path(reader, "tls_cert"),
+        tls_key: optional_path(reader, "tls_key"),
         snapshots_to: snapshots.get(reader, "to", |reader, node| values::path(reader, node, "to").map(Some)),
         snapshots_every: snapshots
             .get(reader, "every", |reader, node| reader.duration(node, "every", MIN_SNAPSHOT_INTERVAL)),
@@ -300,6 +317,28 @@ impl Config {
         let keep = usize::try_from(self.snapshots_keep.value).unwrap_or(usize::MAX);
         let schedule = Schedule { every: self.snapshots_every.value, keep };
         Some(ScheduledBackups { to, schedule, counts: Default::default() })
+    }
+
+    /// Loads the operator's certificate, if one is configured.
+    ///
+    /// # Errors
+    /// [`Kind::Invalid`] if only one of the files is set, or if there is no cluster key. [`Kind::Refused`] if a
+    /// file is unusable.
+    pub fn operator_certificate(&self) -> Result<Option<OperatorCertificate>, Error> {
+        match (&self.tls_cert.value, &self.tls_key.value) {
+            (None, None) => Ok(None),
+            (Some(_), Some(_)) if self.key_file.value.is_none() => {
+                let message =
+                    "--tls-cert requires a cluster key, because a server without one does not use TLS";
+                let hint = "create a key with `minijob operator key FILE`, and pass it with --key-file FILE";
+                Err(Error::new(Kind::Invalid, message).hint(hint))
+            }
+            (Some(chain), Some(key)) => OperatorCertificate::open(chain, key).map(Some).map_err(|error| {
+                Error::new(Kind::Refused, error.to_string()).hint("check --tls-cert and --tls-key")
+            }),
+            _ => Err(Error::new(Kind::Invalid, "only one of --tls-cert and --tls-key is set")
+                .hint("set both; they may name the same file")),
+        }
     }
 
     /// Returns the join list. It is empty for a cluster of one without a key that lists only itself.
@@ -403,6 +442,8 @@ impl Config {
                 (*expect > 0).then(|| expect.to_string())
             }),
             Entry::new("key_file", &self.key_file, |path| path.as_deref().map(entry::path)),
+            Entry::new("tls_cert", &self.tls_cert, |path| path.as_deref().map(entry::path)),
+            Entry::new("tls_key", &self.tls_key, |path| path.as_deref().map(entry::path)),
             Entry::new("snapshots.to", &self.snapshots_to, |path| path.as_deref().map(entry::path)),
             Entry::new("snapshots.every", &self.snapshots_every, |every| Some(show_duration(*every))),
             Entry::new("snapshots.keep", &self.snapshots_keep, |keep| Some(keep.to_string())),
@@ -414,92 +455,4 @@ impl Config {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::testing;
-    use super::*;
-    use crate::config;
-
-    fn load_text(text: &str, args: &[&str]) -> Result<Config, Error> {
-        testing::server(text, args)
-    }
-
-    #[test]
-    fn an_empty_file_is_all_defaults() {
-        let config = load_text("", &[]).expect("valid");
-        assert!(config.entries().iter().all(|entry| entry.origin == config::Origin::Default), "{config:?}");
-        assert_eq!(config.listen.value.to_string(), "127.0.0.1:4650");
-    }
-
-    #[test]
-    fn printed_config_round_trips() {
-        let text = "name: s1\ndata_dir: /data\nlisten: 10.0.0.1:4650\nadvertise: h:1\nheartbeat: 500ms\nnode_timeout: 4s\n\
-                    raft: {heartbeat: 100ms, election_timeout: 500ms..1s}\njoin: [a, b:1]\nbootstrap_expect: 3\nkey_file: /k\nsnapshots: {to: /b, every: 5m, keep: 7}\nlimits: {job_file: 1MiB}\nlog_level: debug\nlog_json: true\n";
-        let config = load_text(text, &[]).expect("valid");
-        let again = load_text(&config::render(&config.entries()), &[]).expect("valid");
-        assert!(config::changes(&config.entries(), &again.entries()).is_empty(), "{again:?}");
-    }
-
-    #[test]
-    fn unknown_key_is_reported_with_position_and_suggestion() {
-        let error =
-            load_text("name: s1\nlistne: 10.0.0.1:4650\nraft: {heartbeet: 1s}\n", &[]).expect_err("wrong");
-        let details = error.details.join("\n");
-        assert!(
-            details.contains(":2:1: unknown key `listne`") && details.contains("did you mean `listen`?"),
-            "{details}"
-        );
-        assert!(
-            details.contains("| listne: 10.0.0.1:4650") && details.contains("did you mean `heartbeat`?"),
-            "{details}"
-        );
-    }
-
-    #[test]
-    fn unsupported_keys_are_rejected_unless_empty_or_default() {
-        for text in ["failure_domain: r1", "raft: {snapshot_every: 1h}", "limits: {job_file: 2MiB}"] {
-            let error = load_text(text, &[]).expect_err(text);
-            assert!(error.details[0].contains("is not supported yet"), "{error:?}");
-        }
-        load_text("bootstrap_expect: 1\njoin: []\nkey_file:\n", &[])
-            .expect("empty and default values are accepted");
-    }
-
-    #[test]
-    fn unitless_durations_and_inconsistent_timeouts_are_rejected() {
-        let error = load_text("node_timeout: 4\n", &[]).expect_err("no unit");
-        assert!(error.details[0].contains("did you mean `4s`?"), "{error:?}");
-        let error = load_text("node_timeout: 1s\n", &[]).expect_err("too short");
-        assert!(error.message.contains("every node would be lost"), "{error:?}");
-        assert!(load_text("raft: {heartbeat: 1s}\n", &[]).is_err());
-    }
-
-    #[test]
-    fn multiple_servers_or_public_address_require_a_key() {
-        let check = |text: &str| load_text(text, &[]).expect("valid").check_network();
-        assert_eq!(check("listen: 127.0.0.1:1"), Ok(()));
-        for text in
-            ["listen: 10.0.0.1:4650", "listen: 0.0.0.0:4650", "join: [a]", "{join: [a], bootstrap_expect: 3}"]
-        {
-            let error = check(text).expect_err(text);
-            assert!(error.hint.contains("`minijob operator key FILE`"), "{text}: {error:?}");
-        }
-        assert_eq!(
-            check("{listen: 10.0.0.1:4650, key_file: /k, join: [a, b, c], bootstrap_expect: 3}"),
-            Ok(())
-        );
-        let wildcard = check("{listen: 0.0.0.0:4650, key_file: /k, join: [a]}").expect_err("no address");
-        assert!(wildcard.hint.contains("--advertise"), "{wildcard:?}");
-        let no_join = check("{key_file: /k, bootstrap_expect: 3}").expect_err("no servers to join");
-        assert!(no_join.hint.contains("--join a,b,c"), "{no_join:?}");
-        assert!(
-            load_text("bootstrap_expect: 0", &[]).is_err()
-                && load_text("bootstrap_expect: many", &[]).is_err()
-        );
-    }
-
-    #[test]
-    fn a_flag_wins_over_the_file() {
-        let config = load_text("listen: 10.0.0.1:4650\n", &["--listen", "127.0.0.1:1"]).expect("valid");
-        assert_eq!((config.listen.value.port(), config.listen.origin.to_string().as_str()), (1, "--listen"));
-    }
-}
+mod tests;
