@@ -12,3 +12,4 @@ mod runs;
 mod scheduling;
 mod security;
 mod standalone;
+mod ui;

@@ -4,4 +4,5 @@ mod dependencies;
 mod layers;
 mod limits;
 mod purity;
+mod templates;
 mod workspace;

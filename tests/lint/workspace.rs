@@ -26,7 +26,7 @@ impl Crate {
     }
 }
 
-/// A Rust file.
+/// A source file.
 pub(crate) struct Source {
     /// Relative to the root of the workspace.
     pub(crate) path: PathBuf,
@@ -79,8 +79,12 @@ pub(crate) fn product_sources() -> Vec<Source> {
     product_crates().iter().flat_map(Crate::sources).collect()
 }
 
-/// Returns the Rust files below a directory in a stable order. Nested crates are left out.
 pub(crate) fn rust_files(dir: &Path) -> Vec<Source> {
+    files(dir, "rs")
+}
+
+/// Returns the files with this extension below a directory in a stable order. Nested crates are left out.
+pub(crate) fn files(dir: &Path, extension: &str) -> Vec<Source> {
     let mut found = Vec::new();
     let mut pending = vec![root().join(dir)];
     while let Some(dir) = pending.pop() {
@@ -89,7 +93,7 @@ pub(crate) fn rust_files(dir: &Path) -> Vec<Source> {
                 if !path.ends_with("target") && !path.join("Cargo.toml").exists() {
                     pending.push(path);
                 }
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
+            } else if path.extension().is_some_and(|it| it == extension) {
                 let text = std::fs::read_to_string(&path).expect("readable text");
                 found.push(Source { path: path.strip_prefix(root()).expect("inside").to_owned(), text });
             }

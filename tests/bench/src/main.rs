@@ -9,6 +9,7 @@ mod report;
 mod restart;
 mod schedules;
 mod task;
+mod ui;
 mod wait;
 
 use std::process::ExitCode;
@@ -29,6 +30,7 @@ const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
     ("alerts", "Time from a crash to its notification", alerts::run),
     ("schedules", "Start delay of scheduled runs, and CPU time of idle schedules", schedules::run),
     ("runs", "Memory use after many runs of one job", schedules::memory),
+    ("ui", "Size and rendering time of the web UI's pages, and CPU time of open pages", ui::run),
 ];
 
 /// Measure the minijob binary that MINIJOB_BIN names

@@ -17,7 +17,7 @@ const IDLE_SCHEDULES: usize = 10_000;
 /// Long enough to include the leader's work that repeats once a minute.
 const IDLE_TIME: Duration = Duration::from_secs(120);
 /// The maximum number of jobs in one job file.
-const JOBS_PER_FILE: usize = 100;
+pub(crate) const JOBS_PER_FILE: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Measures the start delay and the leader's CPU time, first without and then with the idle schedules.
@@ -72,7 +72,7 @@ fn start_delays(cluster: &Cluster, markers: &Markers, name: &str, samples: usize
 }
 
 /// Returns the CPU time of a process. The kernel counts it in hundredths of a second.
-fn cpu_seconds(pid: u32) -> Result<f64> {
+pub(crate) fn cpu_seconds(pid: u32) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
     fields.skip(11).take(2).map(|ticks| Ok(ticks.parse::<f64>()? / 100.0)).sum()

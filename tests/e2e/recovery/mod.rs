@@ -10,5 +10,5 @@ mod network_changes;
 mod orphans;
 mod ports;
 mod reboot_hooks;
-mod servers;
+pub(crate) mod servers;
 mod task_output;

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use support::cluster::{Cluster, live};
+use support::wait::{DEFAULT_TIMEOUT, until};
 
 /// Starts a cluster with one node per failure domain entry, each with one core and 1 GiB.
 fn cluster_with_domains(cluster_with_domains: &[&str]) -> Cluster {
@@ -71,4 +72,9 @@ fn plan_lose_predicts_node_loss() {
     let moved = live(&status).find(|alloc| !alloc["replaces"].is_null()).expect("a replacement allocation");
     let reason = cluster.run(&["why", moved["name"].as_str().expect("a name")]).stdout;
     assert!(reason.contains("; the runner-up was n"), "`why` must name the runner-up node: {reason}");
+
+    until(DEFAULT_TIMEOUT, "only the connected nodes have a measured usage", || {
+        let [up, lost] = ["n0", "n2"].map(|name| cluster.run(&["node", "status", name]).stdout);
+        if up.contains("\nin use ") && !lost.contains("\nin use ") { Ok(()) } else { Err(up + &lost) }
+    });
 }

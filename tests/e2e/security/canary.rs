@@ -26,6 +26,9 @@ const COMMANDS: &str = "status; status web; alloc list; why web; events; history
     deployment status web; deployment list; alert list; audit; secret list; secret history db; node status n0; \
     uptime web; logs --all web";
 
+const PAGES: &str = "/ui /ui/jobs /ui/nodes /ui/nodes/n0 /ui/alerts /ui/cluster /ui/cluster/audit JOB JOB/events \
+    JOB/logs JOB/versions JOB/definition JOB/edit /ui/allocs/web.0";
+
 #[test]
 fn secret_value_is_in_no_output_and_no_file() {
     let mut cluster = Cluster::start_with(0, &[("MINIJOB_NODE_TIMEOUT", "60s"), ("RUST_LOG", LOG_LEVEL)]);
@@ -65,6 +68,13 @@ fn secret_value_is_in_no_output_and_no_file() {
                 http::request(cluster.addr(), &format!("GET {path}"), &cluster.token(), "", DEFAULT_TIMEOUT);
             outputs.push(format!("{path}: {}", response.expect("a response").body));
         }
+    }
+    for path in PAGES.replace("JOB", "/ui/jobs/default/web").split_whitespace() {
+        let page =
+            http::request(cluster.addr(), &format!("GET {path}"), &cluster.token(), "", DEFAULT_TIMEOUT);
+        let page = page.expect("a response");
+        assert_eq!(page.status, 200, "{path}: {}", page.body);
+        outputs.push(format!("{path}: {}", page.body));
     }
     outputs.extend([String::from_utf8_lossy(&alert.body).into_owned(), cluster.logs()]);
     let masked = outputs.iter().filter(|output| output.contains("conf=[redacted]")).count();

@@ -4,6 +4,7 @@ mod canary;
 mod containers;
 mod limits;
 mod processes;
+mod public_address;
 mod secret_delivery;
 mod secrets;
 mod terminal;

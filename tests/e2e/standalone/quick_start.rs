@@ -19,6 +19,7 @@ fn quick_start_works_as_documented_and_cleans_up() {
     let screen = first.wait_for_text(&[
         "press Ctrl-C to stop the cluster and its tasks",
         "hello: healthy",
+        "/ui/login#",
         "next, in another terminal:",
         "hello.0/hello | hello number 3 from instance 0",
         "hello.1/hello | hello number 3 from instance 1",

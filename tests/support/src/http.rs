@@ -60,7 +60,8 @@ fn exchange(addr: &str, request: &str, timeout: Duration) -> io::Result<Response
     stream.write_all(request.as_bytes())?;
     let mut bytes = Vec::new();
     let mut buffer = [0; 16 << 10];
-    loop {
+    // chromedriver keeps the connection open after its response.
+    while body_range(&bytes).is_none_or(|body| body.end > bytes.len()) {
         let remaining = end.checked_duration_since(Instant::now()).filter(|remaining| !remaining.is_zero());
         stream.set_read_timeout(Some(remaining.ok_or(io::ErrorKind::TimedOut)?))?;
         match stream.read(&mut buffer) {
@@ -75,17 +76,20 @@ fn exchange(addr: &str, request: &str, timeout: Duration) -> io::Result<Response
     parse(&bytes)
 }
 
+/// Returns the position of the body, once the headers are complete and state its length.
+fn body_range(bytes: &[u8]) -> Option<std::ops::Range<usize>> {
+    let start = bytes.windows(4).position(|it| it == b"\r\n\r\n")? + 4;
+    let length = String::from_utf8_lossy(&bytes[..start]).lines().find_map(|line| {
+        let (name, value) = line.split_once(':')?;
+        name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok())?
+    })?;
+    Some(start..start + length)
+}
+
 fn parse(bytes: &[u8]) -> io::Result<Response> {
     let text = String::from_utf8_lossy(bytes);
     let truncated = || io::Error::new(io::ErrorKind::UnexpectedEof, format!("incomplete response: {text}"));
-    let (head, body) = text.split_once("\r\n\r\n").ok_or_else(truncated)?;
-    let status = head.get(9..12).and_then(|status| status.parse().ok()).ok_or_else(truncated)?;
-    let length = head.lines().find_map(|line| {
-        let (name, value) = line.split_once(':')?;
-        name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok())?
-    });
-    if length.is_none_or(|length| length > body.len()) {
-        return Err(truncated());
-    }
-    Ok(Response { status, body: body.to_owned() })
+    let status = text.get(9..12).and_then(|status| status.parse().ok()).ok_or_else(truncated)?;
+    let body = body_range(bytes).and_then(|body| bytes.get(body)).ok_or_else(truncated)?;
+    Ok(Response { status, body: String::from_utf8_lossy(body).into_owned() })
 }

@@ -2,6 +2,7 @@
 //!
 //! This crate does not depend on the product's crates, so editing the product does not rebuild the end-to-end suites.
 
+pub mod browser;
 pub mod cluster;
 pub mod command;
 pub mod consul;

@@ -17,12 +17,12 @@ use support::process::{kill_mentioning, signal};
 use support::wait::until;
 
 /// Timeout for every wait, generous enough for a busy host.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Servers with a cluster key and at most one agent. Dropping the value kills them and their tasks.
-struct Servers {
+pub(crate) struct Servers {
     dir: tempfile::TempDir,
-    addrs: Vec<String>,
+    pub(crate) addrs: Vec<String>,
     servers: Vec<Option<Daemon>>,
     agent: Option<Daemon>,
 }
@@ -42,7 +42,7 @@ impl Servers {
     }
 
     /// Starts a cluster and waits until it has formed.
-    fn start(count: usize) -> Self {
+    pub(crate) fn start(count: usize) -> Self {
         let mut this = Self::prepare(count);
         (0..count).for_each(|number| this.start_server(number));
         this.wait_for_voters(0, count);
@@ -58,7 +58,7 @@ impl Servers {
     }
 
     /// Starts a server with the flags that all servers share.
-    fn start_server(&mut self, number: usize) {
+    pub(crate) fn start_server(&mut self, number: usize) {
         let (join, expect) = (self.addrs.join(","), self.addrs.len().to_string());
         self.start_server_with(number, &["--join", &join, "--bootstrap-expect", &expect]);
     }
@@ -84,7 +84,7 @@ impl Servers {
         signal(self.servers[number].as_ref().expect("the server was started").pid(), which);
     }
 
-    fn kill(&mut self, number: usize) {
+    pub(crate) fn kill(&mut self, number: usize) {
         self.servers[number].take().expect("the server was started").kill(Signal::SIGKILL);
     }
 
@@ -94,7 +94,7 @@ impl Servers {
     }
 
     /// Runs a command against these servers, with the token and the CA of the last one.
-    fn run(&self, servers: &[usize], args: &[&str], input: &str) -> CommandOutput {
+    pub(crate) fn run(&self, servers: &[usize], args: &[&str], input: &str) -> CommandOutput {
         let addrs: Vec<_> = servers.iter().map(|number| format!("https://{}", self.addrs[*number])).collect();
         let data = self.data_dir(*servers.last().expect("at least one server"));
         let token = std::fs::read_to_string(data.join("token")).unwrap_or_default();
@@ -111,7 +111,7 @@ impl Servers {
 
     /// Waits until `server` reports exactly `count` members, all of them reachable, enrolled voters. Returns the
     /// leader.
-    fn wait_for_voters(&self, server: usize, count: usize) -> usize {
+    pub(crate) fn wait_for_voters(&self, server: usize, count: usize) -> usize {
         until(TIMEOUT, "the servers have a leader", || {
             let list = self.json(server, &["server", "members"])?;
             let members = list["items"].as_array().ok_or("no members")?;
