@@ -12,7 +12,7 @@ export async function api(method, url, body = {}) {
 }
 
 // Returns an ID with which the servers apply a request only once, however often the user repeats it.
-export function requestId() {
+function requestId() {
   return [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
