@@ -79,8 +79,14 @@ fn healthy_ms(interval: &HealthInterval, duration_ms: u64) -> u64 {
     }
 }
 
+/// Returns whether the interval at index `at` is the start of a new or stopped job, which interrupts no service.
+fn is_startup(intervals: &[HealthInterval], at: usize) -> bool {
+    intervals[at].health == Health::Pending && intervals[..at].last().is_none_or(|it| !it.health.should_run())
+}
+
 /// Returns the job's uptime between `from` and `now` in hundredths of a percent, rounded down. Only time in
-/// which the job should have been running counts. Returns `None` if there is no such time.
+/// which the job should have been running counts, and a startup counts only if it takes ten minutes or
+/// longer. Returns `None` if there is no such time.
 #[must_use]
 pub fn healthy_basis_points(intervals: &[HealthInterval], from: Timestamp, now: Timestamp) -> Option<u32> {
     healthy_basis_points_until(intervals, from, now, now)
@@ -99,7 +105,7 @@ pub fn healthy_basis_points_until(
         let end = intervals.get(at + 1).map_or(now, |next| next.since).min(now);
         let duration_ms = millis(end.since(interval.since));
         let part = u128::from(millis(end.min(to).since(interval.since.max(from))));
-        if part == 0 {
+        if part == 0 || (is_startup(intervals, at) && duration_ms < millis(MERGE_WINDOW)) {
             continue;
         }
         desired += part;
@@ -183,6 +189,19 @@ mod tests {
         assert_eq!(healthy_basis_points(&intervals, Timestamp(0), Timestamp(1000 * MINUTE)), Some(10_000));
         assert_eq!(healthy_basis_points(&intervals, Timestamp(500 * MINUTE), Timestamp(1000 * MINUTE)), None);
         assert_eq!(healthy_basis_points(&[], Timestamp(0), Timestamp(MINUTE)), None);
+    }
+
+    #[test]
+    fn only_a_slow_startup_is_downtime() {
+        let uptime = |all: &[_]| healthy_basis_points(&history(all), Timestamp(0), Timestamp(100 * MINUTE));
+        assert_eq!(uptime(&[(0, Health::Pending), (1, Health::Healthy)]), Some(10_000));
+        assert_eq!(
+            uptime(&[(0, Health::Stopped), (50, Health::Pending), (51, Health::Healthy)]),
+            Some(10_000)
+        );
+        assert_eq!(uptime(&[(99, Health::Pending)]), None);
+        assert_eq!(uptime(&[(0, Health::Pending), (20, Health::Healthy)]), Some(8000));
+        assert_eq!(uptime(&[(0, Health::Failing), (1, Health::Pending), (2, Health::Healthy)]), Some(9800));
     }
 
     #[test]
