@@ -25,11 +25,18 @@ impl State {
         }
         let (action, target) = self.describe(&command.kind)?;
         let (actor, source) = (command.actor.clone(), command.source.clone());
+        let message = match &command.kind {
+            Kind::DrainNode { step: DrainStep::Begin { message, .. }, .. } if !message.is_empty() => {
+                format!("reason: {message}")
+            }
+            _ => String::new(),
+        };
         Some(AuditEntry {
             actor,
             source,
             action: action.to_owned(),
             target,
+            message,
             count: 1,
             ..AuditEntry::default()
         })
@@ -46,7 +53,7 @@ impl State {
             Outcome::Written { version, .. } if version.0 > 0 => {
                 (AuditResult::Ok, format!("version {version}"))
             }
-            _ => (AuditResult::Ok, String::new()),
+            _ => (AuditResult::Ok, draft.message),
         };
         self.audit.push(AuditEntry { time: self.now, result, message, ..draft });
     }
