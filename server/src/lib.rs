@@ -19,5 +19,6 @@ pub mod secrets;
 pub mod server;
 pub mod sessions;
 pub mod status;
+mod sync_arc;
 #[cfg(test)]
 mod testing;

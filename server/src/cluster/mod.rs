@@ -27,11 +27,12 @@ use server_core::state::{Command, Kind, Outcome, State, encode_command};
 use crate::fsm::{EventBatch, StateMachine, View};
 use crate::identity::Member;
 use crate::raft::{self, Leadership, ProposeError};
+use crate::sync_arc::SyncArc;
 
 /// A handle to the replicated state and the local Raft node. Cheap to clone.
 #[derive(Clone)]
 pub struct Cluster {
-    shared: Arc<Shared>,
+    shared: SyncArc<Shared>,
 }
 
 struct Shared {
@@ -62,7 +63,17 @@ impl Cluster {
         let leader_epoch = watch::Sender::new(None);
         let (audit, usage) = Default::default();
         Ok(Self {
-            shared: Arc::new(Shared { raft, view, member, clock, skew, usage, disk, audit, leader_epoch }),
+            shared: SyncArc::new(Shared {
+                raft,
+                view,
+                member,
+                clock,
+                skew,
+                usage,
+                disk,
+                audit,
+                leader_epoch,
+            }),
         })
     }
 

@@ -42,6 +42,7 @@ use self::join_list::JoinAddress;
 use crate::cluster::Cluster;
 use crate::membership::certificates::Certificates;
 use crate::raft::{ClusterId, DISK_VERSION, Dial, Member, MemberStatus, PEER_WIRE_OLDEST};
+use crate::sync_arc::SyncArc;
 
 /// The most peers that discovery tracks, configured and discovered.
 const PEERS_MAX: usize = 32;
@@ -73,7 +74,7 @@ pub struct Config {
 /// Bootstraps or joins a cluster, and admits other servers to it. Cheap to clone.
 #[derive(Clone)]
 pub struct Membership {
-    shared: Arc<Shared>,
+    shared: SyncArc<Shared>,
 }
 
 struct Shared {
@@ -128,7 +129,7 @@ impl Membership {
             config,
             cluster,
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self { shared: SyncArc::new(shared) })
     }
 
     /// Returns the gRPC service for other servers. The caller must restrict access to servers.

@@ -26,6 +26,7 @@ use super::reverse_conn::{PendingConn, ReverseConns};
 use super::service::Service;
 use crate::cluster::Cluster;
 use crate::secrets::SecretStore;
+use crate::sync_arc::SyncArc;
 
 /// How long a call waits for the agent to reconnect. A restart or a leader change takes about a second.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +43,7 @@ pub(super) type Outgoing = mpsc::Sender<Result<v1::ServerMessage, Status>>;
 /// The agent sessions of this server. Cheap to clone.
 #[derive(Clone)]
 pub struct Hub {
-    shared: Arc<Shared>,
+    shared: SyncArc<Shared>,
 }
 
 struct Shared {
@@ -92,7 +93,7 @@ impl Hub {
             exec_conns: ReverseConns::default(),
             closing: CancellationToken::new(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: SyncArc::new(shared) }
     }
 
     /// Passes state changes to the sessions of the affected nodes, and clears the conditions of duplicate

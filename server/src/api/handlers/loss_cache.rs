@@ -15,6 +15,7 @@ use super::Caller;
 use super::blocking::run_blocking;
 use crate::api::views;
 use crate::cluster::Cluster;
+use crate::sync_arc::SyncArc;
 
 /// How long after the last request for a node its result is kept up to date.
 const WANTED_FOR: Duration = Duration::from_secs(20);
@@ -27,7 +28,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(50);
 
 /// The latest result for each node, shared by all callers. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct LossCache(Arc<Mutex<Entries>>);
+pub struct LossCache(SyncArc<Mutex<Entries>>);
 
 #[derive(Default)]
 struct Entries {

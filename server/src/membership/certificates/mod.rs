@@ -28,6 +28,7 @@ use server_core::state::{Authority, State};
 
 use self::keys::KeyRing;
 use crate::cluster::Cluster;
+use crate::sync_arc::SyncArc;
 
 /// The largest enrollment message. Four CA certificates and the encrypted CA key take 8 KiB.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
@@ -48,7 +49,7 @@ pub struct Config {
 /// Manages this server's certificate and the cluster CA. Cheap to clone.
 #[derive(Clone)]
 pub struct Certificates {
-    shared: Arc<Shared>,
+    shared: SyncArc<Shared>,
 }
 
 struct Shared {
@@ -117,7 +118,7 @@ impl Certificates {
             credentials,
             decrypted_ca: Mutex::default(),
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self { shared: SyncArc::new(shared) })
     }
 
     /// Returns this server's certificate and trusted CAs.
