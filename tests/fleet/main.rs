@@ -3,8 +3,7 @@
 //! cordoned. The invariants are checked periodically.
 //!
 //! The default is 200 nodes and 2,000 allocations for one day. `MJ_FLEET=full` simulates 10,000 nodes and
-//! 100,000 allocations for a week, and needs a release build: `MJ_FLEET=full cargo test --release -p tests
-//! --test fleet -- --nocapture`.
+//! 100,000 allocations for a week, and needs an optimized build: `tests/run --long fleet`.
 
 // In tests, a panic from `unwrap` is a useful failure report.
 #![allow(clippy::unwrap_used, missing_docs)]
