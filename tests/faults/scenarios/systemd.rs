@@ -81,10 +81,10 @@ fn up_installs_services_once_and_down_leaves_nothing() {
 }
 
 #[test]
-fn down_removes_containers_on_the_configured_docker_socket() {
+fn container_on_the_configured_socket_survives_power_loss_and_is_removed_by_down() {
     let _lock = guard();
     let net = Net::create();
-    let host = SystemdHost::boot(&net, 0, "vm1");
+    let mut host = SystemdHost::boot(&net, 0, "vm1");
     host.run_ok(START_DOCKERD);
     let at = |line: &str| format!("docker -H unix:///run/work.sock {line}");
     host.run_ok(&format!(
@@ -98,6 +98,16 @@ fn down_removes_containers_on_the_configured_docker_socket() {
     fs::write(host.path("/root/web.yml"), job).expect("writable");
     host.run_ok("minijob run web.yml --detach");
     host.wait_tasks("web", 1);
+    host.cut_power();
+    host.power_on();
+    host.run_ok(START_DOCKERD);
+    let status = until(LONG_TIMEOUT, "the container runs again", || match host.run("minijob status web") {
+        output if output.stdout.contains("2 of 4") && output.stdout.starts_with("web  healthy") => {
+            Ok(output.stdout)
+        }
+        output => Err(format!("{output:?}")),
+    });
+    assert!(!status.contains("exit code"), "the program did not exit by itself: {status}");
     assert_eq!(host.run_ok(&at("ps -q")).lines().count(), 1);
     host.run_ok("minijob down");
     assert_eq!(host.run_ok(&at("ps -aq")), "", "{}", host.logs());

@@ -44,6 +44,15 @@ pub(super) fn exit_result(
     }
 }
 
+/// Corrects the exit of a container that ended together with the executor, as in a power failure. Docker then reports
+/// a code that the program never returned.
+pub(super) fn unwitnessed(exit: Exited) -> Exited {
+    match exit.cause {
+        ExitCause::Exit(code) if i64::from(code) == UNKNOWN => Exited { cause: ExitCause::Lost, ..exit },
+        _ => exit,
+    }
+}
+
 fn exit_cause(state: Option<&ContainerState>, observed: Option<&Exited>) -> ExitCause {
     let executor_cause = observed.map_or(ExitCause::Lost, |observed| observed.cause);
     let Some(state) = state else { return executor_cause };

@@ -32,6 +32,10 @@ impl Shared {
 
     /// Publishes a container's exit once its output is written. `observed` is the executor's report, if any.
     pub(super) async fn publish_exit(self: Arc<Self>, id: AttemptId, observed: Option<Exited>) {
+        self.exits.put(self.await_exit(id, observed).await);
+    }
+
+    async fn await_exit(&self, id: AttemptId, observed: Option<Exited>) -> Exited {
         let final_state = self.final_state(&id).await;
         let mut exit = match &final_state {
             FinalState::State(docker_state) => {
@@ -63,7 +67,7 @@ impl Shared {
             let tail = tokio::task::spawn_blocking(move || output::tail(&dir, &task, since)).await;
             exit.tail = tail.unwrap_or_default();
         }
-        self.exits.put(exit);
+        exit
     }
 
     /// Waits at most `limit` until all output of an exited container is copied. Removing the container deletes
@@ -146,7 +150,7 @@ impl Shared {
                     }
                     // Both listings may be older than the start of this attempt.
                     None if !self.has_exited(&id).await => {}
-                    None => self.clone().publish_exit(id.clone(), None).await,
+                    None => self.exits.put(state::unwitnessed(self.await_exit(id.clone(), None).await)),
                 }
             }
             let started = self.tracked().get(&id).map(|tracked| tracked.started);
