@@ -188,7 +188,14 @@ impl Simulation {
             for (name, group) in &record.groups {
                 let Some(wait) = &group.wait else { continue };
                 let before = unplaced_before.get(&(key.clone(), name.clone())).copied().unwrap_or(0);
-                let count = wait.count.saturating_sub(before);
+                // A group also waits while a drain or a deployment cannot replace allocations that still run.
+                // Those are unplaced only after the loss.
+                let is_per_node =
+                    record.current().job.groups.get(name).is_some_and(|it| it.kind.is_per_node());
+                let slot = |index| (key.clone(), name.clone(), index);
+                let lost = if is_per_node { 0 } else { affected.range(slot(0)..=slot(u32::MAX)).count() };
+                let stranded = lost.saturating_sub(groups.get(name).map_or(0, |it| it.moves.len())) as u32;
+                let count = wait.count.saturating_sub(before).max(stranded.min(wait.count));
                 if count > 0 {
                     let (message, advice) = (wait.message.clone(), advice(&self.state, record, name));
                     groups.entry(name.clone()).or_default().unplaced =

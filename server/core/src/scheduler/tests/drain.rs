@@ -8,6 +8,7 @@ use proto::model::{
     Port, Resources, StopReason,
 };
 
+use crate::scheduler::simulate_loss;
 use crate::state::{DrainStep, Kind, Outcome};
 use crate::testing::{CLUSTER_EPOCH, World, batch, job, node_identity, system};
 
@@ -158,6 +159,15 @@ fn lost_or_failed_replacement_keeps_the_original() {
     assert_eq!(record.occupant_of("web", 0), Some(old));
     assert_eq!(world.state.halts(record, "web").count(), 1);
     assert_eq!(world.decide().items, [], "the next attempt is delayed");
+}
+
+#[test]
+fn simulated_loss_counts_allocations_that_a_drain_cannot_move() {
+    let mut world = running(1, job("web", 3));
+    world.drain(0, HOUR);
+    world.settle_healthy();
+    let loss = simulate_loss(&world.state, Vec::new(), &[world.node(0)].into(), world.state.now);
+    assert_eq!(loss.expect("no job is submitted").unplaced(), 3);
 }
 
 #[test]
