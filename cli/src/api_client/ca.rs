@@ -21,7 +21,9 @@ pub fn load(file: &Path) -> Result<Credentials, Error> {
     let shown = file.display();
     let text = read(file).map_err(|cause| {
         let error = Error::new(Kind::Invalid, format!("cannot read the CA in {shown}: {cause}"));
-        error.hint("use the file ca.pem in the data directory of any server that has joined the cluster")
+        error.hint(
+            "a server writes ca.pem to its data directory once the cluster has formed, which needs all initial servers",
+        )
     })?;
     let trust = Trust::from_pem(&text);
     trust.map(Credentials::for_client).map_err(|cause| Error::new(Kind::Invalid, format!("{shown}: {cause}")))

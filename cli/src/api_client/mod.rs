@@ -473,6 +473,11 @@ impl Round {
                 "the server may require TLS: set --ca-file or MINIJOB_CA_FILE to a copy of ca.pem from any server"
                     .into()
             }
+            None if Path::new(crate::config::SYSTEM_DIR).join("agent.yml").exists() => {
+                "on a server, run the command with sudo and check `systemctl status minijob-server`; elsewhere, set the \
+                 server address with --addr or MINIJOB_ADDR"
+                    .into()
+            }
             None => {
                 "start a local cluster with `minijob dev`, or set the server address with --addr or MINIJOB_ADDR"
                     .into()

@@ -46,7 +46,7 @@ impl Credential {
     ) -> Result<Self, Error> {
         let value = headers.get(header::AUTHORIZATION).ok_or_else(|| {
             Error::new(Kind::Forbidden, "a token is required").hint(
-                "pass the token with --token or MINIJOB_TOKEN, or over HTTP in the header `Authorization: Bearer TOKEN`; the token `admin` is in the file `token` in a server's data directory",
+                "on a server, run the command with sudo; elsewhere, pass the token with --token or MINIJOB_TOKEN, or over HTTP in the header `Authorization: Bearer TOKEN`; the token `admin` is in the file `token` in a server's data directory",
             )
         })?;
         let parts = value

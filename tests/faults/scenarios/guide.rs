@@ -41,6 +41,9 @@ fn add_worker(net: &Net, server: &SystemdHost) {
     let text = worker.run_ok(line.trim().strip_prefix("sudo ").expect("a command"));
     assert!(text.contains("node w1 is up") && !worker.path("/etc/minijob/cluster.key").exists(), "{text}");
     worker.run_ok("minijob down --purge --yes");
+    let (alone, status) = (worker.run("minijob up"), worker.run("minijob status"));
+    assert!(alone.code != 0 && alone.stderr.contains("a worker of another cluster"), "{alone:?}");
+    assert!(status.stderr.contains("on a server, run the command with sudo"), "{status:?}");
     until(LONG_TIMEOUT, "the worker is purged", || match server.run("minijob node purge w1") {
         output if output.code == 0 => Ok(()),
         output => Err(format!("{output:?}")),

@@ -199,18 +199,23 @@ fn check_existing_config(
     setup: &Setup,
     (server, agent): &(server::Config, agent::Config),
 ) -> Result<(), Error> {
-    let Setup::Cluster { local, .. } = setup else { return Ok(()) };
     let exists = |daemon: &str| Path::new(config::SYSTEM_DIR).join(daemon).exists();
     let conflict = |file: &str, problem: &str| {
-        let hint = format!(
-            "run `minijob down --purge`, remove {file} and run `up` again, or edit the file manually"
-        );
+        let hint = "to start over, export the jobs that you want to keep, run `minijob down --purge`, which deletes all \
+                    of minijob's data on this host, remove server.yml and agent.yml from /etc/minijob, and run `up` again";
         Err(Error::new(Kind::Refused, format!("{file} already exists and {problem}")).hint(hint))
+    };
+    let is_agent_local = agent.servers.value.iter().all(Address::is_loopback);
+    let Setup::Cluster { local, .. } = setup else {
+        if exists("agent.yml") && !exists("server.yml") && !is_agent_local {
+            return conflict("/etc/minijob/agent.yml", "makes this host a worker of another cluster");
+        }
+        return Ok(());
     };
     if local.is_some() && exists("server.yml") && server.join.value.is_empty() {
         return conflict("/etc/minijob/server.yml", "configures a single-server cluster");
     }
-    if exists("agent.yml") && agent.servers.value.iter().all(Address::is_loopback) {
+    if exists("agent.yml") && is_agent_local {
         return conflict("/etc/minijob/agent.yml", "lists only the local server");
     }
     if exists("agent.yml") && args.join_token.is_some() && agent.join_token_file.value.is_none() {

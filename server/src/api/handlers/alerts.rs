@@ -199,8 +199,11 @@ pub async fn list_chats(
     caller.require(Capability::Operator)?;
     let api_url = if api_url.is_empty() { TELEGRAM_API_URL } else { api_url };
     let to_api_error = |error: DeliveryError| {
-        let error = Error::new(ErrorKind::Refused, format!("cannot query the bot: {}", error.error));
-        error.hint("use the token from @BotFather, such as `110201543:AAHd..`")
+        let hint = match error.is_permanent {
+            true => "use the token from @BotFather, such as `110201543:AAHd..`",
+            false => "check that the servers can reach Telegram, directly or through a proxy",
+        };
+        Error::new(ErrorKind::Refused, format!("cannot query the bot: {}", error.error)).hint(hint)
     };
     let bot =
         Bot::new(api_url, token, Some(proxy).filter(|proxy| !proxy.is_empty())).map_err(to_api_error)?;
