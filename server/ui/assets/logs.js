@@ -180,8 +180,8 @@ class Log {
     const count = this.view.childElementCount;
     return [
       this.isPaused ? "Paused." : document.getElementById("offline").hidden ? this.status : "Reconnecting…",
-      count ? `Showing the last ${number(count)}${this.filter && " that matched"}.` : this.filter ? "No recent line matches the filter." : "No output yet. If no task has started, the Overview tab says why.",
-      this.dropped ? `Dropped ${number(this.dropped)}, which the download has.` : "",
+      count ? `Showing the last ${number(count)}${this.filter && " that matched"}.` : this.filter ? "No recent line matches the filter. Download the log to search older lines." : "No output yet. If no task has started, the Overview tab says why.",
+      this.dropped ? "The download has the older lines." : "",
       this.pending.length ? "There are new lines." : "",
     ].join(" ").trim();
   }

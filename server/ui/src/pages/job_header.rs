@@ -141,7 +141,7 @@ impl JobHeader {
             _ => action("Pause", "No further allocation is replaced until you resume the deployment."),
         };
         let fail =
-            action("Fail", "The deployment ends, and the job is rolled back if it does so after a failure.");
+            action("Fail", "The deployment ends as failed. The job is rolled back if it has `auto_revert`.");
         let promote = deployment.awaiting_promotion.then(|| promote.primary());
         promote.into_iter().chain([toggle, fail.danger()]).collect()
     }
