@@ -10,7 +10,7 @@ use proto::model::{
 use proto::time::Timestamp;
 
 pub use super::jobs::evaluate_job;
-use crate::format::{approx_duration, node_name, one_line};
+use crate::format::{node_name, one_line};
 use crate::health::describe_run;
 use crate::state::{Alloc, NodeRecord, State};
 
@@ -163,7 +163,7 @@ fn is_in_mass_loss(state: &State, node: &NodeRecord) -> bool {
 /// Returns the condition for a lost node, including the progress of replacing its allocations. Returns `None`
 /// if the node is up, is part of a mass loss, or has been replaced.
 #[must_use]
-pub fn node_lost(state: &State, node: &NodeRecord, now: Timestamp) -> Option<Condition> {
+pub fn node_lost(state: &State, node: &NodeRecord) -> Option<Condition> {
     let name = &node.identity.name;
     if node.liveness == Liveness::Up || is_in_mass_loss(state, node) || node.is_replaced() {
         return None;
@@ -185,14 +185,13 @@ pub fn node_lost(state: &State, node: &NodeRecord, now: Timestamp) -> Option<Con
         }
     }
     let not_before = (moved < lost.len()).then(|| node.since.plus(REPLACEMENT_TIMEOUT));
-    let after = approx_duration(now.since(node.since).min(REPLACEMENT_TIMEOUT));
     let outcome = match (moved, lost.len()) {
         (_, 0) => "it had no allocations".to_owned(),
         (moved, all) if moved == all => {
-            format!("its allocations ({all}) were rescheduled and are healthy after {after}")
+            format!("its allocations ({all}) were rescheduled and are healthy")
         }
         (moved, all) => {
-            format!("{moved} of {all} allocations were rescheduled and are healthy after {after}")
+            format!("{moved} of {all} allocations were rescheduled and are healthy")
         }
     };
     let summary = format!("node {name} is lost: {outcome}");
@@ -308,7 +307,7 @@ fn leading_words(message: &str) -> &str {
 #[must_use]
 pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let nodes = || state.nodes.iter().map(|(_, node)| node);
-    let lost = nodes().filter_map(|node| node_lost(state, node, now));
+    let lost = nodes().filter_map(|node| node_lost(state, node));
     let channels = state.alerts.channels.iter().filter_map(|(name, outbox)| {
         let (since, message) = outbox.failing.as_ref()?;
         let summary = format!("cannot deliver to channel {name}: {message}");

@@ -67,7 +67,7 @@ pub fn why(cluster: &Cluster, caller: &Caller, namespace: &str, text: &str) -> R
             return super::explain_node(cluster, caller, text);
         }
         Err(error) if error.kind == Kind::NotFound && !caller.is_scoped() => {
-            let node = resolve::node(&state, text).map(|node| views::of_node(&state, node, cluster.now()));
+            let node = resolve::node(&state, text).map(|node| views::of_node(&state, node));
             return node.ok().or_else(|| external_services::why(&state, text)).ok_or(error);
         }
         target => target?,

@@ -55,7 +55,7 @@ pub fn explain_node(cluster: &Cluster, caller: &Caller, text: &str) -> Result<Ex
         return Err(caller.refusal("to explain a node, which needs a token without a scope"));
     }
     let state = cluster.snapshot();
-    Ok(views::of_node(&state, resolve::node(&state, text)?, cluster.now()))
+    Ok(views::of_node(&state, resolve::node(&state, text)?))
 }
 
 /// Returns the status of a node, identified by name, ID or unique ID prefix. Includes only allocations that

@@ -1,7 +1,6 @@
 //! Explains the state of a node.
 
 use proto::model::{Eligibility, Event, Liveness, MonitoredState};
-use proto::time::Timestamp;
 use proto::view::{Explanation, ExplanationLine};
 use server_core::alerts::conditions::node_lost;
 use server_core::state::{Alloc, NodeRecord, State};
@@ -11,12 +10,12 @@ use super::{past, status_phrase};
 
 /// Explains the state of a node.
 #[must_use]
-pub fn of_node(state: &State, record: &NodeRecord, now: Timestamp) -> Explanation {
+pub fn of_node(state: &State, record: &NodeRecord) -> Explanation {
     let name = record.identity.name.clone();
     let here: Vec<&Alloc> = record.allocs.iter().filter_map(|id| state.allocs.get(*id)).collect();
     let mut live: Vec<&Alloc> = here.into_iter().filter(|alloc| !alloc.is_terminal()).collect();
     live.sort_by_key(|alloc| (alloc.healthy, alloc.name()));
-    let lost_alert = node_lost(state, record, now).map(|lost_alert| lost_alert.alert);
+    let lost_alert = node_lost(state, record).map(|lost_alert| lost_alert.alert);
     let headline = match (&lost_alert, record.liveness) {
         (Some(alert), _) => alert.summary.clone(),
         (None, Liveness::Down) => {
@@ -85,7 +84,10 @@ fn eligibility_text(record: &NodeRecord) -> String {
             format!("it was drained by {} and has no allocations left", drain.actor)
         }
         (_, Some(drain)) => {
-            format!("it is being drained by {}: its allocations are migrating to other nodes", drain.actor)
+            format!(
+                "it is being drained by {}: its allocations migrate as other nodes have room",
+                drain.actor
+            )
         }
         _ if record.eligibility == Eligibility::Cordoned => {
             "it is cordoned: it keeps its allocations but accepts no new ones".to_owned()
