@@ -22,7 +22,7 @@ pub fn load(file: &Path) -> Result<Credentials, Error> {
     let text = read(file).map_err(|cause| {
         let error = Error::new(Kind::Invalid, format!("cannot read the CA in {shown}: {cause}"));
         error.hint(
-            "a server writes ca.pem to its data directory once the cluster has formed, which needs all initial servers",
+            "use ca.pem in the data directory of a server; it appears once all initial servers have formed the cluster",
         )
     })?;
     let trust = Trust::from_pem(&text);
