@@ -38,7 +38,7 @@ use std::sync::Arc;
 use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::time::Timestamp;
 
-use crate::state::{Cause, JobRecord, PlanItem, PlanStep, PlanWait, State};
+use crate::state::{Cause, JobRecord, PlanItem, PlanStep, PlanStop, PlanWait, State};
 use capacity::ProposedCapacity;
 use colocation::Search;
 use filter::Request;
@@ -126,11 +126,26 @@ pub fn schedule_scored(
             }
         }
     }
-    decision.plan.stops.extend(preemptions.into_stops(state, &capacity));
+    add_preemptions(state, preemptions.into_stops(state, &capacity), &mut decision);
     let remaining_reservations = capacity.into_reservations();
     decision.has_reservations = !remaining_reservations.is_empty();
     memory.reservations = remaining_reservations;
     decision
+}
+
+/// Adds the stops, and withdraws the replacements of their allocations, which `State::apply` would reject.
+fn add_preemptions(state: &State, stops: Vec<PlanStop>, decision: &mut Decision) {
+    for victim in stops.iter().filter_map(|stop| state.allocs.get(stop.alloc)).filter(|it| it.is_occupant()) {
+        let is_its_group = |job: &JobKey, group: &str| *job == *victim.job && *group == *victim.group;
+        decision.plan.items.retain_mut(|item| {
+            if item.replacement.is_some() && is_its_group(&item.job, &item.group) {
+                item.runs.retain(|run| run.first_index != victim.index);
+            }
+            !item.runs.is_empty()
+        });
+        decision.placements.retain(|it| !is_its_group(&it.job, &it.group) || it.index != victim.index);
+    }
+    decision.plan.stops.extend(stops);
 }
 
 /// Adds the changes of `diff` that need no node.

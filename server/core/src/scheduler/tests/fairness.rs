@@ -214,6 +214,24 @@ fn preempts_lowest_priority_and_no_more_than_needed() {
 }
 
 #[test]
+fn preempted_allocation_gets_no_replacement_in_the_same_plan() {
+    let mut leader = preempting(2);
+    leader.put(job("vital", 1), 3, 90);
+    leader.put(job("report", 1), 2, 10);
+    let mut world = leader.world;
+    world.settle_healthy();
+    world.put(Job { priority: 10, ..with_resources(job("report", 1), 1000, 1 << 20) });
+    let report = JobKey::new("default", "report");
+    let decide = |world: &World, jobs: &[JobKey]| schedule(&world.state, jobs, world.state.now).plan;
+    assert!(decide(&world, std::slice::from_ref(&report)).items[0].replacement.is_some());
+
+    world.put(Job { priority: 50, ..with_resources(job("urgent", 1), 4000, 1 << 20) });
+    let plan = decide(&world, &[JobKey::new("default", "urgent"), report]);
+    assert_eq!(plan.stops.iter().map(|stop| stop.alloc).collect::<Vec<_>>(), world.live("report"));
+    assert_eq!(plan.items, []);
+}
+
+#[test]
 fn preemption_requires_a_priority_gap_of_ten() {
     let mut leader = preempting(1);
     leader.put(job("shop", 1), 4, 50);
