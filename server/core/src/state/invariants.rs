@@ -178,7 +178,7 @@ impl State {
             format!("the cursor of job {} does not match its schedule", job.key)
         });
         // A user can repeat earlier times by starting the job again after the clock was set back.
-        let current = runs.iter().filter(|run| runs.cursor.is_some_and(|it| run.created_at > it.since));
+        let current = runs.iter().filter(|run| runs.cursor.is_some() && run.id > runs.last_id_before_cursor);
         for at in current.filter_map(|run| run.scheduled_at) {
             ensure(violations, times.insert(at), || format!("job {} has two records for {at}", job.key));
         }

@@ -32,6 +32,8 @@ pub struct Runs {
     pub problems: super::RunProblems,
     /// Present while the job has a schedule and is not stopped.
     pub cursor: Option<Cursor>,
+    /// The value of `last_id` when the cursor was created. Later runs never share a scheduled time.
+    pub last_id_before_cursor: u64,
 }
 
 /// A run that can still change.

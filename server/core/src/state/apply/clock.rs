@@ -188,7 +188,9 @@ fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
 /// Scheduled times and the cursor are wall-clock times, which `schedules.rs` adapts to a step.
 #[rustfmt::skip]
 fn visit_runs(runs: &mut crate::state::Runs, visit: Visitor<'_>) {
-    let crate::state::Runs { open, ended, last_result, last_success_at, problems, last_id: _, totals: _, cursor: _ } = runs;
+    let crate::state::Runs {
+        open, ended, last_result, last_success_at, problems, last_id: _, totals: _, cursor: _, last_id_before_cursor: _,
+    } = runs;
     problems.for_each_time(&mut |time| visit(Record, time));
     last_success_at.iter_mut().for_each(|time| visit(Record, time));
     open.values_mut().filter_map(|open| open.retry_at.as_mut()).for_each(|time| visit(Timer, time));

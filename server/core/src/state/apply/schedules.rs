@@ -78,6 +78,9 @@ impl State {
     fn set_cursor(&mut self, key: &JobKey, cursor: Option<Cursor>) {
         let Some(record) = self.jobs.get_mut(key) else { return };
         let old = std::mem::replace(&mut record.runs.cursor, cursor);
+        if old.is_none() && cursor.is_some() {
+            record.runs.last_id_before_cursor = record.runs.last_id;
+        }
         if let Some(due) = old.and_then(|old| old.due()) {
             self.due_schedules.remove(&(due, key.clone()));
         }
