@@ -24,7 +24,15 @@ pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
         let mut placed = decision.placements.iter();
         placed.any(|new| new.job == *old.job && *new.group == *old.group && new.index == old.index)
     });
-    !decision.plan.steps.is_empty() || retries || refills || stopped.any(|alloc| is_rolling(alloc).is_some())
+    // A migration that finds no node counts as busy only until other replacements of its group have begun.
+    let is_stuck = |old: &&Alloc| old.is_occupant() && before.state.nodes.is_draining(old.node);
+    let yields = before.live().iter().filter(is_stuck).any(|old| {
+        let items = decision.plan.items.iter().filter(|it| it.job == *old.job && *it.group == *old.group);
+        let causes: Vec<Cause> = items.filter_map(|item| Some(item.replacement?.cause)).collect();
+        !causes.is_empty() && !causes.contains(&Cause::Drain) && decision.blocked.contains(&old.job)
+    });
+    let stops = stopped.any(|alloc| is_rolling(alloc).is_some());
+    !decision.plan.steps.is_empty() || retries || refills || yields || stops
 }
 
 fn record_of<'s>(state: &'s State, alloc: &Alloc) -> &'s JobRecord {

@@ -40,6 +40,8 @@ pub struct AgentProcess {
     pub frozen_until: u64,
     pub route: ServerSelector,
     registered: bool,
+    /// The agent has listed its allocations in a registration, and has received no assignments in reply yet.
+    awaits_assignments: bool,
     base: Option<Revision>,
     /// False after a reboot until a complete set has arrived.
     pub may_start: bool,
@@ -63,6 +65,7 @@ impl AgentProcess {
             frozen_until: 0,
             route,
             registered: false,
+            awaits_assignments: false,
             base: None,
             may_start,
             last_message_at: 0,
@@ -207,6 +210,7 @@ impl Sim {
         let identity = self.machines[agent.machine].identity();
         let Some(proc) = self.agent(agent) else { return };
         let Some(conn) = proc.conn else { return };
+        proc.awaits_assignments = true;
         let held: Vec<(ClusterEpoch, AllocStatus, Resources)> = proc
             .allocs
             .values()
@@ -282,6 +286,10 @@ impl Sim {
         let Some(proc) = self.agent(agent) else { return };
         if proc.conn == Some(conn) {
             proc.last_message_at = now;
+            proc.awaits_assignments &= !matches!(message, Kind::Complete(_));
+        } else if proc.awaits_assignments {
+            // The agent stops applying the assignments of a session before it lists its allocations for the next.
+            return;
         }
         match message {
             Kind::Hello(hello) => self.register(agent, hello.revision),

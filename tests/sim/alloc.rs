@@ -37,6 +37,8 @@ pub struct Alloc {
     pub unread: BTreeMap<String, (u32, Option<BootTime>)>,
     /// The allocation is stopping and its fence may have expired, so a replacement may be running.
     pub may_be_replaced: bool,
+    /// The send time of the last confirmed heartbeat that did not exclude this allocation.
+    pub confirmed: Option<BootTime>,
     /// Starts that wait for a confirmed heartbeat.
     pub awaiting_heartbeat: BTreeMap<String, u32>,
     /// Starts that wait for the first complete set after a reboot.
@@ -61,6 +63,7 @@ impl Sim {
             starting: BTreeMap::new(),
             unread: BTreeMap::new(),
             may_be_replaced: false,
+            confirmed: self.agent(agent).and_then(|proc| proc.confirmed),
             awaiting_heartbeat: BTreeMap::new(),
             awaiting_sync: BTreeMap::new(),
         };

@@ -90,12 +90,12 @@ impl Sim {
     /// Handles a fence acknowledgment: extends the deadlines and resumes the starts that waited for it.
     pub fn renew_fences(&mut self, agent: AgentId, sent: BootTime, withheld: Vec<u64>) {
         let Some(proc) = self.agent(agent).filter(|proc| Some(sent) > proc.confirmed) else { return };
-        let before = proc.confirmed.replace(sent);
+        proc.confirmed = Some(sent);
         let (mut fenced, mut waiting) = (Vec::new(), Vec::new());
         proc.withheld = withheld;
         for (id, alloc) in proc.allocs.iter_mut().filter(|(id, _)| !proc.withheld.contains(&id.0)) {
             let Some(fence) = alloc.record.spec.fence else { continue };
-            let until = deadline(sent, fence.after);
+            let (before, until) = (alloc.confirmed.replace(sent), deadline(sent, fence.after));
             let runs = |task: &TaskState| matches!(task.phase, Phase::Running | Phase::Stopping);
             alloc.may_be_replaced |= alloc.record.flags.stop_requested
                 && !alloc.record.tasks.values().any(runs)

@@ -53,9 +53,7 @@ impl HealthyMinimum {
         if group.kind.is_batch() || current.at_once || !is_same_type {
             return Ok(());
         }
-        let has_running_successor = peers(step.after, old)
-            .any(|new| new.index == old.index && new.desired == Desired::Run && new.has_started());
-        let order = if has_running_successor { Order::StartFirst } else { Order::StopFirst };
+        let order = order_of(step.after, old);
         self.seen_orders.insert(order);
         // A job that asks for start first never accepts fewer copies.
         let may_dip = order == Order::StopFirst
@@ -69,7 +67,14 @@ impl HealthyMinimum {
             is_serving(alloc) && (!is_new || self.passing.get(&alloc.id).is_some_and(is_proven))
         };
         let left: Vec<u64> = peers(step.after, old).filter(counts).map(|alloc| alloc.id.0).collect();
-        ensure(INVARIANT, left.len() >= minimum, || {
+        // One plan can use both orders. Its stop-first stops are checked against their own minimum.
+        let is_stopped_first = |other: &&Alloc| {
+            step.before.allocs.get(other.id).is_some_and(is_serving)
+                && other.desired == Desired::Stop(StopReason::Replaced)
+                && (order, order_of(step.after, other)) == (Order::StartFirst, Order::StopFirst)
+        };
+        let stopped_first = peers(step.after, old).filter(is_stopped_first).count();
+        ensure(INVARIANT, left.len() + stopped_first >= minimum, || {
             let (name, id) = (old.name(), old.id.0);
             format!(
                 "stopping {name} (alloc {id}, {order:?}) leaves {left:?} healthy, but the minimum is {minimum}"
@@ -99,6 +104,12 @@ fn check_success(step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
         )?;
     }
     Ok(())
+}
+
+/// Returns the order in which an allocation that has just been stopped is replaced.
+fn order_of(state: &State, old: &Alloc) -> Order {
+    let is_running = |new: &Alloc| new.index == old.index && new.desired == Desired::Run && new.has_started();
+    if peers(state, old).any(is_running) { Order::StartFirst } else { Order::StopFirst }
 }
 
 fn is_serving(alloc: &Alloc) -> bool {

@@ -108,6 +108,28 @@ fn corrected_clock_does_not_repeat_the_times_before_a_start() {
     assert_eq!(run(FIRST_SEED_WITH_RUNS + 104, Bug::None), None);
 }
 
+/// In these seeds, a schedule is restarted or changed between a clock error and the times that the error affects.
+#[test]
+fn changed_schedule_after_a_clock_error_keeps_the_invariants() {
+    for seed in [27, 97, 358, 425, 438, 1843, 2414] {
+        assert_eq!(run(FIRST_SEED_WITH_RUNS + seed, Bug::None), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn rare_legal_histories_keep_the_invariants() {
+    let seeds = [
+        1611,                        // One plan uses both orders.
+        FIRST_SEED_WITH_RUNS + 926,  // A user restarts a run.
+        FIRST_SEED_WITH_RUNS + 5688, // A user restarts a run of a job without retries.
+        FIRST_SEED_WITH_RUNS + 1170, // A rebooted node returns after its fence.
+        FIRST_SEED_WITH_RUNS + 2151, // A run starts early, and the clock is then set back to before the job's creation.
+    ];
+    for seed in seeds {
+        assert_eq!(run(seed, Bug::None), None, "seed {seed}");
+    }
+}
+
 /// Each injected bug, the invariant that must detect it, and the seed to try first, counted from the first seed of its kind.
 /// An outdated seed only makes the test slower. Run the test with `--nocapture` to see the current seeds.
 const INJECTED_BUGS: &[(Bug, &str, u64)] = &[

@@ -1,14 +1,16 @@
 //! Invariants of jobs with runs:
 //!
 //! - `scheduled_times`: each scheduled time has exactly one record, and none before its time.
-//! - `single_start`: a run starts in one allocation, unless the job asks for retries or replacements.
+//! - `single_start`: a run starts in one allocation, unless the job asks for retries or replacements, or a user
+//!   restarts it.
 //! - `run_limit`: no more runs are placed at once than the job allows.
-//! - `undisturbed_runs`: only `stop`, a node, a preemption or `overlap: replace` stops a run. A new version does not.
+//! - `undisturbed_runs`: only a user, a node, a preemption or `overlap: replace` stops a run. A new version does not.
 //!
 //! The checks take the job from the submitted command, compute the scheduled times by themselves and never read the
 //! cursor. Unlike the servers, they know when the wall clock is wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use proto::ids::{AllocId, JobKey, Revision};
 use proto::model::{Desired, Job, OnLoss, Overlap, RunStatus, StopReason, Times};
@@ -35,6 +37,8 @@ pub struct RunChecks {
     /// The job and the run of each allocation that must be the only one of its run to start.
     single: BTreeMap<AllocId, (Revision, u64)>,
     started: BTreeMap<(Revision, u64), AllocId>,
+    /// The allocations that a user has restarted. Each allows its run one more start.
+    restarted: BTreeSet<AllocId>,
     /// The statuses and the reasons of the runs.
     seen: BTreeSet<String>,
 }
@@ -46,14 +50,18 @@ struct JobChecks {
     recorded: BTreeMap<Timestamp, RunStatus>,
     /// The scheduled times up to this one need no further record.
     settled: Timestamp,
-    /// The times that a clock reached slightly early. They need no further record.
-    early: BTreeSet<Timestamp>,
+    /// The periods that a clock passed slightly early. They need no further record, even under another schedule.
+    early: Vec<RangeInclusive<Timestamp>>,
     /// A version of the job has had `overlap: replace`.
     may_replace: bool,
 }
 
 impl RunChecks {
     pub fn step(&mut self, step: &Step<'_>) -> Result<(), Violation> {
+        if let Kind::RestartAlloc { alloc } = step.command.kind {
+            self.restarted.insert(alloc);
+            self.started.retain(|_, first| *first != alloc);
+        }
         for (key, record) in step.after.jobs.iter().filter(|(_, it)| it.current().job.has_runs()) {
             if let Some(job) = submitted(step, key) {
                 self.jobs.entry(record.created).or_insert_with(|| JobChecks::new(job)).job = job.clone();
@@ -79,7 +87,9 @@ impl RunChecks {
 
     /// Checks a process start.
     pub fn start(&mut self, alloc: AllocId) -> Result<(), Violation> {
-        let Some(run) = self.single.get(&alloc) else { return Ok(()) };
+        let Some(run) = self.single.get(&alloc).filter(|_| !self.restarted.contains(&alloc)) else {
+            return Ok(());
+        };
         let first = *self.started.entry(*run).or_insert(alloc);
         ensure("single_start", first == alloc, || {
             format!("run {} starts in alloc {} after alloc {}", run.1, alloc.0, first.0)
@@ -97,14 +107,7 @@ fn submitted<'s>(step: &Step<'s>, key: &JobKey) -> Option<&'s Job> {
 impl JobChecks {
     fn new(job: &Job) -> Self {
         let (recorded, settled) = (BTreeMap::new(), Timestamp(0));
-        Self {
-            job: job.clone(),
-            period_ms: None,
-            recorded,
-            settled,
-            early: BTreeSet::new(),
-            may_replace: false,
-        }
+        Self { job: job.clone(), period_ms: None, recorded, settled, early: Vec::new(), may_replace: false }
     }
 
     fn check_times(&mut self, step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
@@ -113,8 +116,12 @@ impl JobChecks {
             // The times that the wrong clock has skipped over may still run.
             self.settled = self.settled.min(now);
             let is_slight = step.before.now.0 - now.0 < SLIGHTLY_EARLY_MS;
-            self.early = self.recorded.keys().copied().filter(|time| is_slight && *time > now).collect();
+            let first_early = self.recorded.keys().find(|time| is_slight && **time > now);
+            self.early.extend(first_early.map(|first| *first..=step.before.now));
             self.recorded.retain(|time, status| (*time <= now || is_slight) && *status != RunStatus::Missed);
+        } else if step.before.jobs.get(key).is_some_and(|before| now < before.created_at) {
+            // The cursor remembers one range, which then reaches from the job's creation to the last early run.
+            self.early.iter_mut().for_each(|it| *it = step.before.now.min(*it.start())..=*it.end());
         }
         let last_id = step.before.jobs.get(key).map_or(0, |before| before.runs.last_id);
         let is_truncated = record.runs.last_id.saturating_sub(last_id) >= MOST_RECORDS_AT_ONCE;
@@ -127,7 +134,7 @@ impl JobChecks {
             let is_first = self.recorded.insert(time, run.status).is_none();
             ensure("scheduled_times", is_first, || format!("{time} of {key} has two records"))?;
             let mut later = (self.settled.0 / period + 1..).map(|number| Timestamp(number * period));
-            let next = later.find(|time| !self.early.contains(time)).unwrap();
+            let next = later.find(|time| !self.early.iter().any(|period| period.contains(time))).unwrap();
             ensure("scheduled_times", time <= next || is_truncated, || {
                 format!("{next} of {key} has no record")
             })?;
@@ -166,8 +173,10 @@ impl JobChecks {
         for alloc in present(step.after, record).filter(was_running) {
             let Desired::Stop(reason) = alloc.desired else { continue };
             let is_replaced = self.may_replace && alloc.run < Some(record.runs.last_id);
-            let holds =
-                is_replaced || [JobStopped, NodeLost, NodeUnsuitable, Preempted, Drained].contains(&reason);
+            let is_requested = step.command.kind == Kind::RestartAlloc { alloc: alloc.id };
+            let holds = is_replaced
+                || is_requested
+                || [JobStopped, NodeLost, NodeUnsuitable, Preempted, Drained].contains(&reason);
             ensure("undisturbed_runs", holds, || format!("alloc {} is stopped for {reason:?}", alloc.id.0))?;
         }
         Ok(())
