@@ -34,7 +34,7 @@ struct Scenario {
 const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "start",
-        rows: &[Row("`run` until the task's first instruction", "ms", 21.0)],
+        rows: &[Row("`run` until the task's first instruction", "ms", 13.0)],
         repeated: true,
         measure: start_one,
     },
@@ -61,8 +61,8 @@ const SCENARIOS: &[Scenario] = &[
         name: "size",
         rows: &[
             Row("idle leader (RSS)", "MB", 2.3),
-            Row("idle agent (RSS)", "MB", 3.0),
-            Row("binary", "MB", 2.8),
+            Row("idle agent (RSS)", "MB", 5.3),
+            Row("binary", "MB", 4.2),
         ],
         repeated: false,
         measure: size,
