@@ -70,6 +70,8 @@ fn drain_empties_the_node_without_downtime() {
     assert_eq!(allocs_on(&cluster.status("log").expect("the request succeeds"), "n0").count(), 0);
     let listed = cluster.run(&["node"]).stdout;
     assert!(listed.contains("n0    drained"), "{listed}");
+    let audit = cluster.run(&["audit"]).stdout;
+    assert!(audit.contains("reason: new kernel"), "{audit}");
 
     assert_eq!(cluster.run(&["node", "uncordon", "n0"]).code, 0);
     cluster.wait_job("log", "the system job returns to the uncordoned node", |status| {
