@@ -12,8 +12,9 @@ use server_core::state::{Alloc, Cause, JobRecord, Role, RolloutStep, State};
 use crate::history::{cases, rollout_histories};
 use crate::world::World;
 
-/// Returns whether a decision hands a slot over, changes a deployment, refills a slot with an outdated version, or
-/// stops an allocation in a slot that has a replacement. The next decision may then continue the rollout.
+/// Returns whether the next decision may continue a rollout. That is so if this decision hands a slot over, changes a
+/// deployment, refills a slot with an outdated version, stops an allocation in a slot that has a replacement, or begins
+/// fewer replacements than `max_parallel` allows for one of the two reasons below.
 pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
     let mut stopped = decision.plan.stops.iter().map(|stop| before.state.allocs.get(stop.alloc).unwrap());
     let is_rolling =
@@ -24,15 +25,16 @@ pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
         let mut placed = decision.placements.iter();
         placed.any(|new| new.job == *old.job && *new.group == *old.group && new.index == old.index)
     });
-    // A migration that finds no node counts as busy only until other replacements of its group have begun.
-    let is_stuck = |old: &&Alloc| old.is_occupant() && before.state.nodes.is_draining(old.node);
-    let yields = before.live().iter().filter(is_stuck).any(|old| {
+    // A migration that finds no node counts toward `max_parallel`. Once other replacements of its group are in progress,
+    // it is no longer attempted, so the next decision can begin one more replacement.
+    let is_draining = |old: &&Alloc| old.is_occupant() && before.state.nodes.is_draining(old.node);
+    let has_blocked_migration = before.live().iter().filter(is_draining).any(|old| {
         let items = decision.plan.items.iter().filter(|it| it.job == *old.job && *it.group == *old.group);
         let causes: Vec<Cause> = items.filter_map(|item| Some(item.replacement?.cause)).collect();
         !causes.is_empty() && !causes.contains(&Cause::Drain) && decision.blocked.contains(&old.job)
     });
     let stops = stopped.any(|alloc| is_rolling(alloc).is_some());
-    !decision.plan.steps.is_empty() || retries || refills || yields || stops
+    !decision.plan.steps.is_empty() || retries || refills || has_blocked_migration || stops
 }
 
 fn record_of<'s>(state: &'s State, alloc: &Alloc) -> &'s JobRecord {
