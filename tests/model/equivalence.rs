@@ -1,5 +1,5 @@
-//! The production scheduler must match the reference model: the same node, version and order for every slot,
-//! the same stops and the same wait counts.
+//! The production scheduler must match the reference model: the same node and version for every slot, the
+//! same stops and the same wait counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use proto::model::StopReason;
 use server_core::scheduler::{Decision, SchedulerState};
 
 use crate::history::{History, cases, crowded_histories, histories, large_histories, rollout_histories};
-use crate::reference::{Placement, Reservations, Summary, decide, update_reservations};
+use crate::reference::{Placement, Reservations, Summary, covers, decide, update_reservations};
 use crate::world::World;
 
 /// Converts a decision to the reference model's form. A plan omits unchanged waits, so those are read from
@@ -17,11 +17,12 @@ use crate::world::World;
 fn summarize(world: &World, decision: &Decision) -> Summary {
     let mut placements = BTreeSet::new();
     for item in &decision.plan.items {
-        let (version, replacement) = (item.fallback.unwrap_or(item.version), item.replacement);
+        assert_eq!(item.replacement, None, "the model expects no rollout");
+        let version = item.fallback.unwrap_or(item.version);
         for run in &item.runs {
             let slots = (run.first_index..run.first_index + run.count)
                 .map(|at| (item.job.clone(), item.group.clone(), at));
-            placements.extend(slots.map(|slot| Placement { slot, node: run.node, version, replacement }));
+            placements.extend(slots.map(|slot| Placement { slot, node: run.node, version }));
         }
     }
     let is_preempted = |reason| reason == StopReason::Preempted;
@@ -61,7 +62,14 @@ fn reference_reservations(reservations: &Reservations) -> ReservedNodes {
 fn check_against_reference(history: &History) -> Result<(), TestCaseError> {
     let mut reservations = Reservations::default();
     let mut waiting = BTreeSet::new();
+    let mut knows_reservations = true;
     history.play(|before, decision, after| {
+        // The model follows the history again once the reservations that it has missed are released.
+        if !covers(&before.state) || !knows_reservations {
+            knows_reservations = !after.memory.has_reservations();
+            (reservations, waiting) = (Reservations::default(), decision.blocked.clone());
+            return Ok(());
+        }
         if before.reservations_are_fresh {
             reservations = update_reservations(&before.state, &waiting, &reservations);
         }
@@ -105,7 +113,7 @@ proptest! {
     #![proptest_config(cases(48))]
 
     #[test]
-    fn decisions_match_reference_during_rollouts(history in rollout_histories()) {
+    fn decisions_match_reference_between_rollouts(history in rollout_histories()) {
         check_against_reference(&history)?;
     }
 }

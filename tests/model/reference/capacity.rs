@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::NodeId;
-use proto::model::{Group, Port, Resources, Task};
+use proto::model::{Group, Port};
 use server_core::state::{ALLOCS_PER_NODE, Alloc, State};
 
 /// One node's resources. `cpu` and `memory` are `(total, used)`.
@@ -13,19 +13,6 @@ pub struct NodeCapacity {
     pub memory: (u64, u64),
     allocs: usize,
     static_ports: BTreeSet<u16>,
-}
-
-/// Returns a group that needs only what an allocation of `spec` needs beyond the resources and ports of `old`.
-pub fn beyond(spec: &Group, old: &Alloc) -> Group {
-    let resources = Resources {
-        cpu_millis: spec.resources().cpu_millis.saturating_sub(old.resources.cpu_millis),
-        memory_bytes: spec.resources().memory_bytes.saturating_sub(old.resources.memory_bytes),
-    };
-    let task = Task { resources, ..Task::new("/bin/true") };
-    let mut rest = Group::new(spec.kind, BTreeMap::from([(String::new(), task)]));
-    rest.ports.clone_from(&spec.ports);
-    rest.ports.retain(|_, port| old.ports.iter().all(|(_, held)| port.number != Some(*held)));
-    rest
 }
 
 /// The capacity of all nodes.

@@ -28,17 +28,12 @@ fn is_met(state: &State, record: &JobRecord, dependency: &Dependency) -> bool {
     (key.is_none() || !desired.is_empty()) && all && !is_stopped
 }
 
-/// Returns whether every slot of the group meets the condition at the current spec version. For another
-/// job, any version counts while the deployment needs an operator.
+/// Returns whether every slot of the group meets the condition at the current spec version.
 fn meets_condition(state: &State, record: &JobRecord, group: &str, dependency: &Dependency) -> bool {
     let done: BTreeSet<u32> =
         record.group(group).map(|memory| memory.done.iter().copied().collect()).unwrap_or_default();
-    let deployment = &record.current().deployment;
-    let has_canaries = deployment.groups.values().any(|group| group.canaries > 0);
-    let is_stalled = deployment.failure.is_some() || deployment.is_paused() || has_canaries;
-    let accepts_outdated = is_stalled && dependency.job.is_some();
     let occupants = present(state, record, group).filter(|alloc| alloc.is_active() && alloc.is_occupant());
-    let current = occupants.filter(|alloc| accepts_outdated || record.current().is_run_by(alloc));
+    let current = occupants.filter(|alloc| record.current().is_run_by(alloc));
     let ready = current.filter(|alloc| match dependency.condition {
         Condition::Started => alloc.state == AllocState::Running,
         Condition::Healthy => {

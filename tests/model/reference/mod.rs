@@ -2,7 +2,8 @@
 //! allocation at a time, evaluates every node, recomputes everything from the records, and picks the node
 //! with the smallest score tuple.
 //!
-//! The model has no node table, node classes, heaps or caches, so it cannot share their bugs.
+//! The model has no node table, node classes, heaps or caches, so it cannot share their bugs. It does not
+//! cover rollouts, which `tests/promises` checks against the guides.
 
 mod capacity;
 mod depends;
@@ -11,21 +12,19 @@ mod rank;
 mod reconcile;
 mod reconcile_system;
 mod reservations;
-mod rollout;
 mod rules;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
-use proto::model::{Desired, Group, Order};
-use server_core::state::{Alloc, JobRecord, Replacement, Role, State};
+use proto::model::Desired;
+use server_core::state::{Alloc, JobRecord, Role, State};
 
 use capacity::ClusterCapacity;
 use rank::Ranking;
 use reconcile::{GroupDiff, SlotRequest};
 pub use reservations::{Reservations, update_reservations};
-use rollout::Verdicts;
 use rules::Rules;
 
 /// A slot, identified by job, group and index.
@@ -37,7 +36,6 @@ pub struct Placement {
     pub slot: Slot,
     pub node: NodeId,
     pub version: JobVersion,
-    pub replacement: Option<Replacement>,
 }
 
 /// A scheduling decision in a form that is easy to compare.
@@ -64,6 +62,22 @@ struct Planner<'s> {
     summary: Summary,
 }
 
+/// Returns whether the model covers a state: no job replaces running allocations or has an unfinished deployment
+/// that can fail.
+pub fn covers(state: &State) -> bool {
+    state.jobs.iter().filter(|(_, record)| !record.stopped).all(|(_, record)| {
+        let current = record.current();
+        let is_settled = |alloc: &Alloc| {
+            let is_batch = current.job.groups.get(&*alloc.group).is_some_and(|spec| spec.kind.is_batch());
+            is_batch || (current.is_run_by(alloc) && !state.nodes.is_draining(alloc.node))
+        };
+        let mut active =
+            record.live.iter().map(|id| state.allocs.get(*id).unwrap()).filter(|it| it.is_active());
+        (!current.deployment.is_gated() || current.deployment.is_successful())
+            && active.all(|alloc| alloc.is_occupant() && is_settled(alloc))
+    })
+}
+
 /// Schedules the jobs in the given order. Returns the decision and the resulting reservations.
 pub fn decide(state: &State, jobs: &[JobKey], reservations: &Reservations) -> (Summary, Reservations) {
     let mut diffs = Vec::new();
@@ -71,10 +85,7 @@ pub fn decide(state: &State, jobs: &[JobKey], reservations: &Reservations) -> (S
         let live = record.live.iter().map(|id| state.allocs.get(*id).unwrap());
         let mut groups: BTreeSet<String> = live.map(|alloc| alloc.group.to_string()).collect();
         groups.extend(record.current().job.groups.keys().cloned());
-        let verdicts = Verdicts::of(state, record);
-        diffs.extend(
-            groups.into_iter().map(|group| (record, diff_of(state, record, &group, &verdicts), group)),
-        );
+        diffs.extend(groups.into_iter().map(|group| (record, diff_of(state, record, &group), group)));
     }
     let stops: BTreeSet<AllocId> = diffs.iter().flat_map(|(_, diff, _)| diff.stops.clone()).collect();
     let already_stopping =
@@ -109,41 +120,23 @@ pub fn is_bound(record: &JobRecord, group: &str) -> bool {
 }
 
 /// Returns the placements and stops that a group needs.
-fn diff_of(state: &State, record: &JobRecord, group: &str, verdicts: &Verdicts) -> GroupDiff {
+fn diff_of(state: &State, record: &JobRecord, group: &str) -> GroupDiff {
     let spec = record.current().job.groups.get(group);
-    let mut diff = match spec.filter(|_| !record.stopped) {
-        Some(spec) if spec.kind.is_per_node() => reconcile_system::of(state, record, group, verdicts),
-        Some(_) => GroupDiff::of(state, record, group, verdicts),
+    match spec.filter(|_| !record.stopped) {
+        Some(spec) if spec.kind.is_per_node() => reconcile_system::of(state, record, group),
+        Some(_) => GroupDiff::of(state, record, group),
         None => {
             // The group was removed or its job was stopped.
             let live = record.live.iter().map(|id| state.allocs.get(*id).unwrap());
             let desired = live.filter(|alloc| *alloc.group == *group && alloc.desired == Desired::Run);
-            let stops = desired.filter(|alloc| !outlives_group(record, alloc));
-            GroupDiff { stops: stops.map(|alloc| alloc.id).collect(), ..GroupDiff::default() }
+            GroupDiff { stops: desired.map(|alloc| alloc.id).collect(), ..GroupDiff::default() }
         }
-    };
-    diff.requests.retain(|_| !verdicts.may_fail);
-    diff
-}
-
-/// A removed group may only have been renamed. Its occupants therefore run until the deployment has succeeded,
-/// if they can overlap with the new groups.
-fn outlives_group(record: &JobRecord, alloc: &Alloc) -> bool {
-    let current = record.current();
-    let mut ports = current.job.groups.values().flat_map(|group| group.ports.values());
-    let can_overlap = record.spec_of(alloc).is_some_and(|spec| spec.stop_first_reason().is_none())
-        && !ports.any(|port| port.number.is_some_and(|number| alloc.holds_port(number)));
-    !record.stopped && current.deployment.keeps_fallback() && alloc.is_occupant() && can_overlap
+    }
 }
 
 impl Planner<'_> {
     fn decide_group(&mut self, record: &JobRecord, group: &str, diff: &GroupDiff) {
-        let versions: BTreeSet<JobVersion> = diff.requests.iter().map(|request| request.version).collect();
-        let mut unplaced: Vec<&SlotRequest> = Vec::new();
-        for version in versions {
-            let requests = diff.requests.iter().filter(|request| request.version == version).collect();
-            unplaced.extend(self.place(record, group, &Rules::of_version(record, group, version), requests));
-        }
+        let unplaced = self.place(record, group, &diff.requests);
         let waits = diff.blocked + unplaced.len() as u32;
         if waits > 0 {
             self.summary.waits.insert((record.key.as_ref().clone(), group.to_owned()), waits);
@@ -151,8 +144,6 @@ impl Planner<'_> {
         if !unplaced.is_empty() {
             self.summary.waiting.insert(record.key.as_ref().clone());
         }
-        // A fallback does not preempt.
-        unplaced.retain(|request| request.version == record.current().version);
         if !unplaced.is_empty() && self.state.settings.preemption {
             // Allocations that can run on any node take precedence.
             let free = unplaced.iter().filter(|request| request.only.is_none()).count();
@@ -163,79 +154,36 @@ impl Planner<'_> {
         }
     }
 
-    /// Places the requests for one version, and returns those that fit nowhere.
+    /// Places the requests, and returns those that fit nowhere.
     fn place<'r>(
         &mut self,
         record: &JobRecord,
         group: &str,
-        rules: &Rules<'_>,
-        mut requests: Vec<&'r SlotRequest>,
+        requests: &'r [SlotRequest],
     ) -> Vec<&'r SlotRequest> {
-        let state = self.state;
-        // A replacement that stops first stays on its node, unless it failed there or the placement rules changed.
-        requests.retain(|request| {
-            let Some(replace) = request.replaces else { return true };
-            let old = state.allocs.get(replace.old).unwrap();
-            let stays = replace.replacement.order == Order::StopFirst
-                && request.avoid != Some(old.node)
-                && record.spec_of(old).is_some_and(|spec| spec.placement == rules.group.placement);
-            !(stays && self.take_over(record, rules, request))
-        });
-        // Nodes are ranked by the allocations that remain after the rollout.
-        let is_replaced = |old: &Alloc| {
-            let mut replaced = requests.iter().filter_map(|request| request.replaces);
-            record.replacement_of(group, old.index).is_some() || replaced.any(|it| it.old == old.id)
-        };
-        let remaining = present(state, record, group)
-            .filter(|alloc| alloc.role != Role::Leaving && !(alloc.is_occupant() && is_replaced(alloc)));
+        if requests.is_empty() {
+            return Vec::new();
+        }
+        let (state, rules) = (self.state, Rules::of(record, group));
+        let remaining = present(state, record, group).filter(|alloc| alloc.role != Role::Leaving);
         let mut remaining: Vec<NodeId> = remaining.map(|alloc| alloc.node).collect();
         let fitting =
             |it: &Self| rules.fitting_nodes(state, &it.capacity, &it.reservations, &it.taken(record, group));
-        let ranking = Ranking::of(state, rules, &self.capacity, &fitting(self));
-        requests.retain(|request| {
-            let node = ranking.choose(state, request, &fitting(self), &remaining, &self.capacity);
-            let Some(node) = node else { return true };
+        let ranking = Ranking::of(state, &rules, &self.capacity, &fitting(self));
+        let mut unplaced = Vec::new();
+        for request in requests {
+            let Some(node) = ranking.choose(state, request, &fitting(self), &remaining, &self.capacity)
+            else {
+                unplaced.push(request);
+                continue;
+            };
+            self.capacity.take(node, &rules.group);
+            self.future_capacity.take(node, &rules.group);
             let slot = (record.key.as_ref().clone(), group.to_owned(), request.index);
-            let replacement = request.replaces.map(|it| it.replacement);
-            // On its occupant's node, a replacement on hold reserves only the difference.
-            let held = request.replaces.filter(|it| it.replacement.order == Order::StopFirst);
-            let shared = held.map(|it| state.allocs.get(it.old).unwrap()).filter(|old| old.node == node);
-            let need = shared.map(|old| capacity::beyond(&rules.group, old));
-            self.add(
-                Placement { slot, node, version: request.version, replacement },
-                need.as_ref().unwrap_or(&rules.group),
-            );
+            self.summary.placements.insert(Placement { slot, node, version: record.current().version });
             remaining.push(node);
-            false
-        });
-        // If no node can take a second allocation, the replacement stops first.
-        requests.retain(|request| !self.take_over(record, rules, request));
-        requests
-    }
-
-    /// Places a replacement on hold on the node of its occupant. Returns whether that is allowed and fits.
-    fn take_over(&mut self, record: &JobRecord, rules: &Rules<'_>, request: &SlotRequest) -> bool {
-        let Some(replace) = request.replaces.filter(|it| it.may_take_over) else { return false };
-        let old = self.state.allocs.get(replace.old).unwrap();
-        let (node, need) = (old.node, capacity::beyond(&rules.group, old));
-        let others = present(self.state, record, &old.group).filter(|alloc| alloc.index != old.index);
-        let others: Vec<NodeId> = others.map(|alloc| alloc.node).collect();
-        let fits = request.only.is_none_or(|only| only == node)
-            && rules.eligible_nodes(self.state, &others).contains(&node)
-            && self.reservations.allow(node, record, &old.group)
-            && self.capacity.node(node).fits(&need);
-        if fits {
-            let slot = (record.key.as_ref().clone(), old.group.to_string(), old.index);
-            let replacement = Some(Replacement { order: Order::StopFirst, ..replace.replacement });
-            self.add(Placement { slot, node, version: request.version, replacement }, &need);
         }
-        fits
-    }
-
-    fn add(&mut self, placement: Placement, need: &Group) {
-        self.capacity.take(placement.node, need);
-        self.future_capacity.take(placement.node, need);
-        self.summary.placements.insert(placement);
+        unplaced
     }
 
     /// Returns the nodes of the group's allocations, including stopping ones and this decision's placements.

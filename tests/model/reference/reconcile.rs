@@ -2,72 +2,51 @@
 
 use std::collections::BTreeSet;
 
-use proto::ids::{AllocId, JobVersion, NodeId};
-use proto::model::{Desired, Group};
-use server_core::state::{Alloc, JobRecord, Replacement, Role, State};
+use proto::ids::{AllocId, NodeId};
+use proto::model::Desired;
+use server_core::state::{Alloc, JobRecord, State};
 
-use super::rollout::{Rollout, Verdicts};
 use super::{depends, present, volumes};
 
 /// A slot that needs an allocation.
 pub struct SlotRequest {
     pub index: u32,
-    pub version: JobVersion,
     /// The node where the slot's last allocation failed.
     pub avoid: Option<NodeId>,
     /// The node where an operator restarted the slot.
     pub prefer: Option<NodeId>,
     /// The only node that the slot may use.
     pub only: Option<NodeId>,
-    pub replaces: Option<Replace>,
 }
 
 impl SlotRequest {
-    pub const fn new(index: u32, version: JobVersion) -> Self {
-        Self { index, version, avoid: None, prefer: None, only: None, replaces: None }
+    pub const fn new(index: u32) -> Self {
+        Self { index, avoid: None, prefer: None, only: None }
     }
-}
-
-/// The occupant that a placement replaces.
-#[derive(Clone, Copy)]
-pub struct Replace {
-    pub old: AllocId,
-    pub replacement: Replacement,
-    /// The replacement may wait on the occupant's node for its resources and ports.
-    pub may_take_over: bool,
 }
 
 #[derive(Default)]
 pub struct GroupDiff {
     pub requests: Vec<SlotRequest>,
     pub stops: BTreeSet<AllocId>,
-    /// The number of allocations that a dependency or a failed version blocks, including replacements.
+    /// The number of allocations that a dependency blocks.
     pub blocked: u32,
 }
 
-/// The allocations of a group, by role.
+/// The occupants of a group.
 #[derive(Default)]
 pub struct GroupAllocs<'s> {
     /// Occupants that should keep running.
     pub active: Vec<&'s Alloc>,
     /// Occupants that were asked to stop and are not terminal yet.
     pub stopping: Vec<&'s Alloc>,
-    pub replacements: Vec<&'s Alloc>,
-    pub leaving: Vec<&'s Alloc>,
 }
 
 impl<'s> GroupAllocs<'s> {
     pub fn of(state: &'s State, record: &'s JobRecord, group: &'s str) -> Self {
-        let mut allocs = Self::default();
-        for alloc in present(state, record, group) {
-            match alloc.role {
-                Role::Occupant if alloc.desired == Desired::Run => allocs.active.push(alloc),
-                Role::Occupant => allocs.stopping.push(alloc),
-                Role::Replacement(_) => allocs.replacements.push(alloc),
-                Role::Leaving => allocs.leaving.push(alloc),
-            }
-        }
-        allocs
+        let occupants = present(state, record, group).filter(|alloc| alloc.is_occupant());
+        let (active, stopping) = occupants.partition(|alloc| alloc.desired == Desired::Run);
+        Self { active, stopping }
     }
 
     /// Stops the selected active occupants.
@@ -78,9 +57,8 @@ impl<'s> GroupAllocs<'s> {
         }
     }
 
-    /// Stops the outdated allocations that need no rollout: all of a batch group or of a restart with
-    /// `at_once`, and the unhealthy ones if the deployment is not health-gated. Returns false instead if the
-    /// group must wait for a dependency.
+    /// Stops the outdated allocations of a batch group. Returns false instead if the group must wait for a
+    /// dependency.
     pub fn stop_outdated(
         &mut self,
         state: &State,
@@ -98,25 +76,16 @@ impl<'s> GroupAllocs<'s> {
             diff.blocked += outdated as u32;
             return false;
         }
-        let is_halted = deployment.failure.is_some() || deployment.is_paused();
-        let at_once = spec.kind.is_batch() || (current.at_once && !is_halted);
-        let is_ungated = !deployment.is_gated() && !deployment.is_successful();
-        let is_direct = |alloc: &Alloc| at_once || (is_ungated && !alloc.healthy);
-        self.stop(
-            |alloc| !current.is_run_by(alloc) && is_direct(alloc) && can_replace(state, spec, alloc),
-            diff,
-        );
+        let can_replace = |alloc: &Alloc| {
+            !spec.kind.is_per_node() || state.nodes.get(&alloc.node).is_some_and(|node| node.is_schedulable())
+        };
+        self.stop(|alloc| !current.is_run_by(alloc) && can_replace(alloc), diff);
         true
     }
 }
 
-/// Returns false for a system allocation on an ineligible node, where no replacement could start.
-pub fn can_replace(state: &State, spec: &Group, alloc: &Alloc) -> bool {
-    !spec.kind.is_per_node() || state.nodes.get(&alloc.node).is_some_and(|node| node.is_schedulable())
-}
-
 impl GroupDiff {
-    pub fn of(state: &State, record: &JobRecord, group: &str, verdicts: &Verdicts) -> Self {
+    pub fn of(state: &State, record: &JobRecord, group: &str) -> Self {
         let mut diff = Self::default();
         let mut allocs = GroupAllocs::of(state, record, group);
         let memory = record.group(group).cloned().unwrap_or_default();
@@ -128,7 +97,6 @@ impl GroupDiff {
             allocs.stop(|alloc| alloc.id == id, &mut diff);
         }
         let may_deploy = allocs.stop_outdated(state, record, group, target, &mut diff);
-        verdicts.apply(&mut allocs, &mut diff);
         let filled: BTreeSet<u32> =
             allocs.active.iter().chain(&allocs.stopping).map(|alloc| alloc.index).collect();
         let mut free = target.saturating_sub(filled.len());
@@ -140,24 +108,22 @@ impl GroupDiff {
             }
             free -= 1;
             if slot.due.is_some_and(|due| due <= state.now) {
-                diff.requests
-                    .push(SlotRequest { avoid: Some(slot.node), ..SlotRequest::new(*index, version) });
+                diff.requests.push(SlotRequest { avoid: Some(slot.node), ..SlotRequest::new(*index) });
             }
         }
-        // Then come the empty slots that have a replacement, and then the lowest free indexes.
+        // Then come the lowest free indexes.
         let is_free = |index: &u32| {
             !filled.contains(index) && !memory.done.contains(index) && !memory.failed.contains_key(index)
         };
-        let rolling: BTreeSet<u32> = allocs.replacements.iter().map(|new| new.index).collect();
-        let others = (0u32..).filter(|index| !rolling.contains(index));
-        for index in rolling.iter().copied().chain(others).filter(is_free).take(free) {
+        for index in (0u32..).filter(is_free).take(free) {
             let prefer = memory.restarts.get(&index).map(|one| one.node);
-            diff.requests.push(SlotRequest { prefer, ..SlotRequest::new(index, version) });
+            diff.requests.push(SlotRequest { prefer, ..SlotRequest::new(index) });
         }
-        diff.select_versions(state, record, group, may_deploy);
-        Rollout { state, record, group, allocs: &allocs, target, may_deploy }.begin(&mut diff);
+        if !may_deploy {
+            diff.block_first_starts(state, record, group);
+        }
         for request in &mut diff.requests {
-            request.only = volumes::node_of(record, group, request.index, request.version);
+            request.only = volumes::node_of(record, group, request.index, version);
             request.avoid = request.avoid.filter(|_| request.only.is_none());
         }
         // Slots that are bound to a node are placed first.
@@ -165,26 +131,19 @@ impl GroupDiff {
         diff
     }
 
-    /// Gives each empty slot its version. Blocks the slots whose version has failed, and unless `may_deploy` is
-    /// set, those that would run the current version for the first time.
-    pub fn select_versions(&mut self, state: &State, record: &JobRecord, group: &str, may_deploy: bool) {
+    /// Blocks the slots that would run the current version for the first time.
+    pub fn block_first_starts(&mut self, state: &State, record: &JobRecord, group: &str) {
         let before = self.requests.len();
-        self.requests.retain_mut(|request| {
-            let Some(version) = record.slot_version(group, request.index) else { return false };
-            request.version = version.version;
-            let is_fallback = version.version != record.current().version;
-            may_deploy || is_fallback || depends::has_run_before(state, record, group, request.index)
-        });
+        self.requests.retain(|request| depends::has_run_before(state, record, group, request.index));
         self.blocked += (before - self.requests.len()) as u32;
     }
 }
 
 /// Selects the allocation to stop on a scale-down. The order is unhealthy, then outdated or draining, then
-/// most allocations on one node, then highest index. An allocation is not outdated while the job may still be
-/// rolled back to it.
+/// most allocations on one node, then highest index.
 fn scale_down_victim(state: &State, record: &JobRecord, active: &[&Alloc]) -> AllocId {
     let current = record.current();
-    let is_outdated = |alloc: &Alloc| !current.is_run_by(alloc) && !current.deployment.keeps_fallback();
+    let is_outdated = |alloc: &Alloc| !current.is_run_by(alloc);
     let is_leaving = |alloc: &Alloc| is_outdated(alloc) || state.nodes.is_draining(alloc.node);
     let is_good = |alloc: &Alloc| alloc.healthy && !is_leaving(alloc);
     let colocated =

@@ -6,27 +6,19 @@ use proto::ids::NodeId;
 use server_core::state::{Alloc, JobRecord, State};
 
 use super::reconcile::{GroupAllocs, GroupDiff, SlotRequest};
-use super::rollout::{Rollout, Verdicts};
 use super::rules::Rules;
 
-pub fn of(state: &State, record: &JobRecord, group: &str, verdicts: &Verdicts) -> GroupDiff {
+pub fn of(state: &State, record: &JobRecord, group: &str) -> GroupDiff {
     let mut diff = GroupDiff::default();
-    let (current, rules) = (record.current(), Rules::of(record, group));
+    let rules = Rules::of(record, group);
     let mut allocs = GroupAllocs::of(state, record, group);
     let is_unsuitable = |alloc: &Alloc| !rules.allow(&state.nodes.get(&alloc.node).unwrap().identity);
-    // The new constraints may be a mistake, so they do not stop old allocations before the deployment succeeds.
-    let is_spared = |alloc: &Alloc| current.deployment.keeps_fallback() && !current.is_run_by(alloc);
-    allocs.active.retain(|alloc| !(is_unsuitable(alloc) && is_spared(alloc)));
     allocs.stop(is_unsuitable, &mut diff);
     let memory = record.group(group).cloned().unwrap_or_default();
     let slot_of = |node: NodeId| memory.node_slots.slot_of(node);
     let occupied = allocs.active.len() + allocs.stopping.len();
     let lacking = lacking_nodes(state, record, group, &allocs);
     let may_deploy = allocs.stop_outdated(state, record, group, occupied + lacking.len(), &mut diff);
-    // A node where the group has failed delays the rollout, but a full node does not.
-    let has_failed = |node: &&NodeId| slot_of(**node).is_some_and(|slot| memory.failed.contains_key(&slot));
-    let target = occupied + lacking.iter().filter(has_failed).count();
-    verdicts.apply(&mut allocs, &mut diff);
     let mut taken: BTreeSet<u32> = memory.node_slots.iter().map(|(_, slot)| slot).collect();
     let all = state.allocs.iter().map(|(_, alloc)| alloc);
     let of_group =
@@ -39,11 +31,12 @@ pub fn of(state: &State, record: &JobRecord, group: &str, verdicts: &Verdicts) -
         let may_begin =
             memory.failed.get(&index).is_none_or(|slot| slot.due.is_some_and(|due| due <= state.now));
         if may_begin {
-            diff.requests.push(SlotRequest { only: Some(node), ..SlotRequest::new(index, current.version) });
+            diff.requests.push(SlotRequest { only: Some(node), ..SlotRequest::new(index) });
         }
     }
-    diff.select_versions(state, record, group, may_deploy);
-    Rollout { state, record, group, allocs: &allocs, target, may_deploy }.begin(&mut diff);
+    if !may_deploy {
+        diff.block_first_starts(state, record, group);
+    }
     diff
 }
 

@@ -9,7 +9,6 @@ use server_core::state::{Alloc, JobRecord, State};
 
 use super::capacity::{ClusterCapacity, NodeCapacity};
 use super::reconcile::SlotRequest;
-use super::rollout::Verdicts;
 use super::rules::Rules;
 use super::{diff_of, present};
 
@@ -113,7 +112,7 @@ pub fn update_reservations(state: &State, waiting: &BTreeSet<JobKey>, before: &R
     }
     groups.sort_by_key(|(precedence, ..)| precedence.clone());
     for (_, record, group) in groups {
-        let requests = diff_of(state, record, group, &Verdicts::of(state, record)).requests;
+        let requests = diff_of(state, record, group).requests;
         if reserved.0.len() < most && !requests.is_empty() {
             let node = closest(state, record, group, &requests, &reserved);
             reserved.0.extend(node.map(|node| (node, Reservation::of(record, group, false))));
