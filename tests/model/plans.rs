@@ -113,7 +113,7 @@ fn list(world: &World) -> Vec<String> {
 
 /// Returns a suffix that describes a replacement, or an empty string.
 fn describe_role(alloc: &Alloc) -> String {
-    alloc.replacement().map(|it| format!("; replacement, {}", it.order.as_str())).unwrap_or_default()
+    alloc.replacement().map(|it| format!("; replacement, {}", it.stage.order().as_str())).unwrap_or_default()
 }
 
 fn run_command(world: &mut World, line: &str) -> Option<()> {

@@ -7,7 +7,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use proto::model::{AllocState, Group, Resources, StopReason};
 use server_core::scheduler::Decision;
-use server_core::state::{Alloc, Cause, JobRecord, Role, RolloutStep, State};
+use server_core::state::{Alloc, Cause, JobRecord, Role, RolloutStep, Stage, State};
 
 use crate::history::{cases, rollout_histories};
 use crate::world::World;
@@ -58,7 +58,7 @@ fn handovers<'s>(before: &'s World, decision: &Decision) -> Vec<&'s Alloc> {
 
 /// Returns the cause of a replacement that is not a canary, if its occupant is healthy.
 fn replaces_healthy(state: &State, new: &Alloc) -> Option<Cause> {
-    let replacement = new.replacement().filter(|it| !it.is_canary)?;
+    let replacement = new.replacement().filter(|it| it.stage != Stage::Canary)?;
     occupant_of(state, new)?.healthy.then_some(replacement.cause)
 }
 
@@ -183,7 +183,7 @@ fn random_histories_exercise_rollouts() {
                 ("start first", handovers.iter().any(|new| !new.is_held())),
                 ("stop first", handovers.iter().any(|new| new.is_held())),
                 ("drain", begun().any(|it| it.cause == Cause::Drain)),
-                ("canary", begun().any(|it| it.is_canary)),
+                ("canary", begun().any(|it| it.stage == Stage::Canary)),
                 ("fallback", items.iter().any(|item| item.fallback.is_some())),
                 ("rollback", deployments.any(|deployment| deployment.rollback_of.is_some())),
             ] {

@@ -36,8 +36,8 @@ impl FailedVersions {
         }
         for (key, before) in step.before.jobs.iter() {
             let after = step.after.jobs.get(key).and_then(|after| after.version(before.current().version));
-            let has_failed = after.is_some_and(|version| version.deployment.failure.is_some());
-            if has_failed && before.current().deployment.failure.is_none() {
+            let has_failed = after.is_some_and(|version| version.deployment.has_failed());
+            if has_failed && before.current().deployment.failure().is_none() {
                 self.record_failure(before);
             }
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{AllocId, NodeId};
 use proto::model::Desired;
-use server_core::state::{Alloc, Cause, JobRecord, Kind, Replacement, Role, State};
+use server_core::state::{Alloc, Cause, JobRecord, Kind, Replacement, Role, Stage, State};
 
 use crate::invariants::{Step, ensure};
 use crate::sim::Violation;
@@ -54,7 +54,7 @@ impl Count {
         step: &Step<'_>,
         record: &JobRecord,
         new: &Alloc,
-        Replacement { cause, is_canary, .. }: Replacement,
+        Replacement { cause, stage }: Replacement,
     ) -> Result<(), Violation> {
         let peers = || present(step.after, record).filter(|alloc| alloc.group == new.group);
         let old = peers().find(|old| old.is_occupant() && old.index == new.index);
@@ -67,7 +67,7 @@ impl Count {
             format!("{} (alloc {}) is a replacement without its cause {cause:?}", new.name(), new.id.0)
         })?;
         let group = &record.current().job.groups[&*new.group];
-        let (running, limit) = if is_canary {
+        let (running, limit) = if stage == Stage::Canary {
             (peers().filter(|alloc| alloc.is_canary()).count(), group.update.canary)
         } else if cause == Cause::Drain || old.is_some_and(|old| self.known_healthy.contains(&old.id)) {
             self.limited.insert(new.id);

@@ -203,7 +203,7 @@ fn is_served(state: &State, record: &JobRecord, name: &str) -> bool {
     let (group, deployment) = (&record.current().job.groups[name], &record.current().deployment);
     let allocs = || present(state, record).filter(|alloc| *alloc.group == *name);
     let desired = desired_slots(state, record, name);
-    match deployment.groups.get(name).filter(|_| deployment.status == DeploymentStatus::Running) {
+    match deployment.groups.get(name).filter(|_| deployment.status() == DeploymentStatus::Running) {
         Some(_) if group.kind.is_batch() => true,
         Some(progress) if progress.healthy_at_start > 0 && desired.slots > desired.done => {
             let minimum =

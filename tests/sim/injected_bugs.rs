@@ -11,7 +11,7 @@ use proto::ids::{AllocId, JobKey, RequestId};
 use proto::model::{AlertKind, DeploymentStatus, OnLoss, Overlap};
 use server_core::alerts::Observed;
 use server_core::fence::Fences;
-use server_core::state::{Applied, Command, Kind, Plan, PlanStep, RolloutStep, State};
+use server_core::state::{Applied, Command, Kind, Plan, PlanStep, RolloutStep, Stage, State};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bug {
@@ -119,7 +119,9 @@ impl Bug {
             return;
         }
         for (id, alloc) in state.allocs.iter().filter(|(_, alloc)| jobs.contains(&alloc.job)) {
-            if alloc.healthy && alloc.replacement().is_some_and(|replacement| !replacement.is_canary) {
+            if alloc.healthy
+                && alloc.replacement().is_some_and(|replacement| replacement.stage != Stage::Canary)
+            {
                 let (job, version, seen) = (alloc.job.as_ref().clone(), alloc.version, state.revision);
                 plan.steps.push(PlanStep { job, version, seen, step: RolloutStep::HandOver(id) });
             }
@@ -204,12 +206,12 @@ impl Bug {
 
 fn forget_failures(state: &mut State) {
     let failed =
-        state.jobs.iter().filter(|(_, it)| it.current().deployment.status == DeploymentStatus::Failed);
+        state.jobs.iter().filter(|(_, it)| it.current().deployment.status() == DeploymentStatus::Failed);
     for key in failed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
         let record = state.jobs.get_mut(&key).unwrap();
         let deployment = &mut Arc::make_mut(record.versions.last_mut().unwrap()).deployment;
-        (deployment.status, deployment.failure, deployment.ended_at) =
-            (DeploymentStatus::Running, None, None);
+        deployment.phase = deployment.running_phase();
+        deployment.ended_at = None;
         deployment.progress_at = state.now;
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proto::model::{Desired, StopReason};
-use server_core::state::{Alloc, DrainStep, Kind, Role};
+use server_core::state::{Alloc, DrainStep, Kind, Role, Stage};
 
 use crate::invariants::{Step, ensure};
 use crate::sim::Violation;
@@ -66,7 +66,7 @@ fn check_immutable_fields(before: &Alloc, after: &Alloc) -> Result<(), Violation
         && before.previous == after.previous;
     ensure(INVARIANT, same, || format!("an immutable field of alloc {} changed", before.id.0))?;
     let stage = |alloc: &Alloc| match alloc.role {
-        Role::Replacement(replacement) => u8::from(!replacement.is_canary),
+        Role::Replacement(replacement) => u8::from(replacement.stage != Stage::Canary),
         Role::Occupant => 2,
         Role::Leaving => 3,
     };

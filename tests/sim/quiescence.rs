@@ -9,7 +9,7 @@ use proto::ids::AllocId;
 use proto::model::{AllocState, DeploymentStatus, Desired, Liveness};
 use proto::time::Timestamp;
 use server_core::scheduler::{self, DesiredSlots};
-use server_core::state::{Alloc, Cause, JobRecord, NodeRecord, State};
+use server_core::state::{Alloc, Cause, JobRecord, NodeRecord, Stage, State};
 
 use crate::run_clients::CLOCK_TOLERANCE_MS;
 use crate::sim::{FAULT_PERIOD, START_TIME, Sim};
@@ -105,7 +105,7 @@ fn unsettled(state: &State, record: &JobRecord, now: Timestamp) -> Option<String
     {
         return Some(format!("{} belongs to a removed group", alloc.name()));
     }
-    let is_running = deployment.status == DeploymentStatus::Running;
+    let is_running = deployment.status() == DeploymentStatus::Running;
     if is_running && deployment.is_gated() && !awaits_promotion(state, record, now) {
         return Some(format!("the deployment of {key} is still running"));
     }
@@ -175,7 +175,7 @@ fn unsettled_alloc(
     let current = record.current();
     let (group, deployment) = (&current.job.groups[&*alloc.group], &current.deployment);
     let waits_for_user = deployment.is_paused() || awaits_promotion(state, record, now);
-    let has_failed = deployment.failure.is_some();
+    let has_failed = deployment.has_failed();
     // A rollout skips nodes that cannot accept the replacement.
     let is_closed =
         group.kind.is_per_node() && state.nodes.get(&alloc.node).is_some_and(|it| !it.is_schedulable());
@@ -186,7 +186,7 @@ fn unsettled_alloc(
     let problem = match alloc.replacement() {
         _ if group.kind.is_batch() && current.is_run_by(alloc) => "has not finished",
         _ if !is_ready => "is not healthy",
-        Some(replacement) if replacement.is_canary && !waits_for_user => "is a leftover canary",
+        Some(replacement) if replacement.stage == Stage::Canary && !waits_for_user => "is a leftover canary",
         Some(_) if !waits_for_user && !shortfall.blocks_handover() => "is a leftover replacement",
         None if alloc.version != current.version && !may_stay => "is outdated",
         None if alloc.tasks.iter().any(|task| task.templates_changed) && !may_stay => "has changed templates",

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::model::{DeploymentStatus, Order};
-use server_core::state::{Cause, Kind};
+use server_core::state::{Cause, Kind, Stage};
 
 use crate::invariants::{Invariants, Step};
 
@@ -15,11 +15,11 @@ impl RolloutCoverage {
     pub fn step(&mut self, step: &Step<'_>) {
         for (key, before) in step.before.jobs.iter() {
             let current = before.current();
-            if current.deployment.status != DeploymentStatus::Running || !current.deployment.is_gated() {
+            if current.deployment.status() != DeploymentStatus::Running || !current.deployment.is_gated() {
                 continue;
             }
             let Some(after) = step.after.jobs.get(key).filter(|after| !after.stopped) else { continue };
-            self.0.extend(after.version(current.version).map(|version| version.deployment.status.as_str()));
+            self.0.extend(after.version(current.version).map(|version| version.deployment.status().as_str()));
             if matches!(step.command.kind, Kind::EstablishLeadership { .. }) {
                 self.0.insert("leader change");
             }
@@ -31,7 +31,9 @@ impl RolloutCoverage {
             let Some((replacement, after)) = before.replacement().zip(step.after.allocs.get(id)) else {
                 continue;
             };
-            if replacement.is_canary && after.replacement().is_some_and(|it| !it.is_canary) {
+            if replacement.stage == Stage::Canary
+                && after.replacement().is_some_and(|it| it.stage != Stage::Canary)
+            {
                 self.0.insert("promotion");
             }
             if after.is_occupant() {

@@ -4,9 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::model::{
-    Alert, AlertKind, DEFAULT_NAMESPACE, DeploymentStatus, Event, EventKind, Health, Liveness, Severity,
-};
+use proto::model::{Alert, AlertKind, DEFAULT_NAMESPACE, Event, EventKind, Health, Liveness, Severity};
 use proto::names::group_name;
 use proto::time::Timestamp;
 
@@ -134,8 +132,7 @@ impl Evaluation<'_> {
             && counts.desired > counts.complete
             && !live(self.state, self.record).any(|it| *it.group == *name && it.is_active() && it.healthy);
         // A deployment has a deadline and an alert of its own.
-        let is_deploying =
-            current.deployment.is_gated() && current.deployment.status == DeploymentStatus::Running;
+        let is_deploying = current.deployment.is_timed();
         let is_overdue = first.health == Health::Pending
             && !is_deploying
             && !is_down

@@ -40,7 +40,7 @@ pub(super) fn outdated_secrets(state: &State, record: &JobRecord, now: Timestamp
     let names: Vec<&str> = service_pins(&current.job).into_keys().filter(is_behind).collect();
     let first = SecretId::new(&key.namespace, *names.first()?);
     let subject = format!("secrets {}/{}", key.namespace, key.name);
-    if current.deployment.status == DeploymentStatus::Running {
+    if current.deployment.status() == DeploymentStatus::Running {
         return Some((subject, SubjectStatus::Unknown));
     }
     let summary = format!("{key} still uses an older version of secret {}", names.join(", "));
@@ -59,9 +59,9 @@ pub(super) fn outdated_secrets(state: &State, record: &JobRecord, now: Timestamp
 fn failed_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Option<Alert> {
     let version = record.version(record.failed_version?)?;
     let (deployment, key) = (&version.deployment, &record.key);
-    let failure = deployment.failure.as_ref()?;
+    let failure = deployment.failure()?;
     let since = deployment.ended_at.unwrap_or(deployment.progress_at);
-    let kind = match deployment.status {
+    let kind = match deployment.status() {
         DeploymentStatus::RolledBack if now.since(since) >= ROLLBACK_ALERT_TIME => return None,
         DeploymentStatus::RolledBack => AlertKind::RolledBack,
         _ => AlertKind::DeploymentFailed,

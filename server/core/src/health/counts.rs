@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use proto::model::DeploymentStatus;
-
 use crate::scheduler::{DesiredSlots, desired_slots};
 use crate::state::{Alloc, JobRecord, State};
 
@@ -58,7 +56,7 @@ impl GroupCounts {
             let healthy = if deployment.is_gated() { self.healthy } else { self.current_healthy };
             return self.complete + healthy >= self.desired;
         };
-        let is_rolling = deployment.status == DeploymentStatus::Running;
+        let is_rolling = deployment.is_timed();
         match progress.healthy_at_start.min(self.desired) {
             _ if spec.kind.is_batch() && is_rolling => true,
             before if before > 0 && is_rolling && !self.is_complete() => {

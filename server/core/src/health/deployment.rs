@@ -28,23 +28,24 @@ pub fn deployment_view(
         namespace: record.key.namespace.clone(),
         job: record.key.name.clone(),
         version: version.version,
-        status: deployment.status,
+        status: deployment.status(),
         message: String::new(),
         health_gated: deployment.is_gated(),
         started_at: version.at,
         ended_at: deployment.ended_at,
         fallback: deployment.fallback,
         rollback_of: deployment.rollback_of,
-        failure: deployment.failure.clone(),
+        failure: deployment.failure().cloned(),
         notes: Vec::new(),
         serving: is_current && state.is_serving(record),
         awaiting_promotion: is_current && state.awaits_promotion(record, now),
         groups: groups.collect(),
     };
     // The following version may have been pruned.
-    let next = record.versions.iter().find(|it| it.version > version.version).map(|it| it.deployment.status);
+    let next =
+        record.versions.iter().find(|it| it.version > version.version).map(|it| it.deployment.status());
     view.message = message(&view, next);
-    if deployment.is_gated() && deployment.status == DeploymentStatus::Running {
+    if deployment.is_timed() {
         // The job stays healthy while its new version waits, so nothing else would show the reason.
         let mut waits = deployment.groups.keys().filter_map(|name| record.group(name)?.wait.as_ref());
         view.message.extend(waits.next().map(|wait| format!("; {}", one_line(&wait.message))));
@@ -72,7 +73,7 @@ fn group_view(
         _ if is_current => desired_slots(state, record, name).slots,
         _ => progress.healthy_at_start.max(progress.updated),
     };
-    let (updated, healthy_canaries) = match deployment.status {
+    let (updated, healthy_canaries) = match deployment.status() {
         status if status.is_active() => state.updated_counts(record, name, now),
         DeploymentStatus::Successful if !deployment.is_gated() => (desired, 0),
         _ => (progress.updated, 0),
@@ -83,7 +84,7 @@ fn group_view(
     GroupDeploymentView {
         desired,
         updated,
-        canaries: if deployment.status.is_active() { record.canaries(name) } else { progress.canaries },
+        canaries: if deployment.status().is_active() { record.canaries(name) } else { progress.canaries },
         healthy_canaries,
         downtime_ms: millis(progress.downtime + ongoing),
         down: is_current && !record.stopped && progress.down_since.is_some(),

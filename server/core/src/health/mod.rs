@@ -101,7 +101,7 @@ pub fn job_health(
     let down_since = causes.iter().filter_map(|cause| cause.since).min();
     causes.retain(|cause| cause.health == worst);
     let deployment = &record.current().deployment;
-    if worst == Health::Pending && deployment.is_gated() && deployment.status.is_active() {
+    if worst == Health::Pending && deployment.is_gated() && deployment.status().is_active() {
         return JobHealth {
             down_since,
             ..JobHealth::without_problem(worst, deployment_message(state, record, now))
@@ -203,7 +203,7 @@ fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<Cause> {
         group.failed.iter().filter(is_empty_slot).map(describe)
     });
     // The failure of a version that is being rolled back has been reported with its deployment.
-    let is_rolling_back = version.deployment.rollback_of.is_some() && version.deployment.status.is_active();
+    let is_rolling_back = version.deployment.rollback_of.is_some() && version.deployment.status().is_active();
     let is_relevant = |alloc: &&Alloc| alloc.is_occupant() && (!is_rolling_back || version.is_run_by(alloc));
     let active = || live(state, record).filter(|alloc| alloc.is_active()).filter(is_relevant);
     // An unreachable Docker daemon explains failing checks, and failing checks explain restarts.

@@ -144,10 +144,7 @@ impl Progress {
             let ready = usize::from(record.runs.last_success_at.is_some());
             return Self { group: name.to_owned(), desired: 1, ready, exhausted: 0 };
         }
-        let deployment = &current.deployment;
-        let has_canaries = deployment.groups.values().any(|group| group.canaries > 0);
-        let is_stalled = deployment.failure.is_some() || deployment.is_paused() || has_canaries;
-        let accepts_outdated = is_stalled && dependency.job.is_some();
+        let accepts_outdated = current.deployment.needs_user() && dependency.job.is_some();
         let is_ready = |alloc: &Alloc| match dependency.condition {
             Condition::Started => alloc.state == AllocState::Running,
             // A health check is proof enough. Without one, the tasks must have run for a moment.

@@ -236,7 +236,7 @@ impl DryRun {
 
 /// Describes the rollout that `item` is part of, if it replaces an allocation with the new version.
 fn rollout_plan(state: &State, item: &PlanItem) -> Option<RolloutPlan> {
-    let order = item.replacement.filter(|it| it.cause == Cause::Deployment)?.order;
+    let order = item.replacement.filter(|it| it.cause == Cause::Deployment)?.stage.order();
     let record = state.jobs.get(&item.job)?;
     let spec = record.current().job.groups.get(&item.group)?;
     let old = state.allocs.get(record.occupant_of(&item.group, item.runs.first()?.first_index)?)?;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, NodeId};
-use proto::model::Order;
 
 use super::capacity::ProposedCapacity;
 use super::decision::PlacementInfo;
@@ -12,7 +11,7 @@ use super::filter::cache::FeasibilityCache;
 use super::filter::{Request, group_allocs};
 use super::reconcile::SlotRequest;
 use super::score::{Candidates, Choice, Selection};
-use crate::state::{Alloc, Cause, JobRecord, PlaceReason, Replacement, Role, State};
+use crate::state::{Alloc, Cause, JobRecord, PlaceReason, Replacement, Role, Stage, State};
 
 /// The result of searching nodes for a group's open slots.
 #[derive(Default)]
@@ -105,7 +104,7 @@ impl<'s> Placer<'_, 's> {
             return false;
         };
         let placement = &self.request.spec().placement;
-        replace.replacement.order == Order::StopFirst
+        replace.replacement.stage == Stage::Held
             && slot.avoid != Some(old.node)
             && self.record.spec_of(old).is_some_and(|spec| spec.placement == *placement)
     }
@@ -124,7 +123,7 @@ impl<'s> Placer<'_, 's> {
         let Some(choice) = take_node(self.state, &request, self.capacity, old.node, Some(old)) else {
             return false;
         };
-        replace.replacement.order = Order::StopFirst;
+        replace.replacement.stage = Stage::Held;
         let slot = SlotRequest { replaces: Some(replace), prefer: Some(old.node), ..*slot };
         self.record(&slot, &Selection { choice, runner_up: None }, 1);
         true

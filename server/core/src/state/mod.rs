@@ -65,7 +65,7 @@ pub use command::{
 };
 pub use dedup::DedupCache;
 pub use dependents::Dependents;
-pub use deployment::{Deployment, DeploymentAction, GroupDeployment, crash_tolerance, steps};
+pub use deployment::{Deployment, DeploymentAction, GroupDeployment, Phase, Stage, crash_tolerance, steps};
 pub use drain::{Drain, DrainAction};
 pub use enrollment::{AgentCredential, Certification, EnrolledAgent, EnrollmentChange, JoinTokenRecord};
 pub(crate) use events::truncate_tail;

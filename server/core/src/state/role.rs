@@ -6,7 +6,7 @@ use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::codec::stored;
-use super::{Alloc, JobRecord, State};
+use super::{Alloc, JobRecord, Stage, State};
 
 /// The role of an allocation in its slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +24,7 @@ pub enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Replacement {
     pub cause: Cause,
-    /// With `StopFirst`, the allocation is on hold until the occupant has exited.
-    pub order: Order,
-    /// The allocation does not take over before the deployment is promoted.
-    pub is_canary: bool,
+    pub stage: Stage,
 }
 
 /// The reason for a rollout.
@@ -86,12 +83,12 @@ impl Alloc {
     /// Returns whether the agent may only prepare the allocation.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.replacement().is_some_and(|replacement| replacement.order == Order::StopFirst)
+        self.replacement().is_some_and(|replacement| replacement.stage.order() == Order::StopFirst)
     }
 
     #[must_use]
     pub fn is_canary(&self) -> bool {
-        self.replacement().is_some_and(|replacement| replacement.is_canary)
+        self.replacement().is_some_and(|replacement| replacement.stage == Stage::Canary)
     }
 }
 

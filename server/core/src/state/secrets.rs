@@ -248,7 +248,7 @@ impl State {
     pub fn secret_deployment_blocker(&self, record: &JobRecord) -> Option<String> {
         let (key, VersionRecord { version, job, deployment, .. }) = (&record.key, &**record.current());
         let fallback = deployment.fallback.and_then(|version| record.version(version));
-        if deployment.failure.is_some() {
+        if deployment.has_failed() {
             // A new value may correct a version that changed only secrets.
             let is_bad = fallback.is_some_and(|fallback| !is_same_program(&fallback.job, job));
             return is_bad.then(|| {

@@ -59,7 +59,7 @@ pub async fn set(
     let (state, mut deployments, mut skipped) = (cluster.snapshot(), BTreeMap::new(), BTreeMap::new());
     for (record, _) in state.secret_users(&id) {
         let (job, current) = (record.key.name.clone(), record.current());
-        let is_deploying = current.deployment.status.is_active()
+        let is_deploying = current.deployment.status().is_active()
             && !current.deployment.is_paused()
             && service_pins(&current.job).get(id.name.as_str()).is_none_or(|pin| *pin >= version.0);
         match record.versions.iter().find(|it| it.revision == revision) {

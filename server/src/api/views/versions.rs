@@ -27,7 +27,7 @@ pub fn history(state: &State, record: &JobRecord) -> History {
             VersionView {
                 version: version.version,
                 current: version.version == record.current().version,
-                deployment: version.deployment.status,
+                deployment: version.deployment.status(),
                 stable: version.is_stable(),
                 at: version.at,
                 actor: version.actor.clone(),

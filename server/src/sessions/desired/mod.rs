@@ -24,9 +24,14 @@ pub struct DesiredSet {
 /// An assignment that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SentAlloc {
-    /// The role decides whether the allocation is on hold or a canary. The number is the sum of the versions of
-    /// its secrets, which increases when any of them changes.
-    Run(JobVersion, Role, u64),
+    Run {
+        version: JobVersion,
+        is_occupant: bool,
+        is_held: bool,
+        is_canary: bool,
+        /// The sum of the versions of its secrets, which increases when any of them changes.
+        secrets: u64,
+    },
     Stop,
 }
 
@@ -160,7 +165,13 @@ impl DesiredSet {
 
     fn run(&mut self, state: &State, alloc: &Alloc, delta: &mut Delta) {
         let secrets = state.secrets_of(alloc).into_iter().filter_map(|(_, version)| Some(version?.version));
-        let sent = SentAlloc::Run(alloc.version, alloc.role, secrets.sum());
+        let sent = SentAlloc::Run {
+            version: alloc.version,
+            is_occupant: alloc.is_occupant(),
+            is_held: alloc.is_held(),
+            is_canary: alloc.is_canary(),
+            secrets: secrets.sum(),
+        };
         if self.sent.get(&alloc.id) == Some(&sent) {
             return;
         }

@@ -118,10 +118,7 @@ fn unsuitable(
         slot.fallback.is_none()
             && slot.replaces.map_or(is_down, |it| it.replacement.cause == Cause::Deployment)
     };
-    let waits_for_user = deployment.keeps_fallback()
-        && (deployment.failure.is_some()
-            || deployment.is_paused()
-            || deployment.groups.values().any(|group| group.canaries > 0));
+    let waits_for_user = deployment.keeps_fallback() && deployment.needs_user();
     if is_excluded && !waits_for_user && diff.place.iter().any(is_deployed) {
         return Some(MoveCause::Constraints);
     }

@@ -30,6 +30,8 @@ pub(super) struct GroupView<'a> {
     pub(super) leaving: Vec<&'a Alloc>,
     /// The occupants that are lost or otherwise set aside.
     pub(super) lost: Vec<&'a Alloc>,
+    /// The allocations that this decision stops. The state still says that they should run.
+    pub(super) stopped_now: BTreeSet<AllocId>,
 }
 
 static EMPTY_GROUP_STATE: std::sync::LazyLock<GroupState> = std::sync::LazyLock::new(GroupState::default);
@@ -51,6 +53,7 @@ impl<'a> GroupView<'a> {
             replacements: Vec::new(),
             leaving: Vec::new(),
             lost: Vec::new(),
+            stopped_now: BTreeSet::new(),
         };
         for alloc in allocs.iter().copied() {
             match alloc.role {
@@ -96,6 +99,7 @@ impl<'a> GroupView<'a> {
     pub(super) fn stop_all(&mut self, victims: &BTreeSet<AllocId>, reason: StopReason, diff: &mut GroupDiff) {
         let gone: Vec<&Alloc> = self.active.extract_if(.., |alloc| victims.contains(&alloc.id)).collect();
         diff.stop.extend(gone.iter().map(|alloc| PlanStop { alloc: alloc.id, reason }));
+        self.stopped_now.extend(gone.iter().map(|alloc| alloc.id));
         self.stopping.extend(gone);
     }
 
@@ -114,7 +118,7 @@ impl<'a> GroupView<'a> {
             diff.blocked = u32::try_from(outdated.count()).unwrap_or(u32::MAX);
             return waits_for;
         }
-        let is_live = self.deployment.failure.is_none() && !self.deployment.is_paused();
+        let is_live = !self.deployment.has_failed() && !self.deployment.is_paused();
         let at_once = self.group.kind.is_batch() || (self.record.current().at_once && is_live);
         let has_nothing_to_lose = !self.deployment.is_gated() && !self.deployment.is_successful();
         let is_direct = |alloc: &&&Alloc| {

@@ -17,13 +17,15 @@ mod system;
 use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, JobVersion, NodeId};
-use proto::model::{Desired, Group, Order, StopReason};
+use proto::model::{Desired, Group, StopReason};
 use proto::time::Timestamp;
 
 use super::filter::cache::FeasibilityCache;
 use super::system::SystemGroup;
 use crate::fence::Fences;
-use crate::state::{Alloc, JobRecord, MoveCause, PlanStop, PlanUpdate, Replacement, RolloutStep, State};
+use crate::state::{
+    Alloc, JobRecord, MoveCause, PlanStop, PlanUpdate, Replacement, RolloutStep, Stage, State,
+};
 use group::GroupView;
 use outcome::Progress;
 
@@ -101,7 +103,7 @@ pub(super) fn only_nodes(slot_requests: &[SlotRequest]) -> Option<BTreeSet<NodeI
 impl SlotRequest {
     /// Returns the occupant whose resources the allocation takes over if it is placed on `node`.
     pub(super) fn shared_on<'s>(&self, state: &'s State, node: NodeId) -> Option<&'s Alloc> {
-        let replace = self.replaces.filter(|it| it.replacement.order == Order::StopFirst)?;
+        let replace = self.replaces.filter(|it| it.replacement.stage == Stage::Held)?;
         state.allocs.get(replace.old).filter(|old| old.node == node)
     }
 

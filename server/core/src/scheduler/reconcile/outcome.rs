@@ -1,6 +1,6 @@
 //! Decides when a running deployment succeeds, is promoted, or has missed its progress deadline.
 
-use proto::model::{DeploymentStatus, Desired, StopReason};
+use proto::model::{Desired, StopReason};
 use proto::time::Timestamp;
 use proto::units::show_duration;
 
@@ -65,9 +65,9 @@ impl GroupView<'_> {
             is_updated &=
                 self.active.iter().any(|alloc| self.is_current(alloc)) || !self.group_state.done.is_empty();
         }
-        // `Run` means that this decision hands the slot over.
-        let is_replaced =
-            |old: &&Alloc| matches!(old.desired, Desired::Run | Desired::Stop(StopReason::Replaced));
+        let is_replaced = |old: &&Alloc| {
+            self.stopped_now.contains(&old.id) || old.desired == Desired::Stop(StopReason::Replaced)
+        };
         diff.progress = match is_updated {
             false => Progress::Unfinished,
             true if self.leaving.iter().any(is_replaced) => Progress::Finishing,
@@ -85,13 +85,13 @@ pub(super) fn decide(state: &State, record: &JobRecord, diffs: &mut [GroupDiff],
     }
     let step = if diffs.iter().all(|diff| diff.progress == Progress::Done) {
         Some(RolloutStep::Succeed)
-    } else if deployment.status != DeploymentStatus::Running {
+    } else if !deployment.is_timed() {
         None
     } else if state.awaits_promotion(record, now) {
         let with_canaries = deployment.groups.iter().filter(|(_, group)| group.canaries > 0);
         let mut specs = with_canaries.filter_map(|(name, _)| current.job.groups.get(name));
         specs.all(|spec| spec.update.auto_promote).then_some(RolloutStep::Promote)
-    } else if deployment.is_gated() && diffs.iter().all(|diff| diff.progress != Progress::StepRunning) {
+    } else if diffs.iter().all(|diff| diff.progress != Progress::StepRunning) {
         diffs.iter_mut().find_map(|diff| missed_deadline(state, record, diff, now)).map(RolloutStep::Fail)
     } else {
         None

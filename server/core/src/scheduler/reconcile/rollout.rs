@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::AllocId;
-use proto::model::{AllocState, DeploymentStatus, Desired, Migrate, Order, StopReason};
+use proto::model::{AllocState, Desired, Migrate, Order, StopReason};
 use proto::time::Timestamp;
 
 use super::group::GroupView;
 use super::{GroupDiff, Replace, SlotRequest};
-use crate::state::{Alloc, Cause, PlanStop, Replacement, RolloutStep, State};
+use crate::state::{Alloc, Cause, Phase, PlanStop, Replacement, RolloutStep, Stage, State};
 
 /// The next step for a replacement.
 enum Verdict {
@@ -42,7 +42,7 @@ impl<'a> GroupView<'a> {
             let old = occupant.filter(|old| active.contains(&old.id));
             let verdict = match old {
                 _ if !self.is_wanted(state, new, replacement) => Verdict::Abandon,
-                Some(old) => self.verdict_beside(state, (old, new), replacement, counted, now),
+                Some(old) => self.verdict_beside(state, old, new, replacement, counted, now),
                 None => self.verdict_alone(state, occupant, new, replacement, now),
             };
             match verdict {
@@ -52,6 +52,7 @@ impl<'a> GroupView<'a> {
                 }
                 Verdict::Abandon => {
                     diff.stop.push(PlanStop { alloc: new.id, reason: StopReason::Abandoned });
+                    self.stopped_now.insert(new.id);
                     self.leaving.push(new);
                 }
                 Verdict::HandOver => {
@@ -72,6 +73,7 @@ impl<'a> GroupView<'a> {
         let gone: Vec<&Alloc> = self.active.extract_if(.., |old| replaced.contains(&old.id)).collect();
         self.stopping.retain(|old| !replaced.contains(&old.id));
         for old in gone {
+            self.stopped_now.insert(old.id);
             if held.contains(&old.index) { self.stopping.push(old) } else { self.leaving.push(old) }
         }
     }
@@ -84,7 +86,7 @@ impl<'a> GroupView<'a> {
         };
         // A fresh attempt renders the templates again, and avoids a node that has begun to drain. It is not
         // worth it for a replacement that is about to take over.
-        let is_waiting = !new.healthy || replacement.is_canary || self.is_paused(replacement.cause);
+        let is_waiting = !new.healthy || new.is_canary() || self.is_paused(replacement.cause);
         let is_stale = |cause| is_waiting && state.needs_replacement(self.record, new, cause);
         let is_done = self.group_state.done.contains(&new.index);
         has_version && !is_done && !is_stale(Cause::Template) && (new.is_held() || !is_stale(Cause::Drain))
@@ -94,34 +96,34 @@ impl<'a> GroupView<'a> {
     fn verdict_beside(
         &self,
         state: &State,
-        (old, new): (&Alloc, &Alloc),
-        Replacement { cause, order, is_canary }: Replacement,
+        old: &Alloc,
+        new: &Alloc,
+        Replacement { cause, stage }: Replacement,
         counted: usize,
         now: Timestamp,
     ) -> Verdict {
         let is_needed = state.needs_replacement(self.record, old, cause);
-        let is_held = order == Order::StopFirst;
-        let has_other_occupant = new.previous != Some(old.id) && (is_held || old.fence.is_some());
+        let has_other_occupant = new.previous != Some(old.id) && (new.is_held() || old.fence.is_some());
         // A healthy replacement may as well finish, even if its drain was canceled.
         if has_other_occupant || !(is_needed || (cause == Cause::Drain && new.healthy)) {
             return Verdict::Abandon;
         }
-        if cause == Cause::Deployment && self.deployment.failure.is_some() && old.healthy {
+        if cause == Cause::Deployment && self.deployment.has_failed() && old.healthy {
             return Verdict::Abandon;
         }
-        let is_ready = match order {
-            Order::StopFirst => new.state == AllocState::Prepared,
-            Order::StartFirst if !old.healthy && self.is_expendable(old, cause) => new.healthy,
-            Order::StartFirst => self.is_proven(state, new, cause, now),
+        let is_ready = match stage {
+            Stage::Canary => false,
+            Stage::Beside if !old.healthy && self.is_expendable(old, cause) => new.healthy,
+            Stage::Beside => self.is_proven(state, new, cause, now),
+            Stage::Held | Stage::TakingOver => new.state == AllocState::Prepared,
         };
         let others = counted - usize::from(self.counts(state, old, Cause::Deployment, now));
-        let keeps_minimum = match order {
+        let keeps_minimum = match stage.order() {
             _ if !old.healthy => true,
             Order::StartFirst => cause != Cause::Deployment || others + 1 >= self.target,
             Order::StopFirst => others + self.policy(cause).max_parallel as usize >= self.target,
         };
-        let is_allowed = !is_canary && !self.is_paused(cause);
-        if is_ready && keeps_minimum && is_allowed { Verdict::HandOver } else { Verdict::Wait }
+        if is_ready && keeps_minimum && !self.is_paused(cause) { Verdict::HandOver } else { Verdict::Wait }
     }
 
     /// Decides about a replacement whose slot is empty or has the `stopping` occupant.
@@ -130,20 +132,20 @@ impl<'a> GroupView<'a> {
         state: &State,
         stopping: Option<&Alloc>,
         new: &Alloc,
-        Replacement { cause, order, is_canary }: Replacement,
+        Replacement { cause, stage }: Replacement,
         now: Timestamp,
     ) -> Verdict {
-        if order == Order::StopFirst {
-            let is_handed_over = |old: &Alloc| {
-                new.previous == Some(old.id) && old.desired == Desired::Stop(cause.stop_reason())
-            };
-            return if stopping.is_some_and(is_handed_over) { Verdict::Wait } else { Verdict::Abandon };
+        match stage {
+            Stage::TakingOver if stopping.is_some_and(|old| new.previous == Some(old.id)) => {
+                return Verdict::Wait;
+            }
+            Stage::TakingOver | Stage::Held => return Verdict::Abandon,
+            Stage::Canary | Stage::Beside => {}
         }
-        // `Run` means that this decision stops the occupant.
         let is_removed = |old: &Alloc| {
             let is_surplus =
                 matches!(old.desired, Desired::Stop(StopReason::ScaledDown | StopReason::NodeUnsuitable));
-            is_surplus || old.desired == Desired::Run || old.fence.is_some()
+            is_surplus || self.stopped_now.contains(&old.id) || old.fence.is_some()
         };
         let others = self.active.len() + self.stopping.len() - usize::from(stopping.is_some());
         let is_full = !self.group.kind.is_per_node() && others >= self.target;
@@ -151,7 +153,7 @@ impl<'a> GroupView<'a> {
             return Verdict::Abandon;
         }
         let has_won = self.is_proven(state, new, cause, now) && !self.is_paused(cause);
-        if !is_canary && (has_won || self.record.matches_slot(new)) {
+        if stage == Stage::Beside && (has_won || self.record.matches_slot(new)) {
             Verdict::HandOver
         } else {
             Verdict::Wait
@@ -201,7 +203,7 @@ impl<'a> GroupView<'a> {
             }
         }
         let canaries = self.record.canaries(self.name) as usize;
-        if canaries > 0 && may_deploy && self.deployment.status == DeploymentStatus::Running {
+        if canaries > 0 && may_deploy && self.deployment.phase == Phase::Canary {
             self.begin_canaries(state, canaries, diff, now);
         }
         for (cause, mut occupants) in candidates {
@@ -217,7 +219,8 @@ impl<'a> GroupView<'a> {
                     true => in_progress < self.policy(cause).max_parallel as usize,
                     false => self.is_expendable(old, cause) || !has_unproven,
                 };
-                if is_allowed && self.request_replacement(state, old, (cause, false), diff, now) {
+                let replacement = Replacement { cause, stage: Stage::first(self.order_for(old)) };
+                if is_allowed && self.request_replacement(state, old, replacement, diff, now) {
                     (busy, replacing) =
                         (busy + usize::from(old.healthy || cause == Cause::Drain), replacing + 1);
                 }
@@ -237,7 +240,8 @@ impl<'a> GroupView<'a> {
         occupants.sort_by_key(|old| (old.healthy, old.index));
         let running = self.replacements.iter().filter(|new| new.is_canary()).count();
         for old in occupants.into_iter().take(wanted.saturating_sub(running)) {
-            self.request_replacement(state, old, (Cause::Deployment, true), diff, now);
+            let canary = Replacement { cause: Cause::Deployment, stage: Stage::Canary };
+            self.request_replacement(state, old, canary, diff, now);
         }
     }
 
@@ -252,14 +256,8 @@ impl<'a> GroupView<'a> {
         if needs(Cause::Drain) && !self.group.kind.is_per_node() && !has_data() {
             return Some(Cause::Drain);
         }
-        let may_deploy = may_deploy
-            && self.record.canaries(self.name) == 0
-            && match self.deployment.status {
-                DeploymentStatus::Running | DeploymentStatus::Successful => true,
-                // A restart or a rollback that has halted still replaces what is broken.
-                DeploymentStatus::Failed => self.deployment.fallback.is_none() && !old.healthy,
-                _ => false,
-            };
+        let may_deploy =
+            may_deploy && self.record.canaries(self.name) == 0 && self.deployment.replaces(old.healthy);
         let cause = match () {
             () if may_deploy && needs(Cause::Deployment) => Cause::Deployment,
             () if needs(Cause::Template) => Cause::Template,
@@ -274,10 +272,11 @@ impl<'a> GroupView<'a> {
         &self,
         state: &State,
         old: &Alloc,
-        (cause, is_canary): (Cause, bool),
+        replacement: Replacement,
         diff: &mut GroupDiff,
         now: Timestamp,
     ) -> bool {
+        let Replacement { cause, stage } = replacement;
         let halt = state.halts(self.record, self.name).find(|halt| halt.cause == cause);
         match halt.map(|halt| halt.retry_at) {
             Some(None) => return false,
@@ -299,17 +298,17 @@ impl<'a> GroupView<'a> {
             diff.stop.push(PlanStop { alloc: old.id, reason: cause.stop_reason() });
             return true;
         }
-        let order = self.order_for(old);
         // Capacity that leaving allocations are about to free is worth waiting for.
-        let may_stop_first = !is_canary && self.group.update.order.is_none() && self.leaving.is_empty();
+        let may_stop_first =
+            stage == Stage::Beside && self.group.update.order.is_none() && self.leaving.is_empty();
         diff.place.push(SlotRequest {
             fallback: Some(version.version).filter(|_| version.version != self.record.current().version),
             avoid: halt.map(|halt| halt.node),
             only: self.group.kind.is_per_node().then_some(old.node),
             replaces: Some(Replace {
                 old: old.id,
-                replacement: Replacement { cause, order, is_canary },
-                may_stop_first: may_stop_first || order == Order::StopFirst,
+                replacement,
+                may_stop_first: may_stop_first || stage == Stage::Held,
             }),
             ..SlotRequest::new(old.index)
         });

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
-use proto::model::{DeploymentStatus, EventKind, Job, Subject};
+use proto::model::{EventKind, Job, Subject};
 
 use super::deployments::Origin;
 use super::volume_bindings::reject_canary_on_kept_volumes;
+use crate::state::deployment::Transition;
 use crate::state::events::EventDraft;
 use crate::state::passwords::{has_redacted, unredact};
 use crate::state::{
@@ -73,7 +74,7 @@ impl State {
         message: String,
         changes: &mut Changes,
     ) -> Outcome {
-        let has_failed = record.current().deployment.failure.is_some();
+        let has_failed = record.current().deployment.has_failed();
         let is_retry = has_failed && origin != Origin::Scale && !record.stopped;
         let same = *record.current().job == job && !is_retry;
         if same && !record.stopped {
@@ -159,13 +160,8 @@ impl State {
         let next = next.map(|(next, origin)| {
             Arc::new(VersionRecord { deployment: self.begin_deployment(before, &next, origin), ..next })
         });
-        if next.is_some() && previous.deployment.status.is_active() {
-            let is_rollback = origin == Some(Origin::Rollback);
-            let status =
-                if is_rollback { DeploymentStatus::RolledBack } else { DeploymentStatus::Superseded };
-            self.end_deployment(&key, status);
-        }
-        let (now, at, history_limit) = (self.now, self.current_revision(), self.settings.job_history_limit);
+        self.transition(&key, if next.is_some() { Transition::Supersede } else { Transition::Start });
+        let (at, history_limit) = (self.current_revision(), self.settings.job_history_limit);
         let in_use = self.versions_in_use(before);
         if let Some(record) = self.jobs.get_mut(&key) {
             (record.stopped, record.purge, record.completion_recorded) = (false, false, false);
@@ -175,11 +171,12 @@ impl State {
                     self.dependents.replace(Some(&previous.job), Some(&next.job));
                     record.versions.push(next);
                 }
-                None if !previous.deployment.is_successful() => Self::continue_deployment(record, now),
+                None if previous.deployment.is_rejected() => record.failed_version = Some(previous.version),
                 None => {}
             }
             prune_versions(record, history_limit, in_use);
-            let is_retry = previous.deployment.failure.is_some() && origin != Some(Origin::Scale);
+            let is_retry = origin == Some(Origin::Rollback)
+                || (previous.deployment.has_failed() && origin != Some(Origin::Scale));
             sync_groups(record, previous, was_stopped, is_retry);
         }
         self.sync_job_indexes(&key);
@@ -256,10 +253,7 @@ impl State {
             return self.job_written(key, false);
         }
         let was_running = !record.stopped;
-        let deployment = &record.current().deployment;
-        if deployment.status.is_active() && deployment.failure.is_none() {
-            self.end_deployment(key, DeploymentStatus::Superseded);
-        }
+        self.transition(key, Transition::Stop);
         let at = self.current_revision();
         if let Some(record) = self.jobs.get_mut(key) {
             (record.stopped, record.purge, record.modified) = (true, purge, at);

@@ -13,7 +13,7 @@ use super::capacity::{Footprint, add_usage};
 use crate::state::events::EventDraft;
 use crate::state::{
     Alloc, Cause, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate,
-    PlanWait, RejectedRun, Rejection, Replacement, Role, State, VersionRecord, Wait,
+    PlanWait, RejectedRun, Rejection, Replacement, Role, Stage, State, VersionRecord, Wait,
 };
 
 impl State {
@@ -93,7 +93,8 @@ impl State {
         let mut shared = None;
         if let Some(replacement) = item.replacement {
             let old = self.check_replacement(record, &item.group, run, replacement)?;
-            shared = Some(old).filter(|old| replacement.order == Order::StopFirst && old.node == run.node);
+            shared =
+                Some(old).filter(|old| replacement.stage.order() == Order::StopFirst && old.node == run.node);
         } else if slots.clone().any(|index| filled.is_some_and(|slots| slots.contains_key(&index))) {
             return Err("slot is filled");
         } else if !slots.clone().all(|index| group_state.is_none_or(|group| group.can_place(index, self.now)))
@@ -168,13 +169,10 @@ impl State {
         if !self.needs_replacement(record, old, replacement.cause) {
             return Err("occupant needs no replacement");
         }
-        if replacement.cause == Cause::Deployment
-            && deployment.keeps_fallback()
-            && deployment.failure.is_some()
-        {
+        if replacement.cause == Cause::Deployment && deployment.is_rejected() {
             return Err("version has failed");
         }
-        if replacement.is_canary && record.canaries(group) == 0 {
+        if replacement.stage == Stage::Canary && record.canaries(group) == 0 {
             return Err("deployment was promoted");
         }
         Ok(old)
@@ -282,8 +280,9 @@ impl State {
         let text = format!("stopping {}: {why}", alloc.name());
         let draft = EventDraft::info(EventKind::AllocStopRequested, subject_of(alloc), text)
             .reason(stop_reason_code(stop.reason));
-        let (job, group) = (alloc.job.clone(), alloc.group.clone());
-        self.track_downtime(&job, &group);
+        let alloc = alloc.clone();
+        self.begin_takeover(&alloc);
+        self.track_downtime(&alloc.job, &alloc.group);
         self.record(changes, draft);
     }
 

@@ -8,8 +8,9 @@ use proto::units::show_duration;
 
 use super::plans::subject_of;
 use super::statuses::{failed_task, last_exit};
+use crate::state::deployment::StageEvent;
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Cause, Changes, Halt, PlanStop, Role, State};
+use crate::state::{Alloc, Cause, Changes, Halt, PlanStop, Role, Stage, State};
 
 impl State {
     /// Stops the occupant of a replacement's slot. A running replacement takes the slot at once, and one on hold
@@ -43,15 +44,12 @@ impl State {
     pub(super) fn release_hold(&mut self, old: &Alloc, changes: &mut Changes) {
         let Some(record) = self.jobs.get(&old.job).filter(|record| !record.stopped) else { return };
         let new = record.replacement_of(&old.group, old.index).and_then(|id| self.allocs.get(id));
-        let Some(new) = new.filter(|new| new.is_held() && new.previous == Some(old.id)).cloned() else {
-            return;
+        let is_next = |new: &&Alloc| {
+            new.previous == Some(old.id) && new.replacement().is_some_and(|it| it.stage == Stage::TakingOver)
         };
-        let is_handed_over =
-            new.replacement().is_some_and(|it| old.desired == Desired::Stop(it.cause.stop_reason()));
+        let Some(new) = new.filter(is_next).cloned() else { return };
         let is_empty = record.occupant_of(&old.group, old.index).is_none();
-        let Some(spec) =
-            record.spec_of(&new).filter(|_| is_handed_over && is_empty && record.matches_slot(&new))
-        else {
+        let Some(spec) = record.spec_of(&new).filter(|_| is_empty && record.matches_slot(&new)) else {
             return;
         };
         // On the same node, the replacement now receives the resources and ports that `old` was holding.
@@ -68,6 +66,18 @@ impl State {
             self.record_progress(&new.job);
         }
         changes.nodes.alloc(new.node, new.id);
+    }
+
+    /// Lets the replacement of `old` take over, if `old` is being stopped for the reason of that replacement.
+    pub(super) fn begin_takeover(&mut self, old: &Alloc) {
+        let new = self.jobs.get(&old.job).and_then(|record| record.replacement_of(&old.group, old.index));
+        if let Some(new) = new.and_then(|id| self.allocs.get_mut(id))
+            && let Role::Replacement(replacement) = &mut new.role
+            && new.previous == Some(old.id)
+            && old.desired == Desired::Stop(replacement.cause.stop_reason())
+        {
+            replacement.stage = replacement.stage.next(StageEvent::OccupantStopping);
+        }
     }
 
     fn take_slot(&mut self, new: &Alloc) {
@@ -139,9 +149,7 @@ impl State {
         };
         let (cause, deployment) = (replacement.cause, &record.current().deployment);
         // The failure of a deployment is reported already.
-        let is_moot = !record.current().is_run_by(failed)
-            || (deployment.keeps_fallback() && deployment.failure.is_some());
-        if cause == Cause::Deployment && is_moot {
+        if cause == Cause::Deployment && (!record.current().is_run_by(failed) || deployment.is_rejected()) {
             return;
         }
         let earlier = self.halts(record, &failed.group).find(|halt| halt.cause == cause);

@@ -69,8 +69,7 @@ impl State {
                 }
                 // A new version would retry a failed one, whose fallback starts instead.
                 if job != *current.job
-                    && (current.deployment.failure.is_none()
-                        || self.secret_deployment_blocker(&record).is_none())
+                    && (!current.deployment.has_failed() || self.secret_deployment_blocker(&record).is_none())
                 {
                     let message = "started with the current secrets".to_owned();
                     return self.put_job(&record, job, Origin::Submit, actor.to_owned(), message, changes);
@@ -215,7 +214,7 @@ fn version_not_found(record: &JobRecord, version: Option<JobVersion>) -> Rejecti
 fn restartable_group(record: &JobRecord, name: &str) -> Result<String, Rejection> {
     let (key, current) = (&record.key, record.current());
     let (name, deployment) = (resolve_group(&current.job, name)?, &current.deployment);
-    if deployment.failure.is_none() || deployment.fallback.is_none() {
+    if !deployment.is_rejected() {
         return Ok(name);
     }
     let message =

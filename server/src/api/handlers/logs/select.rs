@@ -222,7 +222,7 @@ pub(super) fn check_task(state: &State, target: &Target, task: &str) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use proto::model::{AllocState, Order};
+    use proto::model::AllocState;
     use server_core::state::{Cause, Plan, PlanItem, PlanRun, Replacement};
 
     use super::*;
@@ -325,8 +325,7 @@ mod tests {
             fallback: None,
             replacement: Some(Replacement {
                 cause: Cause::Deployment,
-                order: Order::StartFirst,
-                is_canary: false,
+                stage: server_core::state::Stage::Beside,
             }),
             runs: vec![PlanRun { node, generation, first_index: 0, count: 1, reason: Default::default() }],
         };

@@ -5,8 +5,9 @@ use proto::ids::{AllocId, JobKey, JobVersion};
 use proto::model::{DeploymentStatus, EventKind, RolloutFailure, Subject};
 
 use crate::state::apply::versions::job_not_found;
+use crate::state::deployment::{OnFailure, StageEvent, Transition};
 use crate::state::events::EventDraft;
-use crate::state::{Changes, DeploymentAction, JobRecord, Outcome, Rejection, Role, State};
+use crate::state::{Changes, DeploymentAction, JobRecord, Outcome, Phase, Rejection, Role, State};
 
 impl State {
     /// Applies a user's command to the current deployment. Pausing a paused deployment and resuming a running
@@ -23,23 +24,23 @@ impl State {
         if let Err(rejection) = self.check_action(&record, version, action) {
             return Outcome::Rejected(rejection);
         }
-        let deployment = &record.current().deployment;
-        let is_paused = deployment.is_paused();
         match action {
-            DeploymentAction::Pause if is_paused => return self.job_written(key, false),
-            DeploymentAction::Resume if !is_paused => return self.job_written(key, false),
             DeploymentAction::Pause | DeploymentAction::Resume => {
-                self.set_paused(key, !is_paused, actor, changes)
+                if !self.pause_or_resume(&record, action, actor, changes) {
+                    return self.job_written(key, false);
+                }
             }
             DeploymentAction::Promote => self.promote(key, actor, changes),
             DeploymentAction::Fail => {
-                if deployment.failure.is_none() {
+                if record.current().deployment.can_fail() {
                     let failure =
                         RolloutFailure { message: format!("failed by {actor}"), tail: String::new() };
                     self.fail_deployment(key, failure, changes);
                 }
-                if self.jobs.get(key).is_some_and(|it| it.current().deployment.is_paused()) {
-                    self.halt_deployment(key);
+                // The user has decided already, so a failure that would pause the deployment ends it.
+                let phase = self.jobs.get(key).map(|record| record.current().deployment.phase.clone());
+                if let Some(Phase::PausedByFailure(failure)) = phase {
+                    self.transition(key, Transition::Fail(failure, OnFailure::Halt));
                 }
             }
         }
@@ -69,12 +70,12 @@ impl State {
             let message = format!("job `{key}` is at version {}, not {version}", current.version);
             return Err(Rejection::new(ErrorKind::Conflict, message).hint(see_status));
         }
-        if !deployment.status.is_active() {
-            let hint = match deployment.status {
+        if !deployment.status().is_active() {
+            let hint = match deployment.status() {
                 DeploymentStatus::Failed => format!("run the job file again, or `minijob revert {key}`"),
                 _ => see_status,
             };
-            return refuse(format!("{subject} has already ended: {}", deployment.status.as_str()), hint);
+            return refuse(format!("{subject} has already ended: {}", deployment.status().as_str()), hint);
         }
         if !deployment.is_gated() {
             let hint = format!("submit another version, or run `minijob stop {key}`");
@@ -83,38 +84,48 @@ impl State {
         if action != DeploymentAction::Promote || self.awaits_promotion(record, self.now) {
             return Ok(());
         }
-        match deployment.groups.values().any(|group| group.canaries > 0) {
-            true => refuse(format!("{subject} has canaries that are not healthy yet"), see_status),
-            false => refuse(format!("{subject} has no canaries to promote"), see_status),
+        if deployment.has_canaries() {
+            return refuse(format!("{subject} has canaries that are not healthy yet"), see_status);
         }
+        refuse(format!("{subject} has no canaries to promote"), see_status)
     }
 
-    /// Pauses or resumes the deployment. Resuming forgets a failure and restarts all deadlines.
-    fn set_paused(&mut self, key: &JobKey, is_paused: bool, actor: &str, changes: &mut Changes) {
-        let (now, Some(record)) = (self.now, self.jobs.get_mut(key)) else { return };
-        let version = record.current().version;
-        let deployment = record.deployment_mut();
-        deployment.status = if is_paused { DeploymentStatus::Paused } else { DeploymentStatus::Running };
-        (deployment.resumed_at, deployment.progress_at) = (now, now);
-        if deployment.failure.take().is_some() {
+    /// Pauses or resumes the deployment, and returns whether that changed it. Resuming forgets a failure.
+    fn pause_or_resume(
+        &mut self,
+        before: &JobRecord,
+        action: DeploymentAction,
+        actor: &str,
+        changes: &mut Changes,
+    ) -> bool {
+        let (key, version) = (&before.key, before.current().version);
+        let (transition, verb) = match action {
+            DeploymentAction::Pause => (Transition::Pause, "paused"),
+            _ => (Transition::Resume, "resumed"),
+        };
+        if !self.transition(key, transition) {
+            return false;
+        }
+        if let Some(record) = self.jobs.get_mut(key).filter(|_| before.current().deployment.has_failed()) {
             record.failed_version = None;
             record.groups.values_mut().for_each(|group| group.failed.clear());
         }
-        let verb = if is_paused { "paused" } else { "resumed" };
         let text = format!("the deployment of version {version} of job `{key}` was {verb} by {actor}");
         self.record(
             changes,
             EventDraft::info(EventKind::DeploymentChanged, Subject::job(key), text).reason(verb),
         );
+        true
     }
 
     /// Turns the canaries into ordinary replacements.
     pub(super) fn promote(&mut self, key: &JobKey, actor: &str, changes: &mut Changes) {
-        let (now, at) = (self.now, self.current_revision());
+        let at = self.current_revision();
+        if !self.transition(key, Transition::Promote) {
+            return;
+        }
         let Some(record) = self.jobs.get_mut(key) else { return };
-        let deployment = record.deployment_mut();
-        deployment.progress_at = now;
-        deployment.groups.values_mut().for_each(|group| group.canaries = 0);
+        record.deployment_mut().groups.values_mut().for_each(|group| group.canaries = 0);
         let version = record.current().version;
         let ids: Vec<AllocId> =
             record.replacements.values().flat_map(imbl::OrdMap::values).copied().collect();
@@ -122,7 +133,8 @@ impl State {
             if let Some(alloc) = self.allocs.get_mut(id)
                 && let Role::Replacement(replacement) = &mut alloc.role
             {
-                (replacement.is_canary, alloc.modified) = (false, at);
+                replacement.stage = replacement.stage.next(StageEvent::Promoted);
+                alloc.modified = at;
                 changes.nodes.alloc(alloc.node, id);
             }
         }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proto::ids::{JobVersion, Revision};
-use proto::model::{DeploymentStatus, Group};
+use proto::model::Group;
 
 use crate::state::deployment::{is_same_spec, steps_of};
 use crate::state::secrets::is_same_program;
-use crate::state::{Alloc, Deployment, GroupDeployment, JobRecord, State, VersionRecord};
+use crate::state::{Alloc, Deployment, GroupDeployment, JobRecord, Phase, State, VersionRecord};
 
 /// The command that creates a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +83,9 @@ impl State {
             }
         }
         deployment.fallback = fallback.map(|old| old.version).filter(|_| deployment.is_gated());
+        if deployment.is_gated() {
+            deployment.phase = deployment.running_phase();
+        }
         if origin == Origin::Rollback {
             inherit_downtime(&mut deployment.groups, &previous.deployment.groups);
         }
@@ -97,7 +100,7 @@ impl State {
             let is_service = |alloc: &&Alloc| record.spec_of(alloc).is_some_and(|spec| !spec.kind.is_batch());
             let is_rejected = |version: &JobVersion| {
                 let deployment = record.version(*version).map(|it| &it.deployment);
-                deployment.is_some_and(|it| it.failure.is_some() && it.fallback.is_some())
+                deployment.is_some_and(Deployment::is_rejected)
             };
             let versions = serving.filter(is_service).map(|alloc| alloc.version);
             let oldest = versions.filter(|it| !is_rejected(it)).min();
@@ -158,9 +161,10 @@ fn inherit_downtime(
 impl Deployment {
     /// Returns the deployment of a version that has nothing to protect. A batch job is stable at once.
     pub(in crate::state::apply) fn first(is_batch: bool, now: proto::time::Timestamp) -> Self {
-        match is_batch {
-            true => Self { status: DeploymentStatus::Successful, ended_at: Some(now), ..Self::new(now) },
-            false => Self::new(now),
+        if is_batch {
+            Self { phase: Phase::Successful, ended_at: Some(now), ..Self::new(now) }
+        } else {
+            Self::new(now)
         }
     }
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    AllocState, DeploymentStatus, Desired, EventKind, ExitReason, Group, OnExhausted, RolloutFailure,
-    Severity, StopReason, Subject, TaskExit, TaskPhase, TaskStatus,
+    AllocState, Desired, EventKind, ExitReason, Group, OnExhausted, RolloutFailure, Severity, StopReason,
+    Subject, TaskExit, TaskPhase, TaskStatus,
 };
 
 use super::Origin;
 use crate::state::apply::statuses::{failed_task, last_exit};
-use crate::state::deployment::{crash_tolerance, steps, with_counts_of};
+use crate::state::deployment::{OnFailure, Transition, crash_tolerance, steps, with_counts_of};
 use crate::state::events::EventDraft;
 use crate::state::secrets::without_pins;
 use crate::state::volume_bindings::has_run;
@@ -137,10 +137,10 @@ impl State {
     ) {
         let Some(record) = self.jobs.get(key).cloned() else { return };
         let (current, has_written_data) = (record.current(), self.has_written_data(&record));
-        let status = status_after_failure(&record, has_written_data);
-        let outcome = match (status, current.deployment.fallback) {
-            (DeploymentStatus::RolledBack, Some(fallback)) => format!("is rolled back to version {fallback}"),
-            (DeploymentStatus::Paused, _) => "is paused, because it may have changed its volumes".to_owned(),
+        let response = response_to_failure(&record, has_written_data);
+        let outcome = match (response, current.deployment.fallback) {
+            (OnFailure::RollBack, Some(fallback)) => format!("is rolled back to version {fallback}"),
+            (OnFailure::Pause, _) => "is paused, because it may have changed its volumes".to_owned(),
             _ => "is halted".to_owned(),
         };
         let text =
@@ -157,22 +157,23 @@ impl State {
         }
         self.record_setback(key);
         changes.jobs.insert(key.clone());
-        let (now, Some(failed)) = (self.now, self.jobs.get_mut(key)) else { return };
+        let Some(failed) = self.jobs.get_mut(key) else { return };
         failed.failed_version = Some(current.version);
         failed.groups.values_mut().for_each(|group| group.halts.retain(|it| it.cause != Cause::Deployment));
-        let deployment = failed.deployment_mut();
-        (deployment.failure, deployment.has_written_data) = (Some(failure), has_written_data);
-        match status {
-            DeploymentStatus::RolledBack => self.roll_back(key, changes),
-            DeploymentStatus::Paused => (deployment.status, deployment.progress_at) = (status, now),
-            _ => self.halt_deployment(key),
+        failed.deployment_mut().has_written_data = has_written_data;
+        // The rollback continues the periods of downtime that the transition ends.
+        let failed = failed.clone();
+        self.transition(key, Transition::Fail(failure, response));
+        match response {
+            OnFailure::RollBack => self.roll_back(&failed, changes),
+            OnFailure::Halt => self.refill_with_fallback(key),
+            OnFailure::Pause => {}
         }
     }
 
-    /// Ends the current deployment as failed. If an updated allocation is lost later, the fallback replaces it,
-    /// unless the data may have been upgraded.
-    pub(super) fn halt_deployment(&mut self, key: &JobKey) {
-        self.end_deployment(key, DeploymentStatus::Failed);
+    /// Lets the fallback replace an updated allocation of a halted deployment that is lost later, unless the data
+    /// may have been upgraded.
+    fn refill_with_fallback(&mut self, key: &JobKey) {
         let Some(record) = self.jobs.get(key).cloned() else { return };
         let (current, deployment) = (record.current(), &record.current().deployment);
         let fallback = deployment.fallback.and_then(|version| record.version(version));
@@ -194,9 +195,8 @@ impl State {
     }
 
     /// Creates a version with the fallback's specification and the current counts.
-    fn roll_back(&mut self, key: &JobKey, changes: &mut Changes) {
-        let Some(record) = self.jobs.get(key).cloned() else { return };
-        let failed = record.current();
+    fn roll_back(&mut self, record: &JobRecord, changes: &mut Changes) {
+        let (key, failed) = (&record.key, record.current());
         let Some(fallback) = failed.deployment.fallback.and_then(|it| record.version(it)) else { return };
         let mut job = with_counts_of(&fallback.job, &failed.job);
         // Batch groups are not rolled back. Those that are not steps keep their definition and their results.
@@ -214,11 +214,11 @@ impl State {
             batch.filter(|name| kept.iter().all(|(other, _)| *other != name)).collect();
 
         let mut text = format!("rolled back to version {}", fallback.version);
-        if self.reject_if_spread(&record, &job).is_some() {
+        if self.reject_if_spread(record, &job).is_some() {
             job.colocate = false;
             text.push_str(", but without `colocate`, because it has spread over several nodes");
         }
-        let mut next = self.new_version(Some(&record), job, "server".to_owned(), text.clone());
+        let mut next = self.new_version(Some(record), job, "server".to_owned(), text.clone());
         let spec_versions = kept.iter().filter_map(|(name, _)| failed.spec_version.get_key_value(*name));
         next.spec_version.extend(spec_versions.map(|(name, version)| (name.clone(), *version)));
         // A batch group that the failed version has not touched keeps its result, and is not interrupted.
@@ -227,7 +227,7 @@ impl State {
                 || next.spec_version.get(name) != failed.spec_version.get(name)
         });
         next.deployment.skips_steps = !all_steps.is_empty();
-        self.update_job(&record, Some((next, Origin::Rollback)), "rolled_back", &text, changes);
+        self.update_job(record, Some((next, Origin::Rollback)), "rolled_back", &text, changes);
         self.skip_groups(key, &skipped);
     }
 
@@ -289,16 +289,15 @@ fn may_upgrade_data(record: &JobRecord, alloc: &Alloc) -> bool {
     !is_same_program && (shares_declared || shares_kept)
 }
 
-/// Returns `RolledBack`, `Paused` or `Failed`.
-fn status_after_failure(record: &JobRecord, has_written_data: bool) -> DeploymentStatus {
+fn response_to_failure(record: &JobRecord, has_written_data: bool) -> OnFailure {
     let current = record.current();
     let deployed = current.deployment.groups.keys().filter_map(|name| current.job.groups.get_key_value(name));
     let services: Vec<_> = deployed.filter(|(_, group)| !group.kind.is_batch()).collect();
     let says = |group: &Group, value: bool| group.update.auto_revert == Some(value);
     if current.deployment.fallback.is_none() || services.iter().any(|(_, group)| says(group, false)) {
-        return DeploymentStatus::Failed;
+        return OnFailure::Halt;
     }
     let accepts_risk = services.iter().any(|(_, group)| says(group, true))
         && services.iter().all(|(name, group)| says(group, true) || !record.writes_to_volume(group, name));
-    if has_written_data && !accepts_risk { DeploymentStatus::Paused } else { DeploymentStatus::RolledBack }
+    if has_written_data && !accepts_risk { OnFailure::Pause } else { OnFailure::RollBack }
 }

@@ -9,18 +9,17 @@ pub(super) use begin::Origin;
 
 use proto::ids::JobKey;
 use proto::model::{DeploymentStatus, EventKind, RolloutFailure, Subject};
-use proto::time::Timestamp;
 
+use crate::state::deployment::Transition;
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, Deployment, JobRecord, PlanStep, RolloutStep, State};
+use crate::state::{Alloc, Changes, Deployment, JobRecord, Phase, PlanStep, RolloutStep, State};
 
 impl State {
     /// Applies a rollout decision of the scheduler, unless the job has changed in a way that invalidates it.
     pub(super) fn apply_step(&mut self, step: PlanStep, changes: &mut Changes) {
         let Some(record) = self.jobs.get(&step.job) else { return };
         let is_current = record.current().version == step.version && record.setback <= step.seen;
-        let is_running = record.current().deployment.status == DeploymentStatus::Running;
-        let may_succeed = record.current().deployment.may_succeed();
+        let is_timed = record.current().deployment.is_timed();
         changes.jobs.insert(step.job.clone());
         if record.stopped || !is_current {
             return;
@@ -29,9 +28,8 @@ impl State {
             RolloutStep::HandOver(replacement) => self.hand_over(replacement, changes),
             RolloutStep::TimeOut(alloc) => self.time_out(alloc, changes),
             RolloutStep::Move(node, cause) => self.move_job(&step.job, node, cause, changes),
-            RolloutStep::Succeed if may_succeed => self.succeed(&step.job, changes),
-            RolloutStep::Succeed => {}
-            _ if !is_running => {}
+            RolloutStep::Succeed => self.succeed(&step.job, changes),
+            RolloutStep::Promote | RolloutStep::Fail(_) if !is_timed => {}
             RolloutStep::Promote => self.promote(&step.job, "`auto_promote`", changes),
             RolloutStep::Fail(message) => {
                 self.fail_deployment(&step.job, RolloutFailure { message, tail: String::new() }, changes);
@@ -40,9 +38,10 @@ impl State {
     }
 
     pub(super) fn succeed(&mut self, key: &JobKey, changes: &mut Changes) {
-        self.end_deployment(key, DeploymentStatus::Successful);
+        if !self.transition(key, Transition::Succeed) {
+            return;
+        }
         let Some(record) = self.jobs.get_mut(key) else { return };
-        record.deployment_mut().failure = None;
         let current = record.current().clone();
         // The alert about a failed version stays open after its own rollback.
         record.failed_version.take_if(|failed| Some(*failed) != current.deployment.rollback_of);
@@ -52,16 +51,37 @@ impl State {
         }
     }
 
-    /// Gives the current deployment an outcome, and stores its final progress.
-    pub(super) fn end_deployment(&mut self, key: &JobKey, status: DeploymentStatus) {
-        let (now, Some(record)) = (self.now, self.jobs.get(key)) else { return };
-        let names = record.current().deployment.groups.keys();
-        let updated: Vec<u32> = names.map(|name| self.updated_counts(record, name, now).0).collect();
-        let Some(record) = self.jobs.get_mut(key) else { return };
-        let deployment = record.deployment_mut();
-        (deployment.status, deployment.ended_at) = (status, Some(now));
-        for (group, updated) in deployment.groups.values_mut().zip(updated) {
-            group.updated = updated;
+    /// Moves the current deployment to its next phase. Returns false if `transition` does not apply.
+    pub(super) fn transition(&mut self, key: &JobKey, transition: Transition) -> bool {
+        let (now, Some(record)) = (self.now, self.jobs.get(key)) else { return false };
+        let restarts_deadlines =
+            matches!(transition, Transition::Pause | Transition::Resume | Transition::Start);
+        let mut deployment = record.current().deployment.clone();
+        let Some(phase) = deployment.next_phase(transition) else { return false };
+        deployment.phase = phase;
+        if deployment.phase == Phase::Ungated {
+            deployment = Deployment { has_written_data: deployment.has_written_data, ..Deployment::new(now) };
+        } else if deployment.status().is_active() {
+            deployment.ended_at = None;
+            deployment.progress_at = now;
+        } else {
+            self.record_outcome(record, &mut deployment);
+        }
+        if restarts_deadlines {
+            deployment.resumed_at = now;
+        }
+        if let Some(record) = self.jobs.get_mut(key) {
+            *record.deployment_mut() = deployment;
+        }
+        true
+    }
+
+    /// Stores the final progress in a deployment that has just ended.
+    fn record_outcome(&self, record: &JobRecord, deployment: &mut Deployment) {
+        let (now, status) = (self.now, deployment.status());
+        deployment.ended_at = Some(now);
+        for (name, group) in &mut deployment.groups {
+            group.updated = self.updated_counts(record, name, now).0;
             if status == DeploymentStatus::Successful {
                 // Unpromoted canaries would keep an old allocation that returns later from being replaced.
                 group.canaries = 0;
@@ -69,21 +89,6 @@ impl State {
             if status != DeploymentStatus::Failed {
                 group.downtime += group.down_since.take().map(|since| now.since(since)).unwrap_or_default();
             }
-        }
-    }
-
-    /// Continues the unfinished deployment of a stopped job that is started again.
-    pub(super) fn continue_deployment(record: &mut JobRecord, now: Timestamp) {
-        let version = record.current().version;
-        let deployment = record.deployment_mut();
-        if !deployment.keeps_fallback() {
-            *deployment =
-                Deployment { has_written_data: deployment.has_written_data, ..Deployment::new(now) };
-        } else if deployment.failure.is_none() {
-            (deployment.status, deployment.ended_at) = (DeploymentStatus::Running, None);
-            (deployment.resumed_at, deployment.progress_at) = (now, now);
-        } else {
-            record.failed_version = Some(version);
         }
     }
 
@@ -98,8 +103,7 @@ impl State {
     /// Restarts the deadlines of all running deployments. A new leader must hear from the agents before it can
     /// tell whether a deployment is late.
     pub(super) fn restart_deadlines(&mut self) {
-        let is_timed = |it: &Deployment| it.is_gated() && it.status == DeploymentStatus::Running;
-        let timed = self.jobs.iter().filter(|(_, record)| is_timed(&record.current().deployment));
+        let timed = self.jobs.iter().filter(|(_, record)| record.current().deployment.is_timed());
         for key in timed.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
             if let Some(deployment) = self.jobs.get_mut(&key).map(JobRecord::deployment_mut) {
                 (deployment.resumed_at, deployment.progress_at) = (self.now, self.now);
@@ -137,7 +141,7 @@ impl State {
     pub(super) fn track_downtime(&mut self, key: &JobKey, group: &str) {
         let (now, Some(record)) = (self.now, self.jobs.get(key)) else { return };
         let deployment = &record.current().deployment;
-        let is_tracked = deployment.status.is_active() || deployment.status == DeploymentStatus::Failed;
+        let is_tracked = deployment.status().is_active() || deployment.status() == DeploymentStatus::Failed;
         let Some(progress) = deployment.groups.get(group).filter(|it| is_tracked && it.healthy_at_start > 0)
         else {
             return;

@@ -2,12 +2,16 @@
 //!
 //! `docs/design/deployments.md` explains the rules.
 
+mod machine;
+
+pub use machine::{OnFailure, Phase, Stage, StageEvent, Transition};
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use proto::ids::{JobVersion, Revision};
-use proto::model::{Condition, DeploymentStatus, Group, Job, OnCrash, RolloutFailure, Update};
+use proto::model::{Condition, DeploymentStatus, Group, Job, OnCrash, Update};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +21,8 @@ use super::{Alloc, JobRecord, State, VersionRecord};
 /// The deployment of one job version. Its snapshot encoding is derived.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployment {
-    pub status: DeploymentStatus,
+    /// Only [`Self::next_phase`] computes a new value.
+    pub phase: Phase,
     /// The groups that are replaced and their steps. Empty if the deployment is not health-gated.
     pub groups: BTreeMap<String, GroupDeployment>,
     /// The version that a rollback restores. `None` if there is none or if its specification is the same.
@@ -28,7 +33,6 @@ pub struct Deployment {
     pub skips_steps: bool,
     /// A version newer than the fallback has run on a writable volume, and may have upgraded the data.
     pub has_written_data: bool,
-    pub failure: Option<RolloutFailure>,
     /// When the deployment began, was resumed or got a new leader. No deadline counts from an earlier time.
     #[serde(with = "stored")]
     pub resumed_at: Timestamp,
@@ -80,13 +84,12 @@ impl Deployment {
     #[must_use]
     pub const fn new(now: Timestamp) -> Self {
         Self {
-            status: DeploymentStatus::Running,
+            phase: Phase::Ungated,
             groups: BTreeMap::new(),
             fallback: None,
             rollback_of: None,
             skips_steps: false,
             has_written_data: false,
-            failure: None,
             resumed_at: now,
             progress_at: now,
             ended_at: None,
@@ -99,22 +102,55 @@ impl Deployment {
         !self.groups.is_empty()
     }
 
+    /// Returns whether canaries have yet to be promoted.
+    #[must_use]
+    pub fn has_canaries(&self) -> bool {
+        self.groups.values().any(|group| group.canaries > 0)
+    }
+
+    /// Returns whether the deployment is health-gated and its deadlines apply.
+    #[must_use]
+    pub const fn is_timed(&self) -> bool {
+        matches!(self.phase, Phase::Canary | Phase::Rolling)
+    }
+
+    /// Returns whether the deployment is health-gated, and has neither failed nor ended.
+    #[must_use]
+    pub const fn can_fail(&self) -> bool {
+        matches!(self.phase, Phase::Canary | Phase::Rolling | Phase::Paused)
+    }
+
+    #[must_use]
+    pub const fn has_failed(&self) -> bool {
+        self.failure().is_some()
+    }
+
+    /// Returns whether the version has failed although its fallback works. Only a user's command places it again.
+    #[must_use]
+    pub const fn is_rejected(&self) -> bool {
+        self.has_failed() && self.fallback.is_some()
+    }
+
+    /// Returns whether the deployment cannot finish without a user's command.
+    #[must_use]
+    pub fn needs_user(&self) -> bool {
+        self.has_failed() || self.is_paused() || self.has_canaries()
+    }
+
     #[must_use]
     pub fn is_successful(&self) -> bool {
-        self.status == DeploymentStatus::Successful
+        self.phase == Phase::Successful
     }
 
     #[must_use]
     pub fn is_paused(&self) -> bool {
-        self.status == DeploymentStatus::Paused
+        self.status() == DeploymentStatus::Paused
     }
 
-    /// Returns whether the deployment succeeds once all allocations are updated. A restart or a rollback that has
-    /// halted may still get there, because its allocations are restarted and rescheduled as usual.
+    /// Returns whether the deployment succeeds once all allocations are updated.
     #[must_use]
     pub fn may_succeed(&self) -> bool {
-        self.status == DeploymentStatus::Running
-            || (self.status == DeploymentStatus::Failed && self.fallback.is_none())
+        self.next_phase(Transition::Succeed).is_some()
     }
 
     /// Returns whether old allocations must be kept because the job may still be rolled back to them.
@@ -156,7 +192,7 @@ impl VersionRecord {
     pub fn is_judged_by(&self, alloc: &Alloc) -> bool {
         let deployment = &self.deployment;
         let is_new = deployment.groups.get(&*alloc.group).is_some_and(|group| alloc.created >= group.since);
-        is_new && deployment.status.is_active() && deployment.failure.is_none() && self.is_run_by(alloc)
+        is_new && deployment.can_fail() && self.is_run_by(alloc)
     }
 }
 
@@ -171,7 +207,7 @@ impl JobRecord {
             None => Some(current),
             Some(progress) => match progress.refill_of(index) {
                 Some(older) => self.version(older),
-                None => deployment.failure.is_none().then_some(current),
+                None => (!deployment.has_failed()).then_some(current),
             },
         }
     }
@@ -272,8 +308,7 @@ impl State {
             let done = record.group(name).map_or(0, |group| group.done.len());
             allocs.clone().count() + done >= spec.count as usize && allocs.all(is_new)
         };
-        deployment.status == DeploymentStatus::Running
-            && deployment.is_gated()
+        deployment.is_timed()
             && !record.stopped
             && live().all(|alloc| alloc.is_active() && alloc.is_occupant())
             && deployment.groups.keys().all(is_updated)
@@ -284,8 +319,7 @@ impl State {
     pub fn awaits_promotion(&self, record: &JobRecord, now: Timestamp) -> bool {
         let deployment = &record.current().deployment;
         let mut groups = deployment.groups.iter().filter(|(_, group)| group.canaries > 0).peekable();
-        deployment.status.is_active()
-            && deployment.failure.is_none()
+        deployment.can_fail()
             && groups.peek().is_some()
             && groups.all(|(name, _)| self.updated_counts(record, name, now).1 >= record.canaries(name))
     }

@@ -1,0 +1,220 @@
+//! The state machines of a deployment and of a slot's replacement.
+//!
+//! Every change of a [`Phase`] or a [`Stage`] is computed here. `docs/design/deployments.md` has the same
+//! transitions as tables.
+
+use proto::model::{DeploymentStatus, Order, RolloutFailure};
+use serde::{Deserialize, Serialize};
+
+use super::Deployment;
+
+/// The phase of a deployment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// The version has no working service to protect, so it has no deadline and cannot fail.
+    Ungated,
+    /// The canaries start beside the old allocations, and wait for the promotion.
+    Canary,
+    /// The old allocations are replaced a few at a time.
+    Rolling,
+    /// A user has paused the deployment.
+    Paused,
+    /// The version has failed after it ran on a writable volume. A user must decide whether to roll it back.
+    PausedByFailure(RolloutFailure),
+    /// The version has failed and is not placed again. The job has a fallback, but was not rolled back.
+    Halted(RolloutFailure),
+    /// A deployment without a fallback, such as a restart or a rollback, has failed. It replaces only unhealthy
+    /// allocations, and still succeeds if all allocations recover.
+    Recovering(RolloutFailure),
+    /// The job was stopped. The deployment continues when the job is started.
+    Stopped,
+    Successful,
+    /// The version has failed, and the next version restores the fallback.
+    RolledBack(RolloutFailure),
+    /// A newer version was submitted first. Holds the failure that had paused the deployment, if any.
+    Superseded(Option<RolloutFailure>),
+}
+
+/// An event that may change the [`Phase`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Transition {
+    Promote,
+    Pause,
+    Resume,
+    Fail(RolloutFailure, OnFailure),
+    /// All allocations are updated and healthy.
+    Succeed,
+    /// The job gets a newer version.
+    Supersede,
+    /// The job is stopped.
+    Stop,
+    /// The stopped job is started with the same version.
+    Start,
+}
+
+/// The response to a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnFailure {
+    RollBack,
+    Pause,
+    Halt,
+}
+
+impl Deployment {
+    /// Returns the phase after `transition`, or `None` if the transition does not apply in the current phase.
+    #[must_use]
+    pub fn next_phase(&self, transition: Transition) -> Option<Phase> {
+        use Phase::*;
+        let phase = &self.phase;
+        match transition {
+            Transition::Promote => match phase {
+                Canary => Some(Rolling),
+                Paused => Some(Paused),
+                Ungated | Rolling | PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
+                Successful | RolledBack(_) | Superseded(_) => None,
+            },
+            Transition::Pause => match phase {
+                Canary | Rolling => Some(Paused),
+                Ungated | Paused | PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
+                Successful | RolledBack(_) | Superseded(_) => None,
+            },
+            Transition::Resume => match phase {
+                Paused | PausedByFailure(_) => Some(self.running_phase()),
+                Ungated | Canary | Rolling | Halted(_) | Recovering(_) | Stopped => None,
+                Successful | RolledBack(_) | Superseded(_) => None,
+            },
+            Transition::Fail(failure, response) => match phase {
+                Canary | Rolling | Paused | PausedByFailure(_) => Some(match response {
+                    OnFailure::RollBack => RolledBack(failure),
+                    OnFailure::Pause => PausedByFailure(failure),
+                    OnFailure::Halt if self.fallback.is_some() => Halted(failure),
+                    OnFailure::Halt => Recovering(failure),
+                }),
+                Ungated | Halted(_) | Recovering(_) | Stopped => None,
+                Successful | RolledBack(_) | Superseded(_) => None,
+            },
+            Transition::Succeed => match phase {
+                Ungated | Canary | Rolling | Recovering(_) => Some(Successful),
+                Paused | PausedByFailure(_) | Halted(_) | Stopped => None,
+                Successful | RolledBack(_) | Superseded(_) => None,
+            },
+            Transition::Supersede => match phase {
+                Ungated | Canary | Rolling | Paused => Some(Superseded(None)),
+                PausedByFailure(failure) => Some(Superseded(Some(failure.clone()))),
+                Halted(_) | Recovering(_) | Stopped => None,
+                Successful | RolledBack(_) | Superseded(_) => None,
+            },
+            Transition::Stop => match phase {
+                Ungated | Canary | Rolling | Paused => Some(Stopped),
+                PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
+                Successful | RolledBack(_) | Superseded(_) => None,
+            },
+            Transition::Start => match phase {
+                Stopped if self.fallback.is_some() => Some(self.running_phase()),
+                Stopped | Recovering(_) => Some(Ungated),
+                Ungated | Canary | Rolling | Paused | PausedByFailure(_) | Halted(_) => None,
+                Successful | RolledBack(_) | Superseded(_) => None,
+            },
+        }
+    }
+
+    /// Returns the phase in which the deployment begins or continues.
+    #[must_use]
+    pub fn running_phase(&self) -> Phase {
+        if !self.is_gated() {
+            Phase::Ungated
+        } else if self.has_canaries() {
+            Phase::Canary
+        } else {
+            Phase::Rolling
+        }
+    }
+
+    /// Returns the phase as users see it.
+    #[must_use]
+    pub const fn status(&self) -> DeploymentStatus {
+        match self.phase {
+            Phase::Ungated | Phase::Canary | Phase::Rolling => DeploymentStatus::Running,
+            Phase::Paused | Phase::PausedByFailure(_) => DeploymentStatus::Paused,
+            Phase::Halted(_) | Phase::Recovering(_) => DeploymentStatus::Failed,
+            Phase::Successful => DeploymentStatus::Successful,
+            Phase::RolledBack(_) => DeploymentStatus::RolledBack,
+            Phase::Stopped | Phase::Superseded(_) => DeploymentStatus::Superseded,
+        }
+    }
+
+    #[must_use]
+    pub const fn failure(&self) -> Option<&RolloutFailure> {
+        match &self.phase {
+            Phase::PausedByFailure(failure)
+            | Phase::Halted(failure)
+            | Phase::Recovering(failure)
+            | Phase::RolledBack(failure) => Some(failure),
+            Phase::Superseded(failure) => failure.as_ref(),
+            Phase::Ungated | Phase::Canary | Phase::Rolling | Phase::Paused => None,
+            Phase::Stopped | Phase::Successful => None,
+        }
+    }
+
+    /// Returns whether the version may begin to replace an outdated allocation with this health.
+    #[must_use]
+    pub const fn replaces(&self, is_healthy: bool) -> bool {
+        match self.phase {
+            // An outdated allocation can return with its node after the deployment has succeeded.
+            Phase::Ungated | Phase::Canary | Phase::Rolling | Phase::Successful => true,
+            Phase::Recovering(_) => !is_healthy,
+            Phase::Paused | Phase::PausedByFailure(_) | Phase::Halted(_) | Phase::Stopped => false,
+            Phase::RolledBack(_) | Phase::Superseded(_) => false,
+        }
+    }
+}
+
+/// How far a replacement is from taking over its slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Stage {
+    /// It runs beside the occupant, and does not take over before the promotion.
+    Canary,
+    /// It runs beside the occupant, and takes over when it is healthy.
+    Beside,
+    /// Its agent only prepares it, while the occupant keeps running.
+    Held,
+    /// It is prepared, and starts when the stopping occupant has exited.
+    TakingOver,
+}
+
+/// An event that may change the [`Stage`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StageEvent {
+    Promoted,
+    /// The occupant is stopped for the reason of this replacement.
+    OccupantStopping,
+}
+
+impl Stage {
+    /// Returns the first stage of a replacement that is not a canary.
+    #[must_use]
+    pub const fn first(order: Order) -> Self {
+        match order {
+            Order::StartFirst => Self::Beside,
+            Order::StopFirst => Self::Held,
+        }
+    }
+
+    #[must_use]
+    pub const fn next(self, event: StageEvent) -> Self {
+        match (self, event) {
+            (Self::Canary, StageEvent::Promoted) => Self::Beside,
+            (Self::Held, StageEvent::OccupantStopping) => Self::TakingOver,
+            (Self::Beside | Self::Held | Self::TakingOver, StageEvent::Promoted)
+            | (Self::Canary | Self::Beside | Self::TakingOver, StageEvent::OccupantStopping) => self,
+        }
+    }
+
+    #[must_use]
+    pub const fn order(self) -> Order {
+        match self {
+            Self::Canary | Self::Beside => Order::StartFirst,
+            Self::Held | Self::TakingOver => Order::StopFirst,
+        }
+    }
+}
