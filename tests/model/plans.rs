@@ -197,6 +197,10 @@ fn describe(world: &World, decision: &Decision, after: &World) -> Vec<String> {
         RolloutStep::Move(node, _) => format!("move {} to {node}", step.job),
         RolloutStep::Promote => format!("promote version {} of {}", step.version, step.job),
         RolloutStep::Succeed => format!("version {} of {} is stable", step.version, step.job),
+        RolloutStep::Block(blocked) => {
+            format!("version {} of {} is blocked: {blocked:?}", step.version, step.job)
+        }
+        RolloutStep::Unblock => format!("version {} of {} continues", step.version, step.job),
         RolloutStep::Fail(reason) => format!("version {} of {} has failed: {reason}", step.version, step.job),
     }));
     let is_new = |(node, owner): &(&NodeId, &String)| reserved_before.get(node) != Some(owner);

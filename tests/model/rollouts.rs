@@ -132,6 +132,11 @@ proptest! {
                     true => healthy_in(&before.state),
                     false => (spec.count as usize).saturating_sub(done),
                 };
+                // Empty slots that this decision cannot fill lower the minimum.
+                let filled = after.state.active_allocs(record_of(&after.state, new), &new.group).filter(|it| it.is_occupant());
+                let stopping = after.live().iter().filter(in_group).filter(|it| it.is_occupant() && !it.lost && !it.is_active()).count();
+                let waits = record_of(&after.state, new).group(&new.group).is_some_and(|group| group.wait.is_some());
+                let count = if waits && !spec.kind.is_per_node() { count.min(filled.count() + stopping) } else { count };
                 let held = all.iter().copied().filter(in_group).filter(|alloc| alloc.is_held());
                 let gap = held.map(|alloc| max_parallel(spec, alloc.replacement().unwrap().cause)).max();
                 let healthy = healthy_in(&after.state);

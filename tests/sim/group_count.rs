@@ -113,7 +113,7 @@ fn check_roles(state: &State, record: &JobRecord) -> Result<(), Violation> {
 fn check_growth(step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
     let before = step.before.jobs.get(&record.key).map(|before| occupants(step.before, before, record));
     for (scope, now) in occupants(step.after, record, record) {
-        let desired = record.current().job.groups.get(&scope.0).map_or(0, |group| group.count);
+        let desired = record.count(&scope.0);
         let previous = before.as_ref().and_then(|before| before.get(&scope)).copied().unwrap_or_default();
         ensure(INVARIANT, now <= desired.max(previous), || {
             format!(

@@ -1,6 +1,7 @@
 //! Invariant: a deployment never stops a healthy allocation if that leaves fewer than `count` healthy (start
 //! first) or `count - max_parallel` (stop first). A new allocation counts once it has been healthy for
-//! `min_healthy_time`.
+//! `min_healthy_time`. Copies that cannot be placed lower that minimum, but not to zero unless a user has resumed the
+//! deployment.
 //!
 //! The check uses none of the scheduler's predicates, and measures how long allocations have been healthy by
 //! itself.
@@ -59,7 +60,9 @@ impl HealthyMinimum {
         let may_dip = order == Order::StopFirst
             && (group.update.order != Some(Order::StartFirst) || old.fence.is_some());
         let dip = if may_dip { group.update.max_parallel as usize } else { 0 };
-        let minimum = count(step.before, record, group, old).saturating_sub(dip);
+        let full = count(step.before, record, group, old).saturating_sub(dip);
+        let floor = if current.deployment.ignores_missing { 0 } else { full.min(1) };
+        let minimum = full.saturating_sub(unplaced(step.before, group, old)).max(floor);
         let counts = |alloc: &&Alloc| {
             let is_new = current.spec_version.get(&*alloc.group) == Some(&alloc.spec_version);
             let is_proven =
@@ -104,6 +107,15 @@ fn check_success(step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
         )?;
     }
     Ok(())
+}
+
+/// Returns the number of empty slots, if a node is unavailable or the group is reported as waiting for one.
+fn unplaced(state: &State, group: &Group, old: &Alloc) -> usize {
+    let memory = state.jobs.get(&old.job).and_then(|record| record.group(&old.group));
+    let has_reason = memory.is_some_and(|memory| memory.wait.is_some())
+        || state.nodes.iter().any(|(_, node)| !node.is_schedulable());
+    let filled = peers(state, old).filter(|alloc| alloc.is_occupant()).count();
+    if has_reason && !group.kind.is_per_node() { (group.count as usize).saturating_sub(filled) } else { 0 }
 }
 
 /// Returns the order in which an allocation that has just been stopped is replaced.

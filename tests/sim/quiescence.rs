@@ -174,7 +174,8 @@ fn unsettled_alloc(
 ) -> Option<String> {
     let current = record.current();
     let (group, deployment) = (&current.job.groups[&*alloc.group], &current.deployment);
-    let waits_for_user = deployment.is_paused() || awaits_promotion(state, record, now);
+    let waits_for_user =
+        deployment.status() == DeploymentStatus::Paused || awaits_promotion(state, record, now);
     let has_failed = deployment.has_failed();
     // A rollout skips nodes that cannot accept the replacement.
     let is_closed =

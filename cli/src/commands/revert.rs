@@ -25,7 +25,7 @@ starts it.";
 pub struct Args {
     /// Job name
     pub job: String,
-    /// Version to roll back to [default: the newest stable version that differs in more than its counts]
+    /// Version to roll back to [default: the newest stable version that differs in more than counts and secrets]
     #[arg(value_parser = super::target::parse_version)]
     pub version: Option<u64>,
     #[command(flatten)]

@@ -87,7 +87,7 @@ pub(super) fn changes(goal: &Goal, before: Option<&JobStatus>, after: &JobStatus
     if known.is_none_or(|known| known.message != deployment.message) {
         lines.push(Line::new(Tone::Plain, format!("{job}: {}", deployment.message)));
     }
-    let is_new = |note: &&String| is_running && known.is_none_or(|known| !known.notes.contains(note));
+    let is_new = |note: &&String| known.is_none_or(|known| !known.notes.contains(note));
     lines.extend(
         deployment.notes.iter().filter(is_new).map(|note| Line::new(Tone::Warn, format!("{job}: {note}"))),
     );

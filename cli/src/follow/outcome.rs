@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, JobVersion};
-use proto::model::{AllocState, ExitReason, TaskExit};
+use proto::model::{AllocState, DeploymentStatus, ExitReason, TaskExit};
 use proto::time::Timestamp;
 use proto::view::{AllocView, DeploymentView, Health, JobStatus, TaskView};
 
@@ -86,6 +86,7 @@ pub(super) fn evaluate(
         Health::Stopped => return FollowState::Finished(Outcome::Stopped),
         Health::Complete => return FollowState::Finished(Outcome::Complete),
         Health::Healthy if !wait_for_completion => return FollowState::Finished(Outcome::Healthy),
+        Health::Waiting if lacks_only_nodes(status) => return FollowState::Finished(Outcome::Healthy),
         _ => {}
     }
     let failed = status.allocs.iter().filter(|alloc| alloc.state == AllocState::Failed);
@@ -115,6 +116,15 @@ pub(super) fn evaluate(
         Some(alloc) => FollowState::Finished(Outcome::Failed(Box::new(alloc_failure(alloc)))),
         None => FollowState::InProgress,
     }
+}
+
+/// Returns whether the version is deployed, and all copies are healthy except some whose node is unavailable.
+fn lacks_only_nodes(status: &JobStatus) -> bool {
+    status.deployment.status == DeploymentStatus::Successful
+        && status.groups.iter().all(|(name, group)| {
+            let missing = status.deployment.groups.get(name).map_or(0, |it| it.missing);
+            (missing == 0 || group.healthy > 0) && group.healthy + group.complete + missing >= group.desired
+        })
 }
 
 /// Evaluates a batch job that is followed to completion. A failure is final only if no replacement is running

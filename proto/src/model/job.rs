@@ -57,6 +57,10 @@ pub struct Group {
     pub kind: JobType,
     /// The desired number of allocations, which may be 0. For system groups it is always 1 and is ignored.
     pub count: u32,
+    /// The job file sets no `count`, so an existing group keeps its current one. The servers clear this flag when
+    /// they store the job.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keeps_count: bool,
     /// Tasks by name, at least one. They are boxed to keep the map small.
     pub tasks: BTreeMap<String, Box<Task>>,
     /// Ports by name.
@@ -189,6 +193,7 @@ impl Group {
         Self {
             kind,
             count: 1,
+            keeps_count: false,
             tasks,
             ports,
             restart,
@@ -207,12 +212,6 @@ impl Group {
             services: Vec::new(),
             shutdown_delay: None,
         }
-    }
-
-    /// Returns whether `index` is a valid slot of the group.
-    #[must_use]
-    pub const fn has_slot(&self, index: u32) -> bool {
-        self.kind.is_per_node() || index < self.count
     }
 
     /// Added to a singleton's default fence, so that the failure of the leader does not stop it.

@@ -186,7 +186,7 @@ impl Group {
 #[serde(rename_all = "snake_case")]
 pub enum DeploymentStatus {
     Running,
-    /// A user paused the deployment, or it failed after the new version had run on a writable volume.
+    /// A user paused the deployment, it waits for a node, or it failed after the new version had run on a writable volume.
     Paused,
     /// All allocations were updated and are healthy. The version is stable.
     Successful,

@@ -42,7 +42,8 @@ pub struct DeploymentView {
     /// which command to run next.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
-    /// Whether all canaries are healthy and the deployment waits for `deployment promote`.
+    /// Whether all canaries are healthy and the deployment waits for `deployment promote`. Always false with
+    /// `auto_promote`.
     #[serde(default)]
     pub awaiting_promotion: bool,
     /// With `on_crash: restart`: whether all new allocations are healthy and have never crashed, and the
@@ -64,6 +65,10 @@ pub struct GroupDeploymentView {
     /// Number of desired canaries. 0 after the promotion.
     pub canaries: u32,
     pub healthy_canaries: u32,
+    /// Number of allocations that cannot be placed while a node is down, cordoned or drained. The deployment can
+    /// succeed without them.
+    #[serde(default)]
+    pub missing: u32,
     /// How long the group has had no healthy allocation during the deployment. For an automatic rollback,
     /// this includes the failed deployment.
     pub downtime_ms: u64,

@@ -54,6 +54,8 @@ pub(super) fn group(
     if let Some(service) = members.0.get(group_name) {
         (group.count, group.restart) = (service.replicas.unwrap_or(1), service.restart);
     }
+    let has_replicas = members.0.get(group_name).is_some_and(|service| service.replicas.is_some());
+    group.keeps_count = !has_replicas && !kind.is_per_node();
     let by_name: BTreeMap<String, String> =
         members.0.iter().map(|(task, service)| (service.name.clone(), task.clone())).collect();
     let (at, is_alone, mut updates) = (members.at(), members.0.len() == 1, Vec::new());

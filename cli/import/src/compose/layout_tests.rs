@@ -59,7 +59,7 @@ fn a_group_does_not_depend_on_other_services_or_its_count() {
     let alone = job(&format!("services: {{{web}}}}}\nvolumes: {{data: }}"));
     let other = "api: {image: x, ports: ['80'], volumes: ['./data:/data']}";
     let both = job(&format!("services: {{{other}, {web}, scale: 3}}}}\nvolumes: {{data: }}"));
-    assert_eq!(*both.groups["web"], Group { count: 3, ..*alone.groups["web"].clone() });
+    assert_eq!(*both.groups["web"], Group { count: 3, keeps_count: false, ..*alone.groups["web"].clone() });
 }
 
 #[test]

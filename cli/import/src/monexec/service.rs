@@ -53,7 +53,11 @@ impl Service {
 
     /// Wraps the task in a group. `name` becomes the name of the task.
     pub fn into_group(self, name: String) -> Group {
-        Group { restart: self.restart, ..Group::new(JobType::Service, BTreeMap::from([(name, self.task)])) }
+        Group {
+            restart: self.restart,
+            keeps_count: true,
+            ..Group::new(JobType::Service, BTreeMap::from([(name, self.task)]))
+        }
     }
 }
 

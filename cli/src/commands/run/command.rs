@@ -112,6 +112,7 @@ impl Args {
         let kind = if self.batch { JobType::Batch } else { JobType::Service };
         let mut group = Group::new(kind, BTreeMap::from([(name.clone(), task)]));
         group.count = self.count.unwrap_or(1);
+        group.keeps_count = self.count.is_none();
         group.ports = self.port.iter().cloned().collect();
         group.restart = self.restart_policy(group.restart);
         let namespace = global.namespace().unwrap_or(DEFAULT_NAMESPACE).to_owned();

@@ -19,7 +19,7 @@ pub(super) const TYPES: Shape = Keywords(&["service", "batch", "system", "sysbat
 const DURATION_OR_NONE: Shape = Either(&Time, &NONE);
 const DEPENDENCY: Shape = Either(&Name, &Section(Level::Dependency));
 pub(super) const GROUP_KEYS: &[Key] = &[
-    key("count", integer(COUNT), "The desired number of allocations (default: 1)"),
+    key("count", integer(COUNT), "The desired number of allocations (default: the current count, or 1)"),
     key("type", TYPES, "Overrides the job's `type` for this group"),
     key(
         "tasks",
@@ -136,6 +136,7 @@ pub(super) fn group(
     let mut group = Group {
         kind,
         count: table.integer(reader, "count", COUNT).unwrap_or(1),
+        keeps_count: table.get("count").is_none() && !kind.is_per_node() && !job.has_runs(),
         tasks,
         ports,
         restart: restart.unwrap_or(default_restart),
@@ -219,7 +220,7 @@ pub(super) fn children<'n>(
 }
 
 pub(super) fn render_group(out: &mut YamlWriter, job: &Job, group: &Group) {
-    render_count(out, group);
+    render_count(out, job, group);
     render_shared_keys(out, job, group);
     out.open(4, "tasks");
     for (name, task) in &group.tasks {
@@ -245,8 +246,10 @@ fn render_sibling_keys(out: &mut YamlWriter, task: &Task, default_restart: &Rest
     }
 }
 
-pub(super) fn render_count(out: &mut YamlWriter, group: &Group) {
-    if !group.kind.is_per_node() && out.should_write(group.count != 1) {
+pub(super) fn render_count(out: &mut YamlWriter, job: &Job, group: &Group) {
+    if group.keeps_count {
+        out.comment(4, "count: the current count, or 1 for a new group");
+    } else if !group.kind.is_per_node() && out.should_write(!job.has_runs()) {
         out.yaml(4, "count", &group.count.to_string());
     }
 }

@@ -287,7 +287,7 @@ pub(super) fn render_brief(job: &Job) -> String {
     let only = group.tasks.get(&job.key.name).filter(|_| group.tasks.len() == 1);
     match only.filter(|task| task.restart.is_none()) {
         Some(task) => {
-            group::render_count(&mut out, group);
+            group::render_count(&mut out, job, group);
             out.outdent(8);
             task::render_task(&mut out, task);
             out.outdent(4);

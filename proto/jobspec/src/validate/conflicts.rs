@@ -106,6 +106,16 @@ fn check_colocated(report: &mut Report, at: Path<'_>, job: &Job) {
     }
 }
 
+/// Returns the highest `count` that the settings of a group and of its job allow.
+#[must_use]
+pub fn max_count(job: &Job, group: &Group) -> u32 {
+    let is_single = group.singleton
+        || group.single_copy_reason().is_some()
+        || job.has_runs()
+        || (job.colocate && replica_obstacle(group).is_some());
+    if is_single { 1 } else { super::ALLOCATIONS_PER_GROUP }
+}
+
 /// Returns why one node cannot run two allocations of the group, and how to change that.
 fn replica_obstacle(group: &Group) -> Option<(String, &'static str)> {
     if group.placement.distinct.is_some() {

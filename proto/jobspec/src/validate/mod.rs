@@ -23,6 +23,7 @@ pub(crate) mod update;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+pub use conflicts::max_count;
 use proto::error::{Error, Kind};
 use proto::model::{Job, Placement};
 use proto::names::MAX_NAME_LEN;

@@ -108,7 +108,7 @@ fn check_deadline(
 fn check_canary(report: &mut Report, at: Path<'_>, group: &Group, is_colocated: bool) {
     let (Update { canary, order, .. }, count) = (group.update, group.count);
     // A group that is scaled to 0 keeps its policy for later.
-    if group.kind.is_per_node() || count == 0 {
+    if group.kind.is_per_node() || count == 0 || group.keeps_count {
         report.integer(at, canary, COUNT);
     } else if canary > count {
         let hint = format!("write at most `canary: {count}`, which is a blue/green deployment");

@@ -22,12 +22,18 @@ pub(super) fn conditions<'s>(
     now: Timestamp,
 ) -> impl Iterator<Item = Condition> + 's {
     let halted = reported_halts(state, record).map(|(group, halt)| halted_rollout(record, group, halt));
-    failed_deployment(state, record, now).into_iter().chain(halted).map(|mut alert| {
-        (alert.namespace, alert.job) = (Some(record.key.namespace.clone()), Some(record.key.name.clone()));
-        // A deployment that fails again after an operator resumed it is reported at once.
-        let is_deployment = alert.kind != AlertKind::RolloutHalted;
-        Condition { job_alerts: record.current().job.alerts.clone(), ..alert.into() }.outage(is_deployment)
-    })
+    failed_deployment(state, record, now)
+        .into_iter()
+        .chain(blocked_deployment(state, record, now))
+        .chain(halted)
+        .map(|mut alert| {
+            (alert.namespace, alert.job) =
+                (Some(record.key.namespace.clone()), Some(record.key.name.clone()));
+            // A deployment that fails again after an operator resumed it is reported at once.
+            let is_deployment = alert.kind != AlertKind::RolloutHalted;
+            Condition { job_alerts: record.current().job.alerts.clone(), ..alert.into() }
+                .outage(is_deployment)
+        })
 }
 
 /// Returns a finding if a job uses an older version of a secret. A running deployment may change that, so it neither
@@ -72,6 +78,17 @@ fn failed_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Optio
     alert.details = view.notes;
     alert.tail = truncate_tail(&failure.tail).to_owned();
     alert.next = format!("minijob deployment status {key} {}", version.version);
+    Some(alert)
+}
+
+fn blocked_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Option<Alert> {
+    let (key, current) = (&record.key, Some(record.current()).filter(|it| it.deployment.is_blocked())?);
+    let view = deployment_view(state, record, current, now);
+    let subject = format!("blocked deployment {}/{}", key.namespace, key.name);
+    let summary = format!("{key}: {}", view.message);
+    let mut alert = new_alert(AlertKind::RolloutHalted, subject, current.deployment.progress_at, summary);
+    alert.details = view.notes;
+    alert.next = format!("minijob deployment status {key}");
     Some(alert)
 }
 

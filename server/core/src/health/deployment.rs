@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use proto::ids::NodeId;
 use proto::model::DeploymentStatus;
 use proto::time::{Timestamp, millis};
 use proto::view::{DeploymentView, GroupDeploymentView};
 
 use crate::format::one_line;
 use crate::scheduler::desired_slots;
-use crate::state::{Cause, GroupDeployment, Halt, JobRecord, State, VersionRecord};
+use crate::state::secrets::is_same_program;
+use crate::state::{Cause, GroupDeployment, Halt, JobRecord, Phase, State, VersionRecord};
 
 /// Builds the view of a version's deployment. Scans the job's allocations if the deployment is active.
 #[must_use]
@@ -38,7 +40,7 @@ pub fn deployment_view(
         failure: deployment.failure().cloned(),
         notes: Vec::new(),
         serving: is_current && state.is_serving(record),
-        awaiting_promotion: is_current && state.awaits_promotion(record, now),
+        awaiting_promotion: is_current && state.awaits_promotion(record, now) && !version.promotes_itself(),
         groups: groups.collect(),
     };
     // The following version may have been pruned.
@@ -49,6 +51,9 @@ pub fn deployment_view(
         // The job stays healthy while its new version waits, so nothing else would show the reason.
         let mut waits = deployment.groups.keys().filter_map(|name| record.group(name)?.wait.as_ref());
         view.message.extend(waits.next().map(|wait| format!("; {}", one_line(&wait.message))));
+    }
+    if let Phase::Blocked(blocked) = &deployment.phase {
+        view.message += &format!("; {}", state.describe_blocked(&record.key, blocked));
     }
     if deployment.is_successful() && !version.is_stable() {
         view.message = format!("v{} was deployed with a count of 0, so it is not stable", version.version);
@@ -86,9 +91,28 @@ fn group_view(
         updated,
         canaries: if deployment.status().is_active() { record.canaries(name) } else { progress.canaries },
         healthy_canaries,
+        missing: if is_current && unavailable_node(state, record, name).is_some() {
+            record.unplaced_slots(name)
+        } else {
+            0
+        },
         downtime_ms: millis(progress.downtime + ongoing),
         down: is_current && !record.stopped && progress.down_since.is_some(),
     }
+}
+
+/// Returns an unavailable node that may be the reason for the empty slots of a group.
+fn unavailable_node(state: &State, record: &JobRecord, group: &str) -> Option<NodeId> {
+    if record.unplaced_slots(group) == 0 {
+        return None;
+    }
+    let lost = record
+        .lost
+        .iter()
+        .filter(|(name, index, _)| **name == *group && record.occupant_of(group, *index).is_none());
+    let lost = lost.filter_map(|(_, _, id)| Some(state.allocs.get(*id)?.node));
+    let others = state.nodes.iter().filter(|(_, node)| !node.is_schedulable()).map(|(id, _)| *id);
+    lost.chain(others).next()
 }
 
 /// `next` is the status of the following version, if there is one.
@@ -160,16 +184,35 @@ fn notes(state: &State, record: &JobRecord, version: &VersionRecord, view: &Depl
     let halts = view.groups.keys().flat_map(|name| state.halts(record, name));
     let halts = halts.filter(|halt| halt.cause == Cause::Deployment && view.status.is_active());
     notes.extend(halts.map(|halt| format!("Retrying after a failed attempt: {}.", halt.failure.message)));
+    for (name, group) in
+        view.groups.iter().filter(|(_, group)| group.missing > 0 && deployment.is_successful())
+    {
+        let Some(node) = unavailable_node(state, record, name) else { continue };
+        notes.push(format!(
+            "{} of {} copies of {} cannot run while {}, and will get v{} when the node is available.",
+            group.missing,
+            group.desired,
+            proto::names::group_name(&key.name, name),
+            state.describe_outage(node),
+            version.version,
+        ));
+    }
     let resume = format!("`minijob deployment resume {key}`");
-    notes.extend(match view.status {
-        DeploymentStatus::Paused if view.failure.is_some() => {
-            Some(format!("Submit a corrected job file, roll back with `minijob revert {key}`, or try again with {resume}."))
+    let fallback = deployment.fallback.and_then(|version| record.version(version));
+    let correct = if fallback.is_some_and(|fallback| is_same_program(&fallback.job, &version.job)) {
+        "Set working values with `minijob secret set`".to_owned()
+    } else {
+        format!("Submit a corrected job file, or roll back with `minijob revert {key}`")
+    };
+    notes.extend(match &deployment.phase {
+        Phase::PausedByFailure(_) => Some(format!("{correct}. To try again, run {resume}.")),
+        Phase::Paused => Some(format!("Continue with {resume}.")),
+        Phase::Blocked(blocked) if blocked.blocker.is_precaution() => {
+            Some(format!("It continues by itself when the missing copy is back. To continue without it, run {resume}."))
         }
-        DeploymentStatus::Paused => Some(format!("Continue with {resume}.")),
-        DeploymentStatus::Failed if view.fallback.is_some() => {
-            Some(format!("Submit a corrected job file, or roll back with `minijob revert {key}`."))
-        }
-        DeploymentStatus::Failed => Some(format!("Fix the cause, then run `minijob restart {key}`.")),
+        Phase::Blocked(_) => Some("It continues by itself when a node can take the copy.".to_owned()),
+        Phase::Halted(_) => Some(format!("{correct}.")),
+        Phase::Recovering(_) => Some(format!("Fix the cause, then run `minijob restart {key}`.")),
         _ if view.awaiting_promotion => Some(format!(
             "Continue with `minijob deployment promote {key}`, or roll back with `minijob deployment fail {key}`."
         )),

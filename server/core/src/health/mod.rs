@@ -191,14 +191,13 @@ fn format_causes(causes: &[Cause], next_of: impl Fn(&Cause) -> &str) -> String {
 fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<Cause> {
     let version = record.current();
     let empty = record.groups.iter().flat_map(|(name, group)| {
-        let spec = version.job.groups.get(name);
         let reschedule = RescheduleInfo::new(state, record, name);
         let describe = move |(index, slot): (&u32, &FailedSlot)| {
             let next = reschedule.as_ref().map(|info| info.next(*index, slot));
             failed_slot(state, record, name, *index, slot, next.as_ref())
         };
         let is_empty_slot = move |(index, _): &(&u32, &FailedSlot)| {
-            spec.is_some_and(|spec| spec.has_slot(**index)) && record.occupant_of(name, **index).is_none()
+            record.has_slot(name, **index) && record.occupant_of(name, **index).is_none()
         };
         group.failed.iter().filter(is_empty_slot).map(describe)
     });

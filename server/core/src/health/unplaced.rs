@@ -124,7 +124,7 @@ pub(crate) fn is_past_loss(state: &State, record: &JobRecord, alloc: &Alloc) -> 
     }
     let mut newer = record.terminal.range(alloc.id..).filter_map(|id| state.allocs.get(*id));
     record.lost_of(group, index) != Some(alloc.id)
-        || record.current().job.groups.get(group).is_none_or(|spec| !spec.has_slot(index))
+        || !record.has_slot(group, index)
         || newer.any(|other| other.is_occupant() && (&*other.group, other.index) == (group, index))
 }
 

@@ -98,7 +98,7 @@ pub(super) fn whole_job(
     let mut demand = Demand::new();
     for (name, spec) in current.job.groups.iter().filter(|(_, spec)| !spec.kind.is_per_node()) {
         let reruns = is_afresh && reruns_after_move(&current.job, name, spec);
-        let count = if reruns { spec.count } else { unfinished(record, name, spec) };
+        let count = if reruns { record.count(name) } else { unfinished(record, name, spec) };
         let version = if is_afresh { Some(current) } else { record.slot_version(name, 0) };
         demand.push((name, version.unwrap_or(current), count));
     }

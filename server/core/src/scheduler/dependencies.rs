@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::ids::{JobKey, JobVersion};
+use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::model::{AllocState, Condition, Dependency, Desired, Group};
 
 use super::system::{DesiredSlots, desired_slots};
@@ -81,19 +81,29 @@ pub(super) fn started_slots(
     started
 }
 
+/// Returns a down node that has an allocation which `group` depends on, and which cannot be replaced now.
+pub(super) fn lost_node(state: &State, record: &JobRecord, group: &Group) -> Option<NodeId> {
+    let mut jobs = group.depends_on.iter().filter_map(|dependency| job_of(state, record, dependency));
+    jobs.find_map(|other| {
+        let mut lost = other.lost.iter().filter_map(|(_, _, id)| state.allocs.get(*id));
+        let is_awaited = |alloc: &&Alloc| {
+            depends_on_alloc(&record.key, group, alloc) && other.unplaced_slots(&alloc.group) > 0
+        };
+        lost.find(is_awaited).map(|alloc| alloc.node)
+    })
+}
+
+fn job_of<'s>(state: &'s State, record: &'s JobRecord, dependency: &Dependency) -> Option<&'s JobRecord> {
+    let Some(name) = &dependency.job else { return Some(record) };
+    state.jobs.get(&JobKey::new(record.key.namespace.clone(), name.clone())).map(|other| &**other)
+}
+
 fn unmet(state: &State, record: &JobRecord, group: &Group) -> Vec<Unmet> {
     group.depends_on.iter().flat_map(|dependency| unmet_for_dependency(state, record, dependency)).collect()
 }
 
 fn unmet_for_dependency(state: &State, record: &JobRecord, dependency: &Dependency) -> Vec<Unmet> {
-    let other = match &dependency.job {
-        None => Some(record),
-        Some(name) => {
-            let key = JobKey::new(record.key.namespace.clone(), name.clone());
-            state.jobs.get(&key).map(|other| &**other)
-        }
-    };
-    let Some(other) = other else {
+    let Some(other) = job_of(state, record, dependency) else {
         return vec![Unmet::new(format!("waiting for {dependency}, which does not exist"))];
     };
     let groups = &other.current().job.groups;
@@ -104,10 +114,24 @@ fn unmet_for_dependency(state: &State, record: &JobRecord, dependency: &Dependen
     if selected.is_empty() {
         return vec![Unmet::new(format!("waiting for {dependency}, which does not exist"))];
     }
+    // A service that is only being updated does not wait for copies that have no node.
+    let deployment = &record.current().deployment;
+    let is_update =
+        deployment.is_gated() && !deployment.is_successful() && dependency.condition != Condition::Completed;
     let open: Vec<Progress> = selected
         .iter()
         .filter(|(_, group)| group.count > 0)
-        .map(|(name, _)| Progress::new(state, other, name, dependency))
+        .map(|(name, _)| {
+            let mut progress = Progress::new(state, other, name, dependency);
+            if is_update {
+                progress.desired = progress
+                    .desired
+                    .saturating_sub(other.unplaced_slots(name) as usize)
+                    .max(1)
+                    .min(progress.desired);
+            }
+            progress
+        })
         .collect();
     if open.is_empty() && dependency.job.is_some() {
         return vec![Unmet::new(format!("waiting for {dependency}, which is scaled to 0"))];
@@ -136,7 +160,7 @@ struct Progress {
 
 impl Progress {
     /// Counts only the current spec version, because outdated allocations are about to be replaced. Another job
-    /// does not wait for a deployment that needs an operator.
+    /// does not wait for a deployment that cannot continue, and no service waits for a promotion.
     fn new(state: &State, record: &JobRecord, name: &str, dependency: &Dependency) -> Self {
         let current = record.current();
         if current.job.has_runs() {
@@ -144,7 +168,11 @@ impl Progress {
             let ready = usize::from(record.runs.last_success_at.is_some());
             return Self { group: name.to_owned(), desired: 1, ready, exhausted: 0 };
         }
-        let accepts_outdated = current.deployment.needs_user() && dependency.job.is_some();
+        let (deployment, spec) = (&current.deployment, current.job.groups.get(name));
+        let accepts_outdated = match dependency.job {
+            Some(_) => deployment.needs_user() || deployment.is_blocked(),
+            None => deployment.has_canaries() && spec.is_some_and(|spec| !spec.kind.is_batch()),
+        };
         let is_ready = |alloc: &Alloc| match dependency.condition {
             Condition::Started => alloc.state == AllocState::Running,
             // A health check is proof enough. Without one, the tasks must have run for a moment.
@@ -160,6 +188,8 @@ impl Progress {
         };
         let memory = record.group(name);
         let DesiredSlots { slots, done } = desired_slots(state, record, name);
+        // The allocations beyond a lower count are never updated.
+        let slots = spec.filter(|spec| !spec.kind.is_per_node()).map_or(slots, |spec| spec.count);
         let exhausted =
             memory.map_or(0, |memory| memory.failed.values().filter(|slot| slot.due.is_none()).count());
         let failed = memory.into_iter().flat_map(|memory| memory.failed.values());

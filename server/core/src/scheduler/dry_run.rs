@@ -95,8 +95,9 @@ pub fn dry_run(state: &State, job: Job, now: Timestamp) -> Result<DryRun, Reject
             .for_each(|group| group.unchanged = u32::try_from(in_progress).unwrap_or(u32::MAX));
         return Ok(result);
     }
-    for name in record.current().job.groups.keys() {
-        result.group(name).desired = desired_slots(&after, &record, name).slots;
+    for (name, spec) in &record.current().job.groups {
+        let per_node = spec.kind.is_per_node().then(|| desired_slots(&after, &record, name).slots);
+        result.group(name).desired = per_node.unwrap_or(spec.count);
     }
     let first_new = AllocId(state.next_id);
     if changed {
@@ -285,7 +286,9 @@ fn allocs<'s>(state: &'s State, key: &JobKey) -> impl Iterator<Item = &'s Alloc>
 pub(super) fn force_at_once(state: &mut State, key: &JobKey) {
     let version = state.jobs.get_mut(key).and_then(|record| record.versions.last_mut());
     if let Some(version) = version {
-        Arc::make_mut(version).at_once = true;
+        let version = Arc::make_mut(version);
+        version.at_once = true;
+        version.deployment.previous_counts.clear();
     }
 }
 

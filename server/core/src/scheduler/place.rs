@@ -65,7 +65,10 @@ impl<'s> Placer<'_, 's> {
         // Rank the nodes by the allocations that remain after the rollout, or it would unbalance the group.
         let (state, record, group) = (self.state, self.record, self.request.group.clone());
         let replaced: BTreeSet<AllocId> = slots.iter().filter_map(|slot| Some(slot.replaces?.old)).collect();
+        let is_shrinking = record.count(&group) > self.request.spec().count
+            && self.request.version.version == record.current().version;
         let remains = |alloc: &&Alloc| match alloc.role {
+            Role::Occupant if is_shrinking && !record.current().is_run_by(alloc) => false,
             Role::Occupant => {
                 !replaced.contains(&alloc.id) && record.replacement_of(&group, alloc.index).is_none()
             }

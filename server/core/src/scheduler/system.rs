@@ -66,7 +66,7 @@ pub fn desired_slots(state: &State, record: &JobRecord, name: &str) -> DesiredSl
         return DesiredSlots { slots: number(record.runs.admitted().count()), done: 0 };
     }
     if !group.kind.is_per_node() {
-        return DesiredSlots { slots: group.count, done: number(memory.done.len()) };
+        return DesiredSlots { slots: record.count(name), done: number(memory.done.len()) };
     }
     let system_group =
         SystemGroup::new(state, &record.key.namespace, group, &mut FeasibilityCache::default());

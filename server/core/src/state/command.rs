@@ -472,6 +472,9 @@ pub enum RolloutStep {
     /// This allocation has missed its `healthy_deadline`.
     TimeOut(AllocId),
     Promote,
+    Block(super::Blocked),
+    /// The deployment is no longer blocked.
+    Unblock,
     Succeed,
     /// The deployment has missed its `progress_deadline`, for the given reason.
     Fail(String),

@@ -65,7 +65,9 @@ pub use command::{
 };
 pub use dedup::DedupCache;
 pub use dependents::Dependents;
-pub use deployment::{Deployment, DeploymentAction, GroupDeployment, Phase, Stage, crash_tolerance, steps};
+pub use deployment::{
+    Blocked, Blocker, Deployment, DeploymentAction, GroupDeployment, Phase, Stage, crash_tolerance, steps,
+};
 pub use drain::{Drain, DrainAction};
 pub use enrollment::{AgentCredential, Certification, EnrolledAgent, EnrollmentChange, JoinTokenRecord};
 pub(crate) use events::truncate_tail;

@@ -115,6 +115,16 @@ impl Secrets {
         self.all.range(SecretId::new(namespace, "")..).take_while(move |(id, _)| id.namespace == namespace)
     }
 
+    /// Moves the pins of a group to the current versions. The pin of a secret without a value stays.
+    pub fn refresh(&self, namespace: &str, group: &mut Group) {
+        let pins = group.tasks.values_mut().flat_map(|task| &mut task.secret_versions);
+        for (name, pin) in pins.filter(|(_, pin)| **pin != LATEST) {
+            if let Some(current) = self.get(namespace, name).and_then(|secret| secret.resolve(LATEST)) {
+                *pin = current.version;
+            }
+        }
+    }
+
     /// Pins the job to the current versions of the secrets that it names, and discards its previous pins.
     ///
     /// # Errors
@@ -171,7 +181,7 @@ pub(super) fn without_pins(group: &Group) -> Group {
 }
 
 /// Returns whether two jobs differ at most in their counts, their origin and the versions of their secrets.
-pub(super) fn is_same_program(job: &Job, other: &Job) -> bool {
+pub(crate) fn is_same_program(job: &Job, other: &Job) -> bool {
     let unpinned = |job: &Job| {
         let mut job = job.clone();
         job.groups.values_mut().for_each(|group| **group = without_pins(group));

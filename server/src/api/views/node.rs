@@ -42,8 +42,7 @@ pub fn node_status(state: &State, record: &NodeRecord) -> NodeStatus {
 fn waiting(state: &State, node: NodeId) -> Vec<SlotView> {
     let mut waiting = Vec::new();
     for (key, record) in state.jobs.iter().filter(|(_, record)| !record.stopped) {
-        let groups = &record.current().job.groups;
-        let is_desired = |group: &str, index| groups.get(group).is_some_and(|group| group.has_slot(index));
+        let is_desired = |group: &str, index| record.has_slot(group, index);
         let here = record
             .volume_bindings
             .iter()

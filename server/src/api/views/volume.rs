@@ -24,7 +24,7 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
     let groups = &record.current().job.groups;
     record.volume_bindings.iter().map(move |(group, index, node)| {
         let spec = groups.get(group);
-        let is_desired = !record.stopped && spec.is_some_and(|spec| spec.has_slot(index));
+        let is_desired = !record.stopped && record.has_slot(group, index);
         // All runs of a job use the data of slot 0.
         let of_run = || record.runs.admitted().find_map(|(slot, _)| record.occupant_of(group, slot));
         let is_idle = record.current().job.has_runs() && record.runs.in_progress().next().is_none();

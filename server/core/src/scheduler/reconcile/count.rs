@@ -10,26 +10,36 @@ use proto::time::Timestamp;
 use super::group::GroupView;
 use super::{GroupDiff, SlotRequest};
 use crate::fence::Fences;
-use crate::state::{Alloc, State};
+use crate::scheduler::filter::cache::FeasibilityCache;
+use crate::state::{Alloc, Cause, State};
 
 /// A slot index and its allocation.
 type FilledSlot = (u32, AllocId);
 
 impl GroupView<'_> {
     /// Computes the changes that bring the group to its count.
-    pub(super) fn diff(mut self, state: &State, fences: &Fences, now: Timestamp) -> GroupDiff {
+    pub(super) fn diff(
+        mut self,
+        state: &State,
+        fences: &Fences,
+        cache: &mut FeasibilityCache,
+        now: Timestamp,
+    ) -> GroupDiff {
         let mut diff = GroupDiff { group: self.name.to_owned(), ..GroupDiff::default() };
         self.stop_done(&mut diff);
         self.stop_stranded(state, &mut diff);
         self.scale_down(state, &mut diff);
+        self.surplus = self.find_surplus();
         let waits_for = self.update_directly(state, &mut diff);
+        self.missing = self.find_missing(state, fences, cache, now);
         self.advance_replacements(state, &mut diff, now);
         self.fill(state, fences, &mut diff, now);
         let may_deploy = waits_for.is_empty();
         self.filter_fills(waits_for, &mut diff, state);
-        self.begin_replacements(state, may_deploy, &mut diff, now);
+        self.begin_replacements(state, may_deploy, cache, &mut diff, now);
         self.apply_volume_bindings(&mut diff);
-        self.report_progress(state, self.target.saturating_sub(self.active.len()), &mut diff, now);
+        let kept = self.active.iter().filter(|alloc| !self.surplus.contains(&alloc.index)).count();
+        self.report_progress(state, self.required(Cause::Deployment).saturating_sub(kept), &mut diff, now);
         diff
     }
 
@@ -62,9 +72,9 @@ impl GroupView<'_> {
             return;
         }
         // While the new version is on trial, its allocations are not worth more than the old ones.
-        let is_proven = !self.deployment.keeps_fallback();
+        let is_settled = !self.deployment.keeps_fallback();
         let is_outdated =
-            |alloc: &Alloc| (is_proven && !self.is_current(alloc)) || state.nodes.is_draining(alloc.node);
+            |alloc: &Alloc| (is_settled && !self.is_current(alloc)) || state.nodes.is_draining(alloc.node);
         let mut first: Vec<&Alloc> =
             self.active.iter().copied().filter(|alloc| !alloc.healthy || is_outdated(alloc)).collect();
         first.sort_by_key(|alloc| (alloc.healthy, Reverse(is_outdated(alloc)), Reverse(alloc.index)));
@@ -89,6 +99,21 @@ impl GroupView<'_> {
         self.stop_all(&victims, StopReason::ScaledDown, diff);
     }
 
+    /// Returns the slots beyond a lower count that does not apply yet. Slots that have the new version or a low index
+    /// are kept.
+    fn find_surplus(&self) -> BTreeSet<u32> {
+        let kept = (self.group.count as usize).saturating_sub(self.group_state.done.len());
+        if kept >= self.target {
+            return BTreeSet::new();
+        }
+        let all = self.active.iter().chain(&self.stopping).chain(&self.replacements);
+        let updated: BTreeSet<u32> =
+            all.filter(|alloc| self.is_current(alloc)).map(|alloc| alloc.index).collect();
+        let mut slots: Vec<u32> = self.active.iter().chain(&self.stopping).map(|alloc| alloc.index).collect();
+        slots.sort_by_key(|index| (!updated.contains(index), *index));
+        slots.into_iter().skip(kept).collect()
+    }
+
     /// Ties each slot with bound volumes to its node, even after a failure there. These slots are placed
     /// first, so that other slots do not use up that node's capacity.
     fn apply_volume_bindings(&self, diff: &mut GroupDiff) {
@@ -106,7 +131,7 @@ impl GroupView<'_> {
 
     /// Requests placements for the missing allocations: failed slots when they are due, then the lowest free
     /// indexes.
-    fn fill(&self, state: &State, fences: &Fences, diff: &mut GroupDiff, now: Timestamp) {
+    pub(super) fn fill(&self, state: &State, fences: &Fences, diff: &mut GroupDiff, now: Timestamp) {
         let mut missing = self.target.saturating_sub(self.active.len() + self.stopping.len());
         let mut used: BTreeSet<u32> =
             self.active.iter().chain(&self.stopping).map(|alloc| alloc.index).collect();

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use proto::ids::{AllocId, JobVersion};
+use proto::ids::{AllocId, JobVersion, NodeId};
 use proto::model::{Desired, Group, StopReason};
 
 use super::GroupDiff;
+use super::missing::Missing;
 use crate::scheduler::dependencies;
 use crate::state::{
-    Alloc, Cause, Deployment, GroupState, JobRecord, PlanStop, PlanUpdate, Role, State, steps,
+    Alloc, Blocker, Cause, Deployment, GroupState, JobRecord, PlanStop, PlanUpdate, Role, State, steps,
 };
 
 /// A group of a running job, with its non-terminal allocations.
@@ -32,6 +33,11 @@ pub(super) struct GroupView<'a> {
     pub(super) lost: Vec<&'a Alloc>,
     /// The allocations that this decision stops. The state still says that they should run.
     pub(super) stopped_now: BTreeSet<AllocId>,
+    /// The slots that a lower count removes once the deployment has succeeded. It does not update them.
+    pub(super) surplus: BTreeSet<u32>,
+    pub(super) missing: Missing,
+    /// The replacements and the placement requests that wait for an unavailable node, with the reason for each.
+    pub(super) blockers: Vec<(Blocker, Option<NodeId>)>,
 }
 
 static EMPTY_GROUP_STATE: std::sync::LazyLock<GroupState> = std::sync::LazyLock::new(GroupState::default);
@@ -47,13 +53,16 @@ impl<'a> GroupView<'a> {
             spec_version: version.spec_version.get(name).copied().unwrap_or(version.version),
             deployment: &version.deployment,
             group_state,
-            target: (group.count as usize).saturating_sub(group_state.done.len()),
+            target: (record.count(name) as usize).saturating_sub(group_state.done.len()),
             active: Vec::with_capacity(allocs.len()),
             stopping: Vec::new(),
             replacements: Vec::new(),
             leaving: Vec::new(),
             lost: Vec::new(),
             stopped_now: BTreeSet::new(),
+            surplus: BTreeSet::new(),
+            missing: Missing::default(),
+            blockers: Vec::new(),
         };
         for alloc in allocs.iter().copied() {
             match alloc.role {
@@ -81,6 +90,14 @@ impl<'a> GroupView<'a> {
 
     pub(super) fn is_current(&self, alloc: &Alloc) -> bool {
         alloc.spec_version == self.spec_version
+    }
+
+    /// Returns the number of slots in which a rollout for `cause` expects a healthy occupant. Only a drain waits for
+    /// missing copies, because it has a deadline of its own.
+    pub(super) fn required(&self, cause: Cause) -> usize {
+        let reachable = self.target - if cause == Cause::Drain { 0 } else { self.missing.count };
+        let held = self.record.count(self.name) - self.group.count;
+        reachable.min(self.target.saturating_sub(held as usize))
     }
 
     /// Returns false for a system allocation on an unschedulable node. It is kept, because no replacement could

@@ -33,7 +33,7 @@ impl GroupView<'_> {
     ) -> usize {
         let mut waiting = Vec::new();
         // A slot that was removed by a scale-down does not count.
-        for alloc in self.lost.iter().filter(|alloc| self.group.has_slot(alloc.index)) {
+        for alloc in self.lost.iter().filter(|alloc| self.record.has_slot(self.name, alloc.index)) {
             let Some(obstacle) = self.obstacle(state, fences, alloc, now) else { continue };
             obstacle.until.into_iter().for_each(|until| diff.wake_by(until));
             if used.insert(alloc.index) {

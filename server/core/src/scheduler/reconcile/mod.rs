@@ -9,6 +9,7 @@ mod colocation;
 mod count;
 mod group;
 mod lost;
+mod missing;
 mod outcome;
 mod rollout;
 mod runs;
@@ -136,13 +137,11 @@ pub(super) fn reconcile(
         match job.groups.get(name) {
             Some(group) if !record.stopped => {
                 let view = GroupView::new(record, name, group, &allocs);
-                match group.kind.is_per_node() {
-                    true => view.diff_system(
-                        state,
-                        &SystemGroup::new(state, &record.key.namespace, group, cache),
-                        now,
-                    ),
-                    false => view.diff(state, fences, now),
+                if group.kind.is_per_node() {
+                    let system_group = SystemGroup::new(state, &record.key.namespace, group, cache);
+                    view.diff_system(state, &system_group, cache, now)
+                } else {
+                    view.diff(state, fences, cache, now)
                 }
             }
             Some(_) => stop_all(name, &allocs, StopReason::JobStopped),
@@ -161,7 +160,8 @@ pub(super) fn reconcile(
 }
 
 /// Returns whether an allocation of a removed group keeps running during the deployment, because the group may only have been
-/// renamed. It runs until the deployment has succeeded, or until its steps have if it cannot overlap with a copy.
+/// renamed. It runs until the deployment has succeeded. If it cannot overlap with a copy, it runs only until the steps
+/// have completed and the canaries are promoted.
 fn outlives_group(record: &JobRecord, alloc: &Alloc) -> bool {
     let current = record.current();
     let Some(spec) = record.spec_of(alloc) else { return false };
@@ -175,7 +175,9 @@ fn outlives_group(record: &JobRecord, alloc: &Alloc) -> bool {
     };
     let mut ports = groups.clone().flat_map(|(_, group)| group.reserved_ports());
     let is_held = |port| spec.reserved_ports().any(|held| held.conflicts_with(&port));
-    groups.any(is_unfinished_step) || (spec.stop_first_reason().is_none() && !ports.any(is_held))
+    current.deployment.has_canaries()
+        || groups.any(is_unfinished_step)
+        || (spec.stop_first_reason().is_none() && !ports.any(is_held))
 }
 
 fn stop_all(name: &str, allocs: &[&Alloc], reason: StopReason) -> GroupDiff {

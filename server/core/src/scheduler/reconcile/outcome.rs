@@ -1,15 +1,19 @@
-//! Decides when a running deployment succeeds, is promoted, or has missed its progress deadline.
+//! Decides when a running deployment succeeds, is promoted, is blocked, or has missed its progress deadline.
 
-use proto::model::{Desired, StopReason};
+use std::time::Duration;
+
+use proto::ids::NodeId;
+use proto::model::{Desired, Group, StopReason};
 use proto::time::Timestamp;
 use proto::units::show_duration;
 
 use super::GroupDiff;
 use super::group::GroupView;
-use crate::state::{Alloc, Cause, JobRecord, RolloutStep, State};
+use crate::scheduler::dependencies;
+use crate::state::{Alloc, Blocked, Blocker, Cause, JobRecord, Phase, RolloutStep, State};
 
 /// How far a group is in the current deployment.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::scheduler) enum Progress {
     /// The group is up to date, or the deployment does not concern it.
     #[default]
@@ -18,7 +22,12 @@ pub(in crate::scheduler) enum Progress {
     Finishing,
     /// The group is a step whose allocation is running. Only its `max_run` limits it.
     StepRunning,
-    Unfinished,
+    /// Allocations are being placed, started or stopped.
+    Busy,
+    /// The group waits for another group, a promotion or a retry.
+    Idle,
+    /// The group waits only for a node.
+    Blocked(Blocked),
 }
 
 impl GroupView<'_> {
@@ -41,7 +50,7 @@ impl GroupView<'_> {
         if self.group.kind.is_batch() {
             diff.progress = match self.active.iter().any(|alloc| self.is_current(alloc)) {
                 true => Progress::StepRunning,
-                false if missing > 0 || !self.stopping.is_empty() => Progress::Unfinished,
+                false if missing > 0 || !self.stopping.is_empty() => Progress::Idle,
                 false => Progress::Done,
             };
             return;
@@ -51,28 +60,71 @@ impl GroupView<'_> {
         for alloc in
             self.active.iter().filter(|alloc| self.is_current(alloc) || self.can_replace(state, alloc))
         {
-            is_updated &= self.is_current(alloc) && self.is_proven(state, alloc, Cause::Deployment, now);
+            is_updated &= self.surplus.contains(&alloc.index)
+                || (self.is_current(alloc) && self.is_proven(state, alloc, Cause::Deployment, now));
             if self.record.current().is_judged_by(alloc) {
                 self.watch_deadline(state, alloc, Cause::Deployment, diff, now);
             } else if let Some(at) = state.proven_at(alloc, self.group.update.min_healthy_time) {
                 (at > now).then(|| diff.wake_by(at));
             }
         }
-        // A system group whose nodes are all down or cordoned has nothing left to update, but has proven nothing.
+        // A group whose nodes are all unavailable has nothing left to update, but the version has not run either.
         let was_serving =
             self.deployment.groups.get(self.name).is_some_and(|group| group.healthy_at_start > 0);
-        if self.group.kind.is_per_node() && was_serving && self.deployment.keeps_fallback() {
-            is_updated &=
-                self.active.iter().any(|alloc| self.is_current(alloc)) || !self.group_state.done.is_empty();
-        }
+        let must_run = if self.group.kind.is_per_node() {
+            was_serving && self.deployment.keeps_fallback()
+        } else {
+            self.missing.count > 0 && self.group.count > 0
+        };
+        let has_run =
+            self.active.iter().any(|alloc| self.is_current(alloc)) || !self.group_state.done.is_empty();
+        let is_unreachable = is_updated && must_run && !has_run;
         let is_replaced = |old: &&Alloc| {
             self.stopped_now.contains(&old.id) || old.desired == Desired::Stop(StopReason::Replaced)
         };
-        diff.progress = match is_updated {
-            false => Progress::Unfinished,
-            true if self.leaving.iter().any(is_replaced) => Progress::Finishing,
-            true => Progress::Done,
+        diff.progress = if !is_updated || is_unreachable {
+            self.unfinished_progress(state, is_unreachable, diff, now)
+        } else if self.leaving.iter().any(is_replaced) {
+            Progress::Finishing
+        } else {
+            Progress::Done
         };
+    }
+
+    /// Returns what an unfinished group is waiting for.
+    fn unfinished_progress(
+        &self,
+        state: &State,
+        is_unreachable: bool,
+        diff: &GroupDiff,
+        now: Timestamp,
+    ) -> Progress {
+        let min_healthy_time = self.group.update.min_healthy_time;
+        let is_starting = |alloc: &&Alloc| {
+            let is_trial = state.proven_at(alloc, min_healthy_time).is_some_and(|at| at > now);
+            self.is_current(alloc) && (!alloc.healthy || is_trial)
+        };
+        let replacing = self.replacements.iter().filter(|new| !new.is_canary() || is_starting(new)).count();
+        let is_busy = replacing + diff.place.len() > self.blockers.len() + self.missing.requests
+            || !self.stopping.is_empty()
+            || !self.leaving.is_empty()
+            || self.active.iter().any(is_starting);
+        if is_busy {
+            return Progress::Busy;
+        }
+        let blocker = if is_unreachable {
+            let mut nodes = self.active.iter().chain(&self.lost).map(|alloc| alloc.node);
+            let is_unavailable = |id: &NodeId| state.nodes.get(id).is_some_and(|node| !node.is_schedulable());
+            let node = self.missing.node.or_else(|| nodes.find(is_unavailable));
+            (node.is_some() || self.missing.count > 0).then_some((Blocker::Placement, node))
+        } else if diff.dependency_wait.is_empty() {
+            self.blockers.first().copied()
+        } else {
+            dependencies::lost_node(state, self.record, self.group)
+                .map(|node| (Blocker::Dependency, Some(node)))
+        };
+        let group = self.name.to_owned();
+        blocker.map_or(Progress::Idle, |(blocker, node)| Progress::Blocked(Blocked { group, blocker, node }))
     }
 }
 
@@ -83,19 +135,7 @@ pub(super) fn decide(state: &State, record: &JobRecord, diffs: &mut [GroupDiff],
     if record.stopped || !deployment.may_succeed() {
         return;
     }
-    let step = if diffs.iter().all(|diff| diff.progress == Progress::Done) {
-        Some(RolloutStep::Succeed)
-    } else if !deployment.is_timed() {
-        None
-    } else if state.awaits_promotion(record, now) {
-        let with_canaries = deployment.groups.iter().filter(|(_, group)| group.canaries > 0);
-        let mut specs = with_canaries.filter_map(|(name, _)| current.job.groups.get(name));
-        specs.all(|spec| spec.update.auto_promote).then_some(RolloutStep::Promote)
-    } else if diffs.iter().all(|diff| diff.progress != Progress::StepRunning) {
-        diffs.iter_mut().find_map(|diff| missed_deadline(state, record, diff, now)).map(RolloutStep::Fail)
-    } else {
-        None
-    };
+    let step = next_step(state, record, diffs, now);
     let fails = matches!(step, Some(RolloutStep::Fail(_)));
     if fails || diffs.iter().flat_map(|diff| &diff.steps).any(|it| matches!(it, RolloutStep::TimeOut(_))) {
         // The next decision knows whether the version has failed.
@@ -104,6 +144,56 @@ pub(super) fn decide(state: &State, record: &JobRecord, diffs: &mut [GroupDiff],
     if let Some((diff, step)) = diffs.last_mut().zip(step) {
         diff.steps.push(step);
     }
+}
+
+fn next_step(
+    state: &State,
+    record: &JobRecord,
+    diffs: &mut [GroupDiff],
+    now: Timestamp,
+) -> Option<RolloutStep> {
+    let current = record.current();
+    if diffs.iter().all(|diff| diff.progress == Progress::Done) {
+        return Some(RolloutStep::Succeed);
+    }
+    let awaits_promotion = state.awaits_promotion(record, now);
+    let is_busy = diffs.iter().any(|diff| matches!(diff.progress, Progress::Busy | Progress::StepRunning));
+    let blocked = diffs.iter().find_map(|diff| match &diff.progress {
+        Progress::Blocked(blocked) if !is_busy && !awaits_promotion => Some(blocked.clone()),
+        _ => None,
+    });
+    match (&current.deployment.phase, blocked) {
+        (Phase::Blocked(known), Some(blocked)) => (*known != blocked).then_some(RolloutStep::Block(blocked)),
+        (Phase::Blocked(_), None) => Some(RolloutStep::Unblock),
+        (Phase::Canary | Phase::Rolling, Some(blocked)) => Some(RolloutStep::Block(blocked)),
+        (Phase::Canary, None) if awaits_promotion => {
+            current.promotes_itself().then_some(RolloutStep::Promote)
+        }
+        (Phase::Canary | Phase::Rolling, None) => {
+            if diffs.iter().any(|diff| diff.progress == Progress::StepRunning) {
+                return None;
+            }
+            // A group that waits for a busy one is limited by the deadline of that one.
+            let timed = if is_busy { Progress::Busy } else { Progress::Idle };
+            let mut timed = diffs.iter_mut().filter(|diff| diff.progress == timed);
+            timed.find_map(|diff| missed_deadline(state, record, diff, now)).map(RolloutStep::Fail)
+        }
+        _ => None,
+    }
+}
+
+/// Returns how long the job's stopping allocations may take to exit, if they stop one after the other.
+fn stop_time(state: &State, record: &JobRecord) -> Duration {
+    let live = record.live.iter().filter_map(|id| state.allocs.get(*id));
+    let stopping = live.filter(|alloc| alloc.desired != Desired::Run && !alloc.lost);
+    let of_group = |spec: &Group| {
+        let delay = spec.shutdown_delay.unwrap_or_else(|| spec.default_shutdown_delay());
+        spec.tasks.values().map(|task| task.stop_timeout).fold(delay, Duration::saturating_add)
+    };
+    stopping
+        .filter_map(|alloc| record.spec_of(alloc))
+        .map(of_group)
+        .fold(Duration::ZERO, Duration::saturating_add)
 }
 
 /// Returns the cause if a group has missed its progress deadline.
@@ -116,10 +206,11 @@ fn missed_deadline(
     let current = record.current();
     let spec = current.job.groups.get(&diff.group).filter(|spec| !spec.kind.is_batch())?;
     let hands_over = diff.steps.iter().any(|step| matches!(step, RolloutStep::HandOver(_)));
-    if diff.progress != Progress::Unfinished || hands_over {
+    if hands_over {
         return None;
     }
-    let deadline = current.deployment.progress_at.plus(spec.update.progress_deadline);
+    let deadline =
+        current.deployment.progress_at.plus(spec.update.progress_deadline).plus(stop_time(state, record));
     if deadline > now {
         diff.wake_by(deadline);
         return None;

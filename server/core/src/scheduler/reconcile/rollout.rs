@@ -4,19 +4,31 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::ids::AllocId;
+use proto::ids::{AllocId, NodeId};
 use proto::model::{AllocState, Desired, Migrate, Order, StopReason};
 use proto::time::Timestamp;
 
 use super::group::GroupView;
+use super::missing::Fit;
 use super::{GroupDiff, Replace, SlotRequest};
-use crate::state::{Alloc, Cause, Phase, PlanStop, Replacement, RolloutStep, Stage, State};
+use crate::scheduler::filter::cache::FeasibilityCache;
+use crate::state::{Alloc, Blocker, Cause, Phase, PlanStop, Replacement, RolloutStep, Stage, State};
 
 /// The next step for a replacement.
 enum Verdict {
     HandOver,
     Abandon,
     Wait,
+    /// The replacement is ready, but must wait for the missing copies.
+    Block(Blocker),
+}
+
+/// Collects the replacements that one decision begins.
+struct Requests<'d> {
+    diff: &'d mut GroupDiff,
+    cache: &'d mut FeasibilityCache,
+    /// The replacements that cannot be placed, each with the unavailable node that is the reason.
+    unplaceable: Vec<(SlotRequest, NodeId)>,
 }
 
 impl<'a> GroupView<'a> {
@@ -48,6 +60,10 @@ impl<'a> GroupView<'a> {
             match verdict {
                 Verdict::Wait => {
                     self.watch_deadline(state, new, replacement.cause, diff, now);
+                    self.replacements.push(new);
+                }
+                Verdict::Block(blocker) => {
+                    self.blockers.push((blocker, self.missing.node));
                     self.replacements.push(new);
                 }
                 Verdict::Abandon => {
@@ -120,10 +136,15 @@ impl<'a> GroupView<'a> {
         let others = counted - usize::from(self.counts(state, old, Cause::Deployment, now));
         let keeps_minimum = match stage.order() {
             _ if !old.healthy => true,
-            Order::StartFirst => cause != Cause::Deployment || others + 1 >= self.target,
-            Order::StopFirst => others + self.policy(cause).max_parallel as usize >= self.target,
+            Order::StartFirst => cause != Cause::Deployment || others + 1 >= self.required(cause),
+            Order::StopFirst => others + self.max_parallel(cause) >= self.required(cause),
         };
-        if is_ready && keeps_minimum && !self.is_paused(cause) { Verdict::HandOver } else { Verdict::Wait }
+        if !is_ready || !keeps_minimum || self.is_paused(cause) {
+            return Verdict::Wait;
+        }
+        self.precaution(old, stage)
+            .filter(|_| cause != Cause::Drain)
+            .map_or(Verdict::HandOver, Verdict::Block)
     }
 
     /// Decides about a replacement whose slot is empty or has the `stopping` occupant.
@@ -188,9 +209,10 @@ impl<'a> GroupView<'a> {
     /// Requests replacements for the occupants that need one, as far as the limits allow. `may_deploy` is false
     /// while the new version waits for a dependency.
     pub(super) fn begin_replacements(
-        &self,
+        &mut self,
         state: &State,
         may_deploy: bool,
+        cache: &mut FeasibilityCache,
         diff: &mut GroupDiff,
         now: Timestamp,
     ) {
@@ -202,38 +224,50 @@ impl<'a> GroupView<'a> {
                 candidates.entry(cause).or_default().push(old);
             }
         }
-        let canaries = self.record.canaries(self.name) as usize;
-        if canaries > 0 && may_deploy && self.deployment.phase == Phase::Canary {
-            self.begin_canaries(state, canaries, diff, now);
+        let mut requests = Requests { diff, cache, unplaceable: Vec::new() };
+        if may_deploy && matches!(self.deployment.phase, Phase::Canary | Phase::Blocked(_)) {
+            self.begin_canaries(state, &mut requests, now);
         }
         for (cause, mut occupants) in candidates {
             let drain_began =
                 |old: &Alloc| state.nodes.get(&old.node)?.drain.as_ref().map(|it| it.started_at);
             occupants.sort_by_key(|old| (old.healthy, drain_began(old), old.index));
-            let (mut busy, mut replacing) = self.busy_slots(state, cause, diff, now);
+            let (mut busy, mut replacing) = self.busy_slots(state, cause, requests.diff, now);
             let has_unproven = self.has_unproven(state, now);
             for old in occupants {
-                let is_swap = cause != Cause::Deployment && self.order_for(old) == Order::StartFirst;
-                let in_progress = if is_swap { replacing } else { busy };
-                let is_allowed = match old.healthy || cause == Cause::Drain {
-                    true => in_progress < self.policy(cause).max_parallel as usize,
-                    false => self.is_expendable(old, cause) || !has_unproven,
+                let order = self.order_for(old);
+                let is_limited = old.healthy || cause == Cause::Drain;
+                let is_swap = cause != Cause::Deployment && order == Order::StartFirst;
+                let is_allowed = if is_limited {
+                    (if is_swap { replacing } else { busy }) < self.max_parallel(cause)
+                } else {
+                    self.is_expendable(old, cause) || !has_unproven
                 };
-                let replacement = Replacement { cause, stage: Stage::first(self.order_for(old)) };
-                if is_allowed && self.request_replacement(state, old, replacement, diff, now) {
-                    (busy, replacing) =
-                        (busy + usize::from(old.healthy || cause == Cause::Drain), replacing + 1);
+                let replacement = Replacement { cause, stage: Stage::first(order) };
+                if is_allowed && self.request_replacement(state, old, replacement, &mut requests, now) {
+                    busy += usize::from(is_limited);
+                    replacing += 1;
                 }
             }
         }
+        // One such request is enough to report the reason, and to wake the job when a node becomes available.
+        if let Some((slot, node)) = requests.unplaceable.pop() {
+            diff.place.push(slot);
+            self.blockers.push((Blocker::Placement, Some(node)));
+        }
     }
 
-    fn begin_canaries(&self, state: &State, wanted: usize, diff: &mut GroupDiff, now: Timestamp) {
+    fn begin_canaries(&self, state: &State, requests: &mut Requests<'_>, now: Timestamp) {
+        let wanted = self.record.canaries(self.name) as usize;
+        if wanted == 0 {
+            return;
+        }
         let is_free = |old: &&Alloc| {
             let is_taken = self.record.replacement_of(self.name, old.index).is_some();
             !is_taken
                 && !self.is_current(old)
                 && self.can_replace(state, old)
+                && !self.surplus.contains(&old.index)
                 && !state.nodes.is_draining(old.node)
         };
         let mut occupants: Vec<&Alloc> = self.active.iter().copied().filter(is_free).collect();
@@ -241,7 +275,7 @@ impl<'a> GroupView<'a> {
         let running = self.replacements.iter().filter(|new| new.is_canary()).count();
         for old in occupants.into_iter().take(wanted.saturating_sub(running)) {
             let canary = Replacement { cause: Cause::Deployment, stage: Stage::Canary };
-            self.request_replacement(state, old, canary, diff, now);
+            self.request_replacement(state, old, canary, requests, now);
         }
     }
 
@@ -257,7 +291,7 @@ impl<'a> GroupView<'a> {
             return Some(Cause::Drain);
         }
         let may_deploy =
-            may_deploy && self.record.canaries(self.name) == 0 && self.deployment.replaces(old.healthy);
+            may_deploy && !self.surplus.contains(&old.index) && self.deployment.replaces(old.healthy);
         let cause = match () {
             () if may_deploy && needs(Cause::Deployment) => Cause::Deployment,
             () if needs(Cause::Template) => Cause::Template,
@@ -266,16 +300,17 @@ impl<'a> GroupView<'a> {
         self.can_replace(state, old).then_some(cause)
     }
 
-    /// Adds the placement of a replacement to the diff. Returns false if the rollout is halted or the slot's
-    /// version has failed.
+    /// Adds the placement of a replacement to the diff. Returns false if the rollout is halted, the slot's
+    /// version has failed, or the replacement waits for a node and must not delay the other slots.
     fn request_replacement(
         &self,
         state: &State,
         old: &Alloc,
         replacement: Replacement,
-        diff: &mut GroupDiff,
+        requests: &mut Requests<'_>,
         now: Timestamp,
     ) -> bool {
+        let Requests { diff, cache, unplaceable } = requests;
         let Replacement { cause, stage } = replacement;
         let halt = state.halts(self.record, self.name).find(|halt| halt.cause == cause);
         match halt.map(|halt| halt.retry_at) {
@@ -301,7 +336,7 @@ impl<'a> GroupView<'a> {
         // Capacity that leaving allocations are about to free is worth waiting for.
         let may_stop_first =
             stage == Stage::Beside && self.group.update.order.is_none() && self.leaving.is_empty();
-        diff.place.push(SlotRequest {
+        let slot = SlotRequest {
             fallback: Some(version.version).filter(|_| version.version != self.record.current().version),
             avoid: halt.map(|halt| halt.node),
             only: self.group.kind.is_per_node().then_some(old.node),
@@ -311,8 +346,22 @@ impl<'a> GroupView<'a> {
                 may_stop_first: may_stop_first || stage == Stage::Held,
             }),
             ..SlotRequest::new(old.index)
-        });
-        true
+        };
+        let is_deployed = self.deployment.groups.contains_key(self.name) && !self.deployment.is_successful();
+        let fit = if is_deployed && self.leaving.is_empty() {
+            self.replacement_fit(state, cache, &slot)
+        } else {
+            Fit::Now
+        };
+        match (fit, cause) {
+            (Fit::OnUnavailable(_) | Fit::Nowhere, Cause::Drain) => unplaceable.push((slot, old.node)),
+            (Fit::OnUnavailable(node), _) => unplaceable.push((slot, node)),
+            (Fit::Now | Fit::Nowhere, _) => {
+                diff.place.push(slot);
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns the number of busy slots, and the number of replacements for `cause` that are in progress.
@@ -337,7 +386,7 @@ impl<'a> GroupView<'a> {
         let same =
             self.replacements.iter().filter(|new| new.replacement().is_some_and(|it| it.cause == cause));
         let surplus = (self.active.len() + self.stopping.len()).saturating_sub(self.target);
-        let busy = self.target.saturating_sub(settled).max(rolling.len()) + surplus;
+        let busy = self.required(cause).saturating_sub(settled).max(rolling.len()) + surplus;
         (busy, same.count() + self.leaving.len())
     }
 
@@ -360,7 +409,9 @@ impl<'a> GroupView<'a> {
         // For a deployment, an allocation of the new version always has to prove itself.
         let is_old = needs(Cause::Deployment)
             || (cause != Cause::Deployment && (needs(Cause::Drain) || needs(Cause::Template)));
-        alloc.healthy && (is_old || self.is_proven(state, alloc, cause, now))
+        alloc.healthy
+            && !self.surplus.contains(&alloc.index)
+            && (is_old || self.is_proven(state, alloc, cause, now))
     }
 
     pub(super) fn is_proven(&self, state: &State, alloc: &Alloc, cause: Cause, now: Timestamp) -> bool {
@@ -378,6 +429,12 @@ impl<'a> GroupView<'a> {
             || (self.group.update.order.is_none()
                 && self.record.spec_of(old).is_some_and(|spec| spec.has_writable_volume()));
         if must_stop { Order::StopFirst } else { Order::StartFirst }
+    }
+
+    /// Returns how many slots a rollout replaces at a time. Each missing copy takes the place of one.
+    fn max_parallel(&self, cause: Cause) -> usize {
+        let missing = if cause == Cause::Drain { 0 } else { self.missing.count };
+        (self.policy(cause).max_parallel as usize).saturating_sub(missing).max(1)
     }
 
     /// Returns the limits of a rollout: `migrate` for a drain, and `update` otherwise.

@@ -8,6 +8,7 @@ use proto::time::Timestamp;
 
 use super::group::GroupView;
 use super::{GroupDiff, SlotRequest};
+use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::system::SystemGroup;
 use crate::state::{Alloc, State};
 
@@ -17,6 +18,7 @@ impl GroupView<'_> {
         mut self,
         state: &State,
         system_group: &SystemGroup<'_>,
+        cache: &mut FeasibilityCache,
         now: Timestamp,
     ) -> GroupDiff {
         let mut diff = GroupDiff { group: self.name.to_owned(), ..GroupDiff::default() };
@@ -42,7 +44,7 @@ impl GroupView<'_> {
         self.fill_nodes(state, &lacking, &mut diff, now);
         let may_deploy = waits_for.is_empty();
         self.filter_fills(waits_for, &mut diff, state);
-        self.begin_replacements(state, may_deploy, &mut diff, now);
+        self.begin_replacements(state, may_deploy, cache, &mut diff, now);
         let unplaceable =
             self.group_state.wait.as_ref().filter(|_| may_deploy).map_or(0, |it| it.count as usize);
         let missing = match self.active.is_empty() && !self.group.kind.is_batch() {

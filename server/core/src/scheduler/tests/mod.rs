@@ -268,11 +268,7 @@ fn update_with_scale_down_stops_highest_index_first() {
     world.advance(5000);
     world.settle_healthy();
     world.put(with_resources(job("web", 2), 200, 1 << 20));
-    let deadline = format!("reevaluate web at {}", world.state.now.0 + 600_000);
-    check(&world, &format!("stop web.2: scaled_down\n{deadline}"));
-    let plan = decide(&world.state).plan;
-    world.plan(plan);
-    check(&world, &deadline);
+    assert_eq!(decide(&world.state).plan.stops, [], "the lower count does not apply yet");
     let mut replaced = Vec::new();
     for _ in 0..20 {
         let slots = world.state.jobs.iter().flat_map(|(_, record)| record.replacements.values());

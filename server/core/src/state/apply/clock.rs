@@ -210,7 +210,8 @@ fn visit_version(record: &mut VersionRecord, visit: Visitor<'_>) {
     } = record;
     let Deployment {
         groups, resumed_at, progress_at, ended_at,
-        phase: _, fallback: _, rollback_of: _, skips_steps: _, has_written_data: _,
+        phase: _, fallback: _, rollback_of: _, skips_steps: _, has_written_data: _, previous_counts: _,
+        ignores_missing: _,
     } = deployment;
     visit(Record, at);
     ended_at.iter_mut().for_each(|time| visit(Record, time));

@@ -8,8 +8,7 @@ use proto::ids::{JobKey, JobVersion};
 use proto::model::{EventKind, Job, Subject};
 
 use super::deployments::Origin;
-use super::volume_bindings::reject_canary_on_kept_volumes;
-use crate::state::deployment::Transition;
+use crate::state::deployment::{Transition, keep_counts};
 use crate::state::events::EventDraft;
 use crate::state::passwords::{has_redacted, unredact};
 use crate::state::{
@@ -46,10 +45,11 @@ impl State {
             job
         };
         let mut job = job;
+        keep_counts(&mut job, existing.as_deref());
         if let Err(rejection) = self.secrets.pin(&mut job) {
             return Outcome::Rejected(rejection);
         }
-        if let Some(rejection) = existing.as_ref().and_then(|it| reject_canary_on_kept_volumes(it, &job)) {
+        if let Some(rejection) = existing.as_ref().and_then(|it| self.reject_impossible_canary(it, &job)) {
             return Outcome::Rejected(rejection);
         }
         match existing {
@@ -62,6 +62,31 @@ impl State {
             }
             None => self.create_job(job, actor, message, changes),
         }
+    }
+
+    /// Refuses a version whose canary could not run beside the current allocations.
+    fn reject_impossible_canary(&self, record: &JobRecord, job: &Job) -> Option<Rejection> {
+        let mut with_canaries = job.groups.iter().filter(|(name, spec)| {
+            let old = record.current().job.groups.get(*name);
+            !record.stopped && spec.update.canary > 0 && old.is_some_and(|old| !old.can_update_in_place(spec))
+        });
+        with_canaries.find_map(|(name, spec)| {
+            let (problem, hint) = if record.volume_bindings.has_kept(spec, name) {
+                (
+                    "the canary would share an anonymous volume with the running copy",
+                    "remove `update.canary`, or set `docker.ephemeral: true` if the volume's data is disposable",
+                )
+            } else if self.active_allocs(record, name).any(|alloc| alloc.fence.is_some()) {
+                (
+                    "the running copies are fenced by `singleton` or `disconnect.stop_after`",
+                    "deploy this version without `update.canary`, and add it afterward",
+                )
+            } else {
+                return None;
+            };
+            let message = format!("group `{name}` cannot have a canary, because {problem}");
+            Some(Rejection::new(ErrorKind::Refused, message).hint(hint))
+        })
     }
 
     /// Makes `job` the current version, unless it is already. Submitting a failed version again retries it.
@@ -310,9 +335,9 @@ fn sync_groups(record: &mut JobRecord, previous: &VersionRecord, was_stopped: bo
         }
         if !spec.kind.is_per_node() {
             group.node_slots = NodeSlots::default();
-            group.shrink(spec.count, record.filled.get(name.as_str()).map_or(0, imbl::OrdMap::len));
         }
     }
+    record.shrink_groups();
 }
 
 /// Drops all but the newest `limit` versions, except those that allocations run or that a rollback may need.

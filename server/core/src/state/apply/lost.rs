@@ -33,7 +33,7 @@ impl JobRecord {
                 Desired::Run
                     | Desired::Stop(StopReason::Drained | StopReason::Preempted | StopReason::NodeUnsuitable)
             )
-            && group.has_slot(alloc.index)
+            && self.has_slot(&alloc.group, alloc.index)
             && self.occupant_of(&alloc.group, alloc.index).is_none_or(|id| id == alloc.id)
             && self.group(&alloc.group).is_none_or(|state| !state.done.contains(&alloc.index))
     }
@@ -63,6 +63,8 @@ impl State {
         changes.jobs.insert(alloc.job.as_ref().clone());
         if !is_replaced {
             (found.lost, found.lost_at) = (false, None);
+            // The time without its node does not count toward `healthy_deadline`.
+            found.awaited_since = self.now;
             self.record_setback(&alloc.job);
             self.sync_slot(alloc.id);
             let text = format!("{} was found when its node came back", alloc.name());

@@ -272,6 +272,7 @@ impl State {
             }
         }
         self.sync_slot(id);
+        self.record_departure(&before);
         self.record_regression(&before);
         self.track_downtime(&before.job, &before.group);
         let text = format!("{} was lost with node {node_name}", before.name());

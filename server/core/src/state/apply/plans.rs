@@ -67,7 +67,9 @@ impl State {
         if record.current().version != item.version {
             return Err("version is stale");
         }
-        let count = record.current().job.groups.get(&item.group).ok_or("group not found")?.count;
+        if !record.current().job.groups.contains_key(&item.group) {
+            return Err("group not found");
+        }
         let version =
             record.version(item.fallback.unwrap_or(item.version)).ok_or("version not found")?.clone();
         let group = version.job.groups.get(&item.group).ok_or("group not found")?;
@@ -118,7 +120,9 @@ impl State {
             }
         } else if version.job.has_runs() {
             self.check_run_slots(record, group, run)?;
-        } else if item.replacement.is_none() && filled + run.count as usize > count as usize {
+        } else if item.replacement.is_none()
+            && filled + run.count as usize > record.count(&item.group) as usize
+        {
             // An allocation that was lost when the plan was made has returned in a different slot.
             return Err("group is full");
         }

@@ -47,9 +47,9 @@ impl State {
         if record.current().job.has_runs() && !alloc.is_active() {
             return Err(super::versions::job_has_runs(&alloc.job, "restart an ended run of"));
         }
-        let Some(group) = record.current().job.groups.get(alloc.group.as_ref()) else {
+        if !record.current().job.groups.contains_key(alloc.group.as_ref()) {
             return Err(reject(format!("job `{}` no longer has a group `{}`", alloc.job, alloc.group)));
-        };
+        }
         if alloc.replacement().is_some() && alloc.is_active() {
             let error = reject(format!("this allocation is about to replace {name} and cannot be restarted"));
             return Err(error.hint(format!("see `minijob status {}`", alloc.job)));
@@ -59,10 +59,12 @@ impl State {
             let error = reject(format!("{name} was replaced by {current}"));
             return Err(error.hint(format!("restart the replacement with `minijob restart {name}`")));
         }
-        if !alloc.is_active() && !group.has_slot(alloc.index) {
+        if !alloc.is_active() && !record.has_slot(&alloc.group, alloc.index) {
             let error = reject(format!(
                 "job `{}` has a count of only {} for group {}",
-                alloc.job, group.count, alloc.group
+                alloc.job,
+                record.count(&alloc.group),
+                alloc.group
             ));
             return Err(error.hint(format!(
                 "change the count with `minijob scale {}/{} N`",
@@ -131,10 +133,7 @@ impl State {
             return false;
         }
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return false };
-        let version = record.current().clone();
-        let has_slot =
-            version.job.groups.get(alloc.group.as_ref()).is_some_and(|group| group.has_slot(alloc.index));
-        if record.stopped || !has_slot || !record.matches_slot(alloc) {
+        if record.stopped || !record.has_slot(&alloc.group, alloc.index) || !record.matches_slot(alloc) {
             return false;
         }
         let state = record.groups.entry(alloc.group.to_string()).or_default();

@@ -72,7 +72,7 @@ impl State {
         Outcome::Written { changed, version: JobVersion(latest), revision: self.current_revision() }
     }
 
-    /// Pins a job to a version of a secret and keeps its other pins. Returns whether a deployment began.
+    /// Pins a job that uses a secret to the current versions of all its secrets. Returns whether a deployment began.
     fn deploy_secret(
         &mut self,
         record: &JobRecord,
@@ -86,9 +86,7 @@ impl State {
             return false;
         }
         let mut job = record.current().job.as_ref().clone();
-        let services = job.groups.values_mut().filter(|group| !group.kind.is_batch());
-        let tasks = services.flat_map(|group| group.tasks.values_mut());
-        tasks.filter_map(|task| task.secret_versions.get_mut(name)).for_each(|pin| *pin = version);
+        job.groups.values_mut().for_each(|group| self.secrets.refresh(&record.key.namespace, group));
         let message = match pinned == version {
             true => format!("secret {name}: version {version} retried"),
             false => format!("secret {name}: version {pinned} -> {version}"),

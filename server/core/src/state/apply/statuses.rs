@@ -156,6 +156,9 @@ impl State {
         changes.nodes.alloc(after.node, after.id);
         changes.jobs.insert(after.job.as_ref().clone());
         self.record(changes, terminal_event(&after));
+        if after.desired != Desired::Run && before.has_started() {
+            self.record_departure(&after);
+        }
         match after.role {
             Role::Occupant => self.release_hold(&after, changes),
             Role::Replacement(_) if !after.lost => self.end_replacement(&after, changes),

@@ -8,7 +8,6 @@ use proto::ids::{JobKey, JobVersion};
 use proto::model::{DEFAULT_PRIORITY, Job};
 
 use super::deployments::Origin;
-use crate::state::deployment::with_counts_of;
 use crate::state::images::{self, Digests};
 use crate::state::{Changes, JobRecord, Outcome, Rejection, State, VersionRecord, steps};
 
@@ -43,7 +42,7 @@ impl State {
             let hint = "remove `singleton` from the job file; use `disconnect: {stop_after: 10s}` to keep each replica from running twice";
             return Outcome::Rejected(Rejection::new(ErrorKind::Refused, message).hint(hint));
         }
-        let message = format!("{name} scaled from {} to {count}", group.count);
+        let message = format!("{name} scaled from {} to {count}", record.count(&name));
         group.count = count;
         // Only the rules for the count apply here. A `canary` may exceed a count that is lowered for a while.
         if let Err(ValidationError::Violations(found)) = validate_settings(&job)
@@ -54,7 +53,17 @@ impl State {
             let message = format!("cannot scale group `{name}` of job `{key}`: {}", violation.message);
             return Outcome::Rejected(Rejection::new(ErrorKind::Refused, message).hint(violation.hint));
         }
-        self.put_job(&record, job, Origin::Scale, actor, message, changes)
+        let outcome = self.put_job(&record, job, Origin::Scale, actor, message, changes);
+        // The count applies at once, and a rollback of an unfinished deployment keeps it.
+        let is_open = |it: &&mut JobRecord| it.current().deployment.keeps_fallback();
+        if let (Outcome::Written { .. }, Some(scaled)) = (&outcome, self.jobs.get_mut(key).filter(is_open))
+            && scaled.deployment_mut().previous_counts.insert(name, count) != Some(count)
+        {
+            scaled.shrink_groups();
+            changes.jobs.insert(key.clone());
+            return self.job_written(key, true);
+        }
+        outcome
     }
 
     /// Starts a stopped job with its current specification and the current secrets. Does nothing if the job is not stopped.
@@ -101,13 +110,12 @@ impl State {
         }
         let mut job = match to {
             Some(_) => version.job.as_ref().clone(),
-            None => with_counts_of(&version.job, &record.current().job),
+            None => record.restored(version),
         };
         if let Err(rejection) = self.secrets.pin(&mut job) {
             return Outcome::Rejected(rejection);
         }
-        let is_fallback = record.current().deployment.fallback == Some(version.version);
-        let origin = if version.is_stable() || is_fallback { Origin::Revert } else { Origin::Submit };
+        let origin = if record.is_working(version) { Origin::Revert } else { Origin::Submit };
         let message = format!("reverted to version {}", version.version);
         let outcome = self.put_job(&record, job, origin, actor, message, changes);
         let is_new = self.jobs.get(key).is_some_and(|now| now.current().version != record.current().version);
@@ -117,7 +125,8 @@ impl State {
         outcome
     }
 
-    /// Replaces all allocations of a job or of one group, rolling or all at once. Completed batch slots run again.
+    /// Replaces all allocations of a job or of one group, rolling or all at once, with the current secrets.
+    /// Completed batch slots run again.
     pub(super) fn restart_job(
         &mut self,
         key: &JobKey,
@@ -136,8 +145,16 @@ impl State {
         };
         let only = group.as_ref().map(|name| format!(" (group {name})")).unwrap_or_default();
         let text = format!("restarted by {actor}{only}");
-        let job = record.current().job.as_ref().clone();
+        let mut job = record.current().job.as_ref().clone();
+        for (_, spec) in job.groups.iter_mut().filter(|(name, _)| group.as_ref().is_none_or(|it| it == *name))
+        {
+            self.secrets.refresh(&key.namespace, spec);
+        }
         let mut next = self.new_version(Some(&record), job, actor, format!("restarted{only}"));
+        if group.is_some() {
+            // New secrets would otherwise run the group's steps again.
+            next.spec_version.clone_from(&record.current().spec_version);
+        }
         let version = next.version;
         let restarted =
             next.spec_version.iter_mut().filter(|(name, _)| group.as_ref().is_none_or(|it| it == *name));
@@ -164,6 +181,7 @@ impl State {
         if job == *record.current().job {
             return self.job_written(key, false);
         }
+        job.groups.values_mut().for_each(|group| self.secrets.refresh(&key.namespace, group));
         let text = format!("updated to the latest images by {actor}");
         let next = self.new_version(Some(&record), job, actor, "images updated".to_owned());
         self.update_job(

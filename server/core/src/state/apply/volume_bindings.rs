@@ -2,7 +2,7 @@
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{Desired, EventKind, Group, Job, Severity, Subject};
+use proto::model::{Desired, EventKind, Severity, Subject};
 use proto::names::alloc_name;
 
 use super::node_admin::node_not_found;
@@ -11,22 +11,6 @@ use crate::state::{Changes, JobRecord, Outcome, Rejection, State};
 
 /// The maximum number of jobs listed when a node purge is rejected.
 const JOBS_NAMED: usize = 5;
-
-/// Rejects a change that would start a canary on the kept volumes of the allocation beside it.
-pub(super) fn reject_canary_on_kept_volumes(record: &JobRecord, job: &Job) -> Option<Rejection> {
-    let needs_canary = |name: &str, spec: &Group| {
-        let old = record.current().job.groups.get(name);
-        !record.stopped && spec.update.canary > 0 && old.is_some_and(|old| !old.can_update_in_place(spec))
-    };
-    let mut groups = job.groups.iter();
-    let (name, _) = groups
-        .find(|(name, spec)| needs_canary(name, spec) && record.volume_bindings.has_kept(spec, name))?;
-    let message = format!(
-        "group `{name}` cannot have a canary, because the canary would share an anonymous volume with the running copy"
-    );
-    let hint = "remove `update.canary`, or set `docker.ephemeral: true` if the volume's data is disposable";
-    Some(Rejection::new(ErrorKind::Refused, message).hint(hint))
-}
 
 impl State {
     /// Binds the slot to the allocation's node once the allocation has started with local volumes.

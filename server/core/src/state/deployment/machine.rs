@@ -3,6 +3,7 @@
 //! Every change of a [`Phase`] or a [`Stage`] is computed here. `docs/design/deployments.md` has the same
 //! transitions as tables.
 
+use proto::ids::NodeId;
 use proto::model::{DeploymentStatus, Order, RolloutFailure};
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,9 @@ pub enum Phase {
     Canary,
     /// The old allocations are replaced a few at a time.
     Rolling,
+    /// Nothing more can be replaced until a node is available. No progress deadline applies, and the deployment
+    /// continues by itself.
+    Blocked(Blocked),
     /// A user has paused the deployment.
     Paused,
     /// The version has failed after it ran on a writable volume. A user must decide whether to roll it back.
@@ -35,12 +39,44 @@ pub enum Phase {
     Superseded(Option<RolloutFailure>),
 }
 
+/// The group that blocks a deployment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Blocked {
+    pub group: String,
+    pub blocker: Blocker,
+    /// An unavailable node that the group needs. `None` if it needs any further node.
+    pub node: Option<NodeId>,
+}
+
+/// Why a group cannot be updated now, through no fault of the new version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Blocker {
+    /// A copy is missing, and the others have volumes, so they may need a quorum.
+    Quorum,
+    /// Copies are missing, and the last healthy one would have to stop.
+    LastCopy,
+    /// The new version can run only on a node that is unavailable.
+    Placement,
+    /// A group that it depends on has lost its node.
+    Dependency,
+}
+
+impl Blocker {
+    /// Returns whether `deployment resume` overrides the blocker.
+    #[must_use]
+    pub const fn is_precaution(self) -> bool {
+        matches!(self, Self::Quorum | Self::LastCopy)
+    }
+}
+
 /// An event that may change the [`Phase`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Transition {
     Promote,
     Pause,
+    /// A user resumes the deployment, or it is no longer blocked.
     Resume,
+    Block(Blocked),
     Fail(RolloutFailure, OnFailure),
     /// All allocations are updated and healthy.
     Succeed,
@@ -69,22 +105,27 @@ impl Deployment {
         match transition {
             Transition::Promote => match phase {
                 Canary => Some(Rolling),
-                Paused => Some(Paused),
+                Blocked(_) | Paused => Some(phase.clone()),
                 Ungated | Rolling | PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
                 Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Pause => match phase {
-                Canary | Rolling => Some(Paused),
+                Canary | Rolling | Blocked(_) => Some(Paused),
                 Ungated | Paused | PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
                 Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Resume => match phase {
-                Paused | PausedByFailure(_) => Some(self.running_phase()),
+                Blocked(_) | Paused | PausedByFailure(_) => Some(self.running_phase()),
                 Ungated | Canary | Rolling | Halted(_) | Recovering(_) | Stopped => None,
                 Successful | RolledBack(_) | Superseded(_) => None,
             },
+            Transition::Block(blocked) => match phase {
+                Canary | Rolling | Blocked(_) => Some(Blocked(blocked)),
+                Ungated | Paused | PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
+                Successful | RolledBack(_) | Superseded(_) => None,
+            },
             Transition::Fail(failure, response) => match phase {
-                Canary | Rolling | Paused | PausedByFailure(_) => Some(match response {
+                Canary | Rolling | Blocked(_) | Paused | PausedByFailure(_) => Some(match response {
                     OnFailure::RollBack => RolledBack(failure),
                     OnFailure::Pause => PausedByFailure(failure),
                     OnFailure::Halt if self.fallback.is_some() => Halted(failure),
@@ -94,25 +135,25 @@ impl Deployment {
                 Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Succeed => match phase {
-                Ungated | Canary | Rolling | Recovering(_) => Some(Successful),
+                Ungated | Canary | Rolling | Blocked(_) | Recovering(_) => Some(Successful),
                 Paused | PausedByFailure(_) | Halted(_) | Stopped => None,
                 Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Supersede => match phase {
-                Ungated | Canary | Rolling | Paused => Some(Superseded(None)),
+                Ungated | Canary | Rolling | Blocked(_) | Paused => Some(Superseded(None)),
                 PausedByFailure(failure) => Some(Superseded(Some(failure.clone()))),
                 Halted(_) | Recovering(_) | Stopped => None,
                 Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Stop => match phase {
-                Ungated | Canary | Rolling | Paused => Some(Stopped),
+                Ungated | Canary | Rolling | Blocked(_) | Paused => Some(Stopped),
                 PausedByFailure(_) | Halted(_) | Recovering(_) | Stopped => None,
                 Successful | RolledBack(_) | Superseded(_) => None,
             },
             Transition::Start => match phase {
                 Stopped if self.fallback.is_some() => Some(self.running_phase()),
                 Stopped | Recovering(_) => Some(Ungated),
-                Ungated | Canary | Rolling | Paused | PausedByFailure(_) | Halted(_) => None,
+                Ungated | Canary | Rolling | Blocked(_) | Paused | PausedByFailure(_) | Halted(_) => None,
                 Successful | RolledBack(_) | Superseded(_) => None,
             },
         }
@@ -135,7 +176,7 @@ impl Deployment {
     pub const fn status(&self) -> DeploymentStatus {
         match self.phase {
             Phase::Ungated | Phase::Canary | Phase::Rolling => DeploymentStatus::Running,
-            Phase::Paused | Phase::PausedByFailure(_) => DeploymentStatus::Paused,
+            Phase::Blocked(_) | Phase::Paused | Phase::PausedByFailure(_) => DeploymentStatus::Paused,
             Phase::Halted(_) | Phase::Recovering(_) => DeploymentStatus::Failed,
             Phase::Successful => DeploymentStatus::Successful,
             Phase::RolledBack(_) => DeploymentStatus::RolledBack,
@@ -151,17 +192,18 @@ impl Deployment {
             | Phase::Recovering(failure)
             | Phase::RolledBack(failure) => Some(failure),
             Phase::Superseded(failure) => failure.as_ref(),
-            Phase::Ungated | Phase::Canary | Phase::Rolling | Phase::Paused => None,
+            Phase::Ungated | Phase::Canary | Phase::Rolling | Phase::Blocked(_) | Phase::Paused => None,
             Phase::Stopped | Phase::Successful => None,
         }
     }
 
     /// Returns whether the version may begin to replace an outdated allocation with this health.
     #[must_use]
-    pub const fn replaces(&self, is_healthy: bool) -> bool {
+    pub fn replaces(&self, is_healthy: bool) -> bool {
         match self.phase {
             // An outdated allocation can return with its node after the deployment has succeeded.
-            Phase::Ungated | Phase::Canary | Phase::Rolling | Phase::Successful => true,
+            Phase::Ungated | Phase::Rolling | Phase::Successful => true,
+            Phase::Canary | Phase::Blocked(_) => !self.has_canaries(),
             Phase::Recovering(_) => !is_healthy,
             Phase::Paused | Phase::PausedByFailure(_) | Phase::Halted(_) | Phase::Stopped => false,
             Phase::RolledBack(_) | Phase::Superseded(_) => false,

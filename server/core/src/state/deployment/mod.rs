@@ -2,16 +2,18 @@
 //!
 //! `docs/design/deployments.md` explains the rules.
 
+mod counts;
 mod machine;
 
-pub use machine::{OnFailure, Phase, Stage, StageEvent, Transition};
+pub(super) use counts::{is_same_spec, keep_counts, set_counts};
+pub use machine::{Blocked, Blocker, OnFailure, Phase, Stage, StageEvent, Transition};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use proto::ids::{JobVersion, Revision};
-use proto::model::{Condition, DeploymentStatus, Group, Job, OnCrash, Update};
+use proto::model::{Condition, Group, Job, OnCrash, Update};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +35,11 @@ pub struct Deployment {
     pub skips_steps: bool,
     /// A version newer than the fallback has run on a writable volume, and may have upgraded the data.
     pub has_written_data: bool,
+    /// The counts from before the deployment, or those that a user has set with `scale` since. Empty if the job was
+    /// not running.
+    pub previous_counts: counts::Counts,
+    /// A user has resumed the deployment while it was waiting for a node, and accepts the risk for the service.
+    pub ignores_missing: bool,
     /// When the deployment began, was resumed or got a new leader. No deadline counts from an earlier time.
     #[serde(with = "stored")]
     pub resumed_at: Timestamp,
@@ -90,6 +97,8 @@ impl Deployment {
             rollback_of: None,
             skips_steps: false,
             has_written_data: false,
+            previous_counts: BTreeMap::new(),
+            ignores_missing: false,
             resumed_at: now,
             progress_at: now,
             ended_at: None,
@@ -117,7 +126,12 @@ impl Deployment {
     /// Returns whether the deployment is health-gated, and has neither failed nor ended.
     #[must_use]
     pub const fn can_fail(&self) -> bool {
-        matches!(self.phase, Phase::Canary | Phase::Rolling | Phase::Paused)
+        matches!(self.phase, Phase::Canary | Phase::Rolling | Phase::Blocked(_) | Phase::Paused)
+    }
+
+    #[must_use]
+    pub const fn is_blocked(&self) -> bool {
+        matches!(self.phase, Phase::Blocked(_))
     }
 
     #[must_use]
@@ -142,9 +156,10 @@ impl Deployment {
         self.phase == Phase::Successful
     }
 
+    /// Returns whether nothing is replaced until a user resumes the deployment.
     #[must_use]
-    pub fn is_paused(&self) -> bool {
-        self.status() == DeploymentStatus::Paused
+    pub const fn is_paused(&self) -> bool {
+        matches!(self.phase, Phase::Paused | Phase::PausedByFailure(_))
     }
 
     /// Returns whether the deployment succeeds once all allocations are updated.
@@ -185,6 +200,13 @@ impl VersionRecord {
     #[must_use]
     pub fn is_run_by(&self, alloc: &Alloc) -> bool {
         self.spec_version.get(&*alloc.group) == Some(&alloc.spec_version)
+    }
+
+    /// Returns whether the deployment is promoted without a user once its canaries are healthy.
+    #[must_use]
+    pub fn promotes_itself(&self) -> bool {
+        let mut with_canaries = self.deployment.groups.iter().filter(|(_, group)| group.canaries > 0);
+        with_canaries.all(|(name, _)| self.job.groups.get(name).is_some_and(|spec| spec.update.auto_promote))
     }
 
     /// Returns whether a failure of `alloc` fails this version's deployment.
@@ -230,15 +252,25 @@ impl JobRecord {
         self.versions.iter().rev().find(|version| version.is_stable())
     }
 
-    /// Returns the deployment's fallback, which need not be stable, or else the newest stable version that differs
-    /// from the current one in more than its counts and the versions of its secrets.
+    /// Returns whether a version is stable, or has been the fallback of a deployment.
+    #[must_use]
+    pub fn is_working(&self, version: &VersionRecord) -> bool {
+        version.is_stable() || self.versions.iter().any(|it| it.deployment.fallback == Some(version.version))
+    }
+
+    /// Returns the newest working version that differs from the current one in more than its counts and the
+    /// versions of its secrets.
     #[must_use]
     pub fn revert_target(&self) -> Option<&Arc<VersionRecord>> {
-        let mut stable = self.versions.iter().rev().filter(|version| version.is_stable());
-        let fallback = self.current().deployment.fallback.and_then(|version| self.version(version));
-        fallback.or_else(|| {
-            stable.find(|version| !super::secrets::is_same_program(&version.job, &self.current().job))
-        })
+        let mut working = self.versions.iter().rev().filter(|version| self.is_working(version));
+        working.find(|version| !super::secrets::is_same_program(&version.job, &self.current().job))
+    }
+
+    /// Returns the job of `version` with the settled counts and the origin of the current version.
+    pub(super) fn restored(&self, version: &VersionRecord) -> Job {
+        let mut job = Job { origin: self.current().job.origin.clone(), ..Job::clone(&version.job) };
+        set_counts(&mut job, &self.settled_counts());
+        job
     }
 
     pub(super) fn deployment_mut(&mut self) -> &mut Deployment {
@@ -339,23 +371,6 @@ impl JobRecord {
         let nodes = self.filled.get(group).map_or(1, |slots| u32::try_from(slots.len()).unwrap_or(u32::MAX));
         progress.canaries.min(if spec.kind.is_per_node() { nodes } else { spec.count })
     }
-}
-
-/// Returns `job` with the counts and the origin of `current`.
-pub(super) fn with_counts_of(job: &Job, current: &Job) -> Job {
-    let mut job = Job { origin: current.origin.clone(), ..job.clone() };
-    for (name, group) in &mut job.groups {
-        let now = current.groups.get(name).filter(|now| now.kind == group.kind);
-        if let Some(now) = now.filter(|now| !group.singleton || now.count <= 1) {
-            group.count = now.count;
-        }
-    }
-    job
-}
-
-/// Returns whether two jobs differ at most in their counts and origin.
-pub(super) fn is_same_spec(job: &Job, other: &Job) -> bool {
-    with_counts_of(job, other) == *other
 }
 
 /// Returns the batch groups of the job that must complete before `group` starts, directly or indirectly.

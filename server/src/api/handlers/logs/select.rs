@@ -131,10 +131,7 @@ fn allocs<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Vec<(&'s 
         Target::Job(key) => (key, None),
     };
     let record = state.jobs.get(key);
-    let has_slot = |group: &str, index| {
-        let group = record.and_then(|record| record.current().job.groups.get(group));
-        group.is_some_and(|group| group.has_slot(index))
-    };
+    let has_slot = |group: &str, index| record.is_some_and(|record| record.has_slot(group, index));
     let mut slots: BTreeMap<(&str, u32), Vec<&Alloc>> = BTreeMap::new();
     for alloc in resolve::allocs_of(state, key) {
         slots.entry((&alloc.group, alloc.index)).or_default().push(alloc);

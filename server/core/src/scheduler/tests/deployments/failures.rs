@@ -35,11 +35,11 @@ fn bad_version_is_rolled_back_without_touching_the_old_allocations() {
 }
 
 #[test]
-fn rollback_keeps_the_counts_and_raises_one_alert() {
+fn rollback_restores_the_counts_and_raises_one_alert() {
     let mut cluster = Cluster::new(1, web("good", 1));
     cluster.put(web("crash", 2));
     cluster.run(20);
-    assert_eq!(cluster.programs(), "good good");
+    assert_eq!(cluster.programs(), "good");
     let [(kind, summary, tail)] = &alerts(&cluster)[..] else { panic!("{:?}", alerts(&cluster)) };
     assert_eq!((*kind, tail.as_str()), (AlertKind::RolledBack, "boom"));
     assert_eq!(summary, "web: v2 failed and was rolled back to v1: web.1 on n0: exit code 1");

@@ -1,10 +1,12 @@
 //! Deployment tests. Simulated agents run each allocation according to the name of its program.
 
+mod counts;
 mod failures;
 mod kept_volumes;
 mod orders;
 mod secrets;
 mod services;
+mod unavailable_nodes;
 
 use std::time::Duration;
 
@@ -64,6 +66,8 @@ struct Cluster {
     sick: Vec<AllocId>,
     /// The allocations whose templates have changed.
     stale: Vec<AllocId>,
+    /// The allocations that keep running when they are asked to stop.
+    slow_to_stop: Vec<AllocId>,
     /// The fewest serving and the most running allocations of `web` since the last submission.
     fewest: usize,
     most: usize,
@@ -76,8 +80,15 @@ impl Cluster {
     fn new(nodes: u64, job: Job) -> Self {
         let mut world = World::new(nodes);
         world.advance(1000);
-        let mut cluster =
-            Self { world, sick: vec![], stale: vec![], fewest: 0, most: 0, worst: Health::Healthy };
+        let mut cluster = Self {
+            world,
+            sick: vec![],
+            stale: vec![],
+            slow_to_stop: vec![],
+            fewest: 0,
+            most: 0,
+            worst: Health::Healthy,
+        };
         cluster.put(job);
         cluster.run(20);
         assert_eq!(cluster.status(1), DeploymentStatus::Successful);
@@ -188,7 +199,9 @@ impl Cluster {
             })
         };
         let (state, phase, exit) = match program.as_str() {
-            _ if alloc.desired != Desired::Run => (AllocState::Stopped, TaskPhase::Ended, None),
+            _ if alloc.desired != Desired::Run && !self.slow_to_stop.contains(&alloc.id) => {
+                (AllocState::Stopped, TaskPhase::Ended, None)
+            }
             "missing" => (AllocState::Failed, TaskPhase::Ended, start_failed(true)),
             "offline" => (AllocState::Failed, TaskPhase::Ended, start_failed(false)),
             _ if alloc.is_held() => (AllocState::Prepared, TaskPhase::Waiting, None),
@@ -397,4 +410,45 @@ fn other_jobs_may_depend_on_the_old_allocations() {
     cluster.act(DeploymentAction::Pause);
     cluster.run(1);
     assert_eq!(cluster.world.live("client").len(), 1);
+}
+
+#[test]
+fn auto_promotion_is_never_reported_as_waiting_for_a_user() {
+    let job = |program| with(web(program, 2), |it| (it.update.canary, it.update.auto_promote) = (1, true));
+    let mut cluster = Cluster::new(2, job("old"));
+    cluster.put(job("new"));
+    cluster.run(5);
+    cluster.world.advance(10_000);
+    assert!(cluster.world.state.awaits_promotion(cluster.record(), cluster.world.state.now));
+    assert!(!cluster.view(2).awaiting_promotion);
+}
+
+#[test]
+fn group_without_canaries_waits_for_the_promotion_of_another() {
+    let job = |program| {
+        let mut job = web(program, 2);
+        let mut front = job.groups["web"].clone();
+        front.update.canary = 1;
+        front.depends_on.push(Dependency {
+            job: None,
+            group: Some("web".into()),
+            condition: Condition::Healthy,
+        });
+        job.groups.insert("front".into(), front);
+        job
+    };
+    let mut cluster = Cluster::new(2, job("old"));
+    cluster.put(job("new"));
+    cluster.run(60);
+    assert_eq!((cluster.programs().as_str(), cluster.view(2).awaiting_promotion), ("old old", true));
+    cluster.act(DeploymentAction::Promote);
+    cluster.run(60);
+    assert_eq!((cluster.programs().as_str(), cluster.status(2)), ("new new", DeploymentStatus::Successful));
+}
+
+#[test]
+fn canary_beside_a_fenced_copy_is_refused() {
+    let mut cluster = Cluster::new(2, with(web("old", 1), |group| group.singleton = true));
+    let outcome = cluster.world.put(with(web("new", 1), |group| group.update.canary = 1));
+    assert!(matches!(outcome, Outcome::Rejected(it) if it.message.contains("fenced")));
 }

@@ -13,10 +13,14 @@ fn id() -> SecretId {
 
 /// Sets the secret to one byte, and returns whether anything changed.
 fn set(world: &mut World, value: u8, no_rollback: bool) -> bool {
+    set_named(world, "db", value, no_rollback)
+}
+
+fn set_named(world: &mut World, name: &str, value: u8, no_rollback: bool) -> bool {
     let key = DataKey { id: 1, wrapped_by: 2, wrapped: "key".into() };
     world.apply(Kind::PutDataKey { key, replaces: None });
     let value = SealedValue { key_id: 1, digest: [value; 32], sealed: vec![value].into() };
-    match world.apply(Kind::PutSecret { id: id(), value, no_rollback }).outcome {
+    match world.apply(Kind::PutSecret { id: SecretId::new("default", name), value, no_rollback }).outcome {
         Outcome::Written { changed, .. } => changed,
         other => panic!("{other:?}"),
     }
@@ -172,5 +176,41 @@ fn each_namespace_has_a_quota_of_secrets_and_bytes() {
         };
         assert!((0..count).all(|number| put("shop", number)), "{count}");
         assert_eq!([put("shop", count), put("shop", 0), put("other", count)], [false, true, true], "{count}");
+    }
+}
+
+#[test]
+fn revert_skips_a_version_that_changed_only_secrets() {
+    let mut cluster = start(web("good", 1));
+    cluster.put(using(web("buggy", 1)));
+    cluster.run(30);
+    set(&mut cluster.world, 2, false);
+    cluster.run(30);
+    cluster.world.apply(Kind::RevertJob { key: key(), to: None });
+    cluster.run(30);
+    assert_eq!((cluster.programs().as_str(), values(&cluster.world, "web")), ("good", vec![2]));
+}
+
+#[test]
+fn deployment_that_a_user_starts_uses_all_current_values() {
+    for restarts in [false, true] {
+        let mut cluster = start(web("good", 1));
+        set_named(&mut cluster.world, "key", 1, false);
+        cluster.put(with(using(web("good", 1)), |group| {
+            let key = SecretRef { name: "key".into(), env: Some("KEY".into()), file: None };
+            group.tasks.values_mut().for_each(|task| task.secrets.push(key.clone()));
+        }));
+        cluster.run(30);
+        set(&mut cluster.world, 2, false);
+        cluster.act(DeploymentAction::Fail);
+        cluster.run(30);
+        assert_eq!(values(&cluster.world, "web"), [1, 1]);
+        if restarts {
+            cluster.world.apply(Kind::RestartJob { key: key(), group: None, at_once: false });
+        } else {
+            set_named(&mut cluster.world, "key", 2, false);
+        }
+        cluster.run(30);
+        assert_eq!(values(&cluster.world, "web"), [2, if restarts { 1 } else { 2 }]);
     }
 }

@@ -81,6 +81,16 @@ impl State {
             let hint = format!("submit another version, or run `minijob stop {key}`");
             return refuse(format!("{subject} replaces no running allocation"), hint);
         }
+        if let Phase::Blocked(blocked) = &deployment.phase
+            && action == DeploymentAction::Resume
+            && !blocked.blocker.is_precaution()
+        {
+            let message = format!("{subject} cannot continue: {}", self.describe_blocked(key, blocked));
+            return refuse(
+                message,
+                "it continues by itself when the node is available; see `minijob node list`".to_owned(),
+            );
+        }
         if action != DeploymentAction::Promote || self.awaits_promotion(record, self.now) {
             return Ok(());
         }
@@ -106,9 +116,16 @@ impl State {
         if !self.transition(key, transition) {
             return false;
         }
-        if let Some(record) = self.jobs.get_mut(key).filter(|_| before.current().deployment.has_failed()) {
-            record.failed_version = None;
-            record.groups.values_mut().for_each(|group| group.failed.clear());
+        let Some(record) = self.jobs.get_mut(key) else { return false };
+        match &before.current().deployment.phase {
+            Phase::PausedByFailure(_) => {
+                record.failed_version = None;
+                record.groups.values_mut().for_each(|group| group.failed.clear());
+            }
+            Phase::Blocked(_) if action == DeploymentAction::Resume => {
+                record.deployment_mut().ignores_missing = true
+            }
+            _ => {}
         }
         let text = format!("the deployment of version {version} of job `{key}` was {verb} by {actor}");
         self.record(

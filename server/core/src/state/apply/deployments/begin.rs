@@ -39,40 +39,52 @@ impl State {
         let mut deployment = next.deployment.clone();
         deployment.rollback_of = (origin == Origin::Rollback).then_some(previous.version);
         let Some(base) = self.base_version(record).filter(|_| !record.stopped) else { return deployment };
+        deployment.previous_counts = record.settled_counts();
         let is_restart = origin == Origin::Rollback
             || is_same_spec(&base.job, &next.job)
             || (origin == Origin::RevokedSecret && is_same_program(&base.job, &next.job));
         let fallback = Some(base).filter(|_| !is_restart);
         deployment.has_written_data =
             !is_same_spec(&base.job, &previous.job) && self.has_written_data(record);
-        for (name, spec) in next.job.groups.iter().filter(|(_, spec)| !spec.kind.is_batch()) {
-            let occupants: Vec<&Alloc> =
-                self.active_allocs(record, name).filter(|it| it.is_occupant()).collect();
+        let services = || next.job.groups.iter().filter(|(_, spec)| !spec.kind.is_batch());
+        let occupants_of =
+            |name| self.active_allocs(record, name).filter(|it| it.is_occupant()).collect::<Vec<&Alloc>>();
+        let fallback_of = |name: &str, spec: &Group| {
+            fallback.filter(|old| old.job.groups.get(name).is_some_and(|it| it.kind == spec.kind))
+        };
+        let canaries_of = |name, spec: &Group| {
+            let occupants = occupants_of(name);
+            let outdated = occupants.iter().filter(|alloc| alloc.healthy && !next.is_run_by(alloc)).count();
+            // A submission with impossible canaries is refused, but a revert or a new image can still ask for them.
+            let is_possible = fallback_of(name, spec).is_some()
+                && !record.volume_bindings.has_kept(spec, name)
+                && occupants.iter().all(|alloc| alloc.fence.is_none());
+            if is_possible && spec.count > 0 {
+                spec.update.canary.min(u32::try_from(outdated).unwrap_or(u32::MAX))
+            } else {
+                0
+            }
+        };
+        let has_canaries = services().any(|(name, spec)| canaries_of(name, spec) > 0);
+        for (name, spec) in services() {
+            let occupants = occupants_of(name);
             let is_stable_spec = base.spec_version.get(name) == next.spec_version.get(name);
             // After a failure, the group may have no allocation left to replace.
             let is_down = previous.deployment.groups.get(name).is_some_and(|it| it.down_since.is_some());
             if is_stable_spec && !is_down && occupants.iter().all(|alloc| next.is_run_by(alloc)) {
                 continue;
             }
-            let healthy: Vec<&Alloc> = occupants.iter().copied().filter(|alloc| alloc.healthy).collect();
+            let healthy = occupants.iter().filter(|alloc| alloc.healthy).count();
             let mut group = GroupDeployment {
                 since: if is_stable_spec { next.revision } else { Revision(0) },
-                healthy_at_start: u32::try_from(healthy.len()).unwrap_or(u32::MAX),
+                healthy_at_start: u32::try_from(healthy).unwrap_or(u32::MAX),
+                canaries: canaries_of(name, spec),
                 ..GroupDeployment::default()
             };
-            let can_refill = |old: &Group| old.kind == spec.kind;
-            if let Some(old) =
-                fallback.filter(|old| old.job.groups.get(name).is_some_and(|it| can_refill(it)))
-            {
-                let outdated = healthy.iter().filter(|alloc| !next.is_run_by(alloc)).count();
-                group.canaries = spec.update.canary.min(u32::try_from(outdated).unwrap_or(u32::MAX));
-                // A submission with such canaries is refused, but a revert or a new image can still ask for them.
-                if record.volume_bindings.has_kept(spec, name) {
-                    group.canaries = 0;
-                }
+            if let Some(old) = fallback_of(name, spec) {
                 // A slot whose data a newer version has opened must not go back to the fallback.
                 let keeps_own = deployment.has_written_data && record.writes_to_volume(spec, name);
-                group.protect(spec, old.version, &occupants, keeps_own);
+                group.protect(spec, old.version, &occupants, has_canaries, keeps_own);
                 let updated = occupants.iter().filter(|alloc| next.is_run_by(alloc));
                 group.slots.extend(updated.map(|alloc| (alloc.index, None)));
             }
@@ -127,10 +139,17 @@ fn has_passed_steps(record: &JobRecord, version: &VersionRecord) -> bool {
 
 impl GroupDeployment {
     /// Makes `fallback` the version for empty slots, except for those that have nothing to lose now.
-    fn protect(&mut self, spec: &Group, fallback: JobVersion, occupants: &[&Alloc], keeps_own: bool) {
+    fn protect(
+        &mut self,
+        spec: &Group,
+        fallback: JobVersion,
+        occupants: &[&Alloc],
+        has_canaries: bool,
+        keeps_own: bool,
+    ) {
         // A node that is new to a system group may not meet the constraints of the fallback.
         self.refill = (!spec.kind.is_per_node()).then_some(fallback);
-        let is_open = self.canaries == 0 || keeps_own;
+        let is_open = !has_canaries || keeps_own;
         for alloc in occupants {
             let version = if keeps_own { alloc.version } else { fallback };
             let version = (alloc.healthy || !is_open).then_some(version);

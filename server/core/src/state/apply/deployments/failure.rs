@@ -10,7 +10,7 @@ use proto::model::{
 
 use super::Origin;
 use crate::state::apply::statuses::{failed_task, last_exit};
-use crate::state::deployment::{OnFailure, Transition, crash_tolerance, steps, with_counts_of};
+use crate::state::deployment::{OnFailure, Transition, crash_tolerance, steps};
 use crate::state::events::EventDraft;
 use crate::state::secrets::without_pins;
 use crate::state::volume_bindings::has_run;
@@ -70,8 +70,9 @@ impl State {
                 let mut failure = self.exit_failure(after, task, exit);
                 if exit.reason.is_success() && after.is_terminal() && task.attempt <= 1 && has_count {
                     let (key, group) = (&after.job, &after.group);
-                    failure.message +=
-                        &format!("; if it is meant to exit, run `minijob scale {key}/{group} 0` first");
+                    failure.message += &format!(
+                        "; if it is meant to exit, submit it with `count: 1` after `minijob scale {key}/{group} 0`"
+                    );
                 }
                 if is_batch {
                     // A step that has failed halfway must not be retried without an operator.
@@ -194,11 +195,11 @@ impl State {
         }
     }
 
-    /// Creates a version with the fallback's specification and the current counts.
+    /// Creates a version with the fallback's specification and the counts from before the deployment.
     fn roll_back(&mut self, record: &JobRecord, changes: &mut Changes) {
         let (key, failed) = (&record.key, record.current());
         let Some(fallback) = failed.deployment.fallback.and_then(|it| record.version(it)) else { return };
-        let mut job = with_counts_of(&fallback.job, &failed.job);
+        let mut job = record.restored(fallback);
         // Batch groups are not rolled back. Those that are not steps keep their definition and their results.
         let all_steps = &steps(&fallback.job) | &steps(&failed.job);
         let is_kept = |name: &String, group: &Group| {

@@ -7,19 +7,22 @@ mod spec_versions;
 
 pub(super) use begin::Origin;
 
-use proto::ids::JobKey;
-use proto::model::{DeploymentStatus, EventKind, RolloutFailure, Subject};
+use proto::ids::{JobKey, NodeId};
+use proto::model::{DeploymentStatus, EventKind, Liveness, RolloutFailure, Severity, Subject};
 
 use crate::state::deployment::Transition;
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, Deployment, JobRecord, Phase, PlanStep, RolloutStep, State};
+use crate::state::{
+    Alloc, Blocked, Blocker, Changes, Deployment, JobRecord, Phase, PlanStep, RolloutStep, State,
+};
 
 impl State {
     /// Applies a rollout decision of the scheduler, unless the job has changed in a way that invalidates it.
     pub(super) fn apply_step(&mut self, step: PlanStep, changes: &mut Changes) {
         let Some(record) = self.jobs.get(&step.job) else { return };
         let is_current = record.current().version == step.version && record.setback <= step.seen;
-        let is_timed = record.current().deployment.is_timed();
+        let deployment = &record.current().deployment;
+        let (is_timed, is_blocked) = (deployment.is_timed(), deployment.is_blocked());
         changes.jobs.insert(step.job.clone());
         if record.stopped || !is_current {
             return;
@@ -29,6 +32,9 @@ impl State {
             RolloutStep::TimeOut(alloc) => self.time_out(alloc, changes),
             RolloutStep::Move(node, cause) => self.move_job(&step.job, node, cause, changes),
             RolloutStep::Succeed => self.succeed(&step.job, changes),
+            RolloutStep::Block(blocked) => self.block(&step.job, blocked, changes),
+            RolloutStep::Unblock if is_blocked => self.unblock(&step.job, changes),
+            RolloutStep::Unblock => {}
             RolloutStep::Promote | RolloutStep::Fail(_) if !is_timed => {}
             RolloutStep::Promote => self.promote(&step.job, "`auto_promote`", changes),
             RolloutStep::Fail(message) => {
@@ -37,11 +43,59 @@ impl State {
         }
     }
 
+    fn block(&mut self, key: &JobKey, blocked: Blocked, changes: &mut Changes) {
+        let reason = self.describe_blocked(key, &blocked);
+        if self.transition(key, Transition::Block(blocked)) {
+            let text = format!("the deployment of job `{key}` is paused: {reason}");
+            let event = EventDraft::info(EventKind::DeploymentChanged, Subject::job(key), text);
+            self.record(changes, event.reason("paused").severity(Severity::Warning));
+        }
+    }
+
+    fn unblock(&mut self, key: &JobKey, changes: &mut Changes) {
+        self.transition(key, Transition::Resume);
+        let text = format!("the deployment of job `{key}` continues, because it no longer waits for a node");
+        let event = EventDraft::info(EventKind::DeploymentChanged, Subject::job(key), text);
+        self.record(changes, event.reason("resumed"));
+    }
+
+    /// Explains why a deployment is blocked, as a sentence without a final period.
+    #[must_use]
+    pub fn describe_blocked(&self, key: &JobKey, blocked: &Blocked) -> String {
+        let group = proto::names::group_name(&key.name, &blocked.group);
+        let cause =
+            blocked.node.map_or_else(|| "no node can take it".to_owned(), |node| self.describe_outage(node));
+        match blocked.blocker {
+            Blocker::Quorum => format!(
+                "a copy of {group} is missing because {cause}, and the other copies have volumes and may need a quorum"
+            ),
+            Blocker::LastCopy => format!(
+                "a copy of {group} is missing because {cause}, and the last healthy copy would have to stop"
+            ),
+            Blocker::Placement => format!("a copy of {group} cannot be updated, because {cause}"),
+            Blocker::Dependency => format!("{group} waits for a dependency, because {cause}"),
+        }
+    }
+
+    /// Says why a node takes no allocations, such as `node n1 is down`.
+    #[must_use]
+    pub fn describe_outage(&self, id: NodeId) -> String {
+        let problem = match self.nodes.get(&id) {
+            None => "was removed",
+            Some(node) if node.liveness == Liveness::Down => "is down",
+            Some(node) if node.drain.is_some() => "is drained",
+            Some(node) if !node.is_schedulable() => "is cordoned",
+            Some(_) => "cannot start tasks",
+        };
+        format!("node {} {problem}", self.node_display_name(id))
+    }
+
     pub(super) fn succeed(&mut self, key: &JobKey, changes: &mut Changes) {
         if !self.transition(key, Transition::Succeed) {
             return;
         }
         let Some(record) = self.jobs.get_mut(key) else { return };
+        record.shrink_groups();
         let current = record.current().clone();
         // The alert about a failed version stays open after its own rollback.
         record.failed_version.take_if(|failed| Some(*failed) != current.deployment.rollback_of);
@@ -116,6 +170,17 @@ impl State {
         let now = self.now;
         if let Some(record) = self.jobs.get_mut(key).filter(|it| it.current().deployment.is_gated()) {
             record.deployment_mut().progress_at = now;
+        }
+    }
+
+    /// Restarts the progress deadline after an allocation of a deployed group has stopped or was lost. The new
+    /// version is not responsible for the time that this has taken.
+    pub(super) fn record_departure(&mut self, alloc: &Alloc) {
+        let Some(current) = self.jobs.get(&alloc.job).map(|record| record.current()) else { return };
+        let is_deployed = current.deployment.groups.contains_key(&*alloc.group)
+            || !current.job.groups.contains_key(&*alloc.group);
+        if is_deployed && current.deployment.is_timed() {
+            self.record_progress(&alloc.job);
         }
     }
 

@@ -1,0 +1,172 @@
+//! Finds the copies that a rollout cannot reach, because no available node can take them.
+//!
+//! The new version is not at fault for these copies. They do not count toward the healthy minimum, and they never
+//! make a deployment miss its deadline.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use proto::ids::NodeId;
+use proto::model::Liveness;
+use proto::time::Timestamp;
+
+use super::group::GroupView;
+use super::{GroupDiff, SlotRequest};
+use crate::fence::Fences;
+use crate::scheduler::capacity::ProposedCapacity;
+use crate::scheduler::filter::cache::FeasibilityCache;
+use crate::scheduler::filter::{FilterReason, Request};
+use crate::state::{Alloc, Blocker, Cause, Stage, State, VersionRecord};
+
+/// A rollout waits for a lost allocation that may be replaced within this time, for example after a short fence.
+const SHORT_WAIT: Duration = Duration::from_secs(30);
+
+/// The empty slots of a group that cannot be filled now.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Missing {
+    pub(super) count: usize,
+    /// How many of them have a placement request. The others wait for a lost allocation.
+    pub(super) requests: usize,
+    /// An unavailable node that could fill one of them.
+    pub(super) node: Option<NodeId>,
+}
+
+/// Whether an allocation can be placed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fit {
+    Now,
+    /// Only on a node that is down, cordoned, draining or unable to start tasks.
+    OnUnavailable(NodeId),
+    Nowhere,
+}
+
+impl GroupView<'_> {
+    /// Returns the missing copies. Returns none unless the group has a rollout that they could delay.
+    pub(super) fn find_missing(
+        &self,
+        state: &State,
+        fences: &Fences,
+        cache: &mut FeasibilityCache,
+        now: Timestamp,
+    ) -> Missing {
+        let present = self.active.len() + self.stopping.len();
+        let is_due = |alloc: &&Alloc| {
+            [Cause::Deployment, Cause::Template]
+                .iter()
+                .any(|it| state.needs_replacement(self.record, alloc, *it))
+        };
+        let is_gated = self.deployment.groups.contains_key(self.name);
+        let previous_count = if self.deployment.is_successful() {
+            self.active.iter().any(is_due).then_some(self.group.count)
+        } else {
+            self.deployment.previous_counts.get(self.name).copied().or(is_gated.then_some(0))
+        };
+        let Some(previous_count) =
+            previous_count.filter(|_| present < self.target && !self.group.kind.is_batch())
+        else {
+            return Missing::default();
+        };
+        let mut empty = GroupDiff::default();
+        self.fill(state, fences, &mut empty, now);
+        let mut missing = Missing::default();
+        if empty.blocked > 0 && empty.wake_at.is_none_or(|at| at > now.plus(SHORT_WAIT)) {
+            missing.count = empty.blocked as usize;
+            missing.node = self.lost.last().map(|alloc| alloc.node);
+        }
+        let mut old_slots = (previous_count as usize).saturating_sub(present + empty.blocked as usize);
+        let fallback = self.deployment.fallback.filter(|_| self.deployment.keeps_fallback());
+        let fallback = fallback.and_then(|version| self.record.version(version));
+        let mut known = BTreeMap::new();
+        let mut fit = |version: &Arc<VersionRecord>, slot: &SlotRequest| {
+            let only = self.only_node(state, version, slot);
+            *known
+                .entry((version.version, only))
+                .or_insert_with(|| self.fit(state, cache, version, only, None))
+        };
+        for slot in &empty.place {
+            let Some(version) = self.record.slot_version(self.name, slot.index) else { continue };
+            let is_old = old_slots > 0;
+            old_slots = old_slots.saturating_sub(1);
+            match fit(version, slot) {
+                Fit::OnUnavailable(node) if is_old || is_gated => missing.node = missing.node.or(Some(node)),
+                // If only the new version does not fit, the deployment must fail.
+                Fit::Nowhere if is_old && fallback.is_none_or(|old| fit(old, slot) == Fit::Nowhere) => {}
+                Fit::Now | Fit::OnUnavailable(_) | Fit::Nowhere => continue,
+            }
+            missing.count += 1;
+            missing.requests += 1;
+        }
+        missing
+    }
+
+    /// Returns whether a replacement can be placed, either beside its occupant or in its place.
+    pub(super) fn replacement_fit(
+        &self,
+        state: &State,
+        cache: &mut FeasibilityCache,
+        slot: &SlotRequest,
+    ) -> Fit {
+        let version = slot.fallback.and_then(|it| self.record.version(it)).unwrap_or(self.record.current());
+        let only = self.only_node(state, version, slot);
+        let beside = self.fit(state, cache, version, only, None);
+        let in_place = slot.replaces.filter(|it| it.may_stop_first && it.replacement.cause != Cause::Drain);
+        match in_place.and_then(|it| state.allocs.get(it.old)).filter(|_| beside != Fit::Now) {
+            Some(old) => beside.min(self.fit(state, cache, version, Some(old.node), Some(old))),
+            None => beside,
+        }
+    }
+
+    /// Returns why the healthy occupant `old` must not stop for its replacement while copies are missing.
+    pub(super) fn precaution(&self, old: &Alloc, stage: Stage) -> Option<Blocker> {
+        if self.missing.count == 0 || !old.healthy || self.deployment.ignores_missing {
+            return None;
+        }
+        if self.record.is_tied_to_data(old) || self.record.writes_to_volume(self.group, self.name) {
+            return Some(Blocker::Quorum);
+        }
+        let accepts_downtime = self.group.update.max_parallel as usize >= self.target;
+        let is_last = self.target - self.missing.count <= 1;
+        (stage == Stage::Held && is_last && !accepts_downtime).then_some(Blocker::LastCopy)
+    }
+
+    /// Returns the only node on which a slot can run `version`, if there is such a node.
+    fn only_node(&self, state: &State, version: &VersionRecord, slot: &SlotRequest) -> Option<NodeId> {
+        let spec = version.job.groups.get(self.name)?;
+        // A colocated job without data leaves a node that is down or draining.
+        let stays = |id: &NodeId| {
+            let is_usable =
+                state.nodes.get(id).is_some_and(|it| it.liveness == Liveness::Up && !it.is_draining());
+            is_usable || self.record.colocated_data().next().is_some()
+        };
+        let bound = self.record.volume_bindings.node_for(spec, self.name, slot.index);
+        slot.only.or(bound).or(self.record.node.filter(stays))
+    }
+
+    /// Searches `only` or all nodes. With `old`, the allocation takes over the resources and ports of `old`.
+    fn fit(
+        &self,
+        state: &State,
+        cache: &mut FeasibilityCache,
+        version: &Arc<VersionRecord>,
+        only: Option<NodeId>,
+        old: Option<&Alloc>,
+    ) -> Fit {
+        let Some(mut request) = Request::for_version(state, self.record, (version, self.name), cache) else {
+            return Fit::Now;
+        };
+        if let Some(old) = old {
+            request = request.instead_of(state, self.record, old, cache);
+        }
+        let capacity = ProposedCapacity::new(state);
+        let mut best = Fit::Nowhere;
+        for (index, row) in capacity.table.all().filter(|(_, row)| only.is_none_or(|only| only == row.node)) {
+            match request.filter_reason_if_schedulable(state, index, &row, &capacity) {
+                None if row.schedulable => return Fit::Now,
+                None | Some(FilterReason::Impaired) => best = best.min(Fit::OnUnavailable(row.node)),
+                Some(_) => {}
+            }
+        }
+        best
+    }
+}
