@@ -414,6 +414,13 @@ impl Alloc {
         !self.is_terminal() && !self.lost && self.desired == Desired::Run
     }
 
+    /// Returns whether all tasks run and pass their checks. The allocation then serves requests, although it may
+    /// not count as healthy yet, for example just after its node has returned.
+    #[must_use]
+    pub const fn is_passing(&self) -> bool {
+        self.passing_since.is_some()
+    }
+
     /// Returns whether all tasks have stopped and will not be restarted.
     #[must_use]
     pub fn is_terminal(&self) -> bool {

@@ -119,7 +119,7 @@ impl GroupView<'_> {
 
     /// Returns why the healthy occupant `old` must not stop for its replacement while copies are missing.
     pub(super) fn precaution(&self, old: &Alloc, stage: Stage) -> Option<Blocker> {
-        if self.missing.count == 0 || !old.healthy || self.deployment.ignores_missing {
+        if self.missing.count == 0 || !old.is_passing() || self.deployment.ignores_missing {
             return None;
         }
         if self.record.is_tied_to_data(old) || self.record.writes_to_volume(self.group, self.name) {

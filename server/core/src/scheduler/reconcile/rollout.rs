@@ -129,13 +129,13 @@ impl<'a> GroupView<'a> {
         }
         let is_ready = match stage {
             Stage::Canary => false,
-            Stage::Beside if !old.healthy && self.is_expendable(old, cause) => new.healthy,
+            Stage::Beside if !old.is_passing() && self.is_expendable(old, cause) => new.healthy,
             Stage::Beside => self.is_proven(state, new, cause, now),
             Stage::Held | Stage::TakingOver => new.state == AllocState::Prepared,
         };
         let others = counted - usize::from(self.counts(state, old, Cause::Deployment, now));
         let keeps_minimum = match stage.order() {
-            _ if !old.healthy => true,
+            _ if !old.is_passing() => true,
             Order::StartFirst => cause != Cause::Deployment || others + 1 >= self.required(cause),
             Order::StopFirst => others + self.max_parallel(cause) >= self.required(cause),
         };
@@ -236,7 +236,7 @@ impl<'a> GroupView<'a> {
             let has_unproven = self.has_unproven(state, now);
             for old in occupants {
                 let order = self.order_for(old);
-                let is_limited = old.healthy || cause == Cause::Drain;
+                let is_limited = old.is_passing() || cause == Cause::Drain;
                 let is_swap = cause != Cause::Deployment && order == Order::StartFirst;
                 let is_allowed = if is_limited {
                     (if is_swap { replacing } else { busy }) < self.max_parallel(cause)
@@ -379,7 +379,9 @@ impl<'a> GroupView<'a> {
         for alloc in self.active.iter().filter(|alloc| !rolling.contains(&alloc.index)) {
             if self.counts(state, alloc, cause, now) {
                 settled += 1;
-            } else if let Some(at) = state.proven_at(alloc, self.policy(cause).min_healthy_time) {
+            } else if let Some(at) =
+                state.proven_at(alloc, self.policy(cause).min_healthy_time).filter(|at| *at > now)
+            {
                 diff.wake_by(at);
             }
         }

@@ -65,3 +65,13 @@ fn scale_during_a_deployment_applies_at_once_and_survives_the_rollback() {
         assert_eq!(cluster.programs(), vec!["old"; count as usize].join(" "));
     }
 }
+
+#[test]
+fn surplus_allocations_do_not_wake_the_scheduler() {
+    let mut cluster = Cluster::new(2, web("old", 4));
+    cluster.put(web("new", 2));
+    cluster.run(2);
+    let state = &cluster.world.state;
+    let decision = crate::scheduler::schedule(state, &[key()], state.now);
+    assert!(decision.wake_at.values().all(|at| *at > state.now), "{:?}", decision.wake_at);
+}

@@ -168,3 +168,16 @@ fn time_within_the_stop_timeout_does_not_count_toward_the_progress_deadline() {
         );
     }
 }
+
+#[test]
+fn copies_that_return_together_are_updated_one_at_a_time() {
+    let mut cluster = Cluster::new(3, on_port("old", 3));
+    lose(&mut cluster, 0);
+    lose(&mut cluster, 0);
+    cluster.put(on_port("new", 3));
+    cluster.run(5);
+    cluster.register_agents();
+    cluster.reset();
+    cluster.run(60);
+    assert_eq!((cluster.programs().as_str(), cluster.fewest), ("new new new", 2));
+}
