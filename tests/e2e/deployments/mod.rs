@@ -6,6 +6,7 @@ mod failures;
 mod fixtures;
 mod leader_change;
 mod migrations;
+mod pairs;
 mod restarts;
 mod services;
 mod start_first;

@@ -40,6 +40,28 @@ fn changed_secret_is_deployed_and_a_bad_value_is_rolled_back() {
 }
 
 #[test]
+fn secrets_that_work_only_together_are_set_in_one_step_or_one_after_the_other() {
+    let cluster = Cluster::start_with_long_timeout(1);
+    let set_both = |value: &str| {
+        std::fs::write(cluster.dir().join("value"), value).expect("writable");
+        cluster.run(&["secret", "set", "crt=@value", "key=@value"])
+    };
+    expect(&set_both("first"), 0, "secret key: version 1");
+    let script = "test $(printenv CRT) = $(printenv KEY) && exec sleep 1000";
+    let web = job::quick_updates(&job::shell("web", 1, script))
+        + "secrets: [{name: crt, env: CRT}, {name: key, env: KEY}]\n";
+    expect(&cluster.submit_with(&web, &[]), 0, "healthy");
+    expect(&set_both("second"), 0, "v2 is stable");
+    expect(&set(&cluster, "crt", "third"), 1, "rolled back");
+    expect(&set(&cluster, "key", "third"), 0, "web: healthy");
+
+    std::fs::write(cluster.dir().join("empty"), "").expect("writable");
+    expect(&cluster.run(&["secret", "set", "crt=@value", "key=@empty"]), 2, "is empty");
+    expect(&cluster.run(&["secret", "set", "crt=hunter2"]), 2, "cannot be an argument");
+    assert_eq!(cluster.run(&["secret", "get", "crt"]).stdout, "third");
+}
+
+#[test]
 fn set_fails_while_canaries_wait_for_a_promotion() {
     let cluster = Cluster::start_with_long_timeout(1);
     expect(&set(&cluster, "db", "first"), 0, "version 1");

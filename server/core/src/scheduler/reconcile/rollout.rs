@@ -139,7 +139,9 @@ impl<'a> GroupView<'a> {
             Order::StartFirst => cause != Cause::Deployment || others + 1 >= self.required(cause),
             Order::StopFirst => others + self.max_parallel(cause) >= self.required(cause),
         };
-        if !is_ready || !keeps_minimum || self.is_paused(cause) {
+        // The replacement may have begun in an earlier deployment, which had no canaries.
+        let awaits_promotion = cause == Cause::Deployment && self.deployment.has_canaries();
+        if !is_ready || !keeps_minimum || awaits_promotion || self.is_paused(cause) {
             return Verdict::Wait;
         }
         self.precaution(old, stage)

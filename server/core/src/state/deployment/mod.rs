@@ -359,7 +359,7 @@ impl State {
 
 impl JobRecord {
     /// Returns the number of canaries that a group needs now. The group may have shrunk since the deployment
-    /// began.
+    /// began, and a slot that already has the new version needs none.
     #[must_use]
     pub fn canaries(&self, group: &str) -> u32 {
         let current = self.current();
@@ -368,8 +368,13 @@ impl JobRecord {
         else {
             return 0;
         };
+        if progress.canaries == 0 {
+            return 0;
+        }
         let nodes = self.filled.get(group).map_or(1, |slots| u32::try_from(slots.len()).unwrap_or(u32::MAX));
-        progress.canaries.min(if spec.kind.is_per_node() { nodes } else { spec.count })
+        let updated = progress.slots.values().filter(|version| version.is_none()).count();
+        let outdated = spec.count.saturating_sub(u32::try_from(updated).unwrap_or(u32::MAX));
+        progress.canaries.min(if spec.kind.is_per_node() { nodes } else { outdated })
     }
 }
 

@@ -75,3 +75,22 @@ fn surplus_allocations_do_not_wake_the_scheduler() {
     let decision = crate::scheduler::schedule(state, &[key()], state.now);
     assert!(decision.wake_at.values().all(|at| *at > state.now), "{:?}", decision.wake_at);
 }
+
+#[test]
+fn slot_that_is_already_updated_needs_no_canary() {
+    let job = |program, count, other| {
+        let mut job = with(web(program, count), |group| group.update.canary = 1);
+        job.groups.insert("other".into(), web(other, 1).groups["web"].clone());
+        job
+    };
+    let mut cluster = Cluster::new(2, job("old", 3, "old"));
+    cluster.put(job("new", 3, "old"));
+    cluster.run(15);
+    cluster.act(DeploymentAction::Promote);
+    cluster.run(1);
+    cluster.put(job("new", 1, "new"));
+    cluster.run(15);
+    cluster.act(DeploymentAction::Promote);
+    cluster.run(30);
+    assert_eq!((cluster.programs().as_str(), cluster.status(3)), ("new", DeploymentStatus::Successful));
+}

@@ -452,3 +452,19 @@ fn canary_beside_a_fenced_copy_is_refused() {
     let outcome = cluster.world.put(with(web("new", 1), |group| group.update.canary = 1));
     assert!(matches!(outcome, Outcome::Rejected(it) if it.message.contains("fenced")));
 }
+
+#[test]
+fn replacement_from_an_earlier_deployment_waits_for_the_promotion() {
+    let job = |program, front| {
+        let mut job = web(program, 1);
+        let front = with(web(front, 1), |group| group.update.canary = 1);
+        job.groups.insert("front".into(), front.groups["web"].clone());
+        job
+    };
+    let mut cluster = Cluster::new(2, job("old", "old"));
+    cluster.put(job("new", "old"));
+    cluster.run(3);
+    cluster.put(job("new", "new"));
+    cluster.run(30);
+    assert_eq!((cluster.programs().as_str(), cluster.view(3).awaiting_promotion), ("old", true));
+}
