@@ -51,8 +51,6 @@ pub struct AgentProcess {
     batch: u64,
     /// The send time of the last heartbeat that a quorum confirmed.
     pub confirmed: Option<BootTime>,
-    /// The allocations to which that confirmation does not apply.
-    pub withheld: Vec<u64>,
 }
 
 impl AgentProcess {
@@ -73,7 +71,6 @@ impl AgentProcess {
             last_resync_at: 0,
             batch: 0,
             confirmed: None,
-            withheld: Vec::new(),
         }
     }
 }
@@ -328,7 +325,7 @@ impl Sim {
             }
             Kind::StatusAck(ack) => proc.outbox.acknowledge(ack.batch),
             Kind::Redirect(redirect) => self.reconnect(agent, Some(&redirect.leader)),
-            Kind::FenceAck(ack) => self.renew_fences(agent, BootTime(ack.boottime_ms), ack.withheld),
+            Kind::FenceAck(ack) => self.renew_fences(agent, BootTime(ack.boottime_ms), &ack.withheld),
             Kind::Refused(_) => unreachable!("the simulation has no duplicate agents"),
             Kind::HeartbeatAck(_) | Kind::OpenLogs(_) | Kind::OpenExec(_) | Kind::Request(_) => {}
         }

@@ -9,13 +9,14 @@ use client_core::alloc_status::alloc_state;
 use client_core::hold;
 use client_core::lifecycle::{self, has_ended};
 use client_core::spec::Spec;
-use client_core::task_machine::{self, AttemptExit, Effect, Phase, TaskEvent, TaskPolicy};
+use client_core::starts::{Starts, Step, Stop};
+use client_core::task_machine::{self, AttemptExit, Effect, TaskEvent, TaskPolicy};
 use proto::ids::AllocId;
 use proto::model::{AllocStatus, CheckResult, CheckStatus, Lifecycle, TaskPhase};
 use proto::time::BootTime;
 
 use crate::event::{AgentId, Attempt, DriverEvent, Event};
-use crate::fences::{self, StartPermission};
+use crate::fences;
 use crate::releases::Flaw;
 use crate::rollout_inputs::start_failure;
 use crate::sim::{Sim, trace_line};
@@ -31,18 +32,11 @@ pub struct Alloc {
     /// When the running preparation ends.
     prepared_at: Option<BootTime>,
     pub checks_fail_until: Option<BootTime>,
-    /// Start requests that the driver has not answered yet.
-    starting: BTreeMap<String, u32>,
+    pub starts: Starts<()>,
+    /// The save that precedes a start has failed, and its retries fail until this time.
+    saves_fail_until: Option<BootTime>,
     /// Start requests that the driver has not read yet, with their fence deadlines.
     pub unread: BTreeMap<String, (u32, Option<BootTime>)>,
-    /// The allocation is stopping and its fence may have expired, so a replacement may be running.
-    pub may_be_replaced: bool,
-    /// The send time of the last confirmed heartbeat that did not exclude this allocation.
-    pub confirmed: Option<BootTime>,
-    /// Starts that wait for a confirmed heartbeat.
-    pub awaiting_heartbeat: BTreeMap<String, u32>,
-    /// Starts that wait for the first complete set after a reboot.
-    awaiting_sync: BTreeMap<String, u32>,
 }
 
 impl Sim {
@@ -60,13 +54,13 @@ impl Sim {
             wake_at: None,
             prepared_at: None,
             checks_fail_until,
-            starting: BTreeMap::new(),
+            starts: Starts::default(),
+            saves_fail_until: None,
             unread: BTreeMap::new(),
-            may_be_replaced: false,
-            confirmed: self.agent(agent).and_then(|proc| proc.confirmed),
-            awaiting_heartbeat: BTreeMap::new(),
-            awaiting_sync: BTreeMap::new(),
         };
+        if let Some(sent) = self.agent(agent).and_then(|proc| proc.confirmed) {
+            alloc.starts.confirm(sent, alloc.record.start_inputs(true, sent));
+        }
         self.report(agent, &mut alloc);
         if let Some(proc) = self.agent(agent) {
             proc.allocs.insert(id, alloc);
@@ -107,6 +101,7 @@ impl Sim {
 
     /// Fires the timers that are due.
     pub fn fire_timers(&mut self, agent: AgentId, now: BootTime) {
+        self.retry_saves(agent, now);
         let Some(proc) = self.agent(agent) else { return };
         let mut due = Vec::new();
         let (mut wakeups, mut prepared) = (Vec::new(), Vec::new());
@@ -138,19 +133,39 @@ impl Sim {
         }
     }
 
+    /// Repeats the failed saves, and fails the starts that have waited too long for one.
+    fn retry_saves(&mut self, agent: AgentId, now: BootTime) {
+        let Some(proc) = self.agent(agent) else { return };
+        let (mut saved, mut timed_out) = (Vec::new(), Vec::new());
+        for (id, alloc) in &mut proc.allocs {
+            match alloc.saves_fail_until {
+                Some(until) if now >= until => saved.push(*id),
+                Some(_) => {
+                    let attempts = alloc.starts.save_failed(now).into_iter();
+                    timed_out.extend(attempts.map(|(task, number)| Attempt { alloc: *id, task, number }));
+                }
+                None => {}
+            }
+        }
+        for id in saved {
+            self.perform(agent, id, "", Effect::Save);
+            self.advance_starts(agent, id);
+        }
+        for attempt in timed_out {
+            self.queue
+                .at(self.now + 1, Event::Driver(agent, DriverEvent::Failed { attempt, job_fault: false }));
+        }
+    }
+
     /// Allows task starts after a complete set has arrived, and resumes the deferred starts.
     pub fn allow_starts(&mut self, agent: AgentId) {
         let machine = &mut self.machines[agent.machine];
         machine.disk.confirmed_boot = Some(machine.boot_id());
         let Some(proc) = self.agent(agent) else { return };
         proc.may_start = true;
-        let mut waiting = Vec::new();
-        for (id, alloc) in &mut proc.allocs {
-            let held = std::mem::take(&mut alloc.awaiting_sync);
-            waiting.extend(held.into_iter().map(|(task, number)| Attempt { alloc: *id, task, number }));
-        }
-        for attempt in waiting {
-            self.begin_start(agent, attempt);
+        proc.allocs.values_mut().for_each(|alloc| alloc.starts.assignments_received());
+        for id in proc.allocs.keys().copied().collect::<Vec<_>>() {
+            self.advance_starts(agent, id);
         }
     }
 
@@ -172,15 +187,10 @@ impl Sim {
             return;
         };
         let event = match driver_event {
-            DriverEvent::Unknown(_) if alloc.starting.contains_key(&attempt.task) => return,
             DriverEvent::Unknown(_) => TaskEvent::Unknown { attempt: number },
             DriverEvent::Fenced(_) => fences::fenced(number),
-            DriverEvent::Started(_) => {
-                alloc.starting.remove(&attempt.task);
-                TaskEvent::Started { attempt: number, pid: 7, at: wall }
-            }
+            DriverEvent::Started(_) => TaskEvent::Started { attempt: number, pid: 7, at: wall },
             DriverEvent::Failed { job_fault, .. } => {
-                alloc.starting.remove(&attempt.task);
                 TaskEvent::StartFailed { attempt: number, reason: start_failure(job_fault) }
             }
             DriverEvent::Exited(_) => {
@@ -194,6 +204,7 @@ impl Sim {
                 })
             }
         };
+        alloc.starts.finish(&attempt.task, &event);
         if self.process_events(agent, attempt.alloc, vec![(attempt.task, event)]) {
             self.send_reports(agent);
         }
@@ -230,6 +241,7 @@ impl Sim {
         if lifecycle_changed {
             self.perform(agent, id, "", Effect::Save);
         }
+        self.advance_starts(agent, id);
         let taken = self.agent(agent).and_then(|proc| proc.allocs.remove(&id));
         if let Some(mut alloc) = taken {
             if alloc.prepared_at.is_none() && hold::needs_preparation(alloc.record.flags, &alloc.record.tasks)
@@ -258,12 +270,30 @@ impl Sim {
         let (next, effects) = bug.after_step(next, effects);
         *task = next;
         trace_line!(self, "n{} alloc {} {name}: {event:?} -> {effects:?}", agent.machine, id.0);
+        let precedes_start = effects.iter().any(|effect| matches!(effect, Effect::Start(_)));
         for effect in effects {
             if !self.faults_ended && self.rng.faults.chance(2) {
                 self.crash_agent(agent.machine);
                 return false;
             }
+            if effect == Effect::Save && precedes_start && self.fail_save(agent, id) {
+                continue;
+            }
             self.perform(agent, id, name, effect);
+        }
+        true
+    }
+
+    /// Decides whether the save that precedes a start fails. This fault occurs in every tenth seed.
+    fn fail_save(&mut self, agent: AgentId, id: AllocId) -> bool {
+        if self.seed % 10 != 9 || self.faults_ended || !self.rng.disks.chance(150) {
+            return false;
+        }
+        let duration = Duration::from_millis(self.rng.disks.within(1, 40_000));
+        let until = self.machine_time(agent.machine).boot.plus(duration);
+        trace_line!(self, "n{} cannot save alloc {} for {duration:?}", agent.machine, id.0);
+        if let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) {
+            alloc.saves_fail_until = Some(until);
         }
         true
     }
@@ -272,11 +302,13 @@ impl Sim {
         let attempt = |number| Attempt { alloc: id, task: task.to_owned(), number };
         match effect {
             Effect::Save => {
-                let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get(&id)) else { return };
+                let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&id)) else { return };
+                alloc.saves_fail_until = None;
+                alloc.starts.saved();
                 let record = alloc.record.clone();
                 self.machines[agent.machine].disk.records.insert(id, record);
             }
-            Effect::Start(number) => self.begin_start(agent, attempt(number)),
+            Effect::Start(number) => self.begin_start(agent, &attempt(number)),
             Effect::Forget(number) => {
                 let processes = &mut self.machines[agent.machine].processes;
                 if processes.get(&attempt(number)).is_some_and(|process| process.ended.is_some()) {
@@ -293,38 +325,49 @@ impl Sim {
         }
     }
 
-    pub fn begin_start(&mut self, agent: AgentId, attempt: Attempt) {
-        let after = self.rng.work.within(1, 40);
-        let now = self.machine_time(agent.machine).boot;
-        let Some(proc) = self.agent(agent) else { return };
-        let confirmed = proc.confirmed.filter(|_| !proc.withheld.contains(&attempt.alloc.0));
-        let may_start = proc.may_start;
-        let Some(alloc) = proc.allocs.get_mut(&attempt.alloc) else { return };
-        let task = alloc.record.tasks.get(&attempt.task);
-        let desired = |task: &client_core::task_machine::TaskState| {
-            task.phase == Phase::Starting && task.attempt == attempt.number
+    fn begin_start(&mut self, agent: AgentId, attempt: &Attempt) {
+        let (now, bug) = (self.machine_time(agent.machine).boot, self.bug);
+        let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&attempt.alloc)) else {
+            return;
         };
-        if !task.is_some_and(desired) {
-            return;
-        }
-        let hook = alloc.record.spec.group.tasks.get(&attempt.task).map(|task| task.lifecycle);
-        if alloc.record.flags.stop_requested && hook != Some(Lifecycle::Poststop) {
-            let message = format!("{attempt:?} started on n{} after a stop was requested", agent.machine);
-            self.record_violation("monotonicity", message);
-            return;
-        }
-        if !may_start {
-            alloc.awaiting_sync.insert(attempt.task, attempt.number);
-            return;
-        }
-        match fences::may_start(alloc, confirmed, now) {
-            StartPermission::Now(deadline) => {
-                alloc.starting.insert(attempt.task.clone(), attempt.number);
-                alloc.unread.insert(attempt.task.clone(), (attempt.number, deadline));
-                self.queue.at(self.now + after, Event::DriverStart(agent, attempt));
+        bug.before_start(&mut alloc.starts, alloc.record.start_inputs(true, now));
+        alloc.starts.add(&attempt.task, attempt.number, alloc.saves_fail_until.is_none(), now);
+        self.advance_starts(agent, attempt.alloc);
+    }
+
+    /// Takes all steps that the allocation's pending starts can take now.
+    pub fn advance_starts(&mut self, agent: AgentId, id: AllocId) {
+        let now = self.machine_time(agent.machine).boot;
+        while let Some(proc) = self.agent(agent)
+            && let Some(alloc) = proc.allocs.get_mut(&id)
+            && let Some((task, number, step)) =
+                alloc.starts.next(alloc.record.start_inputs(proc.may_start, now))
+        {
+            let attempt = Attempt { alloc: id, task, number };
+            let is_poststop = alloc.record.spec.group.tasks[&attempt.task].lifecycle == Lifecycle::Poststop;
+            let is_dropped = step == Step::Wait && !alloc.starts.is_withheld(&attempt.task);
+            if alloc.record.flags.stop_requested && !is_poststop && !is_dropped {
+                let message = format!("{attempt:?} started on n{} after a stop was requested", agent.machine);
+                self.record_violation("monotonicity", message);
+                return;
             }
-            StartPermission::Later => drop(alloc.awaiting_heartbeat.insert(attempt.task, attempt.number)),
-            StartPermission::Never => self.refuse_start(agent, attempt),
+            match step {
+                // No other program takes ports here.
+                Step::CheckPorts => {
+                    alloc.starts.ports_checked(&attempt.task, alloc.saves_fail_until.is_none(), now);
+                    continue;
+                }
+                Step::Request { deadline, .. } => {
+                    alloc.unread.insert(attempt.task.clone(), (number, deadline));
+                }
+                Step::Wait | Step::Refuse => {}
+            }
+            let after = self.rng.work.within(1, 40);
+            match step {
+                Step::Request { .. } => self.queue.at(self.now + after, Event::DriverStart(agent, attempt)),
+                Step::Refuse => self.refuse_start(agent, attempt),
+                Step::Wait | Step::CheckPorts => {}
+            }
         }
     }
 
@@ -332,11 +375,13 @@ impl Sim {
         let Some(alloc) = self.agent(agent).and_then(|proc| proc.allocs.get_mut(&attempt.alloc)) else {
             return;
         };
-        let waits = alloc.awaiting_sync.remove(&attempt.task).is_some();
-        if waits | alloc.awaiting_heartbeat.remove(&attempt.task).is_some() {
-            self.queue.at(self.now + 1, Event::Driver(agent, DriverEvent::Unknown(attempt.clone())));
-        } else if !alloc.starting.contains_key(&attempt.task) {
-            self.driver_stop(agent, attempt);
+        match alloc.starts.stop(&attempt.task) {
+            Stop::NeverRequested => {
+                self.queue.at(self.now + 1, Event::Driver(agent, DriverEvent::Unknown(attempt.clone())));
+            }
+            // The simulated driver answers every request.
+            Stop::Cancel(()) => {}
+            Stop::AskDriver => self.driver_stop(agent, attempt),
         }
     }
 

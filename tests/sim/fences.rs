@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use client_core::fence::{self, deadline};
-use client_core::task_machine::{Phase, TaskEvent, TaskState};
+use client_core::task_machine::TaskEvent;
 use proto::ids::AllocId;
 use proto::model::ExitReason;
 use proto::time::BootTime;
@@ -26,26 +25,6 @@ pub struct FenceHeartbeat {
     pub arrived: BootTime,
     /// The send time on the agent's clock.
     pub sent: BootTime,
-}
-
-/// Whether a task may be started now.
-pub enum StartPermission {
-    /// Start with this deadline, or with none if the allocation has no fence.
-    Now(Option<BootTime>),
-    Later,
-    Never,
-}
-
-/// Decides whether the allocation's fence allows a task to start.
-pub fn may_start(alloc: &Alloc, confirmed: Option<BootTime>, now: BootTime) -> StartPermission {
-    let Some(fence) = alloc.record.spec.fence else { return StartPermission::Now(None) };
-    let fenced_off =
-        |task: &TaskState| task.last_exit.as_ref().is_some_and(|end| end.reason == ExitReason::Lease);
-    if alloc.may_be_replaced || alloc.record.tasks.values().any(fenced_off) {
-        return StartPermission::Never;
-    }
-    fence::start_deadline(confirmed, fence.after, now)
-        .map_or(StartPermission::Later, |deadline| StartPermission::Now(Some(deadline)))
 }
 
 impl AgentProcess {
@@ -88,28 +67,22 @@ impl Sim {
     }
 
     /// Handles a fence acknowledgment: extends the deadlines and resumes the starts that waited for it.
-    pub fn renew_fences(&mut self, agent: AgentId, sent: BootTime, withheld: Vec<u64>) {
+    pub fn renew_fences(&mut self, agent: AgentId, sent: BootTime, withheld: &[u64]) {
+        let now = self.machine_time(agent.machine).boot;
         let Some(proc) = self.agent(agent).filter(|proc| Some(sent) > proc.confirmed) else { return };
         proc.confirmed = Some(sent);
-        let (mut fenced, mut waiting) = (Vec::new(), Vec::new());
-        proc.withheld = withheld;
-        for (id, alloc) in proc.allocs.iter_mut().filter(|(id, _)| !proc.withheld.contains(&id.0)) {
-            let Some(fence) = alloc.record.spec.fence else { continue };
-            let (before, until) = (alloc.confirmed.replace(sent), deadline(sent, fence.after));
-            let runs = |task: &TaskState| matches!(task.phase, Phase::Running | Phase::Stopping);
-            alloc.may_be_replaced |= alloc.record.flags.stop_requested
-                && !alloc.record.tasks.values().any(runs)
-                && fence::may_have_expired(before, fence.after, sent);
+        let mut fenced = Vec::new();
+        for (id, alloc) in proc.allocs.iter_mut().filter(|(id, _)| !withheld.contains(&id.0)) {
+            let inputs = alloc.record.start_inputs(proc.may_start, now);
+            let Some(until) = alloc.starts.confirm(sent, inputs) else { continue };
             alloc.unread.values_mut().for_each(|start| start.1 = Some(until));
             fenced.push((*id, until));
-            let unfenced = std::mem::take(&mut alloc.awaiting_heartbeat).into_iter();
-            waiting.extend(unfenced.map(|(task, number)| Attempt { alloc: *id, task, number }));
         }
-        for (id, until) in fenced {
-            self.extend_deadlines(agent.machine, id, until);
+        for (id, until) in &fenced {
+            self.extend_deadlines(agent.machine, *id, *until);
         }
-        for attempt in waiting {
-            self.begin_start(agent, attempt);
+        for (id, _) in fenced {
+            self.advance_starts(agent, id);
         }
     }
 

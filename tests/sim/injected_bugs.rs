@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client_core::assignments::{Action, Decision, LocalAlloc, Position};
+use client_core::starts::{Inputs, Starts};
 use client_core::task_machine::{Effect, Outcome, Phase, TaskState};
 use proto::ids::{AllocId, JobKey, RequestId};
 use proto::model::{AlertKind, DeploymentStatus, OnLoss, Overlap};
@@ -40,6 +41,8 @@ pub enum Bug {
     UnconfirmedFenceAck,
     /// A leader replaces lost allocations before their fences have expired.
     IgnoresFences,
+    /// An agent starts a fenced task as if a heartbeat had just been confirmed.
+    StartsWithoutLease,
     /// The scheduler hands a slot over to a healthy replacement without waiting for `min_healthy_time`.
     IgnoresMinHealthyTime,
     /// A new leader forgets that a deployment has failed, and continues it.
@@ -189,6 +192,13 @@ impl Bug {
         if let Decision::Apply(actions) = decision {
             let absent = held.iter().filter(|(id, entry)| !entry.has_ended && !named.contains(id));
             actions.extend(absent.map(|(id, _)| Action::Stop(*id, Duration::ZERO)));
+        }
+    }
+
+    /// Runs before an agent adds a pending start.
+    pub fn before_start(self, starts: &mut Starts<()>, inputs: Inputs<'_>) {
+        if self == Self::StartsWithoutLease {
+            starts.confirm(inputs.now, inputs);
         }
     }
 

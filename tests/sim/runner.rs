@@ -147,6 +147,7 @@ const INJECTED_BUGS: &[(Bug, &str, u64)] = &[
     (Bug::LeaderForgetsFailure, "failed_versions", 13),
     (Bug::AlertsOnlyByKind, "outages", 1),
     (Bug::UnconfirmedFenceAck, "fence_exclusion", 23),
+    (Bug::StartsWithoutLease, "fence_exclusion", 8),
 ];
 
 const INJECTED_RUN_BUGS: &[(Bug, &str, u64)] = &[

@@ -51,6 +51,7 @@ pub struct RngStreams {
     pub work: Rng,
     pub faults: Rng,
     pub clients: Rng,
+    pub disks: Rng,
 }
 
 pub struct Sim {
@@ -89,6 +90,7 @@ impl Sim {
             work: Rng::new(seed, "work"),
             faults: Rng::new(seed, "faults"),
             clients: Rng::new(seed, "people"),
+            disks: Rng::new(seed, "disks"),
         };
         let mut sim = Self {
             seed,

@@ -24,6 +24,7 @@ pub mod restart;
 pub mod retention;
 pub mod spec;
 pub mod standalone;
+pub mod starts;
 pub mod stop_order;
 pub mod systemd;
 pub mod task_machine;

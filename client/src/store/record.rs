@@ -7,6 +7,7 @@ use std::time::Duration;
 use client_core::alloc_lifecycle::AllocLifecycle;
 use client_core::restart::RestartTracker;
 use client_core::spec::{self, Spec};
+use client_core::starts::Inputs;
 use client_core::task_machine::{Outcome, Phase, TaskState};
 use prost::Message;
 use proto::ids::{AllocId, ClusterEpoch};
@@ -73,6 +74,12 @@ impl Record {
         if !self.spec.hold {
             self.flags.release_hold();
         }
+    }
+
+    /// Returns the inputs for the decisions about the allocation's pending starts.
+    #[must_use]
+    pub const fn start_inputs(&self, may_start: bool, now: BootTime) -> Inputs<'_> {
+        Inputs { spec: &self.spec, tasks: &self.tasks, flags: self.flags, may_start, now }
     }
 
     /// Adjusts a loaded record to this agent process and boot. Returns whether the host has rebooted.

@@ -8,7 +8,8 @@ use client_core::alloc_status::alloc_state;
 use client_core::hold::PrepareFailure;
 use client_core::lifecycle::{self, has_ended};
 use client_core::spec::Spec;
-use client_core::task_machine::{self, Effect, Now, Phase, TaskEvent, TaskPolicy};
+use client_core::starts::{Inputs, Starts};
+use client_core::task_machine::{self, Now, Phase, TaskEvent, TaskPolicy};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -78,6 +79,10 @@ pub struct Shared {
 impl Shared {
     pub(super) fn now(&self) -> Now {
         Now { boot: self.clock.boot(), wall: self.clock.wall() }
+    }
+
+    pub(super) fn start_inputs<'a>(&self, record: &'a Record) -> Inputs<'a> {
+        record.start_inputs(*self.may_start.borrow(), self.clock.boot())
     }
 }
 
@@ -165,24 +170,9 @@ pub(super) struct Alloc {
     pub(super) view: watch::Sender<View>,
     pub(super) operations: FuturesUnordered<Operation>,
     pub(super) timers: BTreeMap<String, BootTime>,
-    /// Cancellation tokens of the starts in progress.
-    pub(super) starting: BTreeMap<String, CancellationToken>,
-    /// Starts that are waiting for `Shared::may_start`.
-    pub(super) gated_starts: BTreeMap<String, u32>,
-    /// Send time of the last confirmed heartbeat that this agent process knows of. Only set for fenced
-    /// allocations.
-    pub(super) confirmed: Option<BootTime>,
-    /// Whether a stop was requested after the fence may have expired. A replacement may then be running, so
-    /// no task may start.
-    pub(super) may_be_replaced: bool,
-    /// Starts that are waiting for a confirmed heartbeat.
-    pub(super) awaiting_lease: BTreeMap<String, u32>,
-    /// Starts that are waiting for the check of the ports.
-    pub(super) awaiting_ports: BTreeMap<String, u32>,
-    /// Effects that are waiting for the record to be saved, with the time that each was queued.
-    pub(super) unsaved: Vec<(String, Effect, BootTime)>,
-    /// For each task, the last attempt that timed out waiting for a save.
-    pub(super) save_timeouts: BTreeMap<String, u32>,
+    pub(super) starts: Starts<CancellationToken>,
+    /// The attempts that the driver must keep until the record with their exits is saved.
+    pub(super) unsaved_exits: Vec<(String, u32)>,
     pub(super) retry_save_at: Option<BootTime>,
     /// Whether the lifecycle state has changed since the last save.
     pub(super) lifecycle_dirty: bool,
@@ -226,14 +216,8 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         view,
         operations: FuturesUnordered::new(),
         timers: BTreeMap::new(),
-        starting: BTreeMap::new(),
-        gated_starts: BTreeMap::new(),
-        confirmed: None,
-        may_be_replaced: false,
-        awaiting_lease: BTreeMap::new(),
-        awaiting_ports: BTreeMap::new(),
-        unsaved: Vec::new(),
-        save_timeouts: BTreeMap::new(),
+        starts: Starts::default(),
+        unsaved_exits: Vec::new(),
         retry_save_at: None,
         lifecycle_dirty: false,
         reevaluate_at: None,
@@ -261,7 +245,7 @@ impl Alloc {
         self.apply_events(events).await;
         self.is_reattaching = false;
         loop {
-            self.start_after_port_check().await;
+            self.advance_starts().await;
             let check_at = self.health.as_ref().and_then(|health| health.next_at());
             let deadlines = [self.retry_save_at, self.reevaluate_at, check_at].into_iter().flatten();
             let wake_at = self.timers.values().copied().chain(deadlines).min();
@@ -280,10 +264,8 @@ impl Alloc {
                 // The node's address may have changed.
                 Ok(()) = settings.changed() => { self.publish_services(); }
                 () = sleep_until(shared.clock, wake_at) => self.handle_timers().await,
-                () = wait_until_may_start(&mut may_start), if !self.gated_starts.is_empty() => {
-                    for (task, attempt) in std::mem::take(&mut self.gated_starts) {
-                        self.begin_start(task, attempt);
-                    }
+                () = wait_until_may_start(&mut may_start), if self.starts.awaits_assignments() => {
+                    self.starts.assignments_received();
                 }
             }
         }
@@ -328,18 +310,7 @@ impl Alloc {
 
     async fn handle_outcome(&mut self, outcome: Option<(String, TaskEvent)>) {
         let Some((task, event)) = outcome else { return };
-        match &event {
-            // The attempt that a stop did not find may still be starting. That start reports its own result.
-            TaskEvent::Unknown { .. }
-                if self.starting.get(&task).is_some_and(|token| !token.is_cancelled()) =>
-            {
-                return;
-            }
-            TaskEvent::Started { .. } | TaskEvent::StartFailed { .. } | TaskEvent::Unknown { .. } => {
-                self.starting.remove(&task);
-            }
-            _ => {}
-        }
+        self.starts.finish(&task, &event);
         self.apply_events(vec![(task, event)]).await;
     }
 
@@ -450,9 +421,10 @@ impl Alloc {
     fn publish(&self) {
         let Some(status) = self.reported.clone() else { return };
         let running = |phase: Phase| matches!(phase, Phase::Running | Phase::Stopping);
-        let tasks = self.record.tasks.iter().filter(|(name, task)| {
-            running(task.phase) && task.pid != 0 && !self.starting.contains_key(*name)
-        });
+        let tasks =
+            self.record.tasks.iter().filter(|(name, task)| {
+                running(task.phase) && task.pid != 0 && !self.starts.is_requested(name)
+            });
         self.view.send_replace(View {
             cluster_epoch: self.record.cluster_epoch,
             spec: self.spec.clone(),

@@ -1,28 +1,24 @@
 //! Performs the effects that the task state machine returns.
 //!
-//! Effects that depend on the record wait until it is on disk; only stops proceed without it. A start fails
-//! after waiting for [`SAVE_TIMEOUT`].
+//! Effects that depend on the record wait until it is on disk; only stops proceed without it.
+//! [`client_core::starts`] decides when a start reaches the driver.
 
 use std::time::Duration;
 
 use client_core::lifecycle::has_ended;
-use client_core::task_machine::{Effect, Phase, TaskEvent};
+use client_core::starts::{Step, Stop};
+use client_core::task_machine::{Effect, TaskEvent};
 use proto::model::{AllocState, ExitReason};
 use proto::time::BootTime;
 use tokio_util::sync::CancellationToken;
 
 use super::alloc::Alloc;
-use super::fence::StartPermit;
 use crate::runner::tasks::artifacts;
 use crate::runner::tasks::perform::{self, attempt_id};
 use crate::store::file::FileError;
 
 /// Retry interval after a record or the position could not be written.
 pub(crate) const SAVE_RETRY: Duration = Duration::from_secs(1);
-
-/// How long a task start waits for its record to be saved before it fails. Log rotation may free a full disk
-/// in this time.
-pub const SAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Alloc {
     /// Performs one effect of a task. Effects take place in call order.
@@ -31,18 +27,25 @@ impl Alloc {
             Effect::Save => self.save().await,
             // The driver never saw this attempt. Do not queue the effect, or an unlimited restart policy
             // would grow the queue without bound.
-            Effect::Forget(attempt) if self.save_timeouts.get(task) == Some(&attempt) => {}
-            Effect::Start(_) | Effect::Forget(_) if self.retry_save_at.is_some() => {
-                self.unsaved.push((task.to_owned(), effect, self.shared.clock.boot()));
+            Effect::Forget(attempt) if self.starts.has_timed_out(task, attempt) => {}
+            Effect::Forget(attempt) if !self.is_saved() => {
+                self.unsaved_exits.push((task.to_owned(), attempt))
             }
-            Effect::Start(attempt) => self.begin_start(task.to_owned(), attempt),
             Effect::Forget(attempt) => self.begin_collect(task, attempt),
+            Effect::Start(attempt) => {
+                self.starts.add(task, attempt, self.is_saved(), self.shared.clock.boot())
+            }
             Effect::Stop(attempt) => self.begin_stop(task, attempt),
             Effect::Timer(at) => {
                 self.timers.insert(task.to_owned(), at);
             }
             Effect::Report => self.report(),
         }
+    }
+
+    /// Returns whether the last save succeeded.
+    pub(super) const fn is_saved(&self) -> bool {
+        self.retry_save_at.is_none()
     }
 
     /// Saves the record, then performs the effects that were waiting for it. A failed save is retried every
@@ -62,12 +65,9 @@ impl Alloc {
                 self.note_save(None);
                 self.retry_save_at = None;
                 self.lifecycle_dirty = false;
-                for (task, effect, _) in std::mem::take(&mut self.unsaved) {
-                    match effect {
-                        Effect::Start(attempt) => self.begin_start(task, attempt),
-                        Effect::Forget(attempt) => self.begin_collect(&task, attempt),
-                        Effect::Save | Effect::Stop(_) | Effect::Timer(_) | Effect::Report => {}
-                    }
+                self.starts.saved();
+                for (task, attempt) in std::mem::take(&mut self.unsaved_exits) {
+                    self.begin_collect(&task, attempt);
                 }
             }
             Ok(Err(error)) => {
@@ -82,64 +82,55 @@ impl Alloc {
         }
     }
 
-    /// Fails the starts that have waited too long for a save. The failure does not need to be saved: the
-    /// driver never saw the attempt, so its number can safely be reused.
+    /// Fails the starts that have waited too long for a save.
     fn fail_unsaved_starts(&mut self, error: &FileError, now: BootTime) {
         let cause = std::error::Error::source(error);
         let errno =
             cause.and_then(|cause| cause.downcast_ref::<std::io::Error>()?.raw_os_error()).unwrap_or(0);
         let message = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
-        let has_waited = |(_, effect, since): &mut (String, Effect, BootTime)| {
-            matches!(effect, Effect::Start(_)) && now.since(*since) > SAVE_TIMEOUT
-        };
-        for (task, effect, _) in self.unsaved.extract_if(.., has_waited) {
-            let Effect::Start(attempt) = effect else { continue };
-            self.save_timeouts.insert(task.clone(), attempt);
+        for (task, attempt) in self.starts.save_failed(now) {
             let reason = ExitReason::StartFailed {
                 step: "save".into(),
                 errno,
                 message: message.clone(),
                 job_fault: false,
             };
-            let failed = TaskEvent::StartFailed { attempt, reason };
-            self.operations.push(Box::pin(async move { Some((task, failed)) }));
+            self.queue_event(task, TaskEvent::StartFailed { attempt, reason });
         }
     }
 
-    /// Asks the driver to start an attempt, unless the task was stopped while the start was waiting.
-    pub(super) fn begin_start(&mut self, task: String, attempt: u32) {
-        self.try_start(task, attempt, self.spec.group.ports.is_empty());
+    /// Queues an event for the main loop.
+    fn queue_event(&self, task: String, event: TaskEvent) {
+        self.operations.push(Box::pin(async move { Some((task, event)) }));
     }
 
-    /// The ports are checked last, because the other conditions can delay a start for a long time.
-    pub(super) fn try_start(&mut self, task: String, attempt: u32, are_ports_checked: bool) {
-        let is_current = self
-            .record
-            .tasks
-            .get(&task)
-            .is_some_and(|state| state.phase == Phase::Starting && state.attempt == attempt);
-        if !is_current {
-            return;
-        }
-        if !*self.shared.may_start.borrow() {
-            self.gated_starts.insert(task, attempt);
-            return;
-        }
-        let deadline = match self.start_permit(&task, attempt) {
-            StartPermit::Now(deadline) => deadline,
-            StartPermit::Later => return,
-            StartPermit::Never => {
-                let failed = TaskEvent::StartFailed { attempt, reason: ExitReason::Lease };
-                self.operations.push(Box::pin(async move { Some((task, failed)) }));
-                return;
+    /// Takes all steps that the pending starts can take now.
+    pub(super) async fn advance_starts(&mut self) {
+        while let Some((task, attempt, step)) = self.starts.next(self.shared.start_inputs(&self.record)) {
+            match step {
+                Step::Wait => {}
+                Step::CheckPorts => match self.check_ports(&task).await {
+                    Ok(()) => self.starts.ports_checked(&task, self.is_saved(), self.shared.clock.boot()),
+                    Err(reason) => {
+                        self.starts.abandon(&task);
+                        self.queue_event(task, TaskEvent::StartFailed { attempt, reason });
+                    }
+                },
+                Step::Request { deadline, request } => self.request_start(task, attempt, deadline, request),
+                Step::Refuse => {
+                    self.queue_event(task, TaskEvent::StartFailed { attempt, reason: ExitReason::Lease });
+                }
             }
-        };
-        if !are_ports_checked {
-            self.awaiting_ports.insert(task, attempt);
-            return;
         }
-        let token = CancellationToken::new();
-        self.starting.insert(task.clone(), token.clone());
+    }
+
+    fn request_start(
+        &self,
+        task: String,
+        attempt: u32,
+        deadline: Option<BootTime>,
+        token: CancellationToken,
+    ) {
         let id = attempt_id(self.record.id, &task, attempt);
         // `pull: always` applies until the task has run, so a restart does not depend on the registry. A reboot
         // clears the start time, but not the allocation's state.
@@ -192,7 +183,7 @@ impl Alloc {
 
     /// Removes the allocation's containers and artifacts once its end is saved. They are kept across a host shutdown.
     pub(super) fn release_if_ended(&mut self) {
-        let is_saved = self.retry_save_at.is_none() && !self.record.flags.node_shutdown;
+        let is_saved = self.is_saved() && !self.record.flags.node_shutdown;
         let has_containers = self.spec.group.tasks.values().any(|task| task.container().is_some());
         if is_saved && has_containers && has_ended(&self.record.tasks) && self.record.released_at.is_none() {
             let (driver, id) = (self.shared.tasks.driver.clone(), self.record.id);
@@ -212,21 +203,10 @@ impl Alloc {
     }
 
     fn begin_stop(&mut self, task: &str, attempt: u32) {
-        let was_waiting = self.gated_starts.remove(task).is_some()
-            | self.awaiting_lease.remove(task).is_some()
-            | self.awaiting_ports.remove(task).is_some();
-        let unsaved_before = self.unsaved.len();
-        self.unsaved.retain(|(name, effect, _)| name != task || !matches!(effect, Effect::Start(_)));
-        if was_waiting || self.unsaved.len() < unsaved_before {
-            // The driver never saw this attempt.
-            let task = task.to_owned();
-            self.operations.push(Box::pin(async move { Some((task, TaskEvent::Unknown { attempt })) }));
-            return;
-        }
-        if let Some(token) = self.starting.get(task) {
-            // The start reports its own result, and a stop follows if the task did start.
-            token.cancel();
-            return;
+        match self.starts.stop(task) {
+            Stop::NeverRequested => return self.queue_event(task.to_owned(), TaskEvent::Unknown { attempt }),
+            Stop::Cancel(request) => return request.cancel(),
+            Stop::AskDriver => {}
         }
         let id = attempt_id(self.record.id, task, attempt);
         let Some(spec) = self.spec.group.tasks.get(task) else { return };

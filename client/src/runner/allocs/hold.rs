@@ -42,7 +42,7 @@ impl Alloc {
         if result.is_ok() && hold::needs_preparation(before, &self.record.tasks) {
             // No task starts without a saved record, so a full disk must fail the preparation.
             self.save().await;
-            if self.retry_save_at.is_some() {
+            if !self.is_saved() {
                 result = Err(self.save_failure());
             }
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use client_core::hold::PrepareFailure;
 use client_core::ports::{self, NoFreePortError};
-use client_core::task_machine::{Effect, Phase, TaskEvent};
+use client_core::task_machine::Phase;
 use proto::ids::{AllocId, random_u64};
 use proto::model::{ExitReason, Group, Lifecycle, Port};
 
@@ -139,26 +139,9 @@ impl Alloc {
         Ok(is_changed)
     }
 
-    /// Checks the ports for each start that is waiting for that, and then continues or fails the start.
-    pub(super) async fn start_after_port_check(&mut self) {
-        while let Some((task, attempt)) = self.awaiting_ports.pop_first() {
-            match self.check_ports(&task).await {
-                // A restarted agent must find the ports that the task has received.
-                Ok(()) if self.retry_save_at.is_some() => {
-                    self.unsaved.push((task, Effect::Start(attempt), self.shared.clock.boot()));
-                }
-                Ok(()) => self.try_start(task, attempt, true),
-                Err(reason) => {
-                    let failed = TaskEvent::StartFailed { attempt, reason };
-                    self.operations.push(Box::pin(async move { Some((task, failed)) }));
-                }
-            }
-        }
-    }
-
     /// Replaces the dynamic ports that are no longer free. Fails if a static port is not free.
-    async fn check_ports(&mut self, task: &str) -> Result<(), ExitReason> {
-        if !self.starting.is_empty() {
+    pub(super) async fn check_ports(&mut self, task: &str) -> Result<(), ExitReason> {
+        if self.record.tasks.keys().any(|other| self.starts.is_requested(other)) {
             // That start has checked the ports, and its task may already be listening.
             return Ok(());
         }
