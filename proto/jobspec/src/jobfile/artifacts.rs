@@ -5,33 +5,28 @@ use std::collections::BTreeMap;
 use proto::model::{Artifact, ArtifactFormat, ArtifactHeader};
 
 use super::emit::{YamlWriter, keyword_for};
-use super::keys::Shape::{Bool, Either, Keywords, Map, Mode, Section, Text};
-use super::keys::{Key, Level, key};
-use super::table::{Table, tables};
+use super::keys::Shape::{Bool, Mode, Section, Text};
+use super::keys::{Level, keys, keywords};
+use super::syntax::{Syntax, custom_sections};
+use super::table::Table;
 use super::{files, paths};
 use crate::yaml::{Node, Reader, Value, pairs, quote};
 
-pub(super) const ARTIFACT_KEYS: &[Key] = &[
-    key("url", Text, "The HTTP or HTTPS URL to download"),
-    key("sha256", Text, "The SHA-256 checksum of the download"),
-    key(
-        "to",
-        Text,
-        "The file, or the directory for an archive: relative to the task directory, or absolute in a container",
-    ),
-    key(
-        "unpack",
-        Either(&Bool, &Keywords(&["tar", "tar.gz", "zip"])),
-        "The archive format, or `false` to keep the file as it is (default: from the URL's extension)",
-    ),
-    key("mode", Mode, "Permission bits in octal of a file that is not unpacked (default: 0755)"),
-    key("headers", Map(&Either(&Text, &Section(Level::Header))), "HTTP request headers"),
-];
+keys!(ARTIFACT_KEYS: Level::Artifact => () {
+    url(manual): Text, "The HTTP or HTTPS URL to download";
+    sha256(manual): Text, "The SHA-256 checksum of the download";
+    to(manual): Text,
+        "The file, or the directory for an archive: relative to the task directory, or absolute in a container";
+    unpack(manual): Bool.or(keywords(&["tar", "tar.gz", "zip"])),
+        "The archive format, or `false` to keep the file as it is (default: from the URL's extension)";
+    mode(manual): Mode, "Permission bits in octal of a file that is not unpacked (default: 0755)";
+    headers(manual): Text.or(Section(Level::Header)).map(), "HTTP request headers";
+});
 
-pub(super) const HEADER_KEYS: &[Key] = &[
-    key("secret", Text, "The name of the secret that holds the header's value"),
-    key("prefix", Text, "Text to put before the secret's value, such as `Bearer `"),
-];
+keys!(HEADER_KEYS: Level::Header => () {
+    secret(manual): Text, "The name of the secret that holds the header's value";
+    prefix(manual): Text, "Text to put before the secret's value, such as `Bearer `";
+});
 
 const FILE: ArtifactFormat = ArtifactFormat::File { mode: Artifact::DEFAULT_MODE };
 const ARCHIVES: [(&str, ArtifactFormat); 4] = [
@@ -43,35 +38,38 @@ const ARCHIVES: [(&str, ArtifactFormat); 4] = [
 /// Extensions of compressed files that cannot be unpacked.
 const OTHER_ARCHIVES: [&str; 9] = ["gz", "xz", "txz", "bz2", "tbz2", "zst", "tzst", "7z", "rar"];
 
-pub(super) fn artifacts(reader: &mut Reader<'_>, node: &Node) -> Vec<Artifact> {
-    const HINT: &str = "write `artifacts: [{url: https://example.com/app.tar.gz, sha256: CHECKSUM}]`";
-    tables(reader, node, "artifacts", Level::Artifact, HINT, |reader, table| {
-        let url = table.require(reader, "url", "the artifact has no `url`", HINT);
-        let url = url.and_then(|node| paths::literal(reader, node, "url"));
-        let hint = "compute it with `sha256sum FILE` or `curl -fsSL URL | sha256sum`";
-        let sha256 = table.require(reader, "sha256", "the artifact has no `sha256`", hint);
-        let sha256 = sha256.and_then(|node| reader.text(node, "sha256")).map(str::to_ascii_lowercase);
-        let headers = table.get("headers").map(|node| headers(reader, node)).unwrap_or_default();
-        let mut artifact = Artifact { url: url?, sha256: sha256?, to: String::new(), format: FILE, headers };
-        let name = artifact.location().splitn(4, '/').nth(3).and_then(|path| path.rsplit('/').next());
-        let name = name.unwrap_or_default().to_owned();
-        artifact.format = format(reader, table, &name)?;
-        let is_file = matches!(artifact.format, ArtifactFormat::File { .. });
-        artifact.to = match table.get("to") {
-            Some(node) => paths::literal(reader, node, "to")?,
-            None if !is_file => ".".to_owned(),
-            None if name.is_empty() && artifact.url.starts_with("http") => {
-                table.report_missing(reader, "to", "the URL has no file name", "add `to: NAME`");
-                return None;
-            }
-            None if name.is_empty() => "unknown".to_owned(),
-            None => name,
-        };
-        if !is_file && artifact.to.len() > 1 && artifact.to.ends_with('/') {
-            artifact.to.pop();
+const HINT: &str = "write `artifacts: [{url: https://example.com/app.tar.gz, sha256: CHECKSUM}]`";
+
+pub(super) fn artifacts() -> Syntax<Vec<Artifact>> {
+    custom_sections(Level::Artifact, HINT, artifact, render_artifact)
+}
+
+fn artifact(reader: &mut Reader<'_>, table: &Table<'_>) -> Option<Artifact> {
+    let url = table.require(reader, "url", "the artifact has no `url`", HINT);
+    let url = url.and_then(|node| paths::literal(reader, node, "url"));
+    let hint = "compute it with `sha256sum FILE` or `curl -fsSL URL | sha256sum`";
+    let sha256 = table.require(reader, "sha256", "the artifact has no `sha256`", hint);
+    let sha256 = sha256.and_then(|node| reader.text(node, "sha256")).map(str::to_ascii_lowercase);
+    let headers = table.get("headers").map(|node| headers(reader, node)).unwrap_or_default();
+    let mut artifact = Artifact { url: url?, sha256: sha256?, to: String::new(), format: FILE, headers };
+    let name = artifact.location().splitn(4, '/').nth(3).and_then(|path| path.rsplit('/').next());
+    let name = name.unwrap_or_default().to_owned();
+    artifact.format = format(reader, table, &name)?;
+    let is_file = matches!(artifact.format, ArtifactFormat::File { .. });
+    artifact.to = match table.get("to") {
+        Some(node) => paths::literal(reader, node, "to")?,
+        None if !is_file => ".".to_owned(),
+        None if name.is_empty() && artifact.url.starts_with("http") => {
+            table.report_missing(reader, "to", "the URL has no file name", "add `to: NAME`");
+            return None;
         }
-        Some(artifact)
-    })
+        None if name.is_empty() => "unknown".to_owned(),
+        None => name,
+    };
+    if !is_file && artifact.to.len() > 1 && artifact.to.ends_with('/') {
+        artifact.to.pop();
+    }
+    Some(artifact)
 }
 
 /// Decodes `unpack` and `mode`. `name` is the file name in the URL.
@@ -99,7 +97,9 @@ fn format(reader: &mut Reader<'_>, table: &Table<'_>, name: &str) -> Option<Arti
     };
     match table.get("mode") {
         None => Some(format),
-        Some(node) if format == FILE => files::mode(reader, node).map(|mode| ArtifactFormat::File { mode }),
+        Some(node) if format == FILE => {
+            files::decode_mode(reader, node, "mode").map(|mode| ArtifactFormat::File { mode })
+        }
         Some(_) => {
             let hint = "unpacked files keep the modes in the archive: remove `mode`, or add `unpack: false`";
             reader.error(table.key_at("mode"), "`mode` does not apply to an archive", hint);
@@ -128,28 +128,24 @@ fn headers(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, ArtifactHea
     headers
 }
 
-pub(super) fn render_artifacts(out: &mut YamlWriter, artifacts: &[Artifact]) {
-    out.open_list(8, "artifacts", artifacts.is_empty());
-    for artifact in artifacts {
-        out.item_entry(10, "url", &artifact.url);
-        out.text(12, "sha256", &artifact.sha256);
-        out.text(12, "to", &artifact.to);
-        if let ArtifactFormat::File { mode } = artifact.format {
-            out.bool(12, "unpack", false);
-            out.yaml(12, "mode", &format!("0{mode:03o}"));
-        } else {
-            out.yaml(12, "unpack", keyword_for(&ARCHIVES, &artifact.format));
-        }
-        out.open_map(12, "headers", artifact.headers.is_empty());
-        for (name, header) in &artifact.headers {
-            if let Some(secret) = &header.secret {
-                out.open(14, name);
-                out.text(16, "secret", secret);
-                out.text(16, "prefix", &header.text);
-            } else {
-                out.text(14, name, &header.text);
-            }
-        }
+fn render_artifact(out: &mut YamlWriter, artifact: &Artifact) {
+    out.text("url", &artifact.url);
+    out.text("sha256", &artifact.sha256);
+    out.text("to", &artifact.to);
+    if let ArtifactFormat::File { mode } = artifact.format {
+        out.yaml("unpack", "false");
+        out.yaml("mode", &format!("0{mode:03o}"));
+    } else {
+        out.yaml("unpack", keyword_for(&ARCHIVES, &artifact.format));
+    }
+    if out.should_write(!artifact.headers.is_empty()) {
+        out.map_of("headers", &artifact.headers, |out, name, header| match &header.secret {
+            Some(secret) => out.nested(name, |out| {
+                out.text("secret", secret);
+                out.text("prefix", &header.text);
+            }),
+            None => out.text(name, &header.text),
+        });
     }
 }
 

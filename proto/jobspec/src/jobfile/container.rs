@@ -3,115 +3,117 @@
 use std::collections::BTreeMap;
 
 use proto::model::{Auth, Container, Healthcheck, Logging, Network, Pull};
-use proto::units::{show_duration, show_size};
 
 use super::emit::YamlWriter;
-use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Size, Text, Time};
-use super::keys::{Key, Level, NONE, integer, key};
-use super::table::{Table, strings};
+use super::keys::Shape::{Name, Section, Text};
+use super::keys::{Level, keys, keywords};
+use super::syntax::{Syntax, boolean, duration, integer, keyword, section, size, strings, text, text_map};
+use super::table::{self, Table, is_null, is_unset};
 use super::{isolation, networks};
 use crate::validate::RETRIES;
 use crate::yaml::{Node, Reader, Value, describe_node};
 
-pub(super) const DOCKER_KEYS: &[Key] = &[
-    key(
-        "network",
-        Keywords(&["bridge", "shared", "host", "none"]),
-        "`bridge`: a network per allocation, where tasks reach each other by name; `shared`: the same, but the tasks also share localhost",
-    ),
-    key(
-        "networks",
-        Either(&List(&Text), &Map(&Section(Level::Endpoint))),
-        "The named networks that the container joins instead of its allocation's private network",
-    ),
-    key("name", Text, "The container's name in Docker (default: generated)"),
-    key("anonymous_volumes", List(&Text), "Paths that get a volume of their own, like an image's `VOLUME`"),
-    key("ephemeral", Bool, "Remove the anonymous volumes with the allocation, so that it can fail over"),
-    key(
-        "ports",
-        List(&Name),
-        "The group's ports that the container listens on (default: all, if it is the only main task)",
-    ),
-    key(
-        "aliases",
-        List(&Text),
-        "Additional host names under which the allocation's tasks can reach the container",
-    ),
-    key("hostname", Text, "The container's host name (default: the task name)"),
-    key("extra_hosts", List(&Text), "Additional /etc/hosts entries: `NAME:ADDRESS`"),
-    key("dns", List(&Text), "DNS server addresses"),
-    key("dns_search", List(&Text), "DNS search domains"),
-    key("dns_options", List(&Text), "resolv.conf(5) options"),
-    key("pull", Keywords(&["missing", "always", "never"]), "When to pull the image (default: `missing`)"),
-    key("auth", Section(Level::Auth), "Registry credentials for pulling the image"),
-    key(
-        "healthcheck",
-        Either(&NONE, &Section(Level::Healthcheck)),
-        "The container's health check (default: from the image)",
-    ),
-    key(
-        "logging",
-        Section(Level::Logging),
-        "A Docker logging driver that also receives the container's output",
-    ),
-    key("init", Bool, "Run an init process that reaps zombie processes (default: true)"),
-    key("read_only", Bool, "Mount the root file system read-only"),
-    key("tmpfs", List(&Text), "tmpfs mounts: `PATH` or `PATH:OPTIONS`"),
-    key("shm_size", Size, "Size of /dev/shm (default: 64MiB)"),
-    key("tty", Bool, "Allocate a terminal"),
-    key("stdin_open", Bool, "Keep standard input open"),
-    key("privileged", Bool, "Give the container full root privileges on the node; the agent must allow root"),
-    key("cap_add", List(&Text), "Capabilities to add to Docker's defaults: `net_admin`, `all`"),
-    key("cap_drop", List(&Text), "Capabilities to drop"),
-    key("security_opt", List(&Text), "Security options: `no-new-privileges:true`"),
-    key("devices", List(&Text), "Host devices to expose: `/dev/kvm`, `/dev/sda:/dev/xvda:r`"),
-    key("group_add", List(&Text), "Supplementary groups of the container's user, as names or IDs"),
-    key(
-        "ulimits",
-        Map(&Either(&isolation::RLIMIT, &Section(Level::Rlimit))),
-        "Resource limits by name (`nofile: 65536`)",
-    ),
-    key("sysctls", Map(&Text), "Namespaced kernel parameters"),
-    key("labels", Map(&Text), "Container labels"),
-    key("pid", Keywords(&["host", "none"]), "`host` shares the node's PID namespace"),
-    key("ipc", Keywords(&["private", "shareable", "host"]), "IPC namespace mode"),
-    key("cpuset", Text, "The CPUs that the container may use: `0-3,7`"),
-    key("platform", Text, "The image platform: `linux/arm64`"),
-    key("runtime", Text, "The Docker runtime to use"),
-    key("expose", List(&Text), "Ports that the container listens on without publishing them: `80`, `53/udp`"),
-    key("domainname", Text, "The domain of the container's host name"),
-    key("network_of", Text, "A container outside the job whose network to share; requires `network: none`"),
-    key("uts", Keywords(&["host", "none"]), "`host` shares the node's host name"),
-    key("userns_mode", Keywords(&["host", "none"]), "`host` disables Docker's remapping of users"),
-    key("cgroup", Keywords(&["host", "private"]), "cgroup namespace mode"),
-    key("cgroup_parent", Text, "The parent of the container's cgroup"),
-    key("device_cgroup_rules", List(&Text), "Access to devices by number: `c 189:* rwm`"),
-    key("gpus", Text, "The GPUs to use: `all`, a number, or `device=ID,ID`"),
-    key("gpu_capabilities", List(&Text), "Driver capabilities of the GPUs: `compute`, `video`"),
-    key("cpu_shares", Text, "Docker's CPU weight (default: 1024 per core of `resources.cpu`)"),
-    key("memswap_limit", Text, "The limit for memory and swap together: a size, or `unlimited`"),
-];
+keys!(DOCKER_KEYS: Level::Docker => Container {
+    network: keyword(&Network::WORDS),
+        "`bridge`: a network per allocation, where tasks reach each other by name; `shared`: the same, but the tasks also share localhost";
+    networks: networks::endpoints(),
+        "The named networks that the container joins instead of its allocation's private network";
+    name: text().optional(), "The container's name in Docker (default: generated)";
+    anonymous_volumes: strings("write `anonymous_volumes: [/data]`"),
+        "Paths that get a volume of their own, like an image's `VOLUME`";
+    ephemeral: boolean(), "Remove the anonymous volumes with the allocation, so that it can fail over";
+    ports: list().with_shape(Name.list()),
+        "The group's ports that the container listens on (default: all, if it is the only main task)";
+    aliases: list(), "Additional host names under which the allocation's tasks can reach the container";
+    hostname: setting(), "The container's host name (default: the task name)";
+    extra_hosts: list(), "Additional /etc/hosts entries: `NAME:ADDRESS`";
+    dns: list(), "DNS server addresses";
+    dns_search: list(), "DNS search domains";
+    dns_options: list(), "resolv.conf(5) options";
+    pull: keyword(&Pull::WORDS), "When to pull the image (default: `missing`)";
+    auth: section(&AUTH_KEYS, || NO_AUTH).optional().unless(is_unset),
+        "Registry credentials for pulling the image";
+    healthcheck: healthcheck().or_comment("from the image"),
+        "The container's health check (default: from the image)";
+    logging: section(&LOGGING_KEYS, || NO_LOGGING).optional().unless(is_unset),
+        "A Docker logging driver that also receives the container's output";
+    init: boolean(), "Run an init process that reaps zombie processes (default: true)";
+    read_only: boolean(), "Mount the root file system read-only";
+    tmpfs: list(), "tmpfs mounts: `PATH` or `PATH:OPTIONS`";
+    shm_size(shm_bytes): size().or_comment("Docker's default").unless(is_unset),
+        "Size of /dev/shm (default: 64MiB)";
+    tty: boolean(), "Allocate a terminal";
+    stdin_open: boolean(), "Keep standard input open";
+    privileged: boolean(), "Give the container full root privileges on the node; the agent must allow root";
+    cap_add: list().normalized(isolation::capability_names),
+        "Capabilities to add to Docker's defaults: `net_admin`, `all`";
+    cap_drop: list().normalized(isolation::capability_names), "Capabilities to drop";
+    security_opt: list(), "Security options: `no-new-privileges:true`";
+    devices: list(), "Host devices to expose: `/dev/kvm`, `/dev/sda:/dev/xvda:r`";
+    group_add: list(), "Supplementary groups of the container's user, as names or IDs";
+    ulimits: isolation::rlimits(), "Resource limits by name (`nofile: 65536`)";
+    sysctls: text_map("write `sysctls: {net.core.somaxconn: 1024}`"), "Namespaced kernel parameters";
+    labels: text_map("write `labels: {owner: shop}`"), "Container labels";
+    pid: setting().with_shape(keywords(&["host", "none"])), "`host` shares the node's PID namespace";
+    ipc: setting().with_shape(keywords(&["private", "shareable", "host"])), "IPC namespace mode";
+    cpuset: setting(), "The CPUs that the container may use: `0-3,7`";
+    platform: setting(), "The image platform: `linux/arm64`";
+    runtime: setting(), "The Docker runtime to use";
+    expose: list(), "Ports that the container listens on without publishing them: `80`, `53/udp`";
+    domainname: setting(), "The domain of the container's host name";
+    network_of: setting(), "A container outside the job whose network to share; requires `network: none`";
+    uts: setting().with_shape(keywords(&["host", "none"])), "`host` shares the node's host name";
+    userns_mode: setting().with_shape(keywords(&["host", "none"])),
+        "`host` disables Docker's remapping of users";
+    cgroup: setting().with_shape(keywords(&["host", "private"])), "cgroup namespace mode";
+    cgroup_parent: setting(), "The parent of the container's cgroup";
+    device_cgroup_rules: list(), "Access to devices by number: `c 189:* rwm`";
+    gpus: setting(), "The GPUs to use: `all`, a number, or `device=ID,ID`";
+    gpu_capabilities: list(), "Driver capabilities of the GPUs: `compute`, `video`";
+    cpu_shares: setting(), "Docker's CPU weight (default: 1024 per core of `resources.cpu`)";
+    memswap_limit: setting(), "The limit for memory and swap together: a size, or `unlimited`";
+});
 
-pub(super) const AUTH_KEYS: &[Key] = &[
-    key("username", Text, "The registry user name"),
-    key("password", Text, "The registry password or token"),
-];
+keys!(AUTH_KEYS: Level::Auth => Auth {
+    username: text().required("`auth` has no `username`", AUTH_HINT), "The registry user name";
+    password: text().required("`auth` has no `password`", AUTH_HINT), "The registry password or token";
+});
 
-pub(super) const HEALTHCHECK_KEYS: &[Key] = &[
-    key("test", Either(&List(&Text), &Text), "A shell command, or `[CMD, PROGRAM, ARGS..]`"),
-    key("interval", Time, "Time between checks (default: from the image, or 30s)"),
-    key("timeout", Time, "Time after which a check fails (default: from the image, or 30s)"),
-    key("start_period", Time, "Startup period during which failures are not counted"),
-    key("start_interval", Time, "Time between checks during the startup period; requires Docker Engine 25"),
-    key(
-        "retries",
-        integer(RETRIES),
-        "Consecutive failures that make the container unhealthy (default: from the image, or 3)",
-    ),
-];
+keys!(HEALTHCHECK_KEYS: Level::Healthcheck => Healthcheck {
+    test: Syntax::custom(Text.list().or(Text), healthcheck_test, YamlWriter::list).always_printed(),
+        "A shell command, or `[CMD, PROGRAM, ARGS..]`";
+    interval: duration().optional(), "Time between checks (default: from the image, or 30s)";
+    timeout: duration().optional(), "Time after which a check fails (default: from the image, or 30s)";
+    start_period: duration().optional(), "Startup period during which failures are not counted";
+    start_interval: duration().optional(),
+        "Time between checks during the startup period; requires Docker Engine 25";
+    retries: integer(RETRIES).optional(),
+        "Consecutive failures that make the container unhealthy (default: from the image, or 3)";
+});
 
-pub(super) const LOGGING_KEYS: &[Key] =
-    &[key("driver", Text, "The driver name: `syslog`"), key("options", Map(&Text), "Driver options")];
+keys!(LOGGING_KEYS: Level::Logging => Logging {
+    driver: text().required("`logging` has no `driver`", "for example `driver: syslog`"),
+        "The driver name: `syslog`";
+    options: text_map("write `options: {max-size: 10m}`").omit_default(), "Driver options";
+});
+
+const AUTH_HINT: &str = "set both `username` and `password`";
+const NO_AUTH: Auth = Auth { username: String::new(), password: String::new() };
+const NO_LOGGING: Logging = Logging { driver: String::new(), options: BTreeMap::new() };
+
+/// Returns the syntax of a list that is passed to Docker.
+fn list() -> Syntax<Vec<String>> {
+    Syntax::new(
+        Text.list(),
+        |reader, node, key| Some(table::strings(reader, node, key, &format!("write `{key}: [...]`"))),
+        |out, key, items| out.list(key, items),
+    )
+}
+
+/// Returns the syntax of a string that is passed to Docker.
+fn setting() -> Syntax<Option<String>> {
+    text().or_comment("Docker's default").unless(is_unset)
+}
 
 /// Keys that only process tasks support, each with a hint for container tasks.
 const PROCESS_ONLY_KEYS: [(&str, &str); 6] = [
@@ -131,21 +133,21 @@ const PROCESS_ONLY_KEYS: [(&str, &str); 6] = [
 
 /// Returns the task's `image` value, if it is set.
 pub(super) fn image<'n>(table: &Table<'n>) -> Option<&'n Node> {
-    table.get("image").filter(|node| !matches!(node.value, Value::Null))
+    table.get("image").filter(|node| !is_null(node))
 }
 
 /// Decodes the container settings of a task, and reports keys that only apply to processes.
 pub(super) fn container(reader: &mut Reader<'_>, table: &Table<'_>, image: &Node) -> Container {
     for (key, hint) in PROCESS_ONLY_KEYS {
-        if table.get(key).is_some_and(|node| !matches!(node.value, Value::Null)) {
+        if table.get(key).is_some_and(|node| !is_null(node)) {
             reader.error(table.key_at(key), format!("`{key}` is not supported for container tasks"), hint);
         }
     }
     let mut container = Container::new(reader.text(image, "image").unwrap_or_default());
-    let entrypoint = table.get("entrypoint").filter(|node| !matches!(node.value, Value::Null));
+    let entrypoint = table.get("entrypoint").filter(|node| !is_null(node));
     container.entrypoint = entrypoint.map(|node| decode_entrypoint(reader, node));
     if let Some(node) = table.get("docker") {
-        settings(reader, node, &mut container);
+        container = DOCKER_KEYS.decode_node(reader, node, "docker", container);
     }
     container
 }
@@ -153,7 +155,7 @@ pub(super) fn container(reader: &mut Reader<'_>, table: &Table<'_>, image: &Node
 /// Reports container-only keys in a process task.
 pub(super) fn reject_container_keys(reader: &mut Reader<'_>, table: &Table<'_>) {
     for key in ["entrypoint", "docker"] {
-        if table.get(key).is_some_and(|node| !matches!(node.value, Value::Null)) {
+        if table.get(key).is_some_and(|node| !is_null(node)) {
             let hint = "set `image` to run a container, or use `command` and `args` for a process";
             reader.error(
                 table.key_at(key),
@@ -172,85 +174,27 @@ fn decode_entrypoint(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
         let hint = "a string with spaces is not split: write `entrypoint: [first, second]`";
         return reader.expected(node, "entrypoint", "a list", hint).unwrap_or_default();
     }
-    strings(reader, node, "entrypoint", "write `entrypoint: [/bin/sh, -c]`")
+    table::strings(reader, node, "entrypoint", "write `entrypoint: [/bin/sh, -c]`")
 }
 
-fn settings(reader: &mut Reader<'_>, node: &Node, container: &mut Container) {
-    let table = Table::read(reader, node, &[Level::Docker], "docker");
-    for (key, list) in container.lists_mut() {
-        *list = table
-            .get(key)
-            .map(|node| strings(reader, node, key, &format!("write `{key}: [...]`")))
-            .unwrap_or_default();
-    }
-    for name in container.cap_add.iter_mut().chain(&mut container.cap_drop) {
-        *name = isolation::capability(name);
-    }
-    for (key, text) in container.strings_mut() {
-        *text = table.get_set(key).and_then(|_| table.text(reader, key));
-    }
-    for (key, flag) in container.flags_mut() {
-        *flag = table.bool(reader, key).unwrap_or(*flag);
-    }
-    container.networks =
-        table.get("networks").map(|node| networks::endpoints(reader, node)).unwrap_or_default();
-    container.name = table.text(reader, "name");
-    container.anonymous_volumes = table
-        .get("anonymous_volumes")
-        .map(|node| strings(reader, node, "anonymous_volumes", "write `anonymous_volumes: [/data]`"))
-        .unwrap_or_default();
-    container.ephemeral = table.flag(reader, "ephemeral");
-    container.pull = table.keyword(reader, "pull", &Pull::WORDS).unwrap_or_default();
-    container.network = table.keyword(reader, "network", &Network::WORDS).unwrap_or_default();
-    container.shm_bytes = table.get_set("shm_size").and_then(|node| reader.size(node, "shm_size", 0));
-    container.ulimits =
-        table.get("ulimits").map(|node| isolation::rlimits(reader, node, "ulimits")).unwrap_or_default();
-    container.sysctls = table.text_map(reader, "sysctls", "write `sysctls: {net.core.somaxconn: 1024}`");
-    container.labels = table.text_map(reader, "labels", "write `labels: {owner: shop}`");
-    container.auth = table.get_set("auth").and_then(|node| auth(reader, node));
-    container.healthcheck = table.get("healthcheck").and_then(|node| healthcheck(reader, node));
-    container.logging = table.get_set("logging").and_then(|node| logging(reader, node));
+fn healthcheck() -> Syntax<Healthcheck> {
+    Syntax::new(keywords(&["none"]).or(Section(Level::Healthcheck)), decode_healthcheck, |out, key, check| {
+        out.nested(key, |out| HEALTHCHECK_KEYS.print(out, check, &Healthcheck::default()));
+    })
 }
 
-fn auth(reader: &mut Reader<'_>, node: &Node) -> Option<Auth> {
-    let table = Table::read(reader, node, &[Level::Auth], "auth");
-    let mut read = |key: &str| match table.get(key) {
-        Some(node) => reader.text(node, key).map(str::to_owned),
-        None => {
-            table.report_missing(
-                reader,
-                key,
-                &format!("`auth` has no `{key}`"),
-                "set both `username` and `password`",
-            );
-            None
-        }
-    };
-    let (username, password) = (read("username"), read("password"));
-    Some(Auth { username: username?, password: password? })
-}
-
-fn healthcheck(reader: &mut Reader<'_>, node: &Node) -> Option<Healthcheck> {
+fn decode_healthcheck(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Healthcheck> {
     match &node.value {
-        Value::Null => return None,
+        Value::Null => None,
         Value::Text { text, .. } if text == "none" => {
-            return Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() });
+            Some(Healthcheck { test: vec!["NONE".into()], ..Healthcheck::default() })
         }
         Value::Text { .. } => {
             let hint = format!("write `healthcheck: {{test: {}}}`", describe_node(node).trim_matches('`'));
-            return reader.expected(node, "healthcheck", "a mapping or `none`", &hint);
+            reader.expected(node, key, "a mapping or `none`", &hint)
         }
-        _ => {}
+        _ => Some(HEALTHCHECK_KEYS.decode_node(reader, node, key, Healthcheck::default())),
     }
-    let table = Table::read(reader, node, &[Level::Healthcheck], "healthcheck");
-    Some(Healthcheck {
-        test: table.get("test").map(|node| healthcheck_test(reader, node)).unwrap_or_default(),
-        interval: table.duration(reader, "interval"),
-        timeout: table.duration(reader, "timeout"),
-        start_period: table.duration(reader, "start_period"),
-        start_interval: table.duration(reader, "start_interval"),
-        retries: table.integer(reader, "retries", RETRIES),
-    })
 }
 
 /// Decodes a health check's `test`: a shell command, or a list in Docker's format.
@@ -258,102 +202,26 @@ fn healthcheck_test(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
     if let Value::Text { text, .. } = &node.value {
         return vec!["CMD-SHELL".into(), text.clone()];
     }
-    strings(reader, node, "test", "write `test: [CMD, curl, -f, http://localhost/]`")
-}
-
-fn logging(reader: &mut Reader<'_>, node: &Node) -> Option<Logging> {
-    let table = Table::read(reader, node, &[Level::Logging], "logging");
-    let options = table.text_map(reader, "options", "write `options: {max-size: 10m}`");
-    let Some(driver) = table.get("driver") else {
-        table.report_missing(reader, "driver", "`logging` has no `driver`", "for example `driver: syslog`");
-        return None;
-    };
-    let driver = reader.text(driver, "driver")?.to_owned();
-    Some(Logging { driver, options })
+    table::strings(reader, node, "test", "write `test: [CMD, curl, -f, http://localhost/]`")
 }
 
 pub(super) fn render_container(out: &mut YamlWriter, container: &Container) {
     match &container.digest {
-        Some(digest) => out.text_with_comment(8, "image", &container.image, digest),
-        None => out.text(8, "image", &container.image),
+        Some(digest) => out.text_with_comment("image", &container.image, digest),
+        None => out.text("image", &container.image),
     }
     match &container.entrypoint {
-        Some(program) => out.list(8, "entrypoint", program),
-        None => out.comment(8, "entrypoint: from the image"),
+        Some(program) => out.list("entrypoint", program),
+        None => out.comment("entrypoint: from the image"),
     }
     let (entrypoint, digest) = (container.entrypoint.clone(), container.digest.clone());
     let plain = Container { entrypoint, digest, ..Container::new(&container.image) };
-    if !out.should_write(*container != plain) {
-        return;
-    }
-    out.open(8, "docker");
-    if out.should_write(container.network != plain.network) {
-        out.yaml(10, "network", container.network.as_str());
-    }
-    networks::render_endpoints(out, &container.networks);
-    container.name.iter().for_each(|name| out.text(10, "name", name));
-    out.open_list(10, "anonymous_volumes", container.anonymous_volumes.is_empty());
-    container.anonymous_volumes.iter().for_each(|path| out.item(12, path));
-    out.flag(10, "ephemeral", container.ephemeral);
-    if out.should_write(container.pull != plain.pull) {
-        out.yaml(10, "pull", container.pull.as_str());
-    }
-    for (key, list) in container.lists() {
-        if out.should_write(!list.is_empty()) {
-            out.list(10, key, list);
-        }
-    }
-    for (key, text) in container.strings() {
-        match text {
-            Some(text) => out.text(10, key, text),
-            None => out.comment(10, &format!("{key}: Docker's default")),
-        }
-    }
-    for ((key, value), (_, default)) in container.flags().into_iter().zip(plain.flags()) {
-        if out.should_write(value != default) {
-            out.bool(10, key, value);
-        }
-    }
-    match container.shm_bytes {
-        Some(bytes) => out.yaml(10, "shm_size", &show_size(bytes)),
-        None => out.comment(10, "shm_size: Docker's default"),
-    }
-    isolation::render_rlimits(out, 10, "ulimits", &container.ulimits);
-    out.map(10, "sysctls", &container.sysctls);
-    out.map(10, "labels", &container.labels);
-    if let Some(auth) = &container.auth {
-        out.open(10, "auth");
-        out.text(12, "username", &auth.username);
-        out.text(12, "password", &auth.password);
-    }
-    match &container.healthcheck {
-        Some(check) => render_healthcheck(out, check),
-        None => out.comment(10, "healthcheck: from the image"),
-    }
-    container.logging.iter().for_each(|logging| render_logging(out, logging));
-}
-
-fn render_healthcheck(out: &mut YamlWriter, check: &Healthcheck) {
-    out.open(10, "healthcheck");
-    // Write `test` even if it is empty, so that the mapping has at least one key.
-    out.list(12, "test", &check.test);
-    let times = [
-        ("interval", check.interval),
-        ("timeout", check.timeout),
-        ("start_period", check.start_period),
-        ("start_interval", check.start_interval),
-    ];
-    for (key, time) in times {
-        time.into_iter().for_each(|time| out.yaml(12, key, &show_duration(time)));
-    }
-    check.retries.iter().for_each(|retries| out.yaml(12, "retries", &retries.to_string()));
-}
-
-fn render_logging(out: &mut YamlWriter, logging: &Logging) {
-    out.open(10, "logging");
-    out.text(12, "driver", &logging.driver);
-    let options: &BTreeMap<String, String> = &logging.options;
-    if !options.is_empty() {
-        out.map(12, "options", options);
+    if out.should_write(*container != plain) {
+        let mut keys = vec!["network", "networks", "name", "anonymous_volumes", "ephemeral", "pull"];
+        keys.extend(container.lists().map(|(key, _)| key));
+        keys.extend(container.strings().map(|(key, _)| key));
+        keys.extend(container.flags().map(|(key, _)| key));
+        keys.extend(["shm_size", "ulimits", "sysctls", "labels", "auth", "healthcheck", "logging"]);
+        out.nested("docker", |out| DOCKER_KEYS.print_keys(out, &keys, container, &plain));
     }
 }

@@ -3,34 +3,37 @@
 use proto::model::{After, Condition, Dependency};
 
 use super::emit::YamlWriter;
-use super::keys::Shape::{Keywords, Name};
-use super::keys::{Key, Level, key};
+use super::keys::Shape::{Name, Section};
+use super::keys::{Level, keys};
+use super::syntax::{Syntax, keyword, name};
 use super::table::{Table, list, one_or_many};
 use crate::validate::DEPENDS_HINT;
 use crate::yaml::{Node, Reader, Value, describe_node, did_you_mean, one_of, quote};
 
-pub(super) const DEPENDENCY_KEYS: &[Key] = &[
-    key("group", Name, "The group to wait for (default: all groups of `job`)"),
-    key("job", Name, "Another job in the same namespace (default: this job)"),
-    key(
-        "condition",
-        Keywords(&["started", "healthy", "completed"]),
-        "The state that all allocations of the dependency must reach (default: `started`)",
-    ),
-];
+keys!(DEPENDENCY_KEYS: Level::Dependency => Dependency {
+    group: name().optional(), "The group to wait for (default: all groups of `job`)";
+    job: name().optional(), "Another job in the same namespace (default: this job)";
+    condition: Syntax::scalar(keyword(&Condition::WORDS).shape, condition, |it| it.as_str().to_owned()),
+        "The state that all allocations of the dependency must reach (default: `started`)";
+});
 
-pub(super) const AFTER_KEYS: &[Key] = &[
-    key("task", Name, "The task to wait for"),
-    key(
-        "condition",
-        Keywords(&["started", "healthy", "completed"]),
-        "The state that the task must reach (default: `started`)",
-    ),
-];
+keys!(AFTER_KEYS: Level::After => () {
+    task(manual): Name, "The task to wait for";
+    condition(manual): keyword(&Condition::WORDS).shape,
+        "The state that the task must reach (default: `started`)";
+});
 
+const DEPENDENCY: Dependency = Dependency { job: None, group: None, condition: Condition::Started };
 const AFTER_HINT: &str = "write `after: [db]`, or `after: [{task: db, condition: healthy}]`";
 
-pub(super) fn depends_on(reader: &mut Reader<'_>, node: &Node) -> Vec<Dependency> {
+pub(super) fn depends_on() -> Syntax<Vec<Dependency>> {
+    let entry = Name.or(Section(Level::Dependency));
+    Syntax::custom(entry.clone().list().or(entry), dependencies, |out, key, all: &[Dependency]| {
+        out.list_of(key, all, render_dependency);
+    })
+}
+
+fn dependencies(reader: &mut Reader<'_>, node: &Node) -> Vec<Dependency> {
     match &node.value {
         Value::Map(pairs) if pairs.is_empty() => Vec::new(),
         Value::Map(pairs) if is_compose_syntax(pairs) => {
@@ -56,18 +59,11 @@ fn is_compose_syntax(pairs: &[(std::rc::Rc<Node>, std::rc::Rc<Node>)]) -> bool {
 
 fn dependency(reader: &mut Reader<'_>, node: &Node) -> Option<Dependency> {
     match &node.value {
-        Value::Text { .. } => {
-            let group = reader.name(node, "group")?;
-            Some(Dependency { job: None, group: Some(group), condition: Condition::default() })
-        }
+        Value::Text { .. } => Some(Dependency { group: Some(reader.name(node, "group")?), ..DEPENDENCY }),
         Value::Map(_) => {
             let before = reader.error_count();
-            let table = Table::read(reader, node, &[Level::Dependency], "a dependency");
-            let job = table.get("job").and_then(|node| reader.name(node, "job"));
-            let group = table.get("group").and_then(|node| reader.name(node, "group"));
-            let condition = table.get("condition").and_then(|node| condition(reader, node));
-            let is_valid = reader.error_count() == before;
-            is_valid.then_some(Dependency { job, group, condition: condition.unwrap_or_default() })
+            let dependency = DEPENDENCY_KEYS.decode_node(reader, node, "a dependency", DEPENDENCY);
+            (reader.error_count() == before).then_some(dependency)
         }
         _ => {
             let message =
@@ -78,7 +74,7 @@ fn dependency(reader: &mut Reader<'_>, node: &Node) -> Option<Dependency> {
     }
 }
 
-fn condition(reader: &mut Reader<'_>, node: &Node) -> Option<Condition> {
+fn condition(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Condition> {
     // Spellings from docker-compose and other tools, mapped to the ones to suggest.
     const SYNONYMS: [(&str, &str); 5] = [
         ("service_started", "started"),
@@ -91,9 +87,9 @@ fn condition(reader: &mut Reader<'_>, node: &Node) -> Option<Condition> {
         && let Some((_, ours)) = SYNONYMS.iter().find(|(foreign, _)| foreign == text)
     {
         let expected = one_of(Condition::WORDS.iter().map(|(word, _)| *word));
-        return reader.expected(node, "condition", &expected, &did_you_mean(ours));
+        return reader.expected(node, key, &expected, &did_you_mean(ours));
     }
-    reader.keyword(node, "condition", &Condition::WORDS)
+    reader.keyword(node, key, &Condition::WORDS)
 }
 
 pub(super) fn after(reader: &mut Reader<'_>, node: &Node) -> Vec<After> {
@@ -105,12 +101,11 @@ fn after_entry(reader: &mut Reader<'_>, node: &Node) -> Option<After> {
         Value::Text { .. } => Some(After { task: reader.name(node, "task")?, condition: Default::default() }),
         Value::Map(_) => {
             let table = Table::read(reader, node, &[Level::After], "an entry of `after`");
-            let condition =
-                table.get("condition").and_then(|node| condition(reader, node)).unwrap_or_default();
-            let Some(task) = table.get("task") else {
-                table.report_missing(reader, "task", "the entry has no `task`", AFTER_HINT);
-                return None;
-            };
+            let condition = table
+                .get("condition")
+                .and_then(|node| condition(reader, node, "condition"))
+                .unwrap_or_default();
+            let task = table.require(reader, "task", "the entry has no `task`", AFTER_HINT)?;
             Some(After { task: reader.name(task, "task")?, condition })
         }
         _ => reader.expected(node, "after", "the name of a task, or a mapping", AFTER_HINT),
@@ -129,24 +124,25 @@ pub(super) fn reject_after(reader: &mut Reader<'_>, table: &Table<'_>) {
     }
 }
 
-pub(super) fn render_depends_on(out: &mut YamlWriter, depends_on: &[Dependency]) {
-    out.open_list(4, "depends_on", depends_on.is_empty());
-    depends_on.iter().for_each(|one| render_dependency(out, one));
-}
-
 fn render_dependency(out: &mut YamlWriter, dependency: &Dependency) {
-    let is_non_default = dependency.condition != Condition::default();
     match (&dependency.job, &dependency.group) {
-        (None, Some(group)) if !out.should_write(is_non_default) => return out.item(6, group),
-        (None, Some(group)) => out.item_entry(6, "group", group),
-        (Some(job), group) => {
-            out.item_entry(6, "job", job);
-            group.iter().for_each(|group| out.text(8, "group", group));
+        (None, Some(group)) if !out.should_write(dependency.condition != DEPENDENCY.condition) => {
+            out.item(group)
         }
         // Validation rejects a dependency without a job and a group.
-        (None, None) => return,
+        (None, None) => {}
+        _ => out.nested_item(|out| {
+            DEPENDENCY_KEYS.print_keys(out, &["job", "group", "condition"], dependency, &DEPENDENCY);
+        }),
     }
-    if out.should_write(is_non_default) {
-        out.yaml(8, "condition", dependency.condition.as_str());
-    }
+}
+
+pub(super) fn render_after(out: &mut YamlWriter, key: &str, after: &[After]) {
+    out.list_of(key, after, |out, After { task, condition }| {
+        if out.should_write(*condition != Condition::default()) {
+            out.yaml_item(&format!("{{task: {task}, condition: {}}}", condition.as_str()));
+        } else {
+            out.item(task);
+        }
+    });
 }

@@ -4,10 +4,6 @@
 //! The same calls can also be recorded as [`Values`], to compare two jobs key by key.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::time::Duration;
-
-use proto::units::show_duration;
 
 /// Maps the path of each key to its value as YAML, or to `None` if the key holds a mapping. A list is one value.
 pub type Values = BTreeMap<Vec<String>, Option<String>>;
@@ -46,8 +42,10 @@ pub(super) struct YamlWriter {
     text: String,
     /// Whether default values are omitted.
     brief: bool,
-    /// Number of columns subtracted from every indentation.
-    outdent: usize,
+    /// The column of the next key or list item.
+    indent: usize,
+    /// Whether the next key is the first one of a mapping in a list, and therefore follows a dash.
+    starts_item: bool,
     recorder: Option<Recorder>,
 }
 
@@ -69,124 +67,112 @@ impl YamlWriter {
         !self.brief || is_non_default
     }
 
-    /// Shifts the following lines left by `columns`, for forms that omit the enclosing levels.
-    pub const fn outdent(&mut self, columns: usize) {
-        self.outdent = columns;
-    }
-
     /// Writes `key: text`, quoted or as a block scalar if necessary.
-    pub fn text(&mut self, indent: usize, key: &str, text: &str) {
-        self.yaml(indent, key, &scalar_or_block(text, self.column(indent)));
+    pub fn text(&mut self, key: &str, text: &str) {
+        self.yaml(key, &scalar_or_block(text, self.indent));
     }
 
     /// Writes `key: text # comment`. The text must be a single line.
-    pub fn text_with_comment(&mut self, indent: usize, key: &str, text: &str, comment: &str) {
-        self.yaml(indent, key, &format!("{} # {comment}", scalar(text)));
+    pub fn text_with_comment(&mut self, key: &str, text: &str, comment: &str) {
+        self.yaml(key, &format!("{} # {comment}", scalar(text)));
     }
 
-    /// Writes `- key: text`, the first line of a mapping in a list. Indent the mapping's other keys by two
-    /// more columns.
-    pub fn item_entry(&mut self, indent: usize, key: &str, text: &str) {
-        let (key, value) = (scalar(key), scalar_or_block(text, self.column(indent) + 2));
-        self.yaml_item(indent, &format!("{key}: {value}"));
-    }
-
-    /// Writes `key: true` or `key: false`.
-    pub fn bool(&mut self, indent: usize, key: &str, value: bool) {
-        self.yaml(indent, key, if value { "true" } else { "false" });
-    }
-
-    /// Writes a string as a list item.
-    pub fn item(&mut self, indent: usize, text: &str) {
-        self.yaml_item(indent, &scalar_or_block(text, self.column(indent)));
-    }
-
-    /// Writes a list item that is already formatted as YAML.
-    pub fn yaml_item(&mut self, indent: usize, yaml: &str) {
-        self.line(indent, None, &format!("- {yaml}"));
-    }
-
-    /// Writes `key:` to start a nested block.
-    pub fn open(&mut self, indent: usize, key: &str) {
-        self.line(indent, Some((key, "")), &format!("{}:", scalar(key)));
+    /// Writes `key: text`, or a comment that explains why there is no text.
+    pub fn text_or_comment(&mut self, key: &str, text: Option<&str>, comment: &str) {
+        match text {
+            Some(text) => self.text(key, text),
+            None => self.comment(&format!("{key}: {comment}")),
+        }
     }
 
     /// Writes `key: value`, where the value is already formatted as YAML.
-    pub fn yaml(&mut self, indent: usize, key: &str, value: &str) {
-        self.line(indent, Some((key, value)), &format!("{}: {value}", scalar(key)));
+    pub fn yaml(&mut self, key: &str, value: &str) {
+        self.line(Some((key, value)), &format!("{}: {value}", scalar(key)));
     }
 
-    /// Writes a boolean that defaults to false.
-    pub fn flag(&mut self, indent: usize, key: &str, value: bool) {
-        self.number(indent, key, value, false);
+    /// Writes a string as a list item.
+    pub fn item(&mut self, text: &str) {
+        self.yaml_item(&scalar_or_block(text, self.indent));
     }
 
-    pub fn number<T: Display + PartialEq>(&mut self, indent: usize, key: &str, value: T, default: T) {
-        if self.should_write(value != default) {
-            self.yaml(indent, key, &value.to_string());
-        }
+    /// Writes a list item that is already formatted as YAML.
+    pub fn yaml_item(&mut self, yaml: &str) {
+        self.line(None, &format!("- {yaml}"));
     }
 
-    pub fn duration(&mut self, indent: usize, key: &str, value: Duration, default: Duration) {
-        self.number(indent, key, show_duration(value), show_duration(default));
+    /// Writes `key:`, and indents the lines that `content` writes.
+    pub fn nested(&mut self, key: &str, content: impl FnOnce(&mut Self)) {
+        self.line(Some((key, "")), &format!("{}:", scalar(key)));
+        self.indented(content);
     }
 
-    /// Writes a list of strings, even an empty one.
-    pub fn list(&mut self, indent: usize, key: &str, items: &[String]) {
+    /// Writes the keys that `content` writes as one list item.
+    pub fn nested_item(&mut self, content: impl FnOnce(&mut Self)) {
+        self.starts_item = true;
+        self.indented(content);
+    }
+
+    fn indented(&mut self, content: impl FnOnce(&mut Self)) {
+        self.indent += 2;
+        content(self);
+        self.indent -= 2;
+    }
+
+    /// Writes a list of strings.
+    pub fn list(&mut self, key: &str, items: &[String]) {
+        self.list_of(key, items, |out, item| out.item(item));
+    }
+
+    pub fn list_of<T>(&mut self, key: &str, items: &[T], write: impl Fn(&mut Self, &T)) {
         if items.is_empty() {
-            return self.yaml(indent, key, "[]");
+            return self.yaml(key, "[]");
         }
-        self.open(indent, key);
-        items.iter().for_each(|item| self.item(indent + 2, item));
+        self.nested(key, |out| items.iter().for_each(|item| write(out, item)));
     }
 
     /// Writes a mapping of strings.
-    pub fn map(&mut self, indent: usize, key: &str, texts: &BTreeMap<String, String>) {
-        self.open_map(indent, key, texts.is_empty());
-        texts.iter().for_each(|(name, text)| self.text(indent + 2, name, text));
+    pub fn map(&mut self, key: &str, texts: &BTreeMap<String, String>) {
+        self.map_of(key, texts, |out, name, text| out.text(name, text));
     }
 
-    /// Starts a list that defaults to empty.
-    pub fn open_list(&mut self, indent: usize, key: &str, is_empty: bool) {
-        self.open_or(indent, key, is_empty.then_some("[]"));
-    }
-
-    /// Starts a mapping that defaults to empty.
-    pub fn open_map(&mut self, indent: usize, key: &str, is_empty: bool) {
-        self.open_or(indent, key, is_empty.then_some("{}"));
-    }
-
-    fn open_or(&mut self, indent: usize, key: &str, empty: Option<&str>) {
-        match empty {
-            None => self.open(indent, key),
-            Some(empty) if !self.brief => self.yaml(indent, key, empty),
-            Some(_) => {}
+    /// Writes a mapping. `write` writes one entry, including its name.
+    pub fn map_of<T>(
+        &mut self,
+        key: &str,
+        entries: &BTreeMap<String, T>,
+        write: impl Fn(&mut Self, &str, &T),
+    ) {
+        if entries.is_empty() {
+            return self.yaml(key, "{}");
         }
+        self.nested(key, |out| entries.iter().for_each(|(name, value)| write(out, name, value)));
     }
 
     /// Writes a comment, in the full form only.
-    pub fn comment(&mut self, indent: usize, text: &str) {
+    pub fn comment(&mut self, text: &str) {
         if !self.brief {
-            self.write(indent, &format!("# {text}"));
+            self.write(&format!("# {text}"));
         }
     }
 
     /// Writes and records a line whose key and value are `entry`.
-    pub fn line(&mut self, indent: usize, entry: Option<(&str, &str)>, line: &str) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.record(indent, entry, line);
+    pub fn line(&mut self, entry: Option<(&str, &str)>, line: &str) {
+        if std::mem::take(&mut self.starts_item) {
+            self.indent -= 2;
+            self.yaml_item(line);
+            self.indent += 2;
+            return;
         }
-        self.write(indent, line);
+        if let Some(recorder) = &mut self.recorder {
+            recorder.record(self.indent, entry, line);
+        }
+        self.write(line);
     }
 
-    fn write(&mut self, indent: usize, line: &str) {
-        self.text.extend(std::iter::repeat_n(' ', self.column(indent)));
+    fn write(&mut self, line: &str) {
+        self.text.extend(std::iter::repeat_n(' ', self.indent));
         self.text.push_str(line);
         self.text.push('\n');
-    }
-
-    const fn column(&self, indent: usize) -> usize {
-        indent.saturating_sub(self.outdent)
     }
 
     pub fn finish(self) -> String {
@@ -302,7 +288,7 @@ mod tests {
     #[test]
     fn multi_line_string_becomes_block_scalar() {
         let mut out = YamlWriter::default();
-        out.item(2, "while true\ndo\n  date\n\ndone");
+        out.indented(|out| out.item("while true\ndo\n  date\n\ndone"));
         assert_eq!(out.finish(), "  - |-\n    while true\n    do\n      date\n\n    done\n");
         assert!(
             !fits_block(" a\nb") && !fits_block("a\nb\n\n") && !fits_block("a\n") && !fits_block("a\tb\nc")

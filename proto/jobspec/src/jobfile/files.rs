@@ -5,72 +5,75 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use proto::model::{DockerVolumeOptions, Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
+use proto::model::{Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
 
 use super::emit::YamlWriter;
-use super::keys::Shape::{Bool, List, Map, Mode, Name, Text};
-use super::keys::{Key, Level, key};
+use super::keys::Shape::{Bool, Mode, Name, Section, Text};
+use super::keys::{Level, keys};
 use super::scope::{EnvScope, Scope};
-use super::table::{Table, check_len, list, strings, tables};
+use super::syntax::{Syntax, boolean, custom_sections, name, sections, string, strings, text, text_map};
+use super::table::{Table, by_name, check_len, list};
 use super::{paths, variables};
 use crate::envfile;
 use crate::validate::{EMBEDDED_FILE_BYTES, ENV_FILES_PER_TASK, rules};
 use crate::yaml::{Node, Reader, Value, describe_node, pairs, quote};
 
-pub(super) const VOLUME_KEYS: &[Key] = &[
-    key("host", Name, "The name of a host volume from the agent's configuration"),
-    key("path", Text, "An absolute path on the node; the agent must allow it"),
-    key("read_only", Bool, "Make the volume read-only for all tasks"),
-    key("docker", Text, "The name of a Docker volume, for container tasks"),
-    key(
-        "shared",
-        Bool,
-        "Whether any node that has the volume can run the group, because the data is shared or disposable",
-    ),
-    key("create", Bool, "Create a missing `path` as a directory, within the agent's `allow_paths`"),
-    key("external", Bool, "Require an existing Docker volume instead of creating an empty one"),
-    key("driver", Text, "The driver of a Docker volume (default: `local`)"),
-    key("options", Map(&Text), "Driver options of a Docker volume"),
-    key("labels", Map(&Text), "Labels that a Docker volume gets when it is created"),
-];
+keys!(VOLUME_KEYS: Level::Volume => Volume {
+    host(manual): Name, "The name of a host volume from the agent's configuration";
+    path(manual): Text, "An absolute path on the node; the agent must allow it";
+    read_only: boolean(), "Make the volume read-only for all tasks";
+    docker(manual): Text, "The name of a Docker volume, for container tasks";
+    shared: boolean(),
+        "Whether any node that has the volume can run the group, because the data is shared or disposable";
+    create: boolean(), "Create a missing `path` as a directory, within the agent's `allow_paths`";
+    external(docker.external): boolean(),
+        "Require an existing Docker volume instead of creating an empty one";
+    driver(docker.driver): text().optional(), "The driver of a Docker volume (default: `local`)";
+    options(docker.options): text_map("write `options: {type: nfs}`"), "Driver options of a Docker volume";
+    labels(docker.labels): text_map("write `labels: {owner: shop}`"),
+        "Labels that a Docker volume gets when it is created";
+});
 
-pub(super) const MOUNT_KEYS: &[Key] = &[
-    key("volume", Name, "A volume of the group"),
-    key("to", Text, "The absolute path at which to mount the volume"),
-    key("read_only", Bool, "Mount the volume read-only for this task"),
-    key(
-        "options",
-        List(&Text),
-        "Docker's mount options: a propagation mode such as `rslave`, `z`, `Z`, `nocopy`",
-    ),
-];
+keys!(MOUNT_KEYS: Level::Mount => Mount {
+    volume: name().required("the mount has no `volume`", "name one of the `volumes` of the group"),
+        "A volume of the group";
+    to: string(paths::literal).required("the mount has no `to`", "for example `to: /var/lib/data`"),
+        "The absolute path at which to mount the volume";
+    read_only: boolean(), "Mount the volume read-only for this task";
+    options: strings("write `options: [rslave]`").omit_default(),
+        "Docker's mount options: a propagation mode such as `rslave`, `z`, `Z`, `nocopy`";
+});
 
-pub(super) const FILE_KEYS: &[Key] = &[
-    key("to", Text, "The destination, relative to the task directory, or an absolute path in a container"),
-    key("content", Text, "The file's content"),
-    key("from", Text, "A local file to embed, relative to the job file; at most 256KiB"),
-    key("base64", Text, "Binary content, encoded as Base64"),
-    key("mode", Mode, "Permission bits in octal (default: 0644)"),
-];
+keys!(FILE_KEYS: Level::File => TaskFile {
+    to: string(paths::literal).required("the file has no `to`", "for example `to: local/app.conf`"),
+        "The destination, relative to the task directory, or an absolute path in a container";
+    content(manual): Text, "The file's content";
+    from(manual): Text, "A local file to embed, relative to the job file; at most 256KiB";
+    base64(manual): Text, "Binary content, encoded as Base64";
+    mode: mode(), "Permission bits in octal (default: 0644)";
+});
 
-pub(super) const ENV_FILE_KEYS: &[Key] = &[
-    key("path", Text, "The file's path: relative to the job file, or absolute on the node"),
-    key("on_node", Bool, "Read the file on the node before each start"),
-    key("optional", Bool, "Ignore the file if it does not exist"),
-];
+keys!(ENV_FILE_KEYS: Level::EnvFile => () {
+    path(manual): Text, "The file's path: relative to the job file, or absolute on the node";
+    on_node(manual): Bool, "Read the file on the node before each start";
+    optional(manual): Bool, "Ignore the file if it does not exist";
+});
 
-/// Decodes a group's `volumes`. An invalid volume keeps its name, so that its mounts cause no follow-up
-/// errors.
-pub(super) fn volumes(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Volume> {
-    let hint = "write `volumes: {data: {host: pgdata}}` or `volumes: {data: {path: /srv/data}}`";
-    let mut volumes = BTreeMap::new();
-    for (key, value) in pairs(reader, node, "volumes", hint) {
-        let Some(name) = reader.text(key, "volume") else { continue };
-        volumes.insert(name.to_owned(), volume(reader, value, name));
-    }
-    volumes
+pub(super) fn volumes() -> Syntax<BTreeMap<String, Volume>> {
+    Syntax::new(
+        Section(Level::Volume).map(),
+        |reader, node, key| {
+            let hint = "write `volumes: {data: {host: pgdata}}` or `volumes: {data: {path: /srv/data}}`";
+            let entries = pairs(reader, node, key, hint);
+            Some(by_name(reader, entries, "volume", |reader, node, name| Some(volume(reader, node, name))))
+        },
+        |out, key, volumes| {
+            out.map_of(key, volumes, |out, name, it| out.nested(name, |out| render_volume(out, it)))
+        },
+    )
 }
 
+/// Decodes a volume. An invalid one still has a result, so that its mounts cause no follow-up errors.
 fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
     // Stands in for a source that could not be decoded.
     let placeholder = VolumeSource::Host("unknown".to_owned());
@@ -109,52 +112,32 @@ fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
             placeholder
         }
     };
-    Volume {
-        source,
-        read_only: table.flag(reader, "read_only"),
-        shared: table.flag(reader, "shared"),
-        create: table.flag(reader, "create"),
-        docker: DockerVolumeOptions {
-            external: table.flag(reader, "external"),
-            driver: table.text(reader, "driver"),
-            options: table.text_map(reader, "options", "write `options: {type: nfs}`"),
-            labels: table.text_map(reader, "labels", "write `labels: {owner: shop}`"),
+    VOLUME_KEYS.decode(reader, &table, Volume::new(source))
+}
+
+pub(super) fn mounts() -> Syntax<Vec<Mount>> {
+    let default =
+        || Mount { volume: String::new(), to: String::new(), read_only: false, options: Vec::new() };
+    sections(&MOUNT_KEYS, "write `mounts: [{volume: data, to: /var/lib/data}]`", default)
+}
+
+pub(super) fn files() -> Syntax<Vec<TaskFile>> {
+    let default = || TaskFile { to: String::new(), content: Bytes::new(), mode: TaskFile::DEFAULT_MODE };
+    custom_sections(
+        Level::File,
+        "write `files: [{to: local/app.conf, content: ...}]`",
+        move |reader, table| {
+            let file = FILE_KEYS.decode(reader, table, default());
+            Some(TaskFile { content: file_content(reader, table).unwrap_or_default(), ..file })
         },
-    }
-}
-
-pub(super) fn mounts(reader: &mut Reader<'_>, node: &Node) -> Vec<Mount> {
-    let hint = "write `mounts: [{volume: data, to: /var/lib/data}]`";
-    tables(reader, node, "mounts", Level::Mount, hint, |reader, table| {
-        let volume = table.require(
-            reader,
-            "volume",
-            "the mount has no `volume`",
-            "name one of the `volumes` of the group",
-        );
-        let to = table.require(reader, "to", "the mount has no `to`", "for example `to: /var/lib/data`");
-        Some(Mount {
-            volume: volume.and_then(|node| reader.name(node, "volume")).unwrap_or_default(),
-            to: to.and_then(|node| paths::literal(reader, node, "to")).unwrap_or_default(),
-            read_only: table.flag(reader, "read_only"),
-            options: table
-                .get("options")
-                .map(|node| strings(reader, node, "options", "write `options: [rslave]`"))
-                .unwrap_or_default(),
-        })
-    })
-}
-
-pub(super) fn files(reader: &mut Reader<'_>, node: &Node) -> Vec<TaskFile> {
-    let hint = "write `files: [{to: local/app.conf, content: ...}]`";
-    tables(reader, node, "files", Level::File, hint, |reader, table| {
-        let to = table.require(reader, "to", "the file has no `to`", "for example `to: local/app.conf`");
-        Some(TaskFile {
-            to: to.and_then(|node| paths::literal(reader, node, "to")).unwrap_or_default(),
-            content: file_content(reader, table).unwrap_or_default(),
-            mode: table.get("mode").and_then(|node| mode(reader, node)).unwrap_or(TaskFile::DEFAULT_MODE),
-        })
-    })
+        move |out, file| {
+            FILE_KEYS.print(out, file, &default());
+            match std::str::from_utf8(&file.content) {
+                Ok(text) if !text.contains('\0') => out.text("content", &variables::escape(text)),
+                _ => out.text("base64", &BASE64.encode(&file.content)),
+            }
+        },
+    )
 }
 
 /// Decodes the content of an embedded file from `content`, `from` or `base64`.
@@ -202,19 +185,23 @@ pub(super) fn file_content(reader: &mut Reader<'_>, table: &Table<'_>) -> Option
     }
 }
 
+pub(super) fn mode() -> Syntax<u32> {
+    Syntax::scalar(Mode, decode_mode, |mode| format!("0{mode:03o}"))
+}
+
 /// Decodes permission bits. They are always octal, regardless of YAML's number syntax.
-pub(super) fn mode(reader: &mut Reader<'_>, node: &Node) -> Option<u32> {
+pub(super) fn decode_mode(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<u32> {
     const EXPECTED: &str = "permission bits in octal from 0000 to 0777, such as `0644`";
-    let Value::Text { text, .. } = &node.value else { return reader.expected(node, "mode", EXPECTED, "") };
+    let Value::Text { text, .. } = &node.value else { return reader.expected(node, key, EXPECTED, "") };
     let digits = text.strip_prefix("0o").unwrap_or(text);
     let is_octal =
         (3..=4).contains(&digits.len()) && digits.bytes().all(|digit| matches!(digit, b'0'..=b'7'));
     match u32::from_str_radix(digits, 8) {
         Ok(mode) if is_octal && mode <= 0o777 => Some(mode),
         Ok(_) if is_octal => {
-            reader.expected(node, "mode", EXPECTED, "the setuid, setgid and sticky bits are not allowed")
+            reader.expected(node, key, EXPECTED, "the setuid, setgid and sticky bits are not allowed")
         }
-        _ => reader.expected(node, "mode", EXPECTED, ""),
+        _ => reader.expected(node, key, EXPECTED, ""),
     }
 }
 
@@ -286,59 +273,26 @@ fn env_file(reader: &mut Reader<'_>, node: &Node, path: &str, optional: bool, fi
     }
 }
 
-pub(super) fn render_volumes(out: &mut YamlWriter, volumes: &BTreeMap<String, Volume>) {
-    out.open_map(4, "volumes", volumes.is_empty());
-    for (name, volume) in volumes {
-        out.open(6, name);
-        match &volume.source {
-            VolumeSource::Host(host) => out.text(8, "host", host),
-            VolumeSource::Path(path) => out.text(8, "path", path),
-            VolumeSource::Docker(name) => out.text(8, "docker", name),
-        }
-        out.flag(8, "read_only", volume.read_only);
-        out.flag(8, "shared", volume.shared);
-        if volume.is_docker() {
-            out.flag(8, "external", volume.docker.external);
-            volume.docker.driver.iter().for_each(|driver| out.text(8, "driver", driver));
-            out.map(8, "options", &volume.docker.options);
-            out.map(8, "labels", &volume.docker.labels);
-        } else {
-            out.flag(8, "create", volume.create);
-        }
+fn render_volume(out: &mut YamlWriter, volume: &Volume) {
+    match &volume.source {
+        VolumeSource::Host(host) => out.text("host", host),
+        VolumeSource::Path(path) => out.text("path", path),
+        VolumeSource::Docker(name) => out.text("docker", name),
     }
+    let keys: &[&str] = if volume.is_docker() {
+        &["read_only", "shared", "external", "driver", "options", "labels"]
+    } else {
+        &["read_only", "shared", "create"]
+    };
+    VOLUME_KEYS.print_keys(out, keys, volume, &Volume::new(volume.source.clone()));
 }
 
-pub(super) fn render_env_files(out: &mut YamlWriter, files: &[NodeEnvFile]) {
-    out.open_list(8, "env_files", files.is_empty());
-    for file in files {
-        out.item_entry(10, "path", &file.path);
-        out.bool(12, "on_node", true);
-        out.flag(12, "optional", file.optional);
-    }
-}
-
-pub(super) fn render_files(out: &mut YamlWriter, files: &[TaskFile]) {
-    out.open_list(8, "files", files.is_empty());
-    for file in files {
-        out.item_entry(10, "to", &file.to);
-        if out.should_write(file.mode != TaskFile::DEFAULT_MODE) {
-            out.yaml(12, "mode", &format!("0{:03o}", file.mode));
-        }
-        match std::str::from_utf8(&file.content) {
-            Ok(text) if !text.contains('\0') => out.text(12, "content", &variables::escape(text)),
-            _ => out.text(12, "base64", &BASE64.encode(&file.content)),
-        }
-    }
-}
-
-pub(super) fn render_mounts(out: &mut YamlWriter, mounts: &[Mount]) {
-    out.open_list(8, "mounts", mounts.is_empty());
-    for mount in mounts {
-        out.item_entry(10, "volume", &mount.volume);
-        out.text(12, "to", &mount.to);
-        out.flag(12, "read_only", mount.read_only);
-        if !mount.options.is_empty() {
-            out.list(12, "options", &mount.options);
-        }
-    }
+pub(super) fn render_env_files(out: &mut YamlWriter, key: &str, files: &[NodeEnvFile]) {
+    out.list_of(key, files, |out, file| {
+        out.nested_item(|out| {
+            out.text("path", &file.path);
+            out.yaml("on_node", "true");
+            boolean().print(out, "optional", &file.optional, &false);
+        });
+    });
 }

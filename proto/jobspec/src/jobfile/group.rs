@@ -1,105 +1,64 @@
 //! The keys of a group.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use proto::model::{Condition, Group, Job, JobType, OnLoss, Restart, Task, Update};
+use proto::model::{Group, Interval, Job, JobType, OnLoss, Reschedule, Restart, Task, Update};
 use proto::units::show_duration;
 
 use super::emit::{YamlWriter, keyword_for};
-use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text, Time};
-use super::keys::{Key, Level, NONE, Shape, integer, key};
+use super::keys::Shape::{Bool, Section, Text};
+use super::keys::{Level, Shape, keys, keywords};
 use super::scope::Scope;
+use super::syntax::{Syntax, boolean, duration, integer, keyword};
 use super::table::Table;
 use super::{depends, files, networks, placement, ports, restart, services, task, update};
 use crate::validate::{COUNT, TASKS_HINT, TASKS_PER_GROUP};
 use crate::yaml::{Node, Reader, pairs};
 
-pub(super) const TYPES: Shape = Keywords(&["service", "batch", "system", "sysbatch"]);
-const DURATION_OR_NONE: Shape = Either(&Time, &NONE);
-const DEPENDENCY: Shape = Either(&Name, &Section(Level::Dependency));
-pub(super) const GROUP_KEYS: &[Key] = &[
-    key("count", integer(COUNT), "The desired number of allocations (default: the current count, or 1)"),
-    key("type", TYPES, "Overrides the job's `type` for this group"),
-    key(
-        "tasks",
-        Map(&Section(Level::Task)),
-        "Tasks by name; all tasks of an allocation run on the same node",
-    ),
-    key(
-        "ports",
-        Map(&Section(Level::Port)),
-        "Ports on the node by name: `{}` for a dynamic port, `{static: 8080}` for a fixed one",
-    ),
-    key("restart", Section(Level::Restart), "How the agent restarts a task that exits"),
-    key(
-        "reschedule",
-        Section(Level::Reschedule),
-        "How an allocation is rescheduled after its restart attempts are exhausted",
-    ),
-    key("migrate", Section(Level::Migrate), "How allocations are migrated off a draining node"),
-    key("volumes", Map(&Section(Level::Volume)), "Volumes that the tasks can mount, by name"),
-    networks::NETWORKS,
-    key("rerun", Bool, "Run a completed batch group again each time the job is submitted"),
-    key(
-        "max_run",
-        DURATION_OR_NONE,
-        "For batch jobs, the time after which an allocation is stopped and marked failed (default: `none`)",
-    ),
-    placement::CONSTRAINTS,
-    placement::AFFINITIES,
-    placement::SPREAD_OVER,
-    placement::NODE,
-    key(
-        "distinct",
-        Text,
-        "A node attribute whose value must differ between allocations: `node`, `meta.rack`",
-    ),
-    key(
-        "depends_on",
-        Either(&List(&DEPENDENCY), &DEPENDENCY),
-        "Groups of this or another job that must be started, healthy or completed before this group is placed",
-    ),
-    key(
-        "disconnect",
-        Section(Level::Disconnect),
-        "What happens to an allocation while its node cannot reach the servers",
-    ),
-    key(
-        "singleton",
-        Bool,
-        "Never run two copies of the allocation at once; a disconnected node stops it after `disconnect.stop_after`, or after 10s by default",
-    ),
-    key("services", List(&Section(Level::Service)), "The group's services and their health checks"),
-    key(
-        "update",
-        Section(Level::Update),
-        "How a new version replaces the allocations; overrides the job's `update` key by key",
-    ),
-    key(
-        "shutdown_delay",
-        Time,
-        "Time between service deregistration and the stop signal (default: 20s with Traefik tags and start first, otherwise 0s)",
-    ),
-];
+keys!(GROUP_KEYS: Level::Group => Group {
+    count: integer(COUNT), "The desired number of allocations (default: the current count, or 1)";
+    type(manual): types(), "Overrides the job's `type` for this group";
+    tasks(manual): Section(Level::Task).map(),
+        "Tasks by name; all tasks of an allocation run on the same node";
+    ports: Syntax::custom(Section(Level::Port).map(), ports::ports, ports::render_ports),
+        "Ports on the node by name: `{}` for a dynamic port, `{static: 8080}` for a fixed one";
+    restart(manual): Section(Level::Restart), "How the agent restarts a task that exits";
+    reschedule(manual): Section(Level::Reschedule),
+        "How an allocation is rescheduled after its restart attempts are exhausted";
+    migrate(manual): Section(Level::Migrate), "How allocations are migrated off a draining node";
+    volumes: files::volumes(), "Volumes that the tasks can mount, by name";
+    networks: networks::networks(), "Docker networks that containers can join, by name";
+    rerun: boolean(), "Run a completed batch group again each time the job is submitted";
+    max_run: duration().or_none(),
+        "For batch jobs, the time after which an allocation is stopped and marked failed (default: `none`)";
+    ..placement::PLACEMENT_KEYS;
+    distinct(manual): Text,
+        "A node attribute whose value must differ between allocations: `node`, `meta.rack`";
+    depends_on: depends::depends_on(),
+        "Groups of this or another job that must be started, healthy or completed before this group is placed";
+    disconnect(manual): Section(Level::Disconnect),
+        "What happens to an allocation while its node cannot reach the servers";
+    singleton: boolean(),
+        "Never run two copies of the allocation at once; a disconnected node stops it after `disconnect.stop_after`, or after 10s by default";
+    services(manual): Section(Level::Service).list(), "The group's services and their health checks";
+    update(manual): Section(Level::Update),
+        "How a new version replaces the allocations; overrides the job's `update` key by key";
+    shutdown_delay: duration().optional(),
+        "Time between service deregistration and the stop signal (default: 20s with Traefik tags and start first, otherwise 0s)";
+});
 
-pub(super) const DISCONNECT_KEYS: &[Key] = &[
-    key(
-        "stop_after",
-        DURATION_OR_NONE,
-        "Stop the allocation after its node has been disconnected this long (3s to 1h); it is not replaced earlier",
-    ),
-    key(
-        "replace",
-        Bool,
-        "Replace the allocations of a lost node; with `false`, a batch allocation runs at most once (default: true, but false for runs)",
-    ),
-    key(
-        "on_return",
-        Keywords(&["keep_replacement", "keep_original"]),
-        "Which copy of a service keeps running when its lost node returns (default: keep_replacement)",
-    ),
-];
+keys!(DISCONNECT_KEYS: Level::Disconnect => Group {
+    stop_after: duration().or_none(),
+        "Stop the allocation after its node has been disconnected this long (3s to 1h); it is not replaced earlier";
+    replace(manual): Bool,
+        "Replace the allocations of a lost node; with `false`, a batch allocation runs at most once (default: true, but false for runs)";
+    on_return(manual): keyword(&OnLoss::ON_RETURN).shape,
+        "Which copy of a service keeps running when its lost node returns (default: keep_replacement)";
+});
+
+pub(super) fn types() -> Shape {
+    keywords(&["service", "batch", "system", "sysbatch"])
+}
 
 /// Where a group's tasks are defined in the file.
 pub(super) enum Tasks<'a> {
@@ -118,67 +77,56 @@ pub(super) fn group(
     job_update: Update,
     tasks: &Tasks<'_>,
 ) -> Group {
-    let ports = table.get("ports").map(|node| ports::ports(reader, node)).unwrap_or_default();
-    let (default_restart, default_reschedule) = restart::defaults(job, kind);
-    let restart = table.get("restart").map(|node| restart::restart(reader, node, default_restart));
-    let reschedule =
-        table.get("reschedule").map(|node| restart::reschedule(reader, node, default_reschedule));
-    let scope = Scope { job, ports: &ports };
-    let tasks = match tasks {
+    let default = default_group(job, kind);
+    let mut group = GROUP_KEYS.decode(reader, table, default.clone());
+    group.keeps_count = table.get("count").is_none() && !kind.is_per_node() && !job.has_runs();
+    if let Some(node) = table.get("restart") {
+        group.restart = restart::restart(reader, node, default.restart);
+    }
+    if let Some(node) = table.get("reschedule") {
+        group.reschedule = restart::reschedule(reader, node, default.reschedule);
+    }
+    let scope = Scope { job, ports: &group.ports };
+    group.tasks = match tasks {
         Tasks::Only(name) => {
             depends::reject_after(reader, table);
             BTreeMap::from([((*name).to_owned(), Box::new(task::task(reader, table, &scope)))])
         }
-        Tasks::Named => named_tasks(reader, table, &scope, default_restart),
+        Tasks::Named => named_tasks(reader, table, &scope, default.restart),
     };
-    let (stop_after, on_loss) =
-        table.get("disconnect").map_or((None, default_on_loss(job)), |node| disconnect(reader, node, job));
-    let mut group = Group {
-        kind,
-        count: table.integer(reader, "count", COUNT).unwrap_or(1),
-        keeps_count: table.get("count").is_none() && !kind.is_per_node() && !job.has_runs(),
-        tasks,
-        ports,
-        restart: restart.unwrap_or(default_restart),
-        reschedule: reschedule.unwrap_or(default_reschedule),
-        volumes: table.get("volumes").map(|node| files::volumes(reader, node)).unwrap_or_default(),
-        networks: networks::networks(reader, table),
-        rerun: table.flag(reader, "rerun"),
-        max_run: table.get_set("max_run").and_then(|_| table.duration(reader, "max_run")),
-        placement: placement::placement(reader, table),
-        depends_on: table.get("depends_on").map(|node| depends::depends_on(reader, node)).unwrap_or_default(),
-        update: update::group_update(reader, table, kind, job_update),
-        migrate: update::migrate(reader, table, kind),
-        stop_after,
-        on_loss,
-        singleton: table.flag(reader, "singleton"),
-        services: Vec::new(),
-        shutdown_delay: table.duration(reader, "shutdown_delay"),
-    };
+    if let Some(node) = table.get("disconnect") {
+        group = disconnect(reader, node, job, group);
+    }
+    group.placement = placement::placement(reader, table);
+    update::policies(reader, table, job_update, &mut group);
     // The defaults of a service depend on the tasks and the ports.
     group.services =
         table.get("services").map(|node| services::services(reader, node, &group)).unwrap_or_default();
     group
 }
 
-/// A run is not replaced unless the job asks for that.
-const fn default_on_loss(job: &Job) -> OnLoss {
-    if job.has_runs() { OnLoss::Wait } else { OnLoss::KeepReplacement }
+/// Returns a group without tasks. A run is neither retried nor replaced unless the job asks for that.
+fn default_group(job: &Job, kind: JobType) -> Group {
+    let mut group = Group::new(kind, []);
+    if job.has_runs() {
+        group.restart = Restart { attempts: Some(0), interval: Interval::Forever, ..Restart::BATCH };
+        group.reschedule = Reschedule { attempts: Some(0), ..Reschedule::BATCH };
+        group.on_loss = OnLoss::Wait;
+    }
+    group
 }
 
 /// Decodes `disconnect` into the fence timeout and the policy for lost allocations.
-fn disconnect(reader: &mut Reader<'_>, node: &Node, job: &Job) -> (Option<Duration>, OnLoss) {
+fn disconnect(reader: &mut Reader<'_>, node: &Node, job: &Job, group: Group) -> Group {
     let table = Table::read(reader, node, &[Level::Disconnect], "disconnect");
-    let stop_after = table.get_set("stop_after").and_then(|_| table.duration(reader, "stop_after"));
     let on_return = table.keyword(reader, "on_return", &OnLoss::ON_RETURN);
-    if table.bool(reader, "replace").unwrap_or(!job.has_runs()) {
-        return (stop_after, on_return.unwrap_or_default());
-    }
-    if on_return.is_some() {
+    let is_replaced = table.bool(reader, "replace").unwrap_or(!job.has_runs());
+    if on_return.is_some() && !is_replaced {
         let message = "`on_return` has no effect with `replace: false`, because there is no replacement";
         reader.error(table.key_at("on_return"), message.to_owned(), "remove one of the two keys");
     }
-    (stop_after, OnLoss::Wait)
+    let on_loss = if is_replaced { on_return.unwrap_or_default() } else { OnLoss::Wait };
+    DISCONNECT_KEYS.decode(reader, &table, Group { on_loss, ..group })
 }
 
 fn named_tasks(
@@ -219,82 +167,59 @@ pub(super) fn children<'n>(
     entries.into_iter().filter_map(|(name, value)| Some((reader.text(name, key)?, value))).collect()
 }
 
-pub(super) fn render_group(out: &mut YamlWriter, job: &Job, group: &Group) {
-    render_count(out, job, group);
-    render_shared_keys(out, job, group);
-    out.open(4, "tasks");
-    for (name, task) in &group.tasks {
-        out.open(6, name);
-        task::render_task(out, task);
-        render_sibling_keys(out, task, &restart::defaults(job, group.kind).0);
-    }
-}
-
-fn render_sibling_keys(out: &mut YamlWriter, task: &Task, default_restart: &Restart) {
-    match &task.restart {
-        Some(own) if own == default_restart => out.yaml(8, "restart", "{}"),
-        Some(own) => restart::render_restart(out, 8, own, default_restart),
-        None => out.comment(8, "restart: inherited from the group"),
-    }
-    out.open_list(8, "after", task.after.is_empty());
-    for after in &task.after {
-        let condition = after.condition.as_str();
-        match after.condition == Condition::default() && !out.should_write(false) {
-            true => out.item(10, &after.task),
-            false => out.yaml_item(10, &format!("{{task: {}, condition: {condition}}}", after.task)),
-        }
-    }
-}
-
-pub(super) fn render_count(out: &mut YamlWriter, job: &Job, group: &Group) {
+/// Writes a group. With `only_task`, writes the short form, in which the task's keys follow `count`.
+pub(super) fn render_group(out: &mut YamlWriter, job: &Job, group: &Group, only_task: Option<&Task>) {
+    let default = default_group(job, group.kind);
+    let print = |out: &mut YamlWriter, keys: &[&str]| GROUP_KEYS.print_keys(out, keys, group, &default);
     if group.keeps_count {
-        out.comment(4, "count: the current count, or 1 for a new group");
+        out.comment("count: the current count, or 1 for a new group");
     } else if !group.kind.is_per_node() && out.should_write(!job.has_runs()) {
-        out.yaml(4, "count", &group.count.to_string());
+        out.yaml("count", &group.count.to_string());
     }
-}
-
-pub(super) fn render_shared_keys(out: &mut YamlWriter, job: &Job, group: &Group) {
-    out.open_map(4, "ports", group.ports.is_empty());
-    for (name, port) in &group.ports {
-        out.yaml(6, name, &ports::render_port(port));
+    if let Some(task) = only_task {
+        task::render_task(out, task);
     }
-    services::render_services(out, group);
-    match group.shutdown_delay {
-        Some(delay) => out.yaml(4, "shutdown_delay", &show_duration(delay)),
-        None => out.comment(4, &format!("shutdown_delay: {}", show_duration(group.default_shutdown_delay()))),
+    print(out, &["ports"]);
+    if out.should_write(!group.services.is_empty()) {
+        out.list_of("services", &group.services, |out, service| {
+            out.nested_item(|out| services::render_service(out, group, service));
+        });
     }
-    files::render_volumes(out, &group.volumes);
-    networks::render_networks(out, &group.networks);
-    out.flag(4, "rerun", group.rerun);
-    let max_run = group.max_run.map_or_else(|| "none".to_owned(), show_duration);
-    if out.should_write(group.max_run.is_some()) {
-        out.yaml(4, "max_run", &max_run);
+    if group.shutdown_delay.is_none() {
+        out.comment(&format!("shutdown_delay: {}", show_duration(group.default_shutdown_delay())));
     }
+    print(out, &["shutdown_delay", "volumes", "networks", "rerun", "max_run"]);
     placement::render_placement(out, &group.placement);
-    depends::render_depends_on(out, &group.depends_on);
-    let (default_restart, default_reschedule) = restart::defaults(job, group.kind);
-    restart::render_restart(out, 4, &group.restart, &default_restart);
-    restart::render_reschedule(out, &group.reschedule, &default_reschedule);
-    update::render_update(out, group);
-    update::render_migrate(out, group);
-    render_disconnect(out, job, group);
-    out.flag(4, "singleton", group.singleton);
+    print(out, &["depends_on"]);
+    restart::render_restart(out, &group.restart, &default.restart);
+    restart::render_reschedule(out, &group.reschedule, &default.reschedule);
+    update::render_policies(out, group);
+    if out.should_write(group.stop_after.is_some() || group.on_loss != default.on_loss) {
+        out.nested("disconnect", |out| render_disconnect(out, group, &default));
+    }
+    print(out, &["singleton"]);
+    if only_task.is_none() {
+        out.map_of("tasks", &group.tasks, |out, name, task| {
+            out.nested(name, |out| render_named_task(out, task, &default.restart));
+        });
+    }
 }
 
-fn render_disconnect(out: &mut YamlWriter, job: &Job, group: &Group) {
-    if !out.should_write(group.stop_after.is_some() || group.on_loss != default_on_loss(job)) {
-        return;
+fn render_named_task(out: &mut YamlWriter, task: &Task, default_restart: &Restart) {
+    task::render_task(out, task);
+    match &task.restart {
+        Some(own) if own == default_restart => out.yaml("restart", "{}"),
+        Some(own) => restart::render_restart(out, own, default_restart),
+        None => out.comment("restart: inherited from the group"),
     }
-    out.open(4, "disconnect");
-    if out.should_write(group.stop_after.is_some()) {
-        out.yaml(6, "stop_after", &group.stop_after.map_or_else(|| "none".to_owned(), show_duration));
-    }
+    task::TASK_KEYS.print_keys(out, &["after"], task, &Task::new(""));
+}
+
+fn render_disconnect(out: &mut YamlWriter, group: &Group, default: &Group) {
+    DISCONNECT_KEYS.print(out, group, default);
     let is_replaced = group.on_loss != OnLoss::Wait;
-    if out.should_write(is_replaced == job.has_runs()) {
-        out.yaml(6, "replace", &is_replaced.to_string());
-    }
+    boolean().print(out, "replace", &is_replaced, &(default.on_loss != OnLoss::Wait));
     if is_replaced && out.should_write(group.on_loss != OnLoss::default()) {
-        out.yaml(6, "on_return", keyword_for(&OnLoss::ON_RETURN, &group.on_loss));
+        out.yaml("on_return", keyword_for(&OnLoss::ON_RETURN, &group.on_loss));
     }
 }

@@ -3,86 +3,57 @@
 use std::collections::BTreeMap;
 
 use proto::ids::JobKey;
-use proto::model::{
-    AlertKind, DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Group, Job, JobAlerts, JobType, Placement, Update,
-};
+use proto::model::{AlertKind, DEFAULT_NAMESPACE, Group, Job, JobAlerts, JobType, Placement, Update};
 
 use super::emit::YamlWriter;
-use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Text};
-use super::keys::{Key, Level, integer, key};
+use super::keys::Shape::{Name, Section, Text};
+use super::keys::{Level, keys, keywords};
 use super::locate::Locator;
-use super::table::Table;
-use super::{group, networks, placement, runs, task, update, variables};
+use super::syntax::{self, Syntax, boolean, integer};
+use super::table::{Table, by_name};
+use super::{group, networks, placement, runs, update, variables};
 use crate::validate;
 use crate::validate::{
     CONCURRENT_RUNS, GROUPS_HINT, GROUPS_PER_JOB, JOB_STORED_BYTES, PRIORITY, ValidationError,
 };
 use crate::yaml::{Mark, Node, Reader, Value, pairs};
 
-pub(super) const JOB_KEYS: &[Key] = &[
-    key("name", Name, "The job name, unique within its namespace"),
-    key("namespace", Name, "The job's namespace (default: `default`)"),
-    key(
-        "type",
-        group::TYPES,
+keys!(JOB_KEYS: Level::Job => Job {
+    name(manual): Name, "The job name, unique within its namespace";
+    namespace(key.namespace): syntax::name(), "The job's namespace (default: `default`)";
+    type(manual): group::types(),
         "`service` runs indefinitely and is restarted even after exit code 0. `batch` runs until it exits with code 0. \
-         `system` and `sysbatch` are their equivalents that run once on every node",
-    ),
-    key("priority", integer(PRIORITY), "Jobs with a higher priority are placed first (default: 50)"),
-    key("meta", Map(&Text), "Metadata, available to tasks as `${meta.NAME}` and `MINIJOB_META_<NAME>`"),
-    key("alerts", Section(Level::Alerts), "Overrides the cluster's alert routing for this job"),
-    key(
-        "groups",
-        Map(&Section(Level::Group)),
-        "Groups by name; each group is placed as a unit, `count` times",
-    ),
-    key(
-        "variables",
-        Map(&Section(Level::Variable)),
-        "Variables for `${var.NAME}`, set with `--var NAME=VALUE` or `--var-file FILE`",
-    ),
-    key("colocate", Bool, "Run all groups on one node, and move them to another node together"),
-    networks::NETWORKS,
-    placement::CONSTRAINTS,
-    placement::AFFINITIES,
-    placement::SPREAD_OVER,
-    placement::NODE,
-    key(
-        "distinct",
-        Text,
-        "A node attribute whose value must differ between the allocations of a group: `node`, `meta.rack`",
-    ),
-    key(
-        "update",
-        Section(Level::Update),
-        "How a new version replaces the allocations of service and system groups",
-    ),
-    key(
-        "schedule",
-        Either(&Section(Level::Schedule), &Either(&Text, &List(&Text))),
-        "Run the job periodically: a cron expression, `{cron: ...}` or `{every: ...}`",
-    ),
-    key(
-        "parameters",
-        Either(&Map(&Either(&Section(Level::Parameter), &Text)), &List(&Text)),
-        "Values that `minijob dispatch` passes to a run, available to tasks as `MINIJOB_PARAM_<NAME>`",
-    ),
-    key(
-        "max_concurrent_runs",
-        integer(CONCURRENT_RUNS),
-        "Maximum number of runs at the same time (default: 10)",
-    ),
-];
+         `system` and `sysbatch` are their equivalents that run once on every node";
+    priority: integer(PRIORITY), "Jobs with a higher priority are placed first (default: 50)";
+    meta: Syntax::custom(Text.map(), meta, YamlWriter::map),
+        "Metadata, available to tasks as `${meta.NAME}` and `MINIJOB_META_<NAME>`";
+    alerts: Syntax::custom(Section(Level::Alerts), alerts, render_alerts).omit_default(),
+        "Overrides the cluster's alert routing for this job";
+    groups(manual): Section(Level::Group).map(),
+        "Groups by name; each group is placed as a unit, `count` times";
+    variables(manual): Section(Level::Variable).map(),
+        "Variables for `${var.NAME}`, set with `--var NAME=VALUE` or `--var-file FILE`";
+    colocate: boolean(), "Run all groups on one node, and move them to another node together";
+    networks(manual): networks::networks().shape, "Docker networks that containers can join, by name";
+    ..placement::PLACEMENT_KEYS;
+    distinct(manual): Text,
+        "A node attribute whose value must differ between the allocations of a group: `node`, `meta.rack`";
+    update(manual): Section(Level::Update),
+        "How a new version replaces the allocations of service and system groups";
+    schedule: runs::schedule(),
+        "Run the job periodically: a cron expression, `{cron: ...}` or `{every: ...}`";
+    parameters: runs::parameters(),
+        "Values that `minijob dispatch` passes to a run, available to tasks as `MINIJOB_PARAM_<NAME>`";
+    max_concurrent_runs: integer(CONCURRENT_RUNS).optional(),
+        "Maximum number of runs at the same time (default: 10)";
+});
 
-pub(super) const ALERTS_KEYS: &[Key] = &[
-    key("channels", Either(&List(&Name), &Name), "Send this job's alerts only to these channels"),
-    key(
-        "on",
-        Either(&List(&Keywords(AlertKind::NAMES)), &Keywords(AlertKind::NAMES)),
-        "Send only these kinds of alert",
-    ),
-    key("mute", Bool, "Send no notifications for this job"),
-];
+keys!(ALERTS_KEYS: Level::Alerts => JobAlerts {
+    channels(manual): Name.list().or(Name), "Send this job's alerts only to these channels";
+    on(manual): keywords(AlertKind::NAMES).list().or(keywords(AlertKind::NAMES)),
+        "Send only these kinds of alert";
+    mute: boolean().omit_default(), "Send no notifications for this job";
+});
 
 /// The three ways to write a job.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,23 +116,14 @@ pub(super) fn job(reader: &mut Reader<'_>, node: &Node) -> (Job, Mark) {
 
 /// Decodes the keys that do not belong to a group.
 fn head(reader: &mut Reader<'_>, table: &Table<'_>) -> Job {
-    let name = name(reader, table);
-    let namespace = table.get("namespace").and_then(|node| reader.name(node, "namespace"));
-    let mut job = Job {
-        key: JobKey::new(namespace.unwrap_or_else(|| DEFAULT_NAMESPACE.to_owned()), name),
-        kind: JobType::Service,
-        priority: table.integer(reader, "priority", PRIORITY).unwrap_or(DEFAULT_PRIORITY),
-        meta: table.get("meta").map(|node| meta(reader, node)).unwrap_or_default(),
-        groups: BTreeMap::new(),
-        alerts: table.get("alerts").map(|node| alerts(reader, node)).unwrap_or_default(),
-        origin: None,
-        colocate: table.flag(reader, "colocate"),
-        schedule: table.get_set("schedule").map(|node| runs::schedule(reader, node)),
-        parameters: table.get_set("parameters").map(|node| runs::parameters(reader, node)),
-        max_concurrent_runs: table.integer(reader, "max_concurrent_runs", CONCURRENT_RUNS),
-    };
+    let default = default_job(name(reader, table));
+    let mut job = JOB_KEYS.decode(reader, table, default);
     job.kind = table.get("type").and_then(|node| kind(reader, node)).unwrap_or(default_kind(&job));
     job
+}
+
+fn default_job(name: String) -> Job {
+    Job::new(JobKey::new(DEFAULT_NAMESPACE, name), JobType::Service, [])
 }
 
 const fn default_kind(job: &Job) -> JobType {
@@ -207,22 +169,19 @@ fn alerts(reader: &mut Reader<'_>, node: &Node) -> JobAlerts {
     };
     let channels = items(reader, "channels");
     let on = items(reader, "on");
-    JobAlerts {
+    let alerts = JobAlerts {
         channels: channels.into_iter().filter_map(|node| reader.name(node, "channel")).collect(),
         on: on.into_iter().filter_map(|node| reader.keyword(node, "on", AlertKind::WORDS)).collect(),
-        mute: table.flag(reader, "mute"),
-    }
+        mute: false,
+    };
+    ALERTS_KEYS.decode(reader, &table, alerts)
 }
 
 fn meta(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, String> {
     let entries = pairs(reader, node, "meta", "write `meta: {owner: shop}`");
-    let mut meta = BTreeMap::new();
-    for (key, value) in entries {
-        let Some(name) = reader.text(key, "meta") else { continue };
-        let text = reader.text(value, name).unwrap_or_default();
-        meta.insert(name.to_owned(), text.to_owned());
-    }
-    meta
+    by_name(reader, entries, "meta", |reader, node, name| {
+        Some(reader.text(node, name).unwrap_or_default().to_owned())
+    })
 }
 
 fn groups(
@@ -232,8 +191,10 @@ fn groups(
     shared: &Placement,
 ) -> BTreeMap<String, Box<Group>> {
     let Some(node) = table.get("groups") else { return BTreeMap::new() };
-    let update =
-        table.get("update").map(|node| update::update(reader, node, Update::default())).unwrap_or_default();
+    let update = table
+        .get("update")
+        .map(|node| update::UPDATE_KEYS.decode_node(reader, node, "update", Update::default()))
+        .unwrap_or_default();
     let (mut groups, mut bytes) = (BTreeMap::new(), 0);
     for (name, value) in group::children(reader, node, "groups", GROUPS_PER_JOB, GROUPS_HINT) {
         let table = Table::read(reader, value, &[Level::Group], name);
@@ -278,65 +239,48 @@ pub(super) fn render_full(out: &mut YamlWriter, job: &Job) {
 pub(super) fn render_brief(job: &Job) -> String {
     let mut out = YamlWriter::brief();
     render_head(&mut out, job);
-    let only = job.groups.get(&job.key.name).filter(|group| job.groups.len() == 1 && group.kind == job.kind);
-    let Some(group) = only else {
-        render_groups(&mut out, job);
-        return out.finish();
-    };
-    out.outdent(4);
-    let only = group.tasks.get(&job.key.name).filter(|_| group.tasks.len() == 1);
-    match only.filter(|task| task.restart.is_none()) {
-        Some(task) => {
-            group::render_count(&mut out, job, group);
-            out.outdent(8);
-            task::render_task(&mut out, task);
-            out.outdent(4);
-            group::render_shared_keys(&mut out, job, group);
+    match job.groups.get(&job.key.name).filter(|group| job.groups.len() == 1 && group.kind == job.kind) {
+        Some(group) => {
+            let only =
+                group.tasks.get(&job.key.name).filter(|it| group.tasks.len() == 1 && it.restart.is_none());
+            group::render_group(&mut out, job, group, only.map(|task| &**task));
         }
-        None => group::render_group(&mut out, job, group),
+        None => render_groups(&mut out, job),
     }
     out.finish()
 }
 
 fn render_head(out: &mut YamlWriter, job: &Job) {
-    out.text(0, "name", &job.key.name);
-    if out.should_write(job.key.namespace != DEFAULT_NAMESPACE) {
-        out.text(0, "namespace", &job.key.namespace);
-    }
+    let default = default_job(String::new());
+    out.text("name", &job.key.name);
+    JOB_KEYS.print_keys(out, &["namespace"], job, &default);
     if out.should_write(job.kind != default_kind(job)) {
-        out.yaml(0, "type", job.kind.as_str());
+        out.yaml("type", job.kind.as_str());
     }
-    out.number(0, "priority", job.priority, DEFAULT_PRIORITY);
-    runs::render(out, job);
-    out.flag(0, "colocate", job.colocate);
-    out.map(0, "meta", &job.meta);
-    if job.alerts != JobAlerts::default() {
-        render_alerts(out, &job.alerts);
-    }
+    let rest = ["priority", "schedule", "parameters", "max_concurrent_runs", "colocate", "meta", "alerts"];
+    JOB_KEYS.print_keys(out, &rest, job, &default);
 }
 
-fn render_alerts(out: &mut YamlWriter, alerts: &JobAlerts) {
-    out.open(0, "alerts");
+fn render_alerts(out: &mut YamlWriter, key: &str, alerts: &JobAlerts) {
     let kinds: Vec<&str> = alerts.on.iter().map(|kind| kind.as_str()).collect();
     let channels: Vec<&str> = alerts.channels.iter().map(String::as_str).collect();
-    for (key, items) in [("channels", channels), ("on", kinds)] {
-        if !items.is_empty() {
-            out.open(2, key);
-            items.iter().for_each(|item| out.item(4, item));
+    out.nested(key, |out| {
+        for (key, items) in [("channels", channels), ("on", kinds)] {
+            if !items.is_empty() {
+                out.list_of(key, &items, |out, item| out.item(item));
+            }
         }
-    }
-    if alerts.mute {
-        out.bool(2, "mute", true);
-    }
+        ALERTS_KEYS.print(out, alerts, &JobAlerts::default());
+    });
 }
 
 fn render_groups(out: &mut YamlWriter, job: &Job) {
-    out.open(0, "groups");
-    for (name, group) in &job.groups {
-        out.open(2, name);
-        if out.should_write(group.kind != job.kind) {
-            out.yaml(4, "type", group.kind.as_str());
-        }
-        group::render_group(out, job, group);
-    }
+    out.map_of("groups", &job.groups, |out, name, group| {
+        out.nested(name, |out| {
+            if out.should_write(group.kind != job.kind) {
+                out.yaml("type", group.kind.as_str());
+            }
+            group::render_group(out, job, group, None);
+        });
+    });
 }

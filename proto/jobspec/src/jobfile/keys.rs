@@ -1,8 +1,47 @@
-//! The types of the key tables, and the list of all tables. Each table is in the module that decodes its keys.
+//! The key tables: their types, the macro that declares one, and the list of all tables.
 
 use std::ops::RangeInclusive;
 
-use crate::yaml::nearest;
+use super::emit::YamlWriter;
+use super::syntax::Syntax;
+use super::table::Table;
+use crate::yaml::{Node, Reader, nearest};
+
+/// Declares the keys of a level, which are decoded into one type. Each row has one of these forms:
+///
+/// ```text
+/// key: SYNTAX, "description";          // The value is stored in the field of the same name.
+/// key(a.b): SYNTAX, "description";     // The value is stored in the field `a.b`.
+/// key(manual): SHAPE, "description";   // The table's module decodes and prints the key.
+/// ..OTHER_TABLE;                       // The keys of another table, as manual keys.
+/// ```
+///
+/// Hints list the keys in the order of the rows.
+macro_rules! keys {
+    ($table:ident: $level:expr => $type:ty {
+        $($key:ident $(($($field:tt)+))?: $syntax:expr, $description:expr; $(..$other:path;)*)*
+    }) => {
+        pub(super) static $table: std::sync::LazyLock<$crate::jobfile::keys::Keys<$type>> =
+            std::sync::LazyLock::new(|| {
+                let mut table = $crate::jobfile::keys::Keys::<$type>::new($level);
+                $(
+                    keys!(@row table, $key, $syntax, $description, $($($field)+)?);
+                    $(table.keys.extend_from_slice(&$other.keys);)*
+                )*
+                table
+            });
+    };
+    (@row $table:ident, $key:ident, $shape:expr, $description:expr, manual) => {
+        $table.add_manual(stringify!($key), $shape, $description)
+    };
+    (@row $table:ident, $key:ident, $syntax:expr, $description:expr,) => {
+        keys!(@row $table, $key, $syntax, $description, $key)
+    };
+    (@row $table:ident, $key:ident, $syntax:expr, $description:expr, $($field:tt)+) => {
+        $table.add(stringify!($key), $syntax, $description, |it| &it.$($field)+, |it| &mut it.$($field)+)
+    };
+}
+pub(super) use keys;
 
 macro_rules! levels {
     ($($level:ident: $owner:literal, $module:ident::$keys:ident;)*) => {
@@ -15,8 +54,8 @@ macro_rules! levels {
         impl Level {
             pub const ALL: &[Self] = &[$(Self::$level,)*];
 
-            pub const fn keys(self) -> &'static [Key] {
-                match self { $(Self::$level => super::$module::$keys,)* }
+            pub fn keys(self) -> &'static [Key] {
+                match self { $(Self::$level => &super::$module::$keys.keys,)* }
             }
 
             /// The level's name in messages. The last word is its name in the schema.
@@ -72,14 +111,13 @@ levels! {
 }
 
 /// The type of a value in a job file.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Shape {
     /// `[a-z0-9]([a-z0-9-]*[a-z0-9])?`.
     Name,
     /// Any scalar, read as a string.
     Text,
-    /// An integer in this inclusive range.
-    Integer(i64, i64),
+    Integer(RangeInclusive<i64>),
     /// `5s`.
     Time,
     /// `256MiB`.
@@ -91,24 +129,37 @@ pub(super) enum Shape {
     /// `true` or `false`.
     Bool,
     /// One of these keywords.
-    Keywords(&'static [&'static str]),
+    Keywords(Vec<&'static str>),
     /// Three octal digits with an optional leading `0`.
     Mode,
-    List(&'static Shape),
+    List(Box<Shape>),
     /// A mapping from arbitrary names to values of this shape.
-    Map(&'static Shape),
+    Map(Box<Shape>),
     /// A mapping with the keys of a level.
     Section(Level),
-    Either(&'static Shape, &'static Shape),
+    Either(Box<Shape>, Box<Shape>),
 }
 
-pub(super) const NONE: Shape = Shape::Keywords(&["none"]);
+impl Shape {
+    pub fn list(self) -> Self {
+        Self::List(Box::new(self))
+    }
 
-pub(super) const fn integer(range: RangeInclusive<i64>) -> Shape {
-    Shape::Integer(*range.start(), *range.end())
+    pub fn map(self) -> Self {
+        Self::Map(Box::new(self))
+    }
+
+    pub fn or(self, other: Self) -> Self {
+        Self::Either(Box::new(self), Box::new(other))
+    }
+}
+
+pub(super) fn keywords(words: &[&'static str]) -> Shape {
+    Shape::Keywords(words.to_vec())
 }
 
 /// The definition of a job file key.
+#[derive(Clone)]
 pub(super) struct Key {
     pub name: &'static str,
     pub shape: Shape,
@@ -116,8 +167,80 @@ pub(super) struct Key {
     pub description: &'static str,
 }
 
-pub(super) const fn key(name: &'static str, shape: Shape, description: &'static str) -> Key {
-    Key { name, shape, description }
+/// A key whose value is a field of `T`.
+struct Field<T, V> {
+    syntax: Syntax<V>,
+    get: fn(&T) -> &V,
+    get_mut: fn(&mut T) -> &mut V,
+}
+
+/// A [`Field`] of any type.
+trait AnyField<T>: Send + Sync {
+    fn decode(&self, reader: &mut Reader<'_>, table: &Table<'_>, key: &str, value: &mut T);
+    fn print(&self, out: &mut YamlWriter, key: &str, value: &T, default: &T);
+}
+
+impl<T, V: PartialEq + 'static> AnyField<T> for Field<T, V> {
+    fn decode(&self, reader: &mut Reader<'_>, table: &Table<'_>, key: &str, value: &mut T) {
+        self.syntax.decode(reader, table, key, (self.get_mut)(value));
+    }
+
+    fn print(&self, out: &mut YamlWriter, key: &str, value: &T, default: &T) {
+        self.syntax.print(out, key, (self.get)(value), (self.get)(default));
+    }
+}
+
+/// A key table. Its methods decode and print all keys except the manual ones.
+pub(super) struct Keys<T> {
+    pub level: Level,
+    pub keys: Vec<Key>,
+    fields: Vec<(&'static str, Box<dyn AnyField<T>>)>,
+}
+
+impl<T: PartialEq + 'static> Keys<T> {
+    pub fn new(level: Level) -> Self {
+        Self { level, keys: Vec::new(), fields: Vec::new() }
+    }
+
+    pub fn add_manual(&mut self, name: &'static str, shape: Shape, description: &'static str) {
+        self.keys.push(Key { name, shape, description });
+    }
+
+    pub fn add<V: PartialEq + 'static>(
+        &mut self,
+        name: &'static str,
+        syntax: Syntax<V>,
+        description: &'static str,
+        get: fn(&T) -> &V,
+        get_mut: fn(&mut T) -> &mut V,
+    ) {
+        self.add_manual(name, syntax.shape.clone(), description);
+        self.fields.push((name, Box::new(Field { syntax, get, get_mut })));
+    }
+
+    /// Returns `value` with the fields that `table` sets.
+    pub fn decode(&self, reader: &mut Reader<'_>, table: &Table<'_>, mut value: T) -> T {
+        self.fields.iter().for_each(|(key, field)| field.decode(reader, table, key, &mut value));
+        value
+    }
+
+    /// Like [`Self::decode`], for a mapping that has only this table's keys. `label` names it in errors.
+    pub fn decode_node(&self, reader: &mut Reader<'_>, node: &Node, label: &str, value: T) -> T {
+        let table = Table::read(reader, node, &[self.level], label);
+        self.decode(reader, &table, value)
+    }
+
+    /// Prints the keys in the order of their rows.
+    pub fn print(&self, out: &mut YamlWriter, value: &T, default: &T) {
+        self.fields.iter().for_each(|(key, field)| field.print(out, key, value, default));
+    }
+
+    /// Prints only the keys in `names`, in that order.
+    pub fn print_keys(&self, out: &mut YamlWriter, names: &[&str], value: &T, default: &T) {
+        for (key, field) in names.iter().filter_map(|name| self.fields.iter().find(|(key, _)| key == name)) {
+            field.print(out, key, value, default);
+        }
+    }
 }
 
 /// Key names from other tools, mapped to the minijob key to suggest.

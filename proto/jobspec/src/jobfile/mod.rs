@@ -1,8 +1,9 @@
 //! Reads job files into [`Job`]s, and renders jobs as job files.
 //!
-//! Each section of the file (job, group, task, ports, ...) has one module with its key table, its decoder and its renderer. The key
-//! tables drive the JSON schema and the hints for unknown keys. A decoder reports an error and continues with a default, so one
-//! pass finds all errors of a file. The rules that a decoded job must satisfy are in [`crate::validate`].
+//! Each section of the file (job, group, task, ports, ...) has one module with its key table. A row of that table
+//! decodes and prints its key, and provides its JSON Schema and the hints for misspellings of it. The module itself
+//! handles the keys that depend on other keys. A decoder reports an error and continues with a default, so one pass
+//! finds all errors of a file. The rules that a decoded job must satisfy are in [`crate::validate`].
 
 mod artifacts;
 mod container;
@@ -27,6 +28,7 @@ mod scope;
 mod secrets;
 mod services;
 mod signal;
+mod syntax;
 mod table;
 mod task;
 mod templates;

@@ -6,112 +6,104 @@ use std::str::FromStr;
 use proto::model::{Endpoint, Group, NamedNetwork, Subnet};
 
 use super::emit::YamlWriter;
-use super::keys::Shape::{Bool, List, Map, Section, Text};
-use super::keys::{Key, Level, key};
-use super::table::{Table, strings, tables};
+use super::keys::Shape::{Section, Text};
+use super::keys::{Level, keys};
+use super::syntax::{Syntax, boolean, custom_sections, strings, text, text_map};
+use super::table::{self, Table, by_name};
 use crate::validate::{JOB_STORED_BYTES, encoded_size};
 use crate::yaml::{Node, Reader, Value, pairs};
 
-pub(super) const NETWORKS: Key =
-    key("networks", Map(&Section(Level::Network)), "Docker networks that containers can join, by name");
+keys!(NETWORK_KEYS: Level::Network => NamedNetwork {
+    name: text().always_printed(), "The name in Docker (default: the network's key)";
+    external: boolean(), "Require an existing network, and never create, change or remove it";
+    internal: boolean(), "Give the network no route to the outside";
+    ipv6: boolean(), "Also give containers an IPv6 address";
+    driver: text().optional(), "The network driver (default: `bridge`)";
+    options: text_map("write `options: {parent: eth0}`"), "Driver options";
+    subnets: custom_sections(Level::Subnet, SUBNETS_HINT, subnet, render_subnet),
+        "The address ranges (default: chosen by Docker)";
+    labels: text_map("write `labels: {owner: shop}`"), "Labels that the network gets when it is created";
+});
 
-pub(super) const NETWORK_KEYS: &[Key] = &[
-    key("name", Text, "The name in Docker (default: the network's key)"),
-    key("external", Bool, "Require an existing network, and never create, change or remove it"),
-    key("internal", Bool, "Give the network no route to the outside"),
-    key("ipv6", Bool, "Also give containers an IPv6 address"),
-    key("driver", Text, "The network driver (default: `bridge`)"),
-    key("options", Map(&Text), "Driver options"),
-    key("subnets", List(&Section(Level::Subnet)), "The address ranges (default: chosen by Docker)"),
-    key("labels", Map(&Text), "Labels that the network gets when it is created"),
-];
+keys!(SUBNET_KEYS: Level::Subnet => Subnet {
+    subnet: text().always_printed().print_only(), "The range in CIDR notation: `172.29.0.0/24`";
+    gateway: text().optional(), "The gateway's address";
+    ip_range: text().optional(),
+        "The part of the subnet from which Docker assigns addresses, in CIDR notation";
+    aux_addresses: text_map("write `aux_addresses: {nas: 172.29.0.5}`"),
+        "Addresses that Docker must not assign, by host name";
+});
 
-pub(super) const SUBNET_KEYS: &[Key] = &[
-    key("subnet", Text, "The range in CIDR notation: `172.29.0.0/24`"),
-    key("gateway", Text, "The gateway's address"),
-    key("ip_range", Text, "The part of the subnet from which Docker assigns addresses, in CIDR notation"),
-    key("aux_addresses", Map(&Text), "Addresses that Docker must not assign, by host name"),
-];
+keys!(ENDPOINT_KEYS: Level::Endpoint => Endpoint {
+    aliases: strings(ENDPOINTS_HINT), "Additional host names of the container on this network";
+    ipv4_address: address("an IPv4 address").optional(),
+        "A static IPv4 address within the network's `subnets`";
+    ipv6_address: address("an IPv6 address").optional(),
+        "A static IPv6 address within the network's `subnets`";
+});
 
-pub(super) const ENDPOINT_KEYS: &[Key] = &[
-    key("aliases", List(&Text), "Additional host names of the container on this network"),
-    key("ipv4_address", Text, "A static IPv4 address within the network's `subnets`"),
-    key("ipv6_address", Text, "A static IPv6 address within the network's `subnets`"),
-];
+const SUBNETS_HINT: &str = "write `subnets: [{subnet: 172.29.0.0/24}]`";
+const ENDPOINTS_HINT: &str = "write `networks: [backend]`, or `networks: {backend: {aliases: [db]}}`";
 
-/// Decodes the `networks` of a job or a group.
-pub(super) fn networks(reader: &mut Reader<'_>, owner: &Table<'_>) -> BTreeMap<String, NamedNetwork> {
-    let Some(node) = owner.get("networks") else { return BTreeMap::new() };
-    let hint =
-        "write `networks: {backend: {}}`, and `docker: {networks: [backend]}` in each task that joins it";
-    by_name(reader, node, Level::Network, hint, |reader, table, name| NamedNetwork {
-        name: table.text(reader, "name").unwrap_or_else(|| name.to_owned()),
-        external: table.flag(reader, "external"),
-        internal: table.flag(reader, "internal"),
-        ipv6: table.flag(reader, "ipv6"),
-        driver: table.text(reader, "driver"),
-        options: table.text_map(reader, "options", "write `options: {parent: eth0}`"),
-        subnets: table.get("subnets").map(|node| subnets(reader, node)).unwrap_or_default(),
-        labels: table.text_map(reader, "labels", "write `labels: {owner: shop}`"),
+/// Returns the syntax of the `networks` of a job or a group.
+pub(super) fn networks() -> Syntax<BTreeMap<String, NamedNetwork>> {
+    Syntax::custom(Section(Level::Network).map(), decode_networks, |out, key, networks: &BTreeMap<_, _>| {
+        out.map_of(key, networks, |out, name, network| {
+            out.nested(name, |out| NETWORK_KEYS.print(out, network, &NamedNetwork::default()));
+        });
     })
 }
 
-fn subnets(reader: &mut Reader<'_>, node: &Node) -> Vec<Subnet> {
-    let hint = "write `subnets: [{subnet: 172.29.0.0/24}]`";
-    tables(reader, node, "subnets", Level::Subnet, hint, |reader, table| {
-        let subnet = table.require(reader, "subnet", "the entry has no `subnet`", hint)?;
-        Some(Subnet {
-            subnet: reader.text(subnet, "subnet")?.to_owned(),
-            gateway: table.text(reader, "gateway"),
-            ip_range: table.text(reader, "ip_range"),
-            aux_addresses: table.text_map(
-                reader,
-                "aux_addresses",
-                "write `aux_addresses: {nas: 172.29.0.5}`",
-            ),
-        })
+fn decode_networks(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, NamedNetwork> {
+    let hint =
+        "write `networks: {backend: {}}`, and `docker: {networks: [backend]}` in each task that joins it";
+    let entries = pairs(reader, node, "networks", hint);
+    by_name(reader, entries, "network", |reader, node, name| {
+        let default = NamedNetwork { name: name.to_owned(), ..NamedNetwork::default() };
+        Some(NETWORK_KEYS.decode_node(reader, node, name, default))
     })
+}
+
+fn subnet(reader: &mut Reader<'_>, table: &Table<'_>) -> Option<Subnet> {
+    table.require(reader, "subnet", "the entry has no `subnet`", SUBNETS_HINT);
+    let default = Subnet { subnet: table.text(reader, "subnet")?, ..Subnet::default() };
+    Some(SUBNET_KEYS.decode(reader, table, default))
+}
+
+fn render_subnet(out: &mut YamlWriter, subnet: &Subnet) {
+    SUBNET_KEYS.print(out, subnet, &Subnet::default());
+}
+
+pub(super) fn endpoints() -> Syntax<BTreeMap<String, Endpoint>> {
+    Syntax::custom(Text.list().or(Section(Level::Endpoint).map()), decode_endpoints, render_endpoints)
 }
 
 /// Decodes `docker.networks`: a list of names, or a mapping from names to endpoints.
-pub(super) fn endpoints(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Endpoint> {
-    let hint = "write `networks: [backend]`, or `networks: {backend: {aliases: [db]}}`";
+fn decode_endpoints(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Endpoint> {
     if let Value::List(_) = node.value {
-        let names = strings(reader, node, "networks", hint);
+        let names = table::strings(reader, node, "networks", ENDPOINTS_HINT);
         return names.into_iter().map(|name| (name, Endpoint::default())).collect();
     }
-    by_name(reader, node, Level::Endpoint, hint, |reader, table, _| Endpoint {
-        aliases: table.get("aliases").map(|node| strings(reader, node, "aliases", hint)).unwrap_or_default(),
-        ipv4_address: address(reader, table, "ipv4_address", "an IPv4 address"),
-        ipv6_address: address(reader, table, "ipv6_address", "an IPv6 address"),
+    let entries = pairs(reader, node, "networks", ENDPOINTS_HINT);
+    by_name(reader, entries, "network", |reader, node, name| {
+        Some(ENDPOINT_KEYS.decode_node(reader, node, name, Endpoint::default()))
     })
 }
 
-fn by_name<T>(
-    reader: &mut Reader<'_>,
-    node: &Node,
-    level: Level,
-    hint: &str,
-    decode: impl Fn(&mut Reader<'_>, &Table<'_>, &str) -> T,
-) -> BTreeMap<String, T> {
-    let mut decoded = BTreeMap::new();
-    for (key, value) in pairs(reader, node, "networks", hint) {
-        let Some(name) = reader.text(key, "network") else { continue };
-        let table = Table::read(reader, value, &[level], name);
-        decoded.insert(name.to_owned(), decode(reader, &table, name));
-    }
-    decoded
-}
-
-fn address<T: FromStr>(reader: &mut Reader<'_>, table: &Table<'_>, key: &str, expected: &str) -> Option<T> {
-    let node = table.get(key)?;
-    reader.text(node, key)?.parse().ok().or_else(|| reader.expected(node, key, expected, ""))
+fn address<T: FromStr + ToString + PartialEq + 'static>(expected: &'static str) -> Syntax<T> {
+    Syntax::new(
+        Text,
+        move |reader, node, key| {
+            reader.text(node, key)?.parse().ok().or_else(|| reader.expected(node, key, expected, ""))
+        },
+        |out, key, address: &T| out.text(key, &address.to_string()),
+    )
 }
 
 /// Copies each of the job's networks to the groups that join it and do not declare it themselves.
 pub(super) fn inherit(reader: &mut Reader<'_>, job: &Table<'_>, groups: &mut BTreeMap<String, Box<Group>>) {
     let mut bytes = 0;
-    for (name, network) in networks(reader, job) {
+    for (name, network) in job.get("networks").map(|node| decode_networks(reader, node)).unwrap_or_default() {
         let mut is_used = false;
         for group in groups.values_mut().filter(|it| it.joins(&name) && !it.networks.contains_key(&name)) {
             // Once the job is too large, more copies would only use memory.
@@ -128,38 +120,11 @@ pub(super) fn inherit(reader: &mut Reader<'_>, job: &Table<'_>, groups: &mut BTr
     }
 }
 
-pub(super) fn render_networks(out: &mut YamlWriter, networks: &BTreeMap<String, NamedNetwork>) {
-    out.open_map(4, "networks", networks.is_empty());
-    for (name, network) in networks {
-        out.open(6, name);
-        out.text(8, "name", &network.name);
-        out.flag(8, "external", network.external);
-        out.flag(8, "internal", network.internal);
-        out.flag(8, "ipv6", network.ipv6);
-        network.driver.iter().for_each(|driver| out.text(8, "driver", driver));
-        out.map(8, "options", &network.options);
-        out.open_list(8, "subnets", network.subnets.is_empty());
-        for subnet in &network.subnets {
-            out.item_entry(10, "subnet", &subnet.subnet);
-            subnet.gateway.iter().for_each(|gateway| out.text(12, "gateway", gateway));
-            subnet.ip_range.iter().for_each(|range| out.text(12, "ip_range", range));
-            out.map(12, "aux_addresses", &subnet.aux_addresses);
-        }
-        out.map(8, "labels", &network.labels);
-    }
-}
-
-pub(super) fn render_endpoints(out: &mut YamlWriter, endpoints: &BTreeMap<String, Endpoint>) {
-    out.open_map(10, "networks", endpoints.is_empty());
-    for (name, endpoint) in endpoints {
+fn render_endpoints(out: &mut YamlWriter, key: &str, endpoints: &BTreeMap<String, Endpoint>) {
+    out.map_of(key, endpoints, |out, name, endpoint| {
         if *endpoint == Endpoint::default() {
-            out.yaml(12, name, "{}");
-            continue;
+            return out.yaml(name, "{}");
         }
-        out.open(12, name);
-        out.open_list(14, "aliases", endpoint.aliases.is_empty());
-        endpoint.aliases.iter().for_each(|alias| out.item(16, alias));
-        endpoint.ipv4_address.iter().for_each(|address| out.text(14, "ipv4_address", &address.to_string()));
-        endpoint.ipv6_address.iter().for_each(|address| out.text(14, "ipv6_address", &address.to_string()));
-    }
+        out.nested(name, |out| ENDPOINT_KEYS.print(out, endpoint, &Endpoint::default()));
+    });
 }

@@ -5,26 +5,22 @@ use std::net::IpAddr;
 
 use proto::model::{Port, Protocol};
 
-use super::keys::Shape::{Keywords, Text};
-use super::keys::{Key, Level, integer, key};
-use super::table::Table;
+use super::emit::YamlWriter;
+use super::keys::Shape::Text;
+use super::keys::{Level, keys};
+use super::syntax::{Syntax, integer, keyword};
+use super::table::by_name;
 use crate::validate::{PORT_NUMBER, PORTS_PER_GROUP};
 use crate::yaml::{Node, Reader, Value, describe_node, pairs};
 
-pub(super) const PORT_KEYS: &[Key] = &[
-    key(
-        "static",
-        integer(PORT_NUMBER),
-        "A fixed port number; the group is only placed on nodes where it is free",
-    ),
-    key("to", integer(PORT_NUMBER), "The port inside the container (default: the same as on the node)"),
-    key(
-        "protocol",
-        Keywords(&["tcp", "udp", "both"]),
-        "The protocol to forward to the container (default: `tcp`)",
-    ),
-    key("address", Text, "The node address on which to publish the container's port (default: `all`)"),
-];
+keys!(PORT_KEYS: Level::Port => Port {
+    static(number): integer(PORT_NUMBER).optional(),
+        "A fixed port number; the group is only placed on nodes where it is free";
+    to: integer(PORT_NUMBER).optional(), "The port inside the container (default: the same as on the node)";
+    protocol: keyword(&Protocol::WORDS), "The protocol to forward to the container (default: `tcp`)";
+    address: Syntax::scalar(Text, address, |address| format!("\"{address}\"")).optional(),
+        "The node address on which to publish the container's port (default: `all`)";
+});
 
 /// Decodes `ports`. An invalid port keeps its name, so that references to it cause no follow-up errors.
 pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Port> {
@@ -35,12 +31,7 @@ pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Po
         reader.error(node.at, message, "");
         return BTreeMap::new();
     }
-    let mut ports = BTreeMap::new();
-    for (key, value) in entries {
-        let Some(name) = reader.text(key, "port") else { continue };
-        ports.insert(name.to_owned(), port(reader, value, name));
-    }
-    ports
+    by_name(reader, entries, "port", |reader, node, name| Some(port(reader, node, name)))
 }
 
 fn port(reader: &mut Reader<'_>, node: &Node, name: &str) -> Port {
@@ -50,35 +41,24 @@ fn port(reader: &mut Reader<'_>, node: &Node, name: &str) -> Port {
         reader.error(node.at, format!("port `{name}` is {}, expected a mapping", describe_node(node)), hint);
         return Port::DYNAMIC;
     }
-    let table = Table::read(reader, node, &[Level::Port], name);
-    Port {
-        number: table.integer(reader, "static", PORT_NUMBER),
-        to: table.integer(reader, "to", PORT_NUMBER),
-        protocol: table.keyword(reader, "protocol", &Protocol::WORDS).unwrap_or_default(),
-        address: table.get("address").and_then(|node| address(reader, node)),
-    }
+    PORT_KEYS.decode_node(reader, node, name, Port::DYNAMIC)
 }
 
 /// Decodes the address on which a port is published. `None` means all addresses of the node.
-fn address(reader: &mut Reader<'_>, node: &Node) -> Option<IpAddr> {
-    let text = reader.text(node, "address")?;
+fn address(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<IpAddr> {
+    let text = reader.text(node, key)?;
     match text.parse() {
         Ok(address) => Some(address),
         Err(_) if text == "all" => None,
-        Err(_) => {
-            reader.expected(node, "address", "an address of the node such as `127.0.0.1`, or `all`", "")
-        }
+        Err(_) => reader.expected(node, key, "an address of the node such as `127.0.0.1`, or `all`", ""),
     }
 }
 
-pub(super) fn render_port(port: &Port) -> String {
-    let protocol =
-        (port.protocol != Protocol::default()).then(|| format!("protocol: {}", port.protocol.as_str()));
-    let parts = [
-        port.number.map(|number| format!("static: {number}")),
-        port.to.map(|to| format!("to: {to}")),
-        protocol,
-        port.address.map(|address| format!("address: \"{address}\"")),
-    ];
-    format!("{{{}}}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+/// Writes each port on one line.
+pub(super) fn render_ports(out: &mut YamlWriter, key: &str, ports: &BTreeMap<String, Port>) {
+    out.map_of(key, ports, |out, name, port| {
+        let mut keys = YamlWriter::brief();
+        PORT_KEYS.print(&mut keys, port, &Port::DYNAMIC);
+        out.yaml(name, &format!("{{{}}}", keys.finish().trim_end().replace('\n', ", ")));
+    });
 }

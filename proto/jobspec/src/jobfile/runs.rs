@@ -3,40 +3,31 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use proto::model::{IfMissed, Job, Overlap, Parameter, Schedule, Times};
+use proto::model::{IfMissed, Overlap, Parameter, Schedule, Times};
 use proto::units::show_duration;
 
-use super::emit::{YamlWriter, keyword_for};
-use super::keys::Shape::{Either, Keywords, List, Text, Time};
-use super::keys::{Key, Level, key};
-use super::table::{Table, one_or_many};
+use super::emit::YamlWriter;
+use super::keys::Shape::{Section, Text, Time};
+use super::keys::{Level, keys};
+use super::syntax::{Syntax, keyword, text};
+use super::table::{Table, by_name, is_unset, one_or_many};
 use crate::yaml::{Node, Reader, Value, pairs, quote};
 
-pub(super) const SCHEDULE_KEYS: &[Key] = &[
-    key(
-        "cron",
-        Either(&Text, &List(&Text)),
-        "A five-field cron expression or a name such as `@daily`, or a list of them",
-    ),
-    key("every", Time, "The interval between runs, in whole seconds"),
-    key("timezone", Text, "The IANA time zone of `cron`, such as `Europe/Berlin` (default: UTC)"),
-    key(
-        "overlap",
-        Keywords(&["skip", "queue", "allow", "replace"]),
-        "What happens at a scheduled time while an earlier run has not ended (default: `skip`)",
-    ),
-    key(
-        "if_missed",
-        Keywords(&["run_once", "skip"]),
-        "What happens after scheduled times have passed without a leader (default: `run_once`)",
-    ),
-];
+keys!(SCHEDULE_KEYS: Level::Schedule => Schedule {
+    cron(manual): Text.or(Text.list()),
+        "A five-field cron expression or a name such as `@daily`, or a list of them";
+    every(manual): Time, "The interval between runs, in whole seconds";
+    timezone(manual): Text, "The IANA time zone of `cron`, such as `Europe/Berlin` (default: UTC)";
+    overlap: keyword(OVERLAP),
+        "What happens at a scheduled time while an earlier run has not ended (default: `skip`)";
+    if_missed: keyword(IF_MISSED),
+        "What happens after scheduled times have passed without a leader (default: `run_once`)";
+});
 
-pub(super) const PARAMETER_KEYS: &[Key] = &[key(
-    "default",
-    Text,
-    "The value for a run that does not set one; without it, the parameter is required",
-)];
+keys!(PARAMETER_KEYS: Level::Parameter => Parameter {
+    default: text().optional(),
+        "The value for a run that does not set one; without it, the parameter is required";
+});
 
 const UTC: &str = "UTC";
 const OVERLAP: &[(&str, Overlap)] = &[
@@ -47,11 +38,24 @@ const OVERLAP: &[(&str, Overlap)] = &[
 ];
 const IF_MISSED: &[(&str, IfMissed)] = &[("run_once", IfMissed::RunOnce), ("skip", IfMissed::Skip)];
 
+pub(super) fn schedule() -> Syntax<Option<Box<Schedule>>> {
+    let shape = Section(Level::Schedule).or(Text.or(Text.list()));
+    Syntax::custom(shape, decode_schedule, render_schedule).optional().unless(is_unset)
+}
+
+pub(super) fn parameters() -> Syntax<Option<BTreeMap<String, Parameter>>> {
+    let shape = Section(Level::Parameter).or(Text).map().or(Text.list());
+    Syntax::custom(shape, decode_parameters, render_parameters).optional().unless(is_unset)
+}
+
+fn default_schedule(times: Times) -> Schedule {
+    Schedule { times, overlap: Overlap::default(), if_missed: IfMissed::default() }
+}
+
 /// Decodes `schedule`, which is a mapping or only the value of `cron`.
-pub(super) fn schedule(reader: &mut Reader<'_>, node: &Node) -> Box<Schedule> {
+fn decode_schedule(reader: &mut Reader<'_>, node: &Node) -> Box<Schedule> {
     if !matches!(node.value, Value::Map(_)) {
-        let times = cron(reader, node, None);
-        return Box::new(Schedule { times, overlap: Overlap::default(), if_missed: IfMissed::default() });
+        return Box::new(default_schedule(cron(reader, node, None)));
     }
     let table = Table::read(reader, node, &[Level::Schedule], "schedule");
     let times = match (table.get("cron"), table.get("every")) {
@@ -77,12 +81,7 @@ pub(super) fn schedule(reader: &mut Reader<'_>, node: &Node) -> Box<Schedule> {
             Times::Every(table.duration(reader, "every").unwrap_or(Duration::from_secs(1)))
         }
     };
-    let overlap = table.keyword(reader, "overlap", OVERLAP).unwrap_or_default();
-    Box::new(Schedule {
-        times,
-        overlap,
-        if_missed: table.keyword(reader, "if_missed", IF_MISSED).unwrap_or_default(),
-    })
+    Box::new(SCHEDULE_KEYS.decode(reader, &table, default_schedule(times)))
 }
 
 fn cron(reader: &mut Reader<'_>, node: &Node, timezone: Option<String>) -> Times {
@@ -91,9 +90,9 @@ fn cron(reader: &mut Reader<'_>, node: &Node, timezone: Option<String>) -> Times
 }
 
 /// Decodes `parameters`, which is a mapping or a list of required names.
-pub(super) fn parameters(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Parameter> {
-    let mut parameters = BTreeMap::new();
+fn decode_parameters(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Parameter> {
     if let Value::List(items) = &node.value {
+        let mut parameters = BTreeMap::new();
         for item in items {
             let Some(name) = reader.text(item, "parameters") else { continue };
             if parameters.insert(name.to_owned(), Parameter::default()).is_some() {
@@ -102,54 +101,37 @@ pub(super) fn parameters(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<Strin
         }
         return parameters;
     }
-    for (key, value) in
-        pairs(reader, node, "parameters", "write `parameters: [customer]` or `{format: {default: csv}}`")
-    {
-        let Some(name) = reader.text(key, "parameters") else { continue };
-        let default = match value.value {
-            Value::Map(_) | Value::Null => {
-                Table::read(reader, value, &[Level::Parameter], name).text(reader, "default")
-            }
-            _ => Some(reader.text(value, name).unwrap_or_default().to_owned()),
-        };
-        parameters.insert(name.to_owned(), Parameter { default });
-    }
-    parameters
+    let hint = "write `parameters: [customer]` or `{format: {default: csv}}`";
+    let entries = pairs(reader, node, "parameters", hint);
+    by_name(reader, entries, "parameters", |reader, node, name| match node.value {
+        Value::Map(_) | Value::Null => {
+            Some(PARAMETER_KEYS.decode_node(reader, node, name, Parameter::default()))
+        }
+        _ => Some(Parameter { default: Some(reader.text(node, name).unwrap_or_default().to_owned()) }),
+    })
 }
 
-pub(super) fn render(out: &mut YamlWriter, job: &Job) {
-    if let Some(schedule) = &job.schedule {
-        out.open(0, "schedule");
+fn render_schedule(out: &mut YamlWriter, key: &str, schedule: &Schedule) {
+    out.nested(key, |out| {
         match &schedule.times {
-            Times::Every(every) => out.yaml(2, "every", &show_duration(*every)),
+            Times::Every(every) => out.yaml("every", &show_duration(*every)),
             Times::Cron { expressions, timezone } => {
                 match expressions.as_slice() {
-                    [only] => out.text(2, "cron", only),
-                    all => out.list(2, "cron", all),
+                    [only] => out.text("cron", only),
+                    all => out.list("cron", all),
                 }
                 if out.should_write(timezone != UTC) {
-                    out.text(2, "timezone", timezone);
+                    out.text("timezone", timezone);
                 }
             }
         }
-        out.number(2, "overlap", keyword_for(OVERLAP, &schedule.overlap), "skip");
-        out.number(2, "if_missed", keyword_for(IF_MISSED, &schedule.if_missed), "run_once");
-    }
-    match &job.parameters {
-        Some(parameters) if parameters.is_empty() => out.yaml(0, "parameters", "{}"),
-        Some(_) => out.open(0, "parameters"),
-        None => {}
-    }
-    for (name, parameter) in job.parameters.iter().flatten() {
-        match &parameter.default {
-            Some(default) => {
-                out.open(2, name);
-                out.text(4, "default", default);
-            }
-            None => out.yaml(2, name, "{}"),
-        }
-    }
-    if let Some(limit) = job.max_concurrent_runs {
-        out.yaml(0, "max_concurrent_runs", &limit.to_string());
-    }
+        SCHEDULE_KEYS.print(out, schedule, &default_schedule(schedule.times.clone()));
+    });
+}
+
+fn render_parameters(out: &mut YamlWriter, key: &str, parameters: &BTreeMap<String, Parameter>) {
+    out.map_of(key, parameters, |out, name, parameter| match &parameter.default {
+        Some(default) => out.nested(name, |out| out.text("default", default)),
+        None => out.yaml(name, "{}"),
+    });
 }

@@ -64,7 +64,7 @@ fn table(levels: &[Level], without: &[&str]) -> Value {
 }
 
 fn property(key: &Key) -> Value {
-    let mut value = or_null(shape_schema(key.shape));
+    let mut value = or_null(shape_schema(&key.shape));
     if let Value::Object(value) = &mut value {
         value.insert("description".into(), key.description.into());
     }
@@ -84,13 +84,15 @@ fn or_null(mut value: Value) -> Value {
     value
 }
 
-fn shape_schema(shape: Shape) -> Value {
+fn shape_schema(shape: &Shape) -> Value {
     match shape {
         Shape::Name => or_variable(json!({
             "type": ["string", "integer"], "pattern": "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$", "maxLength": MAX_NAME_LEN,
         })),
         Shape::Text => json!({"type": ["string", "number", "boolean"]}),
-        Shape::Integer(min, max) => or_variable(json!({"type": "integer", "minimum": min, "maximum": max})),
+        Shape::Integer(range) => {
+            or_variable(json!({"type": "integer", "minimum": range.start(), "maximum": range.end()}))
+        }
         Shape::Time => pattern("^[0-9.]+(ms|s|m|h|d)$", "5s"),
         Shape::Size => pattern("^[0-9.]+([kKMGT]i?)?B$", "256MiB"),
         Shape::Cpu => or_variable(json!({
@@ -102,10 +104,10 @@ fn shape_schema(shape: Shape) -> Value {
         Shape::Mode => or_variable(json!({
             "anyOf": [{"type": "integer"}, {"type": "string", "pattern": "^(0o)?[0-7]{3,4}$"}], "examples": ["0644"],
         })),
-        Shape::List(of) => json!({"type": "array", "items": shape_schema(*of)}),
-        Shape::Map(of) => json!({"type": "object", "additionalProperties": or_null(shape_schema(*of))}),
-        Shape::Section(level) => json!({"$ref": format!("#/$defs/{}", title(level))}),
-        Shape::Either(one, other) => json!({"anyOf": [shape_schema(*one), shape_schema(*other)]}),
+        Shape::List(of) => json!({"type": "array", "items": shape_schema(of)}),
+        Shape::Map(of) => json!({"type": "object", "additionalProperties": or_null(shape_schema(of))}),
+        Shape::Section(level) => json!({"$ref": format!("#/$defs/{}", title(*level))}),
+        Shape::Either(one, other) => json!({"anyOf": [shape_schema(one), shape_schema(other)]}),
     }
 }
 

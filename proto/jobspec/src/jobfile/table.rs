@@ -1,7 +1,6 @@
 //! A YAML mapping whose keys have been checked against the key tables.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::keys::{self, Level};
@@ -45,11 +44,7 @@ impl<'n> Table<'n> {
 
     /// Returns the value of a key, unless it is null or `none`.
     pub fn get_set(&self, name: &str) -> Option<&'n Node> {
-        self.get(name).filter(|node| match &node.value {
-            Value::Null => false,
-            Value::Text { text, .. } => text != "none",
-            _ => true,
-        })
+        self.get(name).filter(|node| !is_unset(node))
     }
 
     pub fn text(&self, reader: &mut Reader<'_>, name: &str) -> Option<String> {
@@ -69,25 +64,8 @@ impl<'n> Table<'n> {
         reader.duration(self.get(name)?, name, Duration::ZERO)
     }
 
-    pub fn integer<T: TryFrom<i64>>(
-        &self,
-        reader: &mut Reader<'_>,
-        name: &str,
-        range: RangeInclusive<i64>,
-    ) -> Option<T> {
-        reader.integer(self.get(name)?, name, range)?.try_into().ok()
-    }
-
     pub fn keyword<T: Copy>(&self, reader: &mut Reader<'_>, name: &str, words: &[(&str, T)]) -> Option<T> {
         reader.keyword(self.get(name)?, name, words)
-    }
-
-    /// Decodes a mapping of strings.
-    pub fn text_map(&self, reader: &mut Reader<'_>, key: &str, hint: &str) -> BTreeMap<String, String> {
-        let entries =
-            self.get(key).map(|node| pairs(reader, node, key, hint)).unwrap_or_default().into_iter();
-        let decoded = entries.filter_map(|(name, value)| reader.text(name, key).zip(reader.text(value, key)));
-        decoded.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
     /// Returns the value of a key, and reports it if it is missing.
@@ -181,6 +159,50 @@ fn misplaced_key_hint(name: &str, level: Level, here: &[Level]) -> String {
         Level::Docker => format!("write `docker: {{{name}: ...}}` in a container task"),
         _ => String::new(),
     }
+}
+
+pub(super) const fn is_null(node: &Node) -> bool {
+    matches!(node.value, Value::Null)
+}
+
+/// Returns whether a value is null or `none`.
+pub(super) fn is_unset(node: &Node) -> bool {
+    is_null(node) || matches!(&node.value, Value::Text { text, .. } if text == "none")
+}
+
+/// Returns whether a value is a mapping or null, and reports it with `hint` otherwise.
+pub(super) fn expect_mapping(reader: &mut Reader<'_>, node: &Node, key: &str, hint: &str) -> bool {
+    let is_mapping = matches!(node.value, Value::Map(_) | Value::Null);
+    if !is_mapping {
+        reader.expected::<()>(node, key, "a mapping", hint);
+    }
+    is_mapping
+}
+
+/// Decodes a mapping whose keys are chosen by the user. `noun` names such a key in errors.
+pub(super) fn by_name<T>(
+    reader: &mut Reader<'_>,
+    entries: Vec<(&Node, &Node)>,
+    noun: &str,
+    mut decode: impl FnMut(&mut Reader<'_>, &Node, &str) -> Option<T>,
+) -> BTreeMap<String, T> {
+    let decode_entry = |(key, value)| {
+        let name = reader.text(key, noun)?;
+        Some((name.to_owned(), decode(reader, value, name)?))
+    };
+    entries.into_iter().filter_map(decode_entry).collect()
+}
+
+/// Decodes a mapping of strings.
+pub(super) fn text_map(
+    reader: &mut Reader<'_>,
+    node: &Node,
+    key: &str,
+    hint: &str,
+) -> BTreeMap<String, String> {
+    let entries = pairs(reader, node, key, hint).into_iter();
+    let decoded = entries.filter_map(|(name, value)| reader.text(name, key).zip(reader.text(value, key)));
+    decoded.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// Decodes a list. `decode` returns `None` for an item that has no counterpart in the result.

@@ -2,163 +2,110 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::model::{Lifecycle, Limits, LogPolicy, Program, Task};
-use proto::units::show_size;
+use proto::model::{Lifecycle, LogPolicy, Program, Task};
 
 use super::emit::YamlWriter;
-use super::keys::Shape::{Bool, Either, Keywords, List, Map, Name, Section, Size, Text, Time};
-use super::keys::{Key, Level, integer, key};
+use super::keys::Shape::{Bool, Name, Section, Text};
+use super::keys::{Level, keys, keywords};
 use super::scope::{EnvScope, Scope};
-use super::table::{Table, list, strings};
-use super::{artifacts, container, files, isolation, paths, secrets, signal, templates};
+use super::syntax::{Syntax, boolean, duration, integer, size, text, text_map};
+use super::table::{Table, is_null, is_unset, list, strings};
+use super::{artifacts, container, depends, files, isolation, paths, secrets, signal, templates};
 use crate::validate::{ENV_PER_TASK, LOG_FILES, NICE, OOM_SCORE};
 use crate::yaml::{Node, Reader, Value, describe_node, pairs, quote};
 
-pub(super) const TASK_KEYS: &[Key] = &[
-    key(
-        "command",
-        Text,
-        "The program to run: an absolute path, a path relative to the job file, or a name in PATH; not split at spaces",
-    ),
-    key("image", Text, "The container image to run instead of a `command`"),
-    key("entrypoint", Either(&List(&Text), &Text), "Overrides the image's entrypoint"),
-    key("args", List(&Text), "The program's arguments (default for containers: from the image)"),
-    key("docker", Section(Level::Docker), "Docker settings of a container task"),
-    key("env", Map(&Text), "Environment variables"),
-    key(
-        "env_files",
-        List(&Either(&Text, &Section(Level::EnvFile))),
-        "Files of NAME=VALUE lines, read at submission or on the node; `env` overrides them",
-    ),
-    key(
-        "sensitive_env",
-        List(&Text),
-        "Variables of `env` whose values `plan` does not show; those from `env_files` are always included",
-    ),
-    key("secrets", List(&Section(Level::Secret)), "Secrets to pass as environment variables or files"),
-    key("files", List(&Section(Level::File)), "Files embedded in the job and written before each start"),
-    key(
-        "artifacts",
-        List(&Section(Level::Artifact)),
-        "Files and archives to download before the first start",
-    ),
-    key(
-        "templates",
-        List(&Section(Level::Template)),
-        "Files rendered on the node, and rendered again when their inputs change",
-    ),
-    key(
-        "user",
-        Text,
-        "USER or USER:GROUP, as names or IDs (default: the agent's default user, or the image's user)",
-    ),
-    key(
-        "workdir",
-        Text,
-        "The working directory (default: the task directory, or the image's working directory)",
-    ),
-    key("resources", Section(Level::Resources), "CPU and memory reservations and limits"),
-    key("mounts", List(&Section(Level::Mount)), "The group's volumes to mount"),
-    key(
-        "lifecycle",
-        Either(&Keywords(&["main"]), &Section(Level::Lifecycle)),
-        "When the task runs relative to the group's main tasks (default: `main`)",
-    ),
-    key("restart", Section(Level::Restart), "Overrides the group's restart policy for this task"),
-    key(
-        "after",
-        List(&Either(&Name, &Section(Level::After))),
-        "Main tasks of the group that must be started, healthy or completed before this task starts",
-    ),
-    key(
-        "critical",
-        Bool,
-        "Stop the other tasks when this task exits and is not restarted; its result becomes the allocation's result",
-    ),
-    key(
-        "stop_signal",
-        Text,
-        "The signal that asks the task to stop (default: SIGTERM, or the image's stop signal)",
-    ),
-    key("stop_timeout", Time, "Time between the stop signal and SIGKILL (default: 5s)"),
-    key("logs", Section(Level::Logs), "Log rotation, retention and forwarding"),
-    key(
-        "rlimits",
-        Map(&Either(&isolation::RLIMIT, &Section(Level::Rlimit))),
-        "Resource limits by name (`nofile: 65536`)",
-    ),
-    key("nice", integer(NICE), "The nice value (default: inherited from the agent)"),
-    key(
-        "oom_score_adj",
-        integer(OOM_SCORE),
-        "The OOM score adjustment; higher values are killed first when the node runs out of memory",
-    ),
-    key(
-        "capabilities",
-        List(&Text),
-        "The exact set of Linux capabilities, such as `net_bind_service` (default: the user's capabilities)",
-    ),
-    key("new_privileges", Bool, "Allow the task to gain privileges through setuid programs"),
-    key("isolate", Section(Level::Isolate), "Private Linux namespaces for the task"),
-];
+keys!(TASK_KEYS: Level::Task => Task {
+    command(manual): Text,
+        "The program to run: an absolute path, a path relative to the job file, or a name in PATH; not split at spaces";
+    image(manual): Text, "The container image to run instead of a `command`";
+    entrypoint(manual): Text.list().or(Text), "Overrides the image's entrypoint";
+    args: Syntax::printed_by(Text.list(), YamlWriter::list),
+        "The program's arguments (default for containers: from the image)";
+    docker(manual): Section(Level::Docker), "Docker settings of a container task";
+    env: text_map("").print_only(), "Environment variables";
+    env_files: Syntax::printed_by(Text.or(Section(Level::EnvFile)).list(), files::render_env_files),
+        "Files of NAME=VALUE lines, read at submission or on the node; `env` overrides them";
+    sensitive_env(manual): Text.list(),
+        "Variables of `env` whose values `plan` does not show; those from `env_files` are always included";
+    secrets: secrets::secrets(), "Secrets to pass as environment variables or files";
+    files: files::files().print_only(), "Files embedded in the job and written before each start";
+    artifacts: artifacts::artifacts(), "Files and archives to download before the first start";
+    templates: templates::templates(),
+        "Files rendered on the node, and rendered again when their inputs change";
+    user: text().optional(),
+        "USER or USER:GROUP, as names or IDs (default: the agent's default user, or the image's user)";
+    workdir(manual): Text,
+        "The working directory (default: the task directory, or the image's working directory)";
+    resources(manual): Section(Level::Resources), "CPU and memory reservations and limits";
+    mounts: files::mounts(), "The group's volumes to mount";
+    lifecycle: Syntax::new(keywords(&["main"]).or(Section(Level::Lifecycle)), lifecycle, render_lifecycle),
+        "When the task runs relative to the group's main tasks (default: `main`)";
+    restart(manual): Section(Level::Restart), "Overrides the group's restart policy for this task";
+    after: Syntax::printed_by(Name.or(Section(Level::After)).list(), depends::render_after),
+        "Main tasks of the group that must be started, healthy or completed before this task starts";
+    critical: boolean(),
+        "Stop the other tasks when this task exits and is not restarted; its result becomes the allocation's result";
+    stop_signal: Syntax::scalar(Text, signal::signal, |number| signal::show(*number)),
+        "The signal that asks the task to stop (default: SIGTERM, or the image's stop signal)";
+    stop_timeout: duration(), "Time between the stop signal and SIGKILL (default: 5s)";
+    logs(manual): Section(Level::Logs), "Log rotation, retention and forwarding";
+    rlimits(confinement.rlimits): isolation::rlimits(), "Resource limits by name (`nofile: 65536`)";
+    nice(confinement.nice): integer(NICE).or_comment("inherited from the agent").unless(is_null),
+        "The nice value (default: inherited from the agent)";
+    oom_score_adj(confinement.oom_score_adj): integer(OOM_SCORE).or_comment("the kernel's default").unless(is_null),
+        "The OOM score adjustment; higher values are killed first when the node runs out of memory";
+    // `none` is not accepted, because it could mean either no capabilities or the user's default ones.
+    capabilities(confinement.capabilities): isolation::capabilities().or_comment("the user's default").unless(is_null),
+        "The exact set of Linux capabilities, such as `net_bind_service` (default: the user's capabilities)";
+    new_privileges(confinement.new_privileges): boolean(),
+        "Allow the task to gain privileges through setuid programs";
+    isolate(confinement.isolate): isolation::isolate(), "Private Linux namespaces for the task";
+});
 
-pub(super) const LOGS_KEYS: &[Key] = &[
-    key("max_files", integer(LOG_FILES), "Number of log files to keep per stream (default: 10)"),
-    key("max_file_size", Size, "Maximum size of each log file, at least 4KiB (default: 10MiB)"),
-    key("retain", Time, "How long to keep logs after the allocation ends (default: 24h)"),
-    key("file", Text, "Also append stdout and stderr to this absolute path on the node"),
-    key("to", Keywords(&["journald", "none"]), "Also forward stdout and stderr to the node's journal"),
-];
+keys!(LOGS_KEYS: Level::Logs => LogPolicy {
+    max_files: integer(LOG_FILES), "Number of log files to keep per stream (default: 10)";
+    max_file_size(max_file_bytes): size(), "Maximum size of each log file, at least 4KiB (default: 10MiB)";
+    retain: duration(), "How long to keep logs after the allocation ends (default: 24h)";
+    file: text().or_none().with_shape(Text).print_only(),
+        "Also append stdout and stderr to this absolute path on the node";
+    to(journald): journald(), "Also forward stdout and stderr to the node's journal";
+});
 
-pub(super) const LIFECYCLE_KEYS: &[Key] = &[
-    key(
-        "hook",
-        Keywords(&["main", "prestart", "poststart", "poststop"]),
-        "When the task starts: before the main tasks, after they start, or after they stop",
-    ),
-    key("sidecar", Bool, "Keep the task running alongside the main tasks, and stop it after them"),
-];
+keys!(LIFECYCLE_KEYS: Level::Lifecycle => () {
+    hook(manual): keywords(&["main", "prestart", "poststart", "poststop"]),
+        "When the task starts: before the main tasks, after they start, or after they stop";
+    sidecar(manual): Bool, "Keep the task running alongside the main tasks, and stop it after them";
+});
 
-/// Decodes a task from a table that may also hold the keys of other levels.
+/// Decodes a task from a table that may also hold the keys of other levels. The caller decodes `restart` and `after`
+/// for tasks that are listed under `tasks`.
 pub(super) fn task(reader: &mut Reader<'_>, table: &Table<'_>, scope: &Scope<'_>) -> Task {
     let env_files =
         table.get("env_files").map(|node| files::env_files(reader, node, scope)).unwrap_or_default();
     let (env, sensitive_env) = env(reader, table, scope, &env_files);
     let known = EnvScope { task: Some(&env), files: None, on_node: !env_files.on_node.is_empty() };
-    let artifacts = table.get("artifacts").map(|node| artifacts::artifacts(reader, node)).unwrap_or_default();
-    let program = program(reader, table);
-    let keeps_paths = matches!(program, Program::Container(_)) || has_artifacts(table);
-    let logs = table.get("logs").map(|node| logs(reader, node, scope, &known)).unwrap_or_default();
-    let stop_signal = table.get("stop_signal").and_then(|node| signal::signal(reader, node, "stop_signal"));
-    let resources = table.get("resources").map(|node| isolation::resources(reader, node));
-    let (resources, limits) = resources.unwrap_or((Task::DEFAULT_RESOURCES, Limits::default()));
-    let default = Task { program, ..Task::new("") };
+    let default = default_task(program(reader, table));
+    let mut task = TASK_KEYS.decode(reader, table, default);
+    // The files are read after the templates, which decides where the limit of their total size is reported.
+    files::files().decode(reader, table, "files", &mut task.files);
+    if let Some(node) = table.get("resources") {
+        (task.resources, task.limits) = isolation::resources(reader, node);
+    }
+    let keeps_paths = task.container().is_some() || has_artifacts(table);
     Task {
         args: table.get("args").map(|node| args(reader, node, scope, &known)).unwrap_or_default(),
-        user: table.text(reader, "user"),
         workdir: table.get("workdir").and_then(|node| workdir(reader, node, scope, &known, keeps_paths)),
+        logs: table.get("logs").map(|node| logs(reader, node, scope, &known)).unwrap_or_default(),
         env,
         sensitive_env,
-        resources,
-        stop_signal: stop_signal.unwrap_or_else(|| default.default_stop_signal()),
-        stop_timeout: table.duration(reader, "stop_timeout").unwrap_or(Task::DEFAULT_STOP_TIMEOUT),
-        logs,
-        lifecycle: table.get("lifecycle").and_then(|node| lifecycle(reader, node)).unwrap_or_default(),
-        critical: table.flag(reader, "critical"),
-        // The caller sets these for tasks that are listed under `tasks`.
-        restart: None,
-        after: Vec::new(),
-        limits,
-        templates: table.get("templates").map(|node| templates::templates(reader, node)).unwrap_or_default(),
-        files: table.get("files").map(|node| files::files(reader, node)).unwrap_or_default(),
         env_files: env_files.on_node,
-        secrets: table.get("secrets").map(|node| secrets::secrets(reader, node)).unwrap_or_default(),
-        secret_versions: BTreeMap::new(),
-        artifacts,
-        mounts: table.get("mounts").map(|node| files::mounts(reader, node)).unwrap_or_default(),
-        confinement: isolation::confinement(reader, table),
-        program: default.program,
+        ..task
     }
+}
+
+fn default_task(program: Program) -> Task {
+    let task = Task { program, ..Task::new("") };
+    Task { stop_signal: task.default_stop_signal(), ..task }
 }
 
 /// In a task with artifacts, a relative `command` or `workdir` is resolved on the node, not against the job file.
@@ -177,7 +124,7 @@ fn program(reader: &mut Reader<'_>, table: &Table<'_>) -> Program {
     }
 }
 
-fn lifecycle(reader: &mut Reader<'_>, node: &Node) -> Option<Lifecycle> {
+fn lifecycle(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Lifecycle> {
     const HOOKS: [(&str, Lifecycle); 4] = [
         ("main", Lifecycle::Main),
         ("prestart", Lifecycle::Prestart { sidecar: false }),
@@ -190,12 +137,12 @@ fn lifecycle(reader: &mut Reader<'_>, node: &Node) -> Option<Lifecycle> {
             "main" => Some(Lifecycle::Main),
             _ if named => {
                 let hint = format!("write `lifecycle: {{hook: {text}}}`");
-                reader.expected(node, "lifecycle", "`main` or a mapping", &hint)
+                reader.expected(node, key, "`main` or a mapping", &hint)
             }
-            _ => reader.expected(node, "lifecycle", "`main` or a mapping", "for example `{hook: prestart}`"),
+            _ => reader.expected(node, key, "`main` or a mapping", "for example `{hook: prestart}`"),
         };
     }
-    let table = Table::read(reader, node, &[Level::Lifecycle], "lifecycle");
+    let table = Table::read(reader, node, &[Level::Lifecycle], key);
     let sidecar = table.flag(reader, "sidecar");
     let hook = match table.get("hook") {
         Some(node) => reader.keyword(node, "hook", &HOOKS)?,
@@ -343,93 +290,65 @@ fn workdir(
 
 fn logs(reader: &mut Reader<'_>, node: &Node, scope: &Scope<'_>, known: &EnvScope<'_>) -> LogPolicy {
     let table = Table::read(reader, node, &[Level::Logs], "logs");
-    let default = LogPolicy::default();
-    let size = table.get("max_file_size").and_then(|node| reader.size(node, "max_file_size", 0));
-    let to = table.get_set("to").and_then(|node| reader.keyword(node, "to", &[("journald", true)]));
-    LogPolicy {
-        max_files: table.integer(reader, "max_files", LOG_FILES).unwrap_or(default.max_files),
-        max_file_bytes: size.unwrap_or(default.max_file_bytes),
-        retain: table.duration(reader, "retain").unwrap_or(default.retain),
-        file: table.get_set("file").and_then(|node| paths::interpolated(reader, node, "file", scope, known)),
-        journald: to.unwrap_or(false),
-    }
+    let file = table.get_set("file").and_then(|node| paths::interpolated(reader, node, "file", scope, known));
+    LOGS_KEYS.decode(reader, &table, LogPolicy { file, ..LogPolicy::default() })
 }
 
+fn journald() -> Syntax<bool> {
+    Syntax::scalar(
+        keywords(&["journald", "none"]),
+        |reader, node, key| reader.keyword(node, key, &[("journald", true)]),
+        |is_forwarded| if *is_forwarded { "journald" } else { "none" }.to_owned(),
+    )
+    .unless(is_unset)
+}
+
+/// Writes all keys of a task except `restart` and `after`.
 pub(super) fn render_task(out: &mut YamlWriter, task: &Task) {
-    match &task.program {
-        Program::Command(command) => out.text(8, "command", command),
-        Program::Container(container) => container::render_container(out, container),
-    }
-    let is_container = task.container().is_some();
-    if !task.args.is_empty() || out.should_write(false) {
-        out.list(8, "args", &task.args);
-    }
-    out.map(8, "env", &task.env);
+    let default = default_task(task.program.clone());
+    let print = |out: &mut YamlWriter, keys: &[&str]| TASK_KEYS.print_keys(out, keys, task, &default);
+    let (user, workdir) = match &task.program {
+        Program::Command(command) => {
+            out.text("command", command);
+            ("the agent's default user", "the task's own directory")
+        }
+        Program::Container(container) => {
+            container::render_container(out, container);
+            ("from the image", "from the image")
+        }
+    };
+    print(out, &["args", "env"]);
     if !task.sensitive_env.is_empty() {
-        out.list(8, "sensitive_env", &Vec::from_iter(task.sensitive_env.iter().cloned()));
+        out.list("sensitive_env", &Vec::from_iter(task.sensitive_env.iter().cloned()));
     }
-    files::render_env_files(out, &task.env_files);
-    secrets::render_secrets(out, &task.secrets);
-    artifacts::render_artifacts(out, &task.artifacts);
-    files::render_files(out, &task.files);
-    templates::render_templates(out, &task.templates);
-    match &task.user {
-        Some(user) => out.text(8, "user", user),
-        None if is_container => out.comment(8, "user: from the image"),
-        None => out.comment(8, "user: the agent's default user"),
-    }
-    match &task.workdir {
-        Some(workdir) => out.text(8, "workdir", workdir),
-        None if is_container => out.comment(8, "workdir: from the image"),
-        None => out.comment(8, "workdir: the task's own directory"),
-    }
-    isolation::render_resources(out, task);
-    files::render_mounts(out, &task.mounts);
-    render_lifecycle(out, task.lifecycle);
-    out.flag(8, "critical", task.critical);
+    print(out, &["env_files", "secrets", "artifacts", "files", "templates"]);
+    out.text_or_comment("user", task.user.as_deref(), user);
+    out.text_or_comment("workdir", task.workdir.as_deref(), workdir);
+    isolation::render_resources(out, &task.resources, &task.limits);
+    print(out, &["mounts", "lifecycle", "critical"]);
     if task.stop_signal == Task::STOP_SIGNAL_OF_IMAGE {
-        out.comment(8, "stop_signal: from the image");
-    } else if out.should_write(task.stop_signal != task.default_stop_signal()) {
-        out.yaml(8, "stop_signal", &signal::show(task.stop_signal));
-    }
-    out.duration(8, "stop_timeout", task.stop_timeout, Task::DEFAULT_STOP_TIMEOUT);
-    render_logs(out, &task.logs);
-    if is_container {
-        isolation::render_oom_score(out, task.confinement.oom_score_adj);
+        out.comment("stop_signal: from the image");
     } else {
-        isolation::render_confinement(out, &task.confinement);
+        print(out, &["stop_signal"]);
+    }
+    print(out, &["stop_timeout"]);
+    if out.should_write(task.logs != default.logs) {
+        out.nested("logs", |out| LOGS_KEYS.print(out, &task.logs, &default.logs));
+    }
+    if task.container().is_some() {
+        print(out, &["oom_score_adj"]);
+    } else {
+        print(out, &["rlimits", "nice", "oom_score_adj", "capabilities", "new_privileges", "isolate"]);
     }
 }
 
-fn render_lifecycle(out: &mut YamlWriter, lifecycle: Lifecycle) {
-    let (hook, sidecar) = match lifecycle {
-        Lifecycle::Main if out.should_write(false) => return out.yaml(8, "lifecycle", "main"),
-        Lifecycle::Main => return,
+fn render_lifecycle(out: &mut YamlWriter, key: &str, lifecycle: &Lifecycle) {
+    let (hook, sidecar) = match *lifecycle {
+        Lifecycle::Main => return out.yaml(key, "main"),
         Lifecycle::Prestart { sidecar } => ("prestart", sidecar),
         Lifecycle::Poststart { sidecar } => ("poststart", sidecar),
         Lifecycle::Poststop => ("poststop", false),
     };
     let sidecar = if out.should_write(sidecar) { format!(", sidecar: {sidecar}") } else { String::new() };
-    out.yaml(8, "lifecycle", &format!("{{hook: {hook}{sidecar}}}"));
-}
-
-fn render_logs(out: &mut YamlWriter, logs: &LogPolicy) {
-    let default = LogPolicy::default();
-    if !out.should_write(*logs != default) {
-        return;
-    }
-    out.open(8, "logs");
-    out.number(10, "max_files", logs.max_files, default.max_files);
-    if out.should_write(logs.max_file_bytes != default.max_file_bytes) {
-        out.yaml(10, "max_file_size", &show_size(logs.max_file_bytes));
-    }
-    out.duration(10, "retain", logs.retain, default.retain);
-    match &logs.file {
-        Some(file) => out.text(10, "file", file),
-        None if out.should_write(false) => out.yaml(10, "file", "none"),
-        None => {}
-    }
-    if out.should_write(logs.journald) {
-        out.yaml(10, "to", if logs.journald { "journald" } else { "none" });
-    }
+    out.yaml(key, &format!("{{hook: {hook}{sidecar}}}"));
 }

@@ -5,52 +5,54 @@ use std::time::Duration;
 use proto::model::{OnChange, TaskFile, Template};
 
 use super::emit::YamlWriter;
-use super::keys::Shape::{Either, Keywords, List, Mode, Section, Text, Time};
-use super::keys::{Key, Level, key};
-use super::table::{Table, strings, tables};
+use super::keys::Shape::{Section, Text};
+use super::keys::{Level, keys, keywords};
+use super::syntax::{Syntax, custom_sections, duration, string};
+use super::table::{Table, strings};
 use super::{files, paths, signal, variables};
 use crate::validate::RELOAD_HINT;
 use crate::yaml::{Node, Reader, Value};
 
-pub(super) const TEMPLATE_KEYS: &[Key] = &[
-    key(
-        "to",
-        Text,
-        "The destination, relative to the task directory, which is `/minijob/task` in a container",
-    ),
-    key("content", Text, "The template source, in Jinja syntax"),
-    key("from", Text, "A file with the template source, relative to the job file; at most 256KiB"),
-    key("mode", Mode, "Permission bits in octal (default: 0644)"),
-    key(
-        "on_change",
-        Either(&Keywords(&["restart", "none"]), &Section(Level::OnChange)),
-        "What to do when the rendered output changes (default: `restart`, one allocation at a time)",
-    ),
-    key("debounce", Time, "Changes within this time are combined into one (default: 1s)"),
-    key("splay", Time, "Maximum additional delay, different for each allocation (default: 0s)"),
-];
+keys!(TEMPLATE_KEYS: Level::Template => Template {
+    to: string(paths::literal).required("the template has no `to`", "for example `to: web.conf`"),
+        "The destination, relative to the task directory, which is `/minijob/task` in a container";
+    content(manual): Text, "The template source, in Jinja syntax";
+    from(manual): Text, "A file with the template source, relative to the job file; at most 256KiB";
+    mode: files::mode(), "Permission bits in octal (default: 0644)";
+    on_change: Syntax::custom(keywords(&["restart", "none"]).or(Section(Level::OnChange)), on_change, render_on_change),
+        "What to do when the rendered output changes (default: `restart`, one allocation at a time)";
+    debounce: duration(), "Changes within this time are combined into one (default: 1s)";
+    splay: duration(), "Maximum additional delay, different for each allocation (default: 0s)";
+});
 
-pub(super) const ON_CHANGE_KEYS: &[Key] = &[
-    key("signal", Text, "Update the file and send this signal to the task"),
-    key("reload", List(&Text), "Update the file and run this command alongside the task"),
-];
+keys!(ON_CHANGE_KEYS: Level::OnChange => () {
+    signal(manual): Text, "Update the file and send this signal to the task";
+    reload(manual): Text.list(), "Update the file and run this command alongside the task";
+});
 
-pub(super) fn templates(reader: &mut Reader<'_>, node: &Node) -> Vec<Template> {
-    const HINT: &str = "write `templates: [{to: web.conf, from: web.conf.j2}]`";
-    tables(reader, node, "templates", Level::Template, HINT, |reader, table| {
-        let to = table.require(reader, "to", "the template has no `to`", "for example `to: web.conf`");
-        Some(Template {
-            to: to.and_then(|node| paths::literal(reader, node, "to")).unwrap_or_default(),
-            source: source(reader, table).unwrap_or_default(),
-            mode: table
-                .get("mode")
-                .and_then(|node| files::mode(reader, node))
-                .unwrap_or(TaskFile::DEFAULT_MODE),
-            on_change: table.get("on_change").map(|node| on_change(reader, node)).unwrap_or_default(),
-            debounce: table.duration(reader, "debounce").unwrap_or(Template::DEFAULT_DEBOUNCE),
-            splay: table.duration(reader, "splay").unwrap_or_default(),
-        })
-    })
+const DEFAULT: Template = Template {
+    to: String::new(),
+    source: String::new(),
+    mode: TaskFile::DEFAULT_MODE,
+    on_change: OnChange::Restart,
+    debounce: Template::DEFAULT_DEBOUNCE,
+    splay: Duration::ZERO,
+};
+
+pub(super) fn templates() -> Syntax<Vec<Template>> {
+    custom_sections(
+        Level::Template,
+        "write `templates: [{to: web.conf, from: web.conf.j2}]`",
+        |reader, table| {
+            let template = TEMPLATE_KEYS.decode(reader, table, DEFAULT);
+            Some(Template { source: source(reader, table).unwrap_or_default(), ..template })
+        },
+        |out, template| {
+            TEMPLATE_KEYS.print_keys(out, &["to", "mode"], template, &DEFAULT);
+            out.text("content", &variables::escape(&template.source));
+            TEMPLATE_KEYS.print_keys(out, &["on_change", "debounce", "splay"], template, &DEFAULT);
+        },
+    )
 }
 
 fn source(reader: &mut Reader<'_>, table: &Table<'_>) -> Option<String> {
@@ -91,31 +93,11 @@ fn on_change(reader: &mut Reader<'_>, node: &Node) -> OnChange {
     }
 }
 
-pub(super) fn render_templates(out: &mut YamlWriter, templates: &[Template]) {
-    out.open_list(8, "templates", templates.is_empty());
-    for template in templates {
-        out.item_entry(10, "to", &template.to);
-        if out.should_write(template.mode != TaskFile::DEFAULT_MODE) {
-            out.yaml(12, "mode", &format!("0{:03o}", template.mode));
-        }
-        out.text(12, "content", &variables::escape(&template.source));
-        render_on_change(out, &template.on_change);
-        out.duration(12, "debounce", template.debounce, Template::DEFAULT_DEBOUNCE);
-        out.duration(12, "splay", template.splay, Duration::ZERO);
-    }
-}
-
-fn render_on_change(out: &mut YamlWriter, on_change: &OnChange) {
+fn render_on_change(out: &mut YamlWriter, key: &str, on_change: &OnChange) {
     match on_change {
-        OnChange::Restart if !out.should_write(false) => {}
-        OnChange::Restart => out.yaml(12, "on_change", "restart"),
-        OnChange::Nothing => out.yaml(12, "on_change", "none"),
-        OnChange::Signal(number) => {
-            out.yaml(12, "on_change", &format!("{{signal: {}}}", signal::show(*number)));
-        }
-        OnChange::Reload(words) => {
-            out.open(12, "on_change");
-            out.list(14, "reload", words);
-        }
+        OnChange::Restart => out.yaml(key, "restart"),
+        OnChange::Nothing => out.yaml(key, "none"),
+        OnChange::Signal(number) => out.yaml(key, &format!("{{signal: {}}}", signal::show(*number))),
+        OnChange::Reload(words) => out.nested(key, |out| out.list("reload", words)),
     }
 }

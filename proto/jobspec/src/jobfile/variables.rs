@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use super::keys::Shape::{Bool, Text};
-use super::keys::{Key, Level, key};
+use super::keys::{Level, keys};
 use super::table::Table;
 use crate::validate::rules::{KEY_RULE, is_key};
 use crate::yaml::{Node, Reader, VAR_PREFIX, Value, YAML_TEXT_BYTES, did_you_mean, pairs, quote};
 
-pub(super) const VARIABLE_KEYS: &[Key] = &[
-    key("default", Text, "The value to use if none is given"),
-    key("required", Bool, "Whether a value must be given; excludes `default`"),
-];
+keys!(VARIABLE_KEYS: Level::Variable => () {
+    default(manual): Text, "The value to use if none is given";
+    required(manual): Bool, "Whether a value must be given; excludes `default`";
+});
 
 /// Maximum number of entries in `variables`.
 const VARIABLES_PER_JOB: usize = 100;
