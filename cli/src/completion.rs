@@ -6,6 +6,8 @@ use std::time::Duration;
 use clap::{Arg, Command, CommandFactory as _};
 use clap_complete::engine::{ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::CompleteEnv;
+use proto::api::secrets::ListSecrets;
+use proto::api::tokens::ListTokens;
 use proto::model::DEFAULT_NAMESPACE;
 use proto::view::JobSummary;
 use tokio::time::timeout;
@@ -85,9 +87,7 @@ impl NameKinds {
         let servers = Servers::new(global)?;
         let mut names = Vec::new();
         if self.token {
-            names.extend(
-                crate::commands::token::fetch(&servers).await?.view.items.into_iter().map(|token| token.name),
-            );
+            names.extend(servers.send(&ListTokens {}).await?.items.into_iter().map(|token| token.name));
         }
         if self.node {
             names.extend(read::nodes(&servers, None).await?.view.items.into_iter().map(|node| node.name));
@@ -98,7 +98,7 @@ impl NameKinds {
             _ => format!("{namespace}/{name}"),
         };
         if self.secret {
-            let secrets = read::secrets(&servers, "").await?.view.items;
+            let secrets = servers.send(&ListSecrets { namespace: String::new() }).await?.items;
             names.extend(secrets.iter().map(|secret| display_name(&secret.namespace, &secret.name)));
         }
         if !self.job && !self.alloc {

@@ -1,10 +1,11 @@
-//! Types that all minijob programs share: identifiers, units, the data [`model`], the [`wire`] protocol, API documents
-//! ([`view`]) and [`error`]s.
+//! Types that all minijob programs share: identifiers, units, the data [`model`], the [`wire`] protocol, the
+//! operations of the [`api`], their documents ([`view`]) and [`error`]s.
 //!
 //! The `grpc` feature adds the tonic service stubs and the conversions to and from `tonic::Status`. Without it, this crate
 //! does not depend on an async runtime.
 #![forbid(unsafe_code)]
 
+pub mod api;
 pub mod error;
 pub mod fs;
 pub mod ids;

@@ -2,60 +2,11 @@
 
 use std::net::IpAddr;
 
+use proto::api::Capability;
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::DEFAULT_NAMESPACE;
 use proto::model::access::{ADMIN_TOKEN, Role, Scope, only_namespace, show_scopes};
-
-/// A permission that a request needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Capability {
-    /// Read status, events and logs.
-    Read,
-    /// Submit and change jobs, read their definitions, and set secrets.
-    Submit,
-    /// Run commands inside allocations.
-    Exec,
-    /// Acknowledge and mute the alerts of jobs.
-    Mute,
-    /// Change nodes and the alert configuration. A token with scopes never has this capability.
-    Operator,
-    /// Manage tokens, keys, members, settings and snapshots, and read secrets and the audit log.
-    Admin,
-    /// Act as an agent. No role grants this.
-    Node,
-    /// Act as a server of this cluster. No role grants this.
-    Peer,
-}
-
-impl Capability {
-    /// Returns the name used in messages.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Read => "read",
-            Self::Submit => "deploy",
-            Self::Exec => "exec",
-            Self::Mute => "mute",
-            Self::Operator => "operate",
-            Self::Admin => "admin",
-            Self::Node => "node",
-            Self::Peer => "peer",
-        }
-    }
-
-    /// Returns the lowest role that has the capability.
-    #[must_use]
-    pub const fn role(self) -> Option<Role> {
-        match self {
-            Self::Read => Some(Role::Viewer),
-            Self::Submit => Some(Role::Deployer),
-            Self::Exec | Self::Mute | Self::Operator => Some(Role::Operator),
-            Self::Admin => Some(Role::Admin),
-            Self::Node | Self::Peer => None,
-        }
-    }
-}
 
 /// The authenticated caller of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,6 +126,14 @@ impl Caller {
             );
         }
         Ok(requested.to_owned())
+    }
+
+    /// Returns the key of a job that a request names.
+    ///
+    /// # Errors
+    /// See [`Self::namespace`].
+    pub fn job_key(&self, namespace: &str, name: &str) -> Result<JobKey, Error> {
+        Ok(JobKey::new(self.namespace(namespace)?, name))
     }
 
     /// Returns the filter for a list of jobs: those that the caller may see, in `namespace` unless it is empty.

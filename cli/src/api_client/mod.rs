@@ -16,9 +16,12 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use pki::purpose;
 use pki::tls::{Credentials, ExpectedServer, KeyConnector, Keys, with_explanation};
+use proto::api::grpc::Prepared;
+use proto::api::{DurationParam, Operation};
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 use proto::time::boottime;
+use proto::wire::MESSAGE_BYTES;
 use proto::wire::v1::control_client::ControlClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -29,7 +32,10 @@ use tower::service_fn;
 
 use crate::address::Address;
 use crate::config::contexts;
+use crate::exit::Failure;
 use crate::global::Global;
+use crate::runtime;
+use read::{Document, parse_document};
 use token::Token;
 
 /// A server that is up accepts a connection within one round trip.
@@ -50,29 +56,14 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time for the answer to a ping before the client tries the next server.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection that authenticates each request.
-pub type Transport = InterceptedService<Channel, Bearer>;
+/// A connection to one server that authenticates each request.
+pub type Client = InterceptedService<Channel, Bearer>;
 
-/// A connection to one server. It dereferences to a client of the `Control` service.
-#[derive(Clone)]
-pub struct Client {
-    control: ControlClient<Transport>,
-    /// The connection, from which the clients of other services are made.
-    pub transport: Transport,
-}
-
-impl std::ops::Deref for Client {
-    type Target = ControlClient<Transport>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.control
-    }
-}
-
-impl std::ops::DerefMut for Client {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.control
-    }
+/// Returns a client of the streaming methods.
+pub fn streams(client: Client) -> ControlClient<Client> {
+    ControlClient::new(client)
+        .max_decoding_message_size(MESSAGE_BYTES)
+        .max_encoding_message_size(MESSAGE_BYTES)
 }
 
 /// A client for the servers of one cluster. Consecutive requests may go to different servers.
@@ -140,24 +131,14 @@ impl Servers {
         Self::from_parts(addresses, token, global.ca_file.as_deref(), None, global.stale)
     }
 
-    /// Creates a client with an explicit address and token.
-    ///
-    /// # Errors
-    /// See [`Servers::new`].
-    pub fn with_token(addr: &str, token: &str) -> Result<Self, Error> {
-        let addresses = Address::parse_list(addr)?;
-        let token = token::find(Some(token), &addresses, None)?;
-        Self::from_parts(addresses, token, None, None, false)
-    }
-
     /// Creates a client with an explicit address, token and CA file.
     ///
     /// # Errors
     /// See [`Servers::new`].
-    pub fn with_token_and_ca(addr: &str, token: &str, ca: &Path) -> Result<Self, Error> {
+    pub fn with_token(addr: &str, token: &str, ca: Option<&Path>) -> Result<Self, Error> {
         let addresses = Address::parse_list(addr)?;
         let token = token::find(Some(token), &addresses, None)?;
-        Self::from_parts(addresses, token, Some(ca), None, false)
+        Self::from_parts(addresses, token, ca, None, false)
     }
 
     /// Authenticates with the cluster key instead of the token and the CA.
@@ -202,6 +183,30 @@ impl Servers {
             return Err(Error::new(Kind::Invalid, message).hint(hint));
         }
         Ok(Self { addresses, token, trust, key_connector: None, context, stale, current: Mutex::new(None) })
+    }
+
+    /// Sends an operation and returns its response. Retries reuse one request ID, so a write is applied once.
+    ///
+    /// # Errors
+    /// See [`Servers::call`] and [`parse_document`].
+    pub async fn send<O: Operation>(&self, operation: &O) -> Result<O::Response, Error> {
+        Ok(self.fetch(operation).await?.view)
+    }
+
+    /// Like [`Servers::send`], but also returns the JSON of the response.
+    pub async fn fetch<O: Operation>(&self, operation: &O) -> Result<Document<O::Response>, Error> {
+        self.fetch_with_wait(operation, None).await
+    }
+
+    /// Like [`Servers::fetch`], for a read that the server may hold for up to `wait`.
+    async fn fetch_with_wait<O: Operation>(
+        &self,
+        operation: &O,
+        wait: Option<DurationParam>,
+    ) -> Result<Document<O::Response>, Error> {
+        let request = Prepared::new(operation)?;
+        let wait = wait.map_or(Duration::ZERO, |wait| wait.0);
+        parse_document(self.call_with_wait(wait, |client| request.send(client)).await?)
     }
 
     /// Sends a request to each server in turn until one responds. A write must carry a request ID, because it
@@ -321,11 +326,7 @@ impl Servers {
             (None, None) => endpoint.connect().await?,
         };
         let bearer = Bearer { token: self.token.as_ref().map(Token::header), stale: self.stale };
-        let transport = InterceptedService::new(channel, bearer);
-        let control = ControlClient::new(transport.clone())
-            .max_decoding_message_size(proto::wire::MESSAGE_BYTES)
-            .max_encoding_message_size(proto::wire::MESSAGE_BYTES);
-        let client = Client { control, transport };
+        let client = InterceptedService::new(channel, bearer);
         *self.lock() = Some((index, client.clone()));
         Ok(client)
     }
@@ -348,6 +349,16 @@ impl Servers {
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<(usize, Client)>> {
         self.current.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
+}
+
+/// Like [`Servers::send`], for a command that makes one request and has no async runtime.
+pub fn send<O: Operation>(global: &Global, operation: &O) -> Result<O::Response, Failure> {
+    Ok(fetch(global, operation)?.view)
+}
+
+/// Like [`Servers::fetch`], for a command that makes one request and has no async runtime.
+pub fn fetch<O: Operation>(global: &Global, operation: &O) -> Result<Document<O::Response>, Failure> {
+    runtime::single_threaded(async { Ok(Servers::new(global)?.fetch(operation).await?) })
 }
 
 /// Connects over TLS and verifies the server against the CA. TLS errors are converted to readable messages

@@ -1,12 +1,13 @@
 //! `minijob audit`: lists or follows the audit log.
 
+use proto::api::grpc::encode;
+use proto::api::streams::ListAudit;
 use proto::error::Kind;
 use proto::time::now;
 use proto::view::{AuditEntry, AuditList, AuditResult};
-use proto::wire::v1::{self, audit_client::AuditClient};
 
 use crate::api_client::read::parse_document;
-use crate::api_client::{self, Client, RETRY_DELAY, Servers};
+use crate::api_client::{self, RETRY_DELAY, Servers};
 use crate::commands::since::Since;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -44,10 +45,10 @@ pub struct Args {
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (mut out, stderr) = (Out::new(global), Stderr::new(global));
-    let mut request = v1::AuditRequest {
+    let mut request = ListAudit {
         after: args.after.unwrap_or(0),
         actor: args.actor.clone().unwrap_or_default(),
-        last_ms: args.since.map(|since| since.ago_ms(now())),
+        since: args.since.map(|since| since.age(now())),
         limit: args.limit.unwrap_or(0),
         follow: args.follow,
     };
@@ -90,19 +91,16 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// Reads one stream, and advances `request` so that a second call continues without a gap.
 async fn stream(
     servers: &Servers,
-    request: &mut v1::AuditRequest,
+    request: &mut ListAudit,
     mut on_list: impl FnMut(AuditList) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let call = |client: Client| {
-        let request = request.clone();
-        let client = AuditClient::new(client.transport);
-        async move { client.max_decoding_message_size(proto::wire::MESSAGE_BYTES).list(request).await }
-    };
+    let document = &encode(request)?;
+    let call = |client| async move { api_client::streams(client).list_audit(document.clone()).await };
     let mut lists = servers.call(call).await?;
     while let Some(list) = lists.message().await.map_err(|status| api_client::stream_error(&status))? {
         let list = parse_document::<AuditList>(list)?.view;
         if let Some(after) = list.next.as_ref().and_then(|next| next.parse().ok()) {
-            (request.after, request.limit, request.last_ms) = (after, 0, None);
+            (request.after, request.limit, request.since) = (after, 0, None);
         }
         on_list(list)?;
     }

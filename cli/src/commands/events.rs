@@ -1,15 +1,16 @@
 //! `minijob events`: lists or follows events.
 
 use clap::builder::PossibleValuesParser;
+use proto::api::grpc::encode;
+use proto::api::streams::Events;
 use proto::error::Kind;
 use proto::ids::Revision;
 use proto::model::{Event, EventKind, Severity};
 use proto::time::now;
 use proto::view::EventList;
-use proto::wire::v1;
 
 use crate::api_client::read::parse_document;
-use crate::api_client::{self, Client, RETRY_DELAY, Servers};
+use crate::api_client::{self, RETRY_DELAY, Servers};
 use crate::commands::since::Since;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -68,15 +69,15 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         Some(text) => global.qualify(text),
         None => (global.namespace().unwrap_or_default(), ""),
     };
-    let request = v1::EventsRequest {
+    let request = Events {
         namespace: namespace.to_owned(),
         subject: subject.to_owned(),
         follow: args.follow,
-        after: 0,
-        limit: args.limit.unwrap_or(0),
+        after: Revision(0),
+        limit: args.limit.map(|limit| limit as usize),
         severity: args.severity.clone().unwrap_or_default(),
-        kinds: args.kinds.clone(),
-        last_ms: args.since.map(|since| since.ago_ms(now())),
+        kinds: args.kinds.join(","),
+        since: args.since.map(|since| since.age(now())),
     };
     runtime::single_threaded(async {
         let servers = Servers::new(global)?;
@@ -105,7 +106,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// Fails if the server rejects the request or `on_event` fails.
 pub async fn follow(
     servers: &Servers,
-    mut request: v1::EventsRequest,
+    mut request: Events,
     stderr: Stderr,
     mut on_event: impl FnMut(&Event) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
@@ -137,7 +138,7 @@ pub async fn follow(
         if let Some((revision, _)) = last {
             // The last revision's events may have arrived only in part. Request it again and skip those
             // already shown.
-            (request.after, request.limit) = (revision.0.saturating_sub(1), 0);
+            (request.after, request.limit) = (Revision(revision.0.saturating_sub(1)), None);
         }
         tokio::time::sleep(RETRY_DELAY * 2).await;
     }
@@ -145,13 +146,11 @@ pub async fn follow(
 
 async fn stream_once(
     servers: &Servers,
-    request: &v1::EventsRequest,
+    request: &Events,
     mut on_batch: impl FnMut(EventList) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.events(request).await }
-    };
+    let document = &encode(request)?;
+    let call = |client| async move { api_client::streams(client).events(document.clone()).await };
     let mut lists = servers.call(call).await?;
     while let Some(list) = lists.message().await.map_err(|status| api_client::stream_error(&status))? {
         on_batch(parse_document::<EventList>(list)?.view)?;

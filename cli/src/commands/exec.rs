@@ -109,13 +109,13 @@ type Output = Pin<Box<dyn Stream<Item = Result<v1::ExecOutput, Status>> + Send>>
 /// Opens the exec stream. A transport error is not retried, because the command may already have started and
 /// must not run twice.
 async fn open(servers: &Servers, start: v1::ExecStart) -> Result<(Input, Output), Error> {
-    let call = |mut client: Client| {
+    let call = |client: Client| {
         let first = v1::ExecRequest { kind: Some(exec_request::Kind::Start(start.clone())) };
         let (input, queue) = mpsc::channel(QUEUE_MESSAGES);
         async move {
             // The queue is empty, so this cannot fail.
             let _ = input.try_send(first);
-            match client.exec(ReceiverStream::new(queue)).await {
+            match api_client::streams(client).exec(ReceiverStream::new(queue)).await {
                 Ok(result) => Ok(result.map(|output| (input, output.boxed() as Output))),
                 Err(status) if std::error::Error::source(&status).is_some() => Err(unknown_outcome(&status)),
                 Err(status) => Err(status),

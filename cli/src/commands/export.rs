@@ -1,15 +1,13 @@
 //! `minijob export`: prints a version of a job as a job file.
 
 use jobspec::jobfile;
-use proto::view::Export;
-use proto::wire::v1;
+use proto::api::jobs::ExportJob;
+use proto::ids::JobVersion;
 
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -31,18 +29,10 @@ pub struct Args {
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = global.qualify(&args.job);
-    let request = v1::ExportJobRequest {
-        namespace: namespace.to_owned(),
-        name: name.to_owned(),
-        version: args.version,
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.export_job(request).await }
-    };
+    let version = args.version.map(JobVersion);
+    let request = ExportJob { name: name.to_owned(), namespace: namespace.to_owned(), version };
+    let export = api_client::fetch(global, &request)?;
     let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let export = parse_document::<Export>(document)?;
     if out.json {
         out.write_raw_json(&export.raw)
     } else {

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use proto::time::{millis, now};
-use proto::view::{JoinTokenList, NewJoinToken};
-use proto::wire::v1;
-use proto::wire::v1::join_tokens_client::JoinTokensClient;
+use proto::api::tokens::{CreateJoinToken, ListJoinTokens, RevokeJoinToken};
+use proto::time::now;
+use proto::units::show_duration;
+use proto::view::NewJoinToken;
 
 use super::write_result;
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Stderr, Table, until};
@@ -79,12 +78,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 async fn create(args: &Create, servers: &Servers, out: &mut Out, stderr: Stderr) -> Result<(), Failure> {
-    let (request_id, ttl_ms) = (write_result::request_id(), args.ttl.map(millis));
     let request =
-        &v1::CreateJoinTokenRequest { request_id, ttl_ms, uses: args.uses, node: args.node.clone() };
-    let call =
-        |client: Client| async move { JoinTokensClient::new(client.transport).create(request.clone()).await };
-    let created = parse_document::<NewJoinToken>(servers.call(call).await?)?;
+        CreateJoinToken { ttl: args.ttl.map(show_duration), uses: args.uses, node: args.node.clone() };
+    let created = servers.fetch(&request).await?;
     let NewJoinToken { view, token, servers } = &created.view;
     if out.json {
         return out.write_raw_json(&created.raw);
@@ -100,9 +96,7 @@ async fn create(args: &Create, servers: &Servers, out: &mut Out, stderr: Stderr)
 }
 
 async fn list(servers: &Servers, out: &mut Out) -> Result<(), Failure> {
-    let request = v1::ListJoinTokensRequest {};
-    let call = |client: Client| async move { JoinTokensClient::new(client.transport).list(request).await };
-    let tokens = parse_document::<JoinTokenList>(servers.call(call).await?)?;
+    let tokens = servers.fetch(&ListJoinTokens {}).await?;
     if out.json {
         return out.write_raw_json(&tokens.raw);
     }
@@ -122,13 +116,9 @@ async fn list(servers: &Servers, out: &mut Out) -> Result<(), Failure> {
 
 async fn revoke(id: &str, servers: &Servers, out: &mut Out) -> Result<(), Failure> {
     let id = id.parse::<pki::JoinToken>().map_or(id.to_owned(), |token| token.id());
-    let request = &v1::RevokeJoinTokenRequest { request_id: write_result::request_id(), id };
-    let call =
-        |client: Client| async move { JoinTokensClient::new(client.transport).revoke(request.clone()).await };
-    let result = write_result::parse_reply(&servers.call(call).await?)?;
     let summary = format!(
-        "join token {} revoked; to remove an agent that has used it, run `minijob operator member revoke NODE`",
-        request.id
+        "join token {id} revoked; to remove an agent that has used it, run `minijob operator member revoke NODE`"
     );
+    let result = servers.send(&RevokeJoinToken { id }).await?;
     write_result::show(out, &result, None, &summary).map(drop)
 }

@@ -1,5 +1,7 @@
 //! `minijob logs`: prints task output unmodified.
 
+use proto::api::grpc::encode;
+use proto::api::streams::Logs;
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobKey};
 use proto::model::ExitReason;
@@ -9,7 +11,7 @@ use proto::wire::v1;
 use serde::Serialize;
 
 use super::target::{self, Target};
-use crate::api_client::{self, Client, RETRY_DELAY, Servers};
+use crate::api_client::{self, RETRY_DELAY, Servers};
 use crate::commands::since::Since;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -106,18 +108,18 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 (&alloc.view.job, &alloc.view.namespace, alloc.view.id.to_string(), alloc.view.tasks.len())
             }
         };
-        let request = v1::LogsRequest {
+        let request = Logs {
             namespace: namespace.clone(),
-            target,
+            name: target,
             task: args.task.clone().or(service.and_then(|service| service.task)).unwrap_or_default(),
             follow: args.follow,
             tail: args.tail,
             stdout: false,
             stderr: args.stderr,
-            last_ms: args.since.map(|since| since.ago_ms(now())),
+            since: args.since.map(|since| since.age(now())),
             all: args.all,
             run: args.run,
-            times: args.timestamps || out.json,
+            timestamps: args.timestamps || out.json,
         };
         let merged = sources > 1 && (args.task.is_none() || matches!(found, Target::Job(_)));
         let merger = Merger::new(job, merged, out.paint);
@@ -199,7 +201,7 @@ pub enum ReadOutcome {
 /// following.
 pub async fn stream(
     servers: &Servers,
-    mut request: v1::LogsRequest,
+    mut request: Logs,
     mut merger: Merger,
     out: &mut Out,
     stderr: Stderr,
@@ -216,7 +218,7 @@ pub async fn stream(
             stderr.notice(&format!("{}; reconnecting", error.message));
             // Resume at the end to avoid duplicates. Output written while disconnected remains in the log
             // files.
-            (request.tail, request.last_ms) = (Some(0), None);
+            (request.tail, request.since) = (Some(0), None);
         }
         disconnected = true;
         tokio::time::sleep(RETRY_DELAY * 2).await;
@@ -238,14 +240,12 @@ struct LogSink<'a> {
 
 async fn stream_once(
     servers: &Servers,
-    request: &v1::LogsRequest,
+    request: &Logs,
     sink: &mut LogSink<'_>,
     stderr: Stderr,
 ) -> Result<(), Failure> {
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.logs(request).await }
-    };
+    let document = &encode(request)?;
+    let call = |client| async move { api_client::streams(client).logs(document.clone()).await };
     let mut chunks = servers.call(call).await?;
     if std::mem::take(sink.disconnected) {
         stderr.notice("reconnected; run `minijob logs --tail N` to see missed output");
@@ -263,7 +263,7 @@ async fn stream_once(
             write_json_lines(&chunk, sink.merger, sink.out)?;
         } else {
             let time = request
-                .times
+                .timestamps
                 .then(|| chunk.at_ms.map_or_else(|| "-".to_owned(), |at| format_local(Timestamp(at))));
             let bytes = sink.merger.push(source_of(&chunk), time.as_deref(), &chunk.data);
             sink.out.bytes(&bytes)?;

@@ -1,14 +1,14 @@
 //! `minijob restart`: restarts a job or one of its services, optionally with newer images, or one allocation in place.
 
+use proto::api::jobs::{RestartAlloc, RestartJob};
 use proto::error::{Error, Kind};
-use proto::ids::{AllocId, JobKey};
+use proto::ids::JobKey;
 use proto::view::WriteResult;
-use proto::wire::v1;
 
 use super::run::{FollowArgs, Submitted};
 use super::target::{self, Service, Target};
 use super::write_result;
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -73,7 +73,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             }
             Target::Alloc(alloc) => {
                 // Use the ID, because on a retry the slot may hold a different allocation.
-                let result = restart_alloc(&servers, alloc.view.id).await?;
+                let request = RestartAlloc { id: alloc.view.id.to_string(), namespace: String::new() };
+                let result = servers.send(&request).await?;
                 let summary = match result.changed {
                     true if alloc.view.lost => format!("{}: starting a new allocation", alloc.view.name),
                     true => format!("{}: restarting on {}", alloc.view.name, alloc.view.node_name),
@@ -91,28 +92,9 @@ async fn restart_job(
     service: Option<&Service>,
     args: &Args,
 ) -> Result<WriteResult, Failure> {
-    let request = v1::RestartJobRequest {
-        request_id: write_result::request_id(),
-        namespace: job.namespace.clone(),
-        name: job.name.clone(),
-        at_once: args.at_once,
-        pull: args.pull,
-        group: service.map(|service| service.group.clone()),
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.restart_job(request).await }
-    };
+    let JobKey { namespace, name } = job.clone();
+    let group = service.map(|service| service.group.clone());
+    let request = RestartJob { name, namespace, group, at_once: args.at_once, pull: args.pull };
     // Omit the placement, which changes as the allocations are replaced.
-    Ok(WriteResult { placement: None, ..write_result::parse_reply(&servers.call(call).await?)? })
-}
-
-async fn restart_alloc(servers: &Servers, alloc: AllocId) -> Result<WriteResult, Failure> {
-    let (request_id, namespace) = (write_result::request_id(), String::new());
-    let request = v1::RestartAllocRequest { request_id, alloc: alloc.to_string(), namespace };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.restart_alloc(request).await }
-    };
-    Ok(write_result::parse_reply(&servers.call(call).await?)?)
+    Ok(WriteResult { placement: None, ..servers.send(&request).await? })
 }

@@ -1,12 +1,11 @@
 //! `minijob revert`: resubmits an earlier version of a job as a new version, and follows its deployment.
 
+use proto::api::jobs::RevertJob;
 use proto::ids::{JobKey, JobVersion};
 use proto::view::Health;
-use proto::wire::v1;
 
 use super::run::{FollowArgs, Submitted};
-use super::write_result;
-use crate::api_client::{Client, Servers, read};
+use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::runtime;
@@ -34,21 +33,14 @@ pub struct Args {
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let key = global.key(&args.job);
-    let request = v1::RevertJobRequest {
-        request_id: write_result::request_id(),
-        namespace: key.namespace.clone(),
-        name: key.name.clone(),
-        version: args.version,
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.revert_job(request).await }
-    };
+    let JobKey { namespace, name } = key.clone();
+    let request =
+        RevertJob { name, namespace, version: args.version.map(JobVersion), expected_version: None };
     runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         let before = read::job_status(&servers, &key.namespace, &key.name, None).await;
         let was_stopped = before.is_ok_and(|before| before.view.summary.health == Health::Stopped);
-        let written = write_result::parse_reply(&servers.call(call).await?)?;
+        let written = servers.send(&request).await?;
         let started = if was_stopped { "; the job was stopped and is now starting" } else { "" };
         let version = written.version;
         let summary = match args.version {

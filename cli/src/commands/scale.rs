@@ -1,15 +1,14 @@
 //! `minijob scale`: changes the desired count of a group.
 
+use proto::api::jobs::ScaleJob;
 use proto::ids::JobKey;
 use proto::model::DEFAULT_NAMESPACE;
-use proto::wire::v1;
 
 use super::write_result;
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -32,27 +31,20 @@ pub struct Args {
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, job, group) = split_target(&args.target, global);
-    let request = v1::ScaleJobRequest {
-        request_id: write_result::request_id(),
-        namespace: namespace.to_owned(),
+    let request = ScaleJob {
         name: job.to_owned(),
+        namespace: namespace.to_owned(),
         group: group.to_owned(),
         count: args.count,
     };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.scale_job(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
+    let result = api_client::send(global, &request)?;
     let key = JobKey::new(if namespace.is_empty() { DEFAULT_NAMESPACE } else { namespace }, job);
     let subject = if group.is_empty() { key.to_string() } else { format!("{key}/{group}") };
     let summary = match result.changed {
         true => format!("{subject}: scaled to {}, version {}", args.count, result.version),
         false => format!("{subject}: nothing changed, the count is already {}", args.count),
     };
-    write_result::show(&mut out, &result, Some(&key), &summary)
+    write_result::show(&mut Out::new(global), &result, Some(&key), &summary)
 }
 
 /// Splits `job`, `job/group` or `namespace/job/group`.

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use proto::api::jobs::SetService;
 use proto::error::Error;
 use proto::model::ServiceOverlay;
 use proto::view::ServiceView;
-use proto::wire::v1;
 
-use super::write_result;
-use crate::api_client::read::{Document, parse_document};
-use crate::api_client::{Client, Servers};
+use crate::api_client::read::Document;
+use crate::api_client::{self};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -66,20 +64,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         return Err(Error::new(proto::error::Kind::Invalid, fault).into());
     }
     let ServiceOverlay { tags, meta } = addition;
-    let request = v1::SetServiceRequest {
-        request_id: write_result::request_id(),
-        namespace: namespace.to_owned(),
-        alloc: alloc.to_owned(),
-        service: service.clone().unwrap_or_default(),
-        tags,
-        meta,
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.set_service(request).await }
-    };
-    let result = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let Document { raw, view } = parse_document::<ServiceView>(result)?;
+    let service = service.clone().unwrap_or_default();
+    let request = SetService { id: alloc.to_owned(), namespace: namespace.to_owned(), service, tags, meta };
+    let Document { raw, view } = api_client::fetch(global, &request)?;
     let mut out = Out::new(global);
     if out.json {
         out.write_raw_json(&raw)?;

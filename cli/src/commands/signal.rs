@@ -1,13 +1,11 @@
 //! `minijob signal`: sends a signal to a running task.
 
+use proto::api::jobs::Signal;
 use proto::error::{Error, Kind};
-use proto::ids::AllocId;
 use proto::view::SignalResult;
-use proto::wire::v1;
 
 use super::target::{self, TaskName};
-use super::write_result;
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -43,8 +41,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let servers = Servers::new(global)?;
         let TaskName { namespace, alloc, task } =
             target::find_task(&servers, global, &args.alloc, args.task.as_deref()).await?;
-        let (request_id, signal) = (write_result::request_id(), args.signal.to_string());
-        Ok(send(&servers, &v1::SignalRequest { request_id, namespace, alloc, task, signal }).await?)
+        Ok(send(&servers, &Signal { id: alloc, namespace, signal: args.signal.to_string(), task }).await?)
     })?;
     if out.json {
         out.write_json(&sent)?;
@@ -55,16 +52,11 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 /// Sends the signal. The agent deduplicates recent request IDs, so a retry does not signal the task twice.
-async fn send(servers: &Servers, request: &v1::SignalRequest) -> Result<SignalResult, Error> {
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.signal(request).await }
-    };
-    let reply = servers.call(call).await.map_err(|error| match error.kind {
+async fn send(servers: &Servers, request: &Signal) -> Result<SignalResult, Error> {
+    servers.send(request).await.map_err(|error| match error.kind {
         Kind::Unavailable if error.hint.is_empty() => {
             error.hint("the signal may or may not have been delivered")
         }
         _ => error,
-    })?;
-    Ok(SignalResult { alloc: AllocId(reply.alloc_id), task: reply.task, signal: reply.signal })
+    })
 }

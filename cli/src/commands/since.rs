@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-use proto::time::{Timestamp, millis};
+use proto::api::DurationParam;
+use proto::time::Timestamp;
 use proto::units::parse_duration;
+
+/// The longest duration that [`parse_duration`] accepts.
+const MAX_AGE: Duration = Duration::from_secs(3650 * 24 * 3600);
 
 /// The start of a time range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,13 +33,13 @@ impl Since {
         })
     }
 
-    /// Returns the age in milliseconds. Requests carry an age instead of a timestamp so that clock skew
-    /// between hosts does not matter.
-    pub fn ago_ms(self, now: Timestamp) -> u64 {
+    /// Returns the age, up to the longest duration that a request may have. Requests carry an age instead of a
+    /// timestamp so that clock skew between hosts does not matter.
+    pub fn age(self, now: Timestamp) -> DurationParam {
         let ago = match self {
             Self::Ago(ago) => ago,
             Self::At(at) => now.since(at),
         };
-        millis(ago)
+        DurationParam(ago.min(MAX_AGE))
     }
 }

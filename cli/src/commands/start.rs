@@ -1,12 +1,12 @@
 //! `minijob start`: starts a stopped job with its existing definition.
 
+use proto::api::jobs::StartJob;
 use proto::ids::JobKey;
 use proto::view::RunsSummary;
-use proto::wire::v1;
 
 use super::runs::schedule_line;
 use super::{target, write_result};
-use crate::api_client::{Client, Servers, read};
+use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -27,24 +27,15 @@ pub struct Args {
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let key = global.key(&args.job);
-    let request = v1::StartJobRequest {
-        request_id: write_result::request_id(),
-        namespace: key.namespace.clone(),
-        name: key.name.clone(),
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.start_job(request).await }
-    };
+    let request = StartJob { name: key.name.clone(), namespace: key.namespace.clone() };
     let mut out = Out::new(global);
-    let (reply, runs) = runtime::single_threaded(async {
+    let (result, runs) = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        match servers.call(call).await {
-            Ok(reply) => Ok((reply, runs_summary(&servers, &key).await)),
+        match servers.send(&request).await {
+            Ok(result) => Ok((result, runs_summary(&servers, &key).await)),
             Err(error) => Err(target::suggest_scale(&servers, global, &args.job, 1, error).await.into()),
         }
     })?;
-    let result = write_result::parse_reply(&reply)?;
     let summary = match result.changed {
         true => format!("{key}: starting, version {}", result.version),
         false => format!("{key}: nothing changed, it was not stopped"),

@@ -1,12 +1,12 @@
 //! `minijob stop`: stops all allocations of a job.
 
+use proto::api::jobs::StopJob;
 use proto::error::{Error, Kind};
-use proto::ids::{JobKey, JobVersion, Revision};
+use proto::ids::JobKey;
 use proto::view::{Health, WriteResult};
-use proto::wire::v1;
 
-use super::{target, write_result};
-use crate::api_client::{Client, Servers, read};
+use super::target;
+use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -78,19 +78,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// # Errors
 /// See [`Servers::call`].
 pub async fn stop(servers: &Servers, namespace: &str, name: &str, purge: bool) -> Result<WriteResult, Error> {
-    let request = v1::StopJobRequest {
-        request_id: write_result::request_id(),
-        namespace: namespace.to_owned(),
-        name: name.to_owned(),
-        purge,
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.stop_job(request).await }
-    };
-    let reply = servers.call(call).await?;
-    let (version, revision) = (JobVersion(reply.version), Revision(reply.revision));
-    Ok(WriteResult { changed: reply.changed, version, revision, ..WriteResult::default() })
+    servers.send(&StopJob { name: name.to_owned(), namespace: namespace.to_owned(), purge }).await
 }
 
 /// Describes the effect of a stop on a periodic or parameterized job. Must be called before the stop.

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use proto::error::Error;
+use proto::api::DurationParam;
+use proto::api::tokens::{CreateToken, ListTokens, RevokeToken, WhoAmI};
+use proto::error::{Error, Kind};
 use proto::model::access::{Role, Scope, only_namespace, show_scopes};
-use proto::time::{millis, now};
-use proto::view::{NewToken, TokenList, TokenView};
-use proto::wire::v1;
-use proto::wire::v1::tokens_client::TokensClient;
+use proto::time::now;
+use proto::view::TokenView;
 
-use crate::api_client::read::{Document, parse_document};
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self, Servers};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -83,18 +82,12 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let servers = Servers::new(global)?;
         match &args.command {
             TokenCommand::Create(args) => create(&servers, args, &mut out, Stderr::new(global)).await?,
-            TokenCommand::List => match fetch(&servers).await? {
+            TokenCommand::List => match servers.fetch(&ListTokens {}).await? {
                 list if out.json => out.write_raw_json(&list.raw)?,
                 list => show(&mut out, &list.view.items)?,
             },
             TokenCommand::Revoke { name } => {
-                let request =
-                    v1::RevokeTokenRequest { request_id: write_result::request_id(), name: name.clone() };
-                let call = |client: Client| {
-                    let request = request.clone();
-                    async move { TokensClient::new(client.transport).revoke_token(request).await }
-                };
-                let result = write_result::parse_reply(&servers.call(call).await?)?;
+                let result = servers.send(&RevokeToken { name: name.clone() }).await?;
                 write_result::show(&mut out, &result, None, &format!("{name}: revoked"))?;
             }
         }
@@ -104,42 +97,22 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 
 pub(super) fn whoami(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let call = |client: Client| async move {
-        TokensClient::new(client.transport).who_am_i(v1::WhoAmIRequest {}).await
-    };
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    match parse_document::<TokenView>(document)? {
+    match api_client::fetch(global, &WhoAmI {})? {
         own if out.json => out.write_raw_json(&own.raw)?,
         own => show(&mut out, &[own.view])?,
     }
     Ok(Exit::SUCCESS)
 }
 
-/// Lists all tokens.
-///
-/// # Errors
-/// See [`Servers::call`].
-pub async fn fetch(servers: &Servers) -> Result<Document<TokenList>, Error> {
-    let call = |client: Client| async move {
-        TokensClient::new(client.transport).list_tokens(v1::ListTokensRequest {}).await
-    };
-    parse_document(servers.call(call).await?)
-}
-
 async fn create(servers: &Servers, args: &Create, out: &mut Out, stderr: Stderr) -> Result<(), Failure> {
-    let request = v1::CreateTokenRequest {
-        request_id: write_result::request_id(),
+    let request = CreateToken {
         name: args.name.clone(),
-        role: args.role.clone(),
-        scopes: args.scopes.iter().map(Scope::to_string).collect(),
-        ttl_ms: args.ttl.map(millis),
+        role: args.role.parse().map_err(|message: String| Error::new(Kind::Invalid, message))?,
+        scopes: args.scopes.clone(),
+        ttl: args.ttl.map(DurationParam),
         token: Some(proto::token::generate(only_namespace(&args.scopes))),
     };
-    let call = |client: Client| {
-        let request = request.clone();
-        async move { TokensClient::new(client.transport).create_token(request).await }
-    };
-    let created = parse_document::<NewToken>(servers.call(call).await?)?;
+    let created = servers.fetch(&request).await?;
     if out.json {
         return out.write_raw_json(&created.raw);
     }

@@ -3,15 +3,14 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use proto::api::tokens::CreateLoginCode;
 use proto::error::Error;
 use proto::links;
 use proto::time::Timestamp;
 use proto::view::LoginCode;
-use proto::wire::v1::{self, tokens_client::TokensClient};
 use serde::Serialize;
 
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Stderr};
@@ -66,10 +65,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 
 /// Requests a login link that leads to `page`, or else to the overview.
 pub(super) async fn login_link(servers: &Servers, page: Option<String>) -> Result<Link, Error> {
-    let call = |client: Client| async move {
-        TokensClient::new(client.transport).create_login_code(v1::CreateLoginCodeRequest {}).await
-    };
-    let LoginCode { code, public_url, expires_at } = parse_document(servers.call(call).await?)?.view;
+    let LoginCode { code, public_url, expires_at } = servers.send(&CreateLoginCode {}).await?;
     let base = if public_url.is_empty() { servers.current_url() } else { public_url };
     let query = page.map(|page| format!("?next={page}")).unwrap_or_default();
     // Browsers do not send the fragment, so the code appears in no access log.

@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
+use proto::api::jobs::ListUptime;
 use proto::model::HealthInterval;
 use proto::time::{Timestamp, now};
 use proto::view::{UptimeList, UptimeView};
-use proto::wire::v1;
 
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, format_duration, health};
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -38,14 +36,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         Some(job) => global.qualify(job),
         None => (global.namespace().unwrap_or_default(), ""),
     };
-    let request = v1::ListUptimeRequest { namespace: namespace.to_owned(), name: name.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.list_uptime(request).await }
-    };
+    let list =
+        api_client::fetch(global, &ListUptime { namespace: namespace.to_owned(), job: name.to_owned() })?;
     let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let list = parse_document::<UptimeList>(document)?;
     if out.json {
         out.write_raw_json(&list.raw)?;
     } else if args.job.is_some() {

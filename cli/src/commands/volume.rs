@@ -1,16 +1,13 @@
 //! `minijob volume`: manages the bindings of allocations to node-local volumes.
 
+use proto::api::jobs::{ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
 use proto::ids::JobKey;
-use proto::view::{VolumeList, WriteResult};
-use proto::wire::v1;
 
 use super::write_result;
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone};
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -65,13 +62,20 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         VolumeCommand::Move { target, node } => (target, Some(node)),
     };
     let (namespace, name) = global.qualify(target);
-    let result = runtime::single_threaded(async {
-        let servers = Servers::new(global)?;
-        match node {
-            None => release(&servers, namespace, name).await,
-            Some(node) => relocate(&servers, namespace, name, node).await,
+    let result = match node {
+        None => api_client::send(
+            global,
+            &ReleaseVolume { target: name.to_owned(), namespace: namespace.to_owned() },
+        )?,
+        Some(node) => {
+            let request = MoveVolume {
+                target: name.to_owned(),
+                namespace: namespace.to_owned(),
+                node: node.to_owned(),
+            };
+            api_client::send(global, &request)?
         }
-    })?;
+    };
     let summary = match node {
         _ if !result.changed => {
             format!("{target}: nothing changed, no allocation is waiting for a volume on another node")
@@ -84,14 +88,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 fn list(global: &Global) -> Result<Exit, Failure> {
-    let request = v1::ListVolumesRequest { namespace: global.namespace().unwrap_or_default().to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.list_volumes(request).await }
-    };
+    let namespace = global.namespace().unwrap_or_default().to_owned();
+    let volumes = api_client::fetch(global, &ListVolumes { namespace })?;
     let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let volumes = parse_document::<VolumeList>(document)?;
     if out.json {
         out.write_raw_json(&volumes.raw)?;
         return Ok(Exit::SUCCESS);
@@ -114,52 +113,12 @@ fn list(global: &Global) -> Result<Exit, Failure> {
 }
 
 fn remove(global: &Global, name: &str, node: Option<&str>) -> Result<Exit, Failure> {
-    let request = v1::RemoveVolumeRequest {
-        request_id: write_result::request_id(),
-        name: name.to_owned(),
-        node: node.unwrap_or_default().to_owned(),
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.remove_volume(request).await }
-    };
-    let node = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?.node_name;
+    let request = RemoveVolume { name: name.to_owned(), node: node.unwrap_or_default().to_owned() };
+    let node = api_client::send(global, &request)?;
     let mut out = Out::new(global);
     let line = match out.json {
         true => serde_json::json!({ "name": name, "node_name": node }).to_string(),
         false => format!("volume {name} deleted from {node}"),
     };
     out.line(&line).map(|()| Exit::SUCCESS)
-}
-
-async fn release(servers: &Servers, namespace: &str, target: &str) -> Result<WriteResult, Failure> {
-    let request = v1::ReleaseVolumeRequest {
-        request_id: write_result::request_id(),
-        target: target.to_owned(),
-        namespace: namespace.to_owned(),
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.release_volume(request).await }
-    };
-    Ok(write_result::parse_reply(&servers.call(call).await?)?)
-}
-
-async fn relocate(
-    servers: &Servers,
-    namespace: &str,
-    target: &str,
-    node: &str,
-) -> Result<WriteResult, Failure> {
-    let request = v1::MoveVolumeRequest {
-        request_id: write_result::request_id(),
-        target: target.to_owned(),
-        namespace: namespace.to_owned(),
-        node: node.to_owned(),
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.move_volume(request).await }
-    };
-    Ok(write_result::parse_reply(&servers.call(call).await?)?)
 }

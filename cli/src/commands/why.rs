@@ -1,13 +1,13 @@
 //! `minijob why`: explains the history and state of a job, an allocation or a node.
 
+use proto::api::jobs::Why;
 use proto::error::Error;
 use proto::time::{Timestamp, now};
 use proto::view::{Explanation, ExplanationLine};
-use proto::wire::v1;
 
 use super::target;
-use crate::api_client::read::{Document, parse_document};
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
+use crate::api_client::read::Document;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{ATTEMPT_TAIL_LINES, Out, Tone, ago, last_lines, until, wrap_after};
@@ -43,12 +43,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 async fn explain(servers: &Servers, namespace: &str, target: &str) -> Result<Document<Explanation>, Error> {
-    let request = v1::WhyRequest { namespace: namespace.to_owned(), target: target.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.why(request).await }
-    };
-    parse_document(servers.call(call).await?)
+    servers.fetch(&Why { target: target.to_owned(), namespace: namespace.to_owned() }).await
 }
 
 fn show(out: &mut Out, explanation: &Explanation, now: Timestamp) -> Result<(), Failure> {

@@ -6,15 +6,16 @@ use proto::error::{Error, Kind};
 use proto::ids::{JobVersion, NodeId, Revision, ServerId};
 use proto::model::{AllocState, DeploymentStatus, Eligibility, Liveness, Resources, Severity};
 use proto::time::Timestamp;
+use proto::view::WriteResult;
 use proto::view::{
     Candidate, Change, Choice, Explanation, ExplanationLine, Export, GroupLossView, GroupPlacement,
     GroupPlan, Health, History, JobLoss, LossView, Move, NodeStatus, NodeView, Placement, Plan, ServerView,
     Version, VersionView, VolumeView, Waiting,
 };
-use proto::wire::v1;
 use serde_json::{Value, json};
 
 use crate::sandbox::Sandbox;
+use crate::server::written;
 use crate::server::{Script, Server, WriteFault};
 use crate::views::{alloc, event, healthy, job, three_minutes_ago};
 
@@ -23,12 +24,12 @@ fn server_with_document(method: &'static str, document: &impl serde::Serialize) 
     Server::start(Script { documents: BTreeMap::from([(method, value)]), ..Script::default() })
 }
 
-fn server_with_reply(write: v1::WriteReply) -> Server {
+fn server_with_reply(write: WriteResult) -> Server {
     Server::start(Script { write: Some(write), ..Script::default() })
 }
 
 fn server_without_changes() -> Server {
-    server_with_reply(v1::WriteReply { changed: false, version: 2, revision: 11, ..Default::default() })
+    server_with_reply(written(false, 2, 11))
 }
 
 pub fn list(items: Value) -> Value {
@@ -65,7 +66,7 @@ fn history_lists_versions_and_their_changes() {
         VersionView { changes_omitted: 0, ..version(1, &[], "") },
     ];
     let server = server_with_document(
-        "job_history",
+        "JobHistory",
         &History { items, next: None, revision: Revision(10), warnings: Vec::new() },
     );
     assert_output(
@@ -75,7 +76,7 @@ fn history_lists_versions_and_their_changes() {
          2        failed  3m ago     ann  groups.web.count, priority  more for the sale\n\
          1        stable  3m ago     ann\n",
     );
-    assert_requested(&server, "job_history JobHistoryRequest { namespace: \"default\", name: \"web\" }");
+    assert_requested(&server, r#"JobHistory {"name":"web","namespace":"default"}"#);
     let json = Sandbox::new().run_against(&server.url(), &["history", "web", "--json"]).json();
     assert_eq!((&json["items"][0]["version"], &json["items"][0]["current"]), (&json!(2), &json!(true)));
 }
@@ -94,7 +95,7 @@ fn uptime_shows_failure_start_and_count() {
             interval("healthy", "2023-11-13T22:13:20.000Z", 1, ""),
         ],
     });
-    let server = server_with_document("list_uptime", &list(json!([looping])));
+    let server = server_with_document("ListUptime", &list(json!([looping])));
     let output = Sandbox::new().run_against(&server.url(), &["uptime", "web"]).stdout;
     assert!(output.starts_with(
         "web was healthy: 0% of the last hour, 12.5% of the last day, 99.99% of the last 90 days\n"
@@ -107,7 +108,7 @@ fn uptime_shows_failure_start_and_count() {
     );
     let last: Vec<&str> = output.lines().last().expect("a line").split_whitespace().collect();
     assert_eq!(last, ["2023-11-13T22:13:20.000Z", "1d", "healthy"]);
-    assert_requested(&server, "list_uptime ListUptimeRequest { namespace: \"default\", name: \"web\" }");
+    assert_requested(&server, r#"ListUptime {"namespace":"default","job":"web"}"#);
     let all = Sandbox::new().run_against(&server.url(), &["uptime"]).stdout;
     assert!(all.contains("LAST HOUR") && all.contains("99.99%"), "{all}");
 }
@@ -121,9 +122,9 @@ fn export_prints_the_job_file_without_defaults() {
         version: JobVersion(3),
         job_file: file.into(),
     };
-    let server = server_with_document("export_job", &export);
+    let server = server_with_document("ExportJob", &export);
     assert_output(&server, &["export", "web", "--version", "3"], "name: web\ncount: 2\ncommand: b\n");
-    assert_requested(&server, "version: Some(3)");
+    assert_requested(&server, r#""version":3"#);
     let json = Sandbox::new().run_against(&server.url(), &["export", "web", "--json"]).json();
     assert_eq!(json["job_file"], file);
 }
@@ -133,18 +134,16 @@ fn scale_shows_the_new_count_and_placement() {
     let placed = BTreeMap::from([("n1".to_owned(), 2), ("n2".to_owned(), 1)]);
     let group = GroupPlacement { desired: 3, placed, unchanged: 1, ..GroupPlacement::default() };
     let placement = Placement { groups: BTreeMap::from([("web".to_owned(), group)]) };
-    let placement_json = serde_json::to_vec(&placement).expect("serializes").into();
-    let server =
-        server_with_reply(v1::WriteReply { changed: true, version: 4, revision: 12, placement_json });
+    let server = server_with_reply(WriteResult { placement: Some(placement), ..written(true, 4, 12) });
     assert_output(
         &server,
         &["scale", "web", "3"],
         "web: scaled to 3, version 4\nweb: 3 placed on n1 (2), n2 (1), 2 of them new\n",
     );
-    assert_requested(&server, "name: \"web\", group: \"\", count: 3");
+    assert_requested(&server, r#""name":"web","namespace":"","group":"","count":3"#);
     let json = Sandbox::new().run_against(&server.url(), &["scale", "shop/api", "3", "--json"]).json();
     assert_eq!((&json["changed"], &json["version"]), (&json!(true), &json!(4)));
-    assert_requested(&server, "name: \"shop\", group: \"api\"");
+    assert_requested(&server, r#""name":"shop","namespace":"","group":"api""#);
     assert_output(
         &server_without_changes(),
         &["scale", "web", "3"],
@@ -159,7 +158,7 @@ fn start_and_revert_report_their_result() {
     assert_output(&server_without_changes(), &["start", "web"], "web: nothing changed, it was not stopped\n");
     let server = Server::start(Script::default());
     assert_output(&server, &["revert", "web", "1", "--detach"], "web: reverted to version 1, as version 2\n");
-    assert_requested(&server, "revert_job RevertJobRequest");
+    assert_requested(&server, "RevertJob");
     let stopped = Server::with_job(vec![job("web", Health::Stopped, 10, vec![])]);
     let expected = "web: reverted to version 1, as version 2; the job was stopped and is now starting\n";
     assert_output(&stopped, &["revert", "web", "1", "--detach"], expected);
@@ -203,13 +202,13 @@ fn restart_targets_a_job_or_an_allocation() {
     let server = Server::start(script());
     let expected = "web: restarting one by one, version 2\n";
     assert_output(&server, &["restart", "web", "--detach"], expected);
-    assert_requested(&server, "at_once: false");
+    assert_requested(&server, r#""at_once":false"#);
     let expected = "web: restarting all at once, version 2\n";
     assert_output(&server, &["restart", "web", "--at-once", "--detach"], expected);
-    assert_requested(&server, "at_once: true");
+    assert_requested(&server, r#""at_once":true"#);
     let server = Server::start(script());
     assert_output(&server, &["restart", "web.0"], "web.0: restarting on n1\n");
-    assert_requested(&server, &format!("alloc: \"{}\"", healthy("web", 0).id));
+    assert_requested(&server, &format!(r#""id":"{}""#, healthy("web", 0).id));
 }
 
 #[test]
@@ -223,11 +222,11 @@ fn volume_list_shows_nodes_and_states() {
         state: state.into(),
     };
     let items = json!([volume("db.0", 1, "used"), volume("db.1", 2, "pending")]);
-    let server = server_with_document("list_volumes", &list(items));
+    let server = server_with_document("ListVolumes", &list(items));
     let expected =
         "ALLOC  NODE  STATE    VOLUMES\ndb.0   n1    used     /srv/pg\ndb.1   n2    pending  /srv/pg\n";
     assert_output(&server, &["volume", "list"], expected);
-    let server = server_with_document("list_volumes", &list(json!([])));
+    let server = server_with_document("ListVolumes", &list(json!([])));
     assert_output(&server, &["volume", "list"], "no node-local volumes\n");
 }
 
@@ -239,15 +238,15 @@ fn volumes_can_be_released_or_moved() {
         &["volume", "release", "db"],
         "db: volumes released; it can start on any node without its previous data\n",
     );
-    assert_requested(&server, "release_volume ReleaseVolumeRequest");
-    assert_requested(&server, "target: \"db\", namespace: \"default\"");
+    assert_requested(&server, "ReleaseVolume");
+    assert_requested(&server, r#""target":"db","namespace":"default""#);
     let server = Server::start(Script::default());
     assert_output(
         &server,
         &["volume", "move", "shop/db.0", "n2"],
         "shop/db.0: volumes are now bound to n2; it will start there\n",
     );
-    assert_requested(&server, "target: \"db.0\", namespace: \"shop\", node: \"n2\"");
+    assert_requested(&server, r#""target":"db.0","namespace":"shop","node":"n2""#);
     let expected = "db: nothing changed, no allocation is waiting for a volume on another node\n";
     assert_output(&server_without_changes(), &["volume", "release", "db"], expected);
 }
@@ -307,7 +306,7 @@ fn plan(changed: bool) -> Plan {
 fn plan_shows_changes_and_placements() {
     let sandbox = Sandbox::new();
     sandbox.file("web.yml", "name: web\ncommand: /bin/web\n");
-    let server = server_with_document("plan_job", &plan(true));
+    let server = server_with_document("PlanJob", &plan(true));
     let expected = "web: version 1 -> 2\n\
         \x20 ~ groups.web.count: 2 -> 4\n\
         \x20 + groups.web.tasks.web.env.COLOR: blue\n\
@@ -325,7 +324,7 @@ fn plan_shows_changes_and_placements() {
     assert!(server.script().puts.is_empty(), "nothing is submitted");
     let json = sandbox.run_against(&server.url(), &["plan", "--json", "web.yml"]).json();
     assert_eq!(json["items"][0]["groups"]["web"]["placed"], json!({ "n1": 2, "n2": 1 }));
-    let same = server_with_document("plan_job", &plan(false));
+    let same = server_with_document("PlanJob", &plan(false));
     let output = sandbox.run_against(&same.url(), &["plan", "--exit-code", "web.yml"]);
     output.expect(0, "web: nothing would change, version 1\n", "");
     sandbox.file("bad.yml", "name: web\n");
@@ -355,19 +354,19 @@ fn plan_simulates_the_loss_of_a_node() {
         }],
         revision: Revision(10),
     };
-    let server = server_with_document("plan_loss", &loss(None));
+    let server = server_with_document("PlanLoss", &loss(None));
     let expected = "without n1:\n\
         web: 3 would move: n1 to n2 (2), n1 to n3 (1)\n\
         everything fits: 3 allocations of 1 job would move\n";
     Sandbox::new().run_against(&server.url(), &["plan", "--lose", "n1"]).expect(0, expected, "");
-    assert_requested(&server, "nodes: [\"n1\"]");
-    let server = server_with_document("plan_loss", &loss(Some(blocked)));
+    assert_requested(&server, r#""nodes":["n1"]"#);
+    let server = server_with_document("PlanLoss", &loss(Some(blocked)));
     let expected = "without n1:\n\
         web: 3 would move: n1 to n2 (2), n1 to n3 (1)\n\
         web: 1 could not be placed: the only node lacks memory (8GiB requested); add a node\n\
         1 allocation of 1 job could not be placed, 3 allocations of 1 job would move\n";
     Sandbox::new().run_against(&server.url(), &["plan", "--lose-domain", "sm1"]).expect(1, expected, "");
-    assert_requested(&server, "failure_domains: [\"sm1\"]");
+    assert_requested(&server, r#""failure_domains":["sm1"]"#);
     let json = Sandbox::new().run_against(&server.url(), &["plan", "--lose", "n1", "--json"]);
     assert_eq!((json.code, json.json()["unplaced"].as_u64()), (Some(1), Some(1)));
     let sandbox = Sandbox::new();
@@ -393,7 +392,7 @@ fn why_shows_history_with_times_and_last_output() {
         next: vec![line(Some(soon), "attempt 2 of 4 of task web of web.0")],
         revision: Revision(10),
     };
-    let server = server_with_document("why", &explanation);
+    let server = server_with_document("Why", &explanation);
     assert_output(
         &server,
         &["why", "web"],
@@ -434,7 +433,7 @@ pub fn node(name: &str, liveness: Liveness) -> NodeView {
 fn node_status_lists_nodes_or_shows_one() {
     let cordoned = NodeView { eligibility: Eligibility::Cordoned, ..node("n2", Liveness::Up) };
     let nodes = json!([node("n1", Liveness::Up), cordoned, node("n3", Liveness::Down)]);
-    let server = server_with_document("list_nodes", &list(nodes));
+    let server = server_with_document("ListNodes", &list(nodes));
     let short = Sandbox::new().run_against(&server.url(), &["node"]);
     assert_eq!(short.stdout, Sandbox::new().run_against(&server.url(), &["node", "status"]).stdout);
     assert_output(
@@ -455,7 +454,7 @@ fn node_status_lists_nodes_or_shows_one() {
         events: vec![registered],
         revision: Revision(10),
     };
-    let server = server_with_document("node_status", &status);
+    let server = server_with_document("GetNode", &status);
     let id = NodeId(1).to_string();
     let ids = [0, 1].map(|index| healthy("web", index).id.to_string()[..8].to_owned());
     assert_output(
@@ -485,14 +484,14 @@ fn node_status_lists_nodes_or_shows_one() {
 
 #[test]
 fn nodes_can_be_cordoned_uncordoned_and_purged() {
-    let reply = || v1::WriteReply { changed: true, version: 0, revision: 11, ..Default::default() };
+    let reply = || written(true, 0, 11);
     let server = server_with_reply(reply());
     assert_output(
         &server,
         &["node", "cordon", "n1"],
         "n1: cordoned; existing allocations keep running, and no new ones are placed\n",
     );
-    assert_requested(&server, "node: \"n1\", eligible: false");
+    assert_requested(&server, r#"CordonNode {"name":"n1"}"#);
     assert_output(&server, &["node", "uncordon", "n1"], "n1: uncordoned\n");
     assert_output(&server, &["node", "purge", "n1"], "n1: purged\n");
     assert_output(&server_without_changes(), &["node", "cordon", "n1"], "n1: already cordoned\n");
@@ -517,7 +516,7 @@ fn server_members_and_alloc_status_show_current_state() {
         certificate_expires_at: None,
         clock_offset_ms: None,
     };
-    let server = server_with_document("list_servers", &list(json!([member.clone()])));
+    let server = server_with_document("ListServers", &list(json!([member.clone()])));
     let id = ServerId(7).to_string();
     assert_output(
         &server,
@@ -526,7 +525,7 @@ fn server_members_and_alloc_status_show_current_state() {
             "SERVER  ID             ADDRESS        ROLE    LAG  VERSION\ns1      {id}  10.0.0.1:4650  leader  0    0.1.0\n"
         ),
     );
-    let removed = v1::WriteReply { changed: true, revision: 11, ..Default::default() };
+    let removed = written(true, 0, 11);
     assert_output(
         &server_with_reply(removed),
         &["operator", "raft", "remove", "s3"],
@@ -544,14 +543,14 @@ fn server_members_and_alloc_status_show_current_state() {
     );
     let bootstrapping = ServerView { voter: false, leader: false, ..member.clone() };
     let output = Sandbox::new().run_against(
-        &server_with_document("list_servers", &list(json!([bootstrapping]))).url(),
+        &server_with_document("ListServers", &list(json!([bootstrapping]))).url(),
         &["server", "members"],
     );
     assert!(output.code == Some(0) && output.stdout.contains("bootstrapping"), "{output:?}");
     let unreachable =
         |name: &str| ServerView { name: name.into(), reachable: false, leader: false, ..member.clone() };
     let lost = server_with_document(
-        "list_servers",
+        "ListServers",
         &list(json!([member.clone(), unreachable("s2"), unreachable("s3")])),
     );
     let output = Sandbox::new().run_against(&lost.url(), &["server", "members", "--json"]);

@@ -160,8 +160,7 @@ fn run_accepts_a_monexec_file_and_prints_notes() {
     let output = sandbox.run_against(&server.url(), &["run", "--detach", "shop.yaml"]);
     assert_eq!(output.code, Some(0), "{output:?}");
     assert_eq!(output.stderr, format!("minijob: shop.yaml: read as a monexec file\n{NOTES}"));
-    let job =
-        proto::wire::job::from_wire(server.script().puts[0].job.clone().expect("a job")).expect("valid");
+    let job = server.script().puts[0].request.job.0.clone();
     assert_eq!((job.key.name.as_str(), job.groups.len()), ("shop", 2));
     let json = sandbox.run_against(&server.url(), &["run", "--detach", "--json", "shop.yaml"]);
     assert_eq!((json.code, json.stderr.as_str()), (Some(0), ""), "--json suppresses the notes");
@@ -304,14 +303,13 @@ fn run_accepts_a_compose_file() {
     let output = sandbox.run_against(&server.url(), &["run", "--detach", "two/docker-compose.yml"]);
     assert_eq!(output.code, Some(0), "{output:?}");
     assert_eq!(output.stderr, "minijob: two/docker-compose.yml: read as a docker-compose file\n");
-    let job =
-        proto::wire::job::from_wire(server.script().puts[0].job.clone().expect("a job")).expect("valid");
+    let job = server.script().puts[0].request.job.0.clone();
     assert_eq!((job.key.name.as_str(), job.groups.len()), ("two", 1));
 }
 
 fn server_without_nodes() -> Server {
     let nodes = serde_json::json!({"items": [], "revision": 1});
-    Server::start(Script { documents: [("list_nodes", nodes)].into(), ..Script::default() })
+    Server::start(Script { documents: [("ListNodes", nodes)].into(), ..Script::default() })
 }
 
 #[test]
@@ -326,8 +324,7 @@ fn run_from_another_host_embeds_files_and_needs_the_place_of_data() {
     }
     let output = run(&["--node", "vm7", "--project-directory", "/srv/one", "--embed-files"]);
     assert!(output.code == Some(0) && output.stderr.contains("is copied into the job"), "{output:?}");
-    let job =
-        proto::wire::job::from_wire(server.script().puts[0].job.clone().expect("a job")).expect("valid");
+    let job = server.script().puts[0].request.job.0.clone();
     let web = &job.groups["web"];
     assert_eq!((web.host_volumes().collect(), web.tasks["web"].files.len()), (vec!["/srv/one/site"], 1));
 }

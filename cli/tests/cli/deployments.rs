@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use proto::ids::{AllocId, JobVersion};
 use proto::model::{DeploymentStatus, RolloutFailure};
 use proto::view::{AllocRole, AllocView, DeploymentView, GroupDeploymentView, Health, JobStatus};
-use proto::wire::v1;
 use serde_json::json;
 
 use crate::commands::{assert_output, assert_requested, list};
 use crate::sandbox::{Outcome, Sandbox};
 use crate::server::Server;
+use crate::server::written;
 use crate::views::{deployment, failed, healthy, job};
 
 const NEXT: &str = "next:\n  minijob status web\n  minijob logs -f web\n";
@@ -56,8 +56,7 @@ fn success() -> Vec<JobStatus> {
 
 fn run(statuses: Vec<JobStatus>, flags: &[&str]) -> Outcome {
     let server = Server::with_job(statuses);
-    server.script().reply =
-        Some(v1::PutJobReply { changed: true, version: 2, revision: 11, ..Default::default() });
+    server.script().reply = Some(written(true, 2, 11));
     let sandbox = Sandbox::new();
     sandbox.file("web.yml", "name: web\ncommand: /bin/web\n");
     sandbox.run_against(&server.url(), &[&["run", "web.yml"], flags].concat())
@@ -115,13 +114,17 @@ fn explicit_timeout_applies_to_a_deployment() {
 #[test]
 fn other_commands_follow_the_deployment_like_run() {
     for (args, summary, request) in [
-        (&["restart", "web"][..], "restarting one by one, version 2", "restart_job"),
-        (&["revert", "web", "1"], "reverted to version 1, as version 2", "version: Some(1)"),
-        (&["deployment", "promote", "web"], "promoted version 2", "version: None, action: Promote"),
+        (&["restart", "web"][..], "restarting one by one, version 2", "RestartJob"),
+        (&["revert", "web", "1"], "reverted to version 1, as version 2", r#""version":1"#),
+        (
+            &["deployment", "promote", "web"],
+            "promoted version 2",
+            r#"PromoteDeployment {"name":"web","namespace":"default","version":null}"#,
+        ),
         (
             &["deployment", "resume", "web", "2"],
             "resumed the deployment of version 2",
-            "Some(2), action: Resume",
+            r#"ResumeDeployment {"name":"web","namespace":"default","version":2}"#,
         ),
     ] {
         let server = Server::with_job(success());
@@ -145,9 +148,9 @@ fn revert_without_a_version_names_the_selected_one() {
         "version": 2, "current": true, "deployment": "running", "stable": false, "at": "2023-11-14T22:13:20.000Z",
         "actor": "ann", "message": "reverted to version 1", "changes": [], "changes_omitted": 0,
     });
-    server.script().documents.insert("job_history", list(json!([version])));
+    server.script().documents.insert("JobHistory", list(json!([version])));
     assert_output(&server, &["revert", "web", "--detach"], "web: reverted to version 1, as version 2\n");
-    assert_requested(&server, "version: None");
+    assert_requested(&server, r#""version":null"#);
 }
 
 #[test]
@@ -155,10 +158,10 @@ fn pause_and_fail_report_their_result() {
     let server = Server::with_job(vec![rolled_back()]);
     let expected = "web: paused the deployment of version 2; continue with `minijob deployment resume web`\n";
     assert_output(&server, &["deployment", "pause", "web"], expected);
-    assert_requested(&server, "action: Pause");
+    assert_requested(&server, "PauseDeployment");
     let expected = "web: v2 failed and was rolled back to v1\nweb: The migration was not undone.\n";
     assert_output(&server, &["deployment", "fail", "web"], expected);
-    assert_requested(&server, "action: Fail");
+    assert_requested(&server, "FailDeployment");
 }
 
 #[test]
@@ -168,13 +171,13 @@ fn list_and_status_show_the_cause_of_a_failure() {
     server
         .script()
         .documents
-        .extend([("list_deployments", list(json!([failed]))), ("get_deployment", failed.clone())]);
+        .extend([("ListDeployments", list(json!([failed]))), ("GetDeployment", failed.clone())]);
     assert_output(
         &server,
         &["deployment", "list"],
         "JOB  VERSION  STATUS  STARTED  MESSAGE\nweb  2        failed  3m ago   v2 failed: web.0 on n1: exit code 7\n",
     );
-    assert_requested(&server, "namespace: \"\", name: \"\"");
+    assert_requested(&server, r#""namespace":"","job":"""#);
     assert_output(
         &server,
         &["deployment", "status", "web", "2"],
@@ -188,7 +191,7 @@ fn list_and_status_show_the_cause_of_a_failure() {
          \x20 | no database\n\
          The migration was not undone.\n",
     );
-    assert_requested(&server, "version: Some(2)");
+    assert_requested(&server, r#""version":2"#);
     let json = Sandbox::new().run_against(&server.url(), &["deployment", "status", "web", "--json"]).json();
     assert_eq!(json, failed);
 }

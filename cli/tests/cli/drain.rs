@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use proto::ids::Revision;
 use proto::model::Liveness;
 use proto::view::{DrainView, NodeStatus, NodeView};
-use proto::wire::v1;
 use serde_json::json;
 
 use crate::commands::{assert_output, assert_requested, list, node};
 use crate::sandbox::Sandbox;
+use crate::server::written;
 use crate::server::{Script, Server};
 use crate::views::three_minutes_ago;
 
@@ -28,7 +28,7 @@ fn drain(state: &str, remaining: u32) -> DrainView {
 
 #[test]
 fn drain_is_followed_until_complete() {
-    let reply = || v1::WriteReply { changed: true, version: 0, revision: 11, ..Default::default() };
+    let reply = || written(true, 0, 11);
     let drained = NodeView { drain: Some(drain("drained", 0)), ..node("n1", Liveness::Up) };
     let status = NodeStatus {
         node: drained.clone(),
@@ -40,8 +40,8 @@ fn drain_is_followed_until_complete() {
     };
     let documents = || {
         BTreeMap::from([
-            ("node_status", serde_json::to_value(&status).expect("a document")),
-            ("list_nodes", list(json!([drained]))),
+            ("GetNode", serde_json::to_value(&status).expect("a document")),
+            ("ListNodes", list(json!([drained]))),
         ])
     };
     let server =
@@ -58,14 +58,14 @@ fn drain_is_followed_until_complete() {
         &["node", "drain", "n1", "--cancel"],
         "n1: drain canceled; the remaining allocations stay on the node\n",
     );
-    assert_requested(&canceled, "node: \"n1\", cancel: true, deadline_ms: None");
+    assert_requested(&canceled, r#"CancelDrain {"name":"n1"}"#);
     let forced = server();
     assert_output(
         &forced,
         &["node", "drain", "n1", "--force", "--detach"],
         "n1: draining; moving allocations to other nodes\n",
     );
-    assert_requested(&forced, "cancel: false, deadline_ms: Some(0), no_deadline: false");
+    assert_requested(&forced, r#"DrainNode {"name":"n1","deadline_ms":0,"no_deadline":false"#);
     let json = Sandbox::new()
         .run_against(&server().url(), &["node", "drain", "n1", "--no-deadline", "--json"])
         .json();
@@ -83,7 +83,7 @@ fn drain_is_followed_until_complete() {
 
 #[test]
 fn following_a_canceled_drain_fails() {
-    let reply = v1::WriteReply { changed: true, version: 0, revision: 11, ..Default::default() };
+    let reply = written(true, 0, 11);
     let status = NodeStatus {
         node: node("n1", Liveness::Up),
         running: vec![],
@@ -93,8 +93,8 @@ fn following_a_canceled_drain_fails() {
         revision: Revision(10),
     };
     let documents = BTreeMap::from([
-        ("node_status", serde_json::to_value(&status).expect("a document")),
-        ("list_nodes", list(json!([node("n1", Liveness::Up)]))),
+        ("GetNode", serde_json::to_value(&status).expect("a document")),
+        ("ListNodes", list(json!([node("n1", Liveness::Up)]))),
     ]);
     let server = Server::start(Script { documents, write: Some(reply), ..Script::default() });
     let output = Sandbox::new().run_against(&server.url(), &["node", "drain", "n1"]);

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobVersion, Revision};
 use proto::model::{AllocState, JobType};
+use proto::view::WriteResult;
 use proto::view::{AllocView, Change, GroupPlacement, Health, JobStatus, Placement, Plan, Waiting};
-use proto::wire::v1;
 
 use crate::sandbox::{Sandbox, wait_for_outcome};
+use crate::server::written;
 use crate::server::{Script, Server, WriteFault};
 use crate::views::{alloc, failed, healthy, job};
 
@@ -27,18 +28,11 @@ fn batch(health: Health, revision: u64, allocs: Vec<AllocView>) -> JobStatus {
     status
 }
 
-fn placement_reply(desired: u32, nodes: &[(&str, u32)], waiting: Option<Waiting>) -> v1::PutJobReply {
+fn placement_reply(desired: u32, nodes: &[(&str, u32)], waiting: Option<Waiting>) -> WriteResult {
     let nodes = nodes.iter().map(|(node, count)| ((*node).to_owned(), *count)).collect();
     let group = GroupPlacement { desired, placed: nodes, waiting, ..GroupPlacement::default() };
     let placement = Placement { groups: BTreeMap::from([("web".to_owned(), group)]) };
-    let placement_json = serde_json::to_vec(&placement).expect("serializes").into();
-    v1::PutJobReply {
-        changed: true,
-        version: 1,
-        revision: 10,
-        placement_json,
-        unpinned_images: Default::default(),
-    }
+    WriteResult { placement: Some(placement), ..written(true, 1, 10) }
 }
 
 fn statuses(documents: Vec<JobStatus>) -> BTreeMap<String, VecDeque<JobStatus>> {
@@ -69,15 +63,18 @@ fn run_shows_placement_and_waits_until_healthy() {
         "",
     );
     let put = server.script().puts[0].clone();
-    assert_eq!((put.message.as_str(), put.expected_version, put.request_id.len()), ("first try", None, 16));
-    assert_eq!(proto::wire::job::from_wire(put.job.expect("a job")).expect("valid").key.name, "web");
+    assert_eq!(
+        (put.request.message.as_str(), put.request.expected_version, put.id.len()),
+        ("first try", None, 32)
+    );
+    assert_eq!(put.request.job.0.key.name, "web");
 }
 
 #[test]
 fn completed_batch_job_is_not_run_again() {
     let server = || {
         let done = batch(Health::Complete, 12, vec![alloc("web", 0, AllocState::Complete)]);
-        let unchanged = v1::PutJobReply { changed: false, ..placement_reply(1, &[], None) };
+        let unchanged = WriteResult { changed: false, ..placement_reply(1, &[], None) };
         Server::start(Script { reply: Some(unchanged), statuses: statuses(vec![done]), ..Script::default() })
     };
     let sandbox = Sandbox::new();
@@ -205,13 +202,7 @@ fn run_detached_does_not_follow() {
 
 #[test]
 fn resubmitting_the_same_file_changes_nothing() {
-    let reply = v1::PutJobReply {
-        changed: false,
-        version: 1,
-        revision: 10,
-        placement_json: Vec::new().into(),
-        unpinned_images: Default::default(),
-    };
+    let reply = written(false, 1, 10);
     let server = Server::start(Script {
         reply: Some(reply),
         statuses: statuses(vec![job("web", Health::Healthy, 10, vec![healthy("web", 0)])]),
@@ -321,8 +312,12 @@ fn write_is_retried_with_the_same_request_id() {
     let output = setup().run_against(&addresses, &["run", "web.yml"]);
     assert_eq!(output.code, Some(0), "{output:?}");
     let (first, second) = (dying.script().puts[0].clone(), other.script().puts[0].clone());
-    assert_eq!(first, second, "the retry is identical, including the request ID");
-    assert_ne!(first.request_id, vec![0; 16]);
+    assert_eq!(
+        serde_json::json!((&first.id, first.request)),
+        serde_json::json!((second.id, second.request)),
+        "the retry is identical, including the request ID"
+    );
+    assert_ne!(first.id, "0".repeat(32));
 }
 
 #[test]
@@ -335,7 +330,7 @@ fn write_waits_for_a_leader() {
     });
     let output = setup().run_against(&server.url(), &["run", "web.yml"]);
     assert_eq!(output.code, Some(0), "{output:?}");
-    let ids: Vec<_> = server.script().puts.iter().map(|put| put.request_id.clone()).collect();
+    let ids: Vec<_> = server.script().puts.iter().map(|put| put.id.clone()).collect();
     assert_eq!(ids.len(), 3);
     assert!(ids.iter().all(|id| *id == ids[0]), "all retries use the same request ID");
 }
@@ -354,7 +349,7 @@ fn rejected_write_is_not_retried() {
         "error: the job is at version 3, not 2\nhint: review the changes first\n",
     );
     assert_eq!(server.script().puts.len(), 1);
-    assert_eq!(server.script().puts[0].expected_version, Some(2));
+    assert_eq!(server.script().puts[0].request.expected_version, Some(JobVersion(2)));
 
     sandbox.file("api.yml", &WEB.replace("web", "api"));
     server.script().faults = VecDeque::from([]);
@@ -407,7 +402,7 @@ fn command_with_a_derived_name_does_not_replace_a_job() {
         before: Some("- 9".into()),
         after: Some("- 200".into()),
     };
-    let documents = BTreeMap::from([("plan_job", sleep_plan(vec![change]))]);
+    let documents = BTreeMap::from([("PlanJob", sleep_plan(vec![change]))]);
     let server = Server::start(Script { faults: already_exists(), documents, ..Script::default() });
     Sandbox::new().run_against(&server.url(), &["run", "--detach", "--", "sleep", "200"]).expect(
         1,
@@ -415,26 +410,35 @@ fn command_with_a_derived_name_does_not_replace_a_job() {
         "error: job `sleep` already exists\n\
          hint: choose another name with `--name`, or pass `--name sleep` to update the existing job\n",
     );
-    let expected: Vec<_> = server.script().puts.iter().map(|put| put.expected_version).collect();
+    let expected: Vec<_> = server
+        .script()
+        .puts
+        .iter()
+        .map(|put| put.request.expected_version.map(|version| version.0))
+        .collect();
     assert_eq!(expected, [Some(0)], "the job is never submitted as an update");
 
     let named = Sandbox::new()
         .run_against(&server.url(), &["run", "--detach", "--name", "sleep", "--", "sleep", "200"]);
     assert_eq!(named.code, Some(0), "{named:?}");
-    assert_eq!(server.script().puts[1].expected_version, None, "an explicit name allows the update");
+    assert_eq!(server.script().puts[1].request.expected_version, None, "an explicit name allows the update");
 }
 
 #[test]
 fn repeating_a_command_reuses_the_existing_job() {
-    let documents = BTreeMap::from([("plan_job", sleep_plan(Vec::new()))]);
-    let unchanged = v1::PutJobReply { changed: false, version: 3, ..placement_reply(1, &[], None) };
+    let documents = BTreeMap::from([("PlanJob", sleep_plan(Vec::new()))]);
+    let unchanged = WriteResult { changed: false, version: JobVersion(3), ..placement_reply(1, &[], None) };
     let script = Script { faults: already_exists(), documents, reply: Some(unchanged), ..Script::default() };
     let server = Server::start(script);
     let again = Sandbox::new().run_against(&server.url(), &["run", "--detach", "--", "sleep", "200"]);
     assert!(again.stdout.starts_with("sleep: nothing changed, version 3\n"), "{again:?}");
     let puts = server.script().puts.clone();
-    assert_eq!(puts[1].expected_version, Some(3), "the write expects the version that was compared");
-    assert_ne!(puts[0].request_id, puts[1].request_id);
+    assert_eq!(
+        puts[1].request.expected_version,
+        Some(JobVersion(3)),
+        "the write expects the version that was compared"
+    );
+    assert_ne!(puts[0].id, puts[1].id);
 }
 
 #[test]
@@ -479,8 +483,11 @@ fn stop_sends_the_request_and_prints_the_result() {
         (&true.into(), &2.into(), &11.into())
     );
     let stops = server.script().stops.clone();
-    assert_eq!((stops[0].namespace.as_str(), stops[0].name.as_str(), stops[0].purge), ("dmz", "web", false));
-    assert!(stops[1].purge && stops[1].request_id != stops[0].request_id);
+    assert_eq!(
+        (stops[0].request.namespace.as_str(), stops[0].request.name.as_str(), stops[0].request.purge),
+        ("dmz", "web", false)
+    );
+    assert!(stops[1].request.purge && stops[1].id != stops[0].id);
 }
 
 #[test]
@@ -524,6 +531,6 @@ fn several_jobs_are_stopped_in_order() {
     let output = Sandbox::new().run_against(&server.url(), &["stop", "web", "dmz/db"]);
     let lines: Vec<&str> = output.stdout.lines().map(|line| line.split(';').next().unwrap_or(line)).collect();
     assert_eq!(lines, ["web: stopping", "dmz/db: stopping"], "{output:?}");
-    let names: Vec<String> = server.script().stops.iter().map(|stop| stop.name.clone()).collect();
+    let names: Vec<String> = server.script().stops.iter().map(|stop| stop.request.name.clone()).collect();
     assert_eq!(names, ["web", "db"]);
 }

@@ -369,7 +369,7 @@ fn logs_since_is_sent_as_a_duration() {
     let ago = |args: &[&str]| {
         let server = log_server(1, vec![(vec![chunk(0, "a\n")], StreamEnd::Done)]);
         Sandbox::new().run_against(&server.url(), &[&["logs", "web"], args].concat()).expect(0, "a\n", "");
-        server.script().log_requests[0].last_ms
+        server.script().log_requests[0].since.map(|age| proto::time::millis(age.0))
     };
     assert_eq!(ago(&[]), None);
     assert_eq!(ago(&["--since", "10m"]), Some(600_000));
@@ -385,7 +385,7 @@ fn logs_of_one_task_are_printed_unmodified() {
     let output = Sandbox::new().run_against(&server.url(), &["logs", "web", "--tail", "7", "--stderr"]);
     output.expect(0, "a\n\x1b[31mb\nno end", "");
     let request = server.script().log_requests[0].clone();
-    assert_eq!((request.target.as_str(), request.tail), ("web", Some(7)));
+    assert_eq!((request.name.as_str(), request.tail), ("web", Some(7)));
     assert_eq!((request.stdout, request.stderr, request.follow), (false, true, false));
 }
 
@@ -421,7 +421,7 @@ fn logs_as_json_are_one_document_per_line() {
         (&line["node"], &line["stream"], &line["task"]),
         (&"n1".into(), &"stderr".into(), &"web".into())
     );
-    assert!(server.script().log_requests[0].times);
+    assert!(server.script().log_requests[0].timestamps);
 }
 
 #[test]
@@ -438,7 +438,7 @@ fn logs_show_timestamps_on_request() {
     }
     assert_eq!(lines[2..], ["- c"]);
     let request = server.script().log_requests[0].clone();
-    assert!(request.times && request.all);
+    assert!(request.timestamps && request.all);
 }
 
 #[test]
@@ -501,7 +501,7 @@ fn events_are_lines_with_time_severity_subject_and_message() {
         "",
     );
     let request = first_server.script().event_requests[0].clone();
-    assert_eq!((request.subject.as_str(), request.limit, request.follow), ("web", 2, false));
+    assert_eq!((request.subject.as_str(), request.limit, request.follow), ("web", Some(2), false));
     let json = sandbox.run_against(&server().url(), &["events", "--json"]).json();
     assert_eq!(json["items"].as_array().map(Vec::len), Some(2));
     assert_eq!(json["items"][1]["message"], "exit code 7");
@@ -554,8 +554,8 @@ fn events_are_filtered_by_kind_severity_and_time() {
     Sandbox::new().run_against(&server.url(), &args).expect(0, "", "");
     let request = server.script().event_requests[0].clone();
     assert_eq!(request.severity, "warning");
-    assert_eq!(request.kinds, ["node_lost", "task_exited"]);
-    assert_eq!(request.last_ms, Some(2 * 24 * 3_600_000));
+    assert_eq!(request.kinds, "node_lost,task_exited");
+    assert_eq!(request.since.map(|age| proto::time::millis(age.0)), Some(2 * 24 * 3_600_000));
     let output = Sandbox::new().run(&["events", "--kind", "node_los"]);
     assert_eq!(output.code, Some(2), "{output:?}");
     assert!(output.stderr.contains("node_lost"), "{output:?}");
@@ -579,7 +579,7 @@ fn followed_events_resume_within_a_revision_without_duplicates() {
         output.stdout.lines().filter_map(|line| Some(line.split("  ").last()?.trim())).collect();
     assert_eq!(messages, ["one", "two", "three"], "{output:?}");
     assert_eq!(
-        server.script().event_requests[1].after,
+        server.script().event_requests[1].after.0,
         5,
         "the revision of the last event is requested again"
     );

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use proto::error::{Error, Kind};
 use proto::ids::Revision;
 use proto::view::{SettingList, SettingView};
-use proto::wire::v1;
 
 use crate::sandbox::Sandbox;
+use crate::server::written;
 use crate::server::{Script, Server, WriteFault};
 
 fn setting(name: &str, value: &str, default: &str, about: &str) -> SettingView {
@@ -33,7 +33,7 @@ fn settings_are_listed_as_a_table_or_json() {
         setting("job_history_limit", "10", "10", "versions to keep per job"),
     ];
     let server = server_with_document(
-        "list_settings",
+        "ListSettings",
         &SettingList { items, next: None, revision: Revision(7), warnings: Vec::new() },
     );
     let sandbox = Sandbox::new();
@@ -51,7 +51,7 @@ fn settings_are_listed_as_a_table_or_json() {
 #[test]
 fn settings_get_shows_the_allowed_range() {
     let view = setting("node_timeout", "30s", "4s", "time until a node is considered lost");
-    let server = server_with_document("get_setting", &view);
+    let server = server_with_document("GetSetting", &view);
     let sandbox = Sandbox::new();
     sandbox.run_against(&server.url(), &["operator", "settings", "get", "node_timeout"]).expect(
         0,
@@ -61,7 +61,7 @@ fn settings_get_shows_the_allowed_range() {
          description time until a node is considered lost\n",
         "",
     );
-    assert!(server.script().requests.join("").contains("name: \"node_timeout\""));
+    assert!(server.script().requests.join("").contains(r#""name":"node_timeout""#));
     let json =
         sandbox.run_against(&server.url(), &["operator", "settings", "get", "node_timeout", "--json"]).json();
     assert_eq!(json["allowed"], "1s to 10m");
@@ -79,10 +79,13 @@ fn settings_set_sends_all_changes_in_one_write() {
     );
     assert_eq!(
         server.script().requests,
-        ["set_settings [\"heartbeat=300ms\", \"node_timeout=default\"]"],
+        [r#"SetSettings {"settings":{"heartbeat":"300ms","node_timeout":"default"}}"#],
         "both in one write"
     );
-    let same = v1::WriteReply { changed: false, version: 0, revision: 11, ..Default::default() };
+    let twice =
+        sandbox.run_against(&server.url(), &["operator", "settings", "set", "heartbeat=1s", "heartbeat=2s"]);
+    assert!(twice.code == Some(2) && twice.stderr.contains("heartbeat is specified twice"), "{twice:?}");
+    let same = written(false, 0, 11);
     let server = Server::start(Script { write: Some(same), ..Script::default() });
     sandbox.run_against(&server.url(), &["operator", "settings", "set", "job_history_limit=10"]).expect(
         0,

@@ -436,6 +436,15 @@ pub struct WriteResult {
     pub unpinned_images: BTreeMap<String, String>,
 }
 
+/// The result for one job of a job file.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct PutItem {
+    pub namespace: String,
+    pub name: String,
+    #[serde(flatten)]
+    pub result: WriteResult,
+}
+
 /// The output of `minijob version`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Version {

@@ -10,18 +10,19 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use pki::tls::Peer;
 use pki::{Member, Role};
+use proto::api::grpc::PATH_PREFIX;
+use proto::api::{Access, Capability, Mode};
 use proto::error::{Error, Kind};
 use tonic::transport::server::TcpConnectInfo;
 
 use super::audit::Attempt;
 use super::credential::Credential;
 use super::http::HttpError;
-use super::routes::{Access, GRPC_PREFIX, Mode};
 use super::serve::Gate;
 use super::ui::responses::{error_page, is_page, to_login};
 use super::ui::session::{self, Session};
 use super::{Context, forward, origin, revocation, ui};
-use crate::api::handlers::{Caller, Capability};
+use crate::api::handlers::Caller;
 
 /// The middleware in front of every route. Adds the [`Caller`] to the extensions of a request that is handled here.
 pub(super) async fn guard(
@@ -201,7 +202,7 @@ pub(super) fn source(request: &Request) -> Option<IpAddr> {
 }
 
 pub(super) fn is_grpc(uri: &Uri) -> bool {
-    uri.path().starts_with(GRPC_PREFIX)
+    uri.path().starts_with(PATH_PREFIX)
 }
 
 /// Encodes an error in the caller's protocol.

@@ -8,15 +8,15 @@ use axum::response::Response;
 use http::{Method, Uri};
 use pki::Member;
 use pki::tls::{AcceptError, Peer};
+use proto::api::cluster::AppendAudit;
+use proto::api::grpc::{PATH_PREFIX, Prepared};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::view::{AuditEntry, AuditResult};
-use proto::wire::v1::{self, audit_client::AuditClient};
 use server_core::state::Kind;
 use tokio::time::{sleep, timeout};
 
 use super::Context;
 use super::credential::Credential;
-use super::routes::GRPC_PREFIX;
 use crate::cluster::{Actor, Cluster};
 
 /// Time between two batches of one server. It limits the Raft writes that denied requests can cause.
@@ -66,7 +66,7 @@ impl Attempt {
         };
         let source = source.map(|ip| ip.to_string()).unwrap_or_default();
         let (actor, path) = (Actor { name: name.unwrap_or_default(), source }, self.uri.path());
-        let entry = match path.strip_prefix(GRPC_PREFIX) {
+        let entry = match path.strip_prefix(PATH_PREFIX) {
             Some(method) => actor.entry(method, ""),
             None => actor.entry(self.method.as_str(), path),
         };
@@ -107,8 +107,7 @@ async fn send(context: &Context, batch: &[AuditEntry]) -> Option<()> {
         return context.cluster.propose(Kind::Audit(batch.to_vec())).await.ok().map(drop);
     }
     let channel = context.forward.channel_to(&leadership.leader?).ok()?;
-    let json = serde_json::to_vec(batch).ok()?.into();
-    AuditClient::new(channel).append(v1::Document { json }).await.ok().map(drop)
+    Prepared::new(&AppendAudit { entries: batch.to_vec() }).ok()?.send(channel).await.ok().map(drop)
 }
 
 async fn log(cluster: &Cluster) {

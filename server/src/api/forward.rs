@@ -10,6 +10,7 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
+use proto::api::Mode;
 use proto::error::{Error, Kind};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -20,7 +21,6 @@ use server_core::membership::recovery::RECOVERY_ADVICE;
 
 use super::Context;
 use super::credential::Credential;
-use super::routes::Mode;
 use crate::raft::{Dial, Leadership, Purpose};
 
 /// How long responses from the previous leader may still arrive: one intercontinental round trip.

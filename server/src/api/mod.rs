@@ -1,8 +1,8 @@
 //! The server's port: gRPC and HTTP/JSON.
 //!
-//! `routes` lists every route and `access` enforces it. `grpc` and `http` decode requests and call the
-//! transport-independent [`handlers`], which build their responses with [`views`]. `ui` calls the same handlers
-//! and renders their results as web pages.
+//! `routes` lists every route, most of them from [`proto::api`], and `access` enforces the list.
+//! `grpc` and `http` decode requests and call the transport-independent [`handlers`], which build their responses
+//! with [`views`]. `ui` calls the same handlers and renders their results as web pages.
 
 mod access;
 mod audit;
@@ -28,11 +28,11 @@ use axum::response::Response;
 use axum::routing::post_service;
 use axum::{Router, middleware};
 use pki::tls::Credentials;
+use proto::api::grpc::PATH_PREFIX;
+use proto::api::{Access, Capability, Mode};
 use proto::error::{Error, Kind};
 use proto::wire::MESSAGE_BYTES;
-use proto::wire::v1::audit_server::AuditServer;
 use proto::wire::v1::control_server::ControlServer;
-use proto::wire::v1::secrets_server::SecretsServer;
 use tonic::service::Routes;
 
 pub use self::ui::session::Logins;
@@ -41,8 +41,7 @@ pub use forward::Forwarder;
 pub use serve::serve;
 pub use token::{InvalidToken, Token};
 
-use self::routes::{Access, Endpoint, GRPC_PREFIX, Mode};
-use crate::api::handlers::Capability;
+use self::routes::{Endpoint, Rpc};
 use crate::api::handlers::logs::LogSources;
 use crate::cluster::Cluster;
 use crate::membership::Membership;
@@ -94,28 +93,19 @@ pub struct Context {
 /// Builds the router from the route table. `services` are the gRPC services of other modules, such as the agent service
 /// and Raft. Their methods are reachable only through the table.
 pub fn router(context: Context, services: Routes) -> Router {
-    let services = services.add_service(SecretsServer::new(grpc::secrets::Secrets(context.clone())));
-    let control = ControlServer::new(grpc::Control::new(context.clone()))
+    let control = ControlServer::new(grpc::Streams(context.clone()))
         .max_decoding_message_size(MESSAGE_BYTES)
         .max_encoding_message_size(MESSAGE_BYTES);
-    let services = services.add_service(AuditServer::new(grpc::audit::Audit(context.cluster.clone())));
-    let tokens = grpc::tokens::Tokens(context.clone());
-    let services = services.add_service(proto::wire::v1::tokens_server::TokensServer::new(tokens));
-    let join_tokens = grpc::join_tokens::JoinTokens(context.clone());
-    let services =
-        services.add_service(proto::wire::v1::join_tokens_server::JoinTokensServer::new(join_tokens));
-    let runs = grpc::runs::Runs(context.cluster.clone());
-    let services = services.add_service(proto::wire::v1::runs_server::RunsServer::new(runs));
     let grpc = services.add_service(control).prepare().into_axum_router();
     let guard = |access, mode| middleware::from_fn_with_state((context.clone(), access, mode), access::guard);
     let mut router = Router::new();
     for Endpoint { path, access, mode, handler, .. } in routes::endpoints().chain(routes::ui_routes()) {
-        router = router.route(path, handler().route_layer(guard(access, mode)));
+        router = router.route(path, handler.route_layer(guard(access, mode)));
     }
     router = router.layer(DefaultBodyLimit::max(HTTP_BODY_BYTES));
-    for &(method, access, mode) in routes::RPCS {
-        let service = post_service(grpc.clone()).route_layer(guard(access, mode));
-        router = router.route(&format!("{GRPC_PREFIX}{method}"), service);
+    for Rpc { method, access, mode, handler } in routes::rpcs() {
+        let handler = handler.unwrap_or_else(|| post_service(grpc.clone()));
+        router = router.route(&format!("{PATH_PREFIX}{method}"), handler.route_layer(guard(access, mode)));
     }
     // Only an authenticated caller learns that a route does not exist.
     let unlisted = guard(Access::Needs(Capability::Read), Mode::LocalRead);
@@ -163,12 +153,12 @@ async fn unlisted_method(method: Method, uri: Uri) -> Response {
 /// Returns the HTTP method and the path of every route, and whether it has the query parameter `namespace`.
 #[cfg(test)]
 pub(crate) fn all_routes() -> Vec<(String, String, bool)> {
-    let grpc =
-        routes::RPCS.iter().map(|(name, ..)| ("POST".to_owned(), format!("{GRPC_PREFIX}{name}"), false));
-    let http =
-        routes::endpoints().chain(routes::ui_routes()).map(|Endpoint { method, path, params, .. }| {
-            (method.to_uppercase(), path.to_owned(), params.iter().any(|param| param.0 == "namespace"))
-        });
+    let grpc = routes::rpcs().map(|rpc| ("POST".to_owned(), format!("{PATH_PREFIX}{}", rpc.method), false));
+    let http = routes::endpoints().chain(routes::ui_routes()).map(|endpoint| {
+        let params = http::openapi::query_params(&endpoint);
+        let has_namespace = params.iter().any(|param| param["name"] == "namespace");
+        (endpoint.method.to_uppercase(), endpoint.path.to_owned(), has_namespace)
+    });
     grpc.chain(http).collect()
 }
 

@@ -1,21 +1,25 @@
 //! A single-server cluster in this process, with a temporary log and the leader's loops. The test plays the
 //! agents.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use proto::ids::{AllocId, JobKey, NodeId, RequestId, ServerId, random_u64};
+use proto::ids::{AllocId, NodeId, ServerId, random_u64};
 use proto::model::{AllocState, AllocStatus, Job, Liveness};
 use server_core::state::{Alloc, Kind, LivenessChange, Outcome, State};
 use tempfile::TempDir;
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::client::{put_request, stop_request};
 use super::{identity, running};
-use crate::api::handlers::{Caller, PutJob, put_job, stop_job};
+use crate::api::handlers::Caller;
+use crate::api::{Context, Forwarder, Logins, Token};
 use crate::cluster::Cluster;
 use crate::identity::Member;
 use crate::leader::{self, LeaderContext, Overrides};
-use crate::raft;
+use crate::metrics::Metrics;
+use crate::raft::{self, PlainDialer};
 use crate::sessions::{Hub, LeaseTable};
 
 /// The timeout for all waits, generous enough for a host that is also compiling.
@@ -97,20 +101,34 @@ impl LiveCluster {
         self.propose(Kind::NodeLiveness(vec![LivenessChange { node, generation, liveness }])).await;
     }
 
+    /// Returns the context of a server without a cluster key.
+    pub(crate) fn context(&self) -> Context {
+        Context {
+            cluster: self.cluster.clone(),
+            sources: Arc::new(self.hub.clone()),
+            hub: self.hub.clone(),
+            token: Arc::new(Token::random()),
+            logins: Logins::new(None, self.dir.path()),
+            enrollment: None,
+            members: None,
+            secret_store: self.hub.secret_store().clone(),
+            forward: Forwarder::new(Arc::new(PlainDialer)),
+            membership: None,
+            hosts: Arc::new(["s1.example".to_owned()]),
+            name: "s1".into(),
+            address: "127.0.0.1:1".into(),
+            metrics: Metrics::default(),
+            losses: Default::default(),
+            servers: Default::default(),
+        }
+    }
+
     pub(crate) async fn put(&self, job: &Job) {
-        let put = PutJob {
-            request: RequestId::default(),
-            job: job.clone(),
-            expected: None,
-            message: String::new(),
-        };
-        put_job((&self.cluster, &self.hub), &Caller::admin(), put).await.expect("submitted");
+        self.context().run(&Caller::admin(), put_request(job.clone())).await.expect("submitted");
     }
 
     pub(crate) async fn stop(&self, name: &str) {
-        let key = JobKey::new("default", name);
-        let request = RequestId::default();
-        stop_job(&self.cluster, &Caller::admin(), request, key, false).await.expect("stopped");
+        self.context().run(&Caller::admin(), stop_request(name)).await.expect("stopped");
     }
 
     /// Waits until an allocation of a job is placed on a node, and returns it.

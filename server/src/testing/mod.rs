@@ -1,6 +1,7 @@
 //! Test fixtures: a state with a manual clock that changes only through commands, and a running single-server
 //! cluster.
 
+pub(crate) mod client;
 pub(crate) mod live;
 
 use std::time::Duration;

@@ -49,7 +49,7 @@ fn audit_stream_has_changes_exec_and_denials_once_each_across_a_leader_crash() {
     run(&cluster, &["--token", &token, "stop", "default/web"], "", 5);
     run(&cluster, &["--token", &token, "audit"], "", 5);
     run(&cluster, &["--token", "0123456789abcdef0123456789abcdef", "export", "web"], "", 5);
-    for action in ["Control/StopJob", "Audit/List", "Control/ExportJob"] {
+    for action in ["Control/StopJob", "Control/ListAudit", "Control/ExportJob"] {
         wait_for(action, "denied");
     }
     cluster.kill(leader);
@@ -64,7 +64,7 @@ fn audit_stream_has_changes_exec_and_denials_once_each_across_a_leader_crash() {
         ("admin", "token create", "ci"),
         ("admin", "exec", r#"task web ["echo", "a b", "#),
         ("ci", "Control/StopJob", ""),
-        ("ci", "Audit/List", ""),
+        ("ci", "Control/ListAudit", ""),
         ("", "Control/ExportJob", ""),
     ] {
         let found: Vec<_> = entries.iter().filter(|it| it["action"] == action).collect();

@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use jobspec::alertfile;
+use proto::api::alerts::{ExportAlerts, ListChats, TestChannel};
 use proto::error::{Error, Kind};
-use proto::view::ChatList;
-use proto::wire::v1;
 use serde_json::{Value, json};
 
-use super::file::{fetch_with_file, invalid_file, put, read_secret};
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use super::file::{invalid_file, put, read_secret};
+use crate::api_client::Servers;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Tone};
@@ -117,7 +115,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let servers = Servers::new(global)?;
         let definition = build_channel(&servers, &args.channel).await?;
         let name = args.name.clone().unwrap_or_else(|| definition.kind.to_owned());
-        let before = fetch_with_file(&servers).await?.view;
+        let before = servers.fetch(&ExportAlerts {}).await?.view;
         let channel = json!({ definition.kind: definition.config });
         let text = alertfile::with_channel(&before.file, &name, channel)
             .map_err(|diagnostics| invalid_file("alerts.yml", &diagnostics))?;
@@ -127,7 +125,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let secrets: BTreeMap<String, String> =
             definition.secrets.into_iter().map(|(key, text)| (format!("{name}.{key}"), text)).collect();
         put(&servers, text, secrets, Some(before.version)).await?;
-        if let Err(error) = send_test(&servers, &name).await {
+        if let Err(error) = servers.send(&TestChannel { name: name.clone() }).await {
             let hint =
                 format!("the channel was saved; run `minijob alert test {name}` to retry. {}", error.hint);
             return Err(error.hint(hint.trim_end()).into());
@@ -225,16 +223,8 @@ async fn discover_chat(
     api_url: &str,
     proxy: &str,
 ) -> Result<(Vec<String>, String), Error> {
-    let request = v1::ListChatsRequest {
-        token: token.to_owned(),
-        api_url: api_url.to_owned(),
-        proxy: proxy.to_owned(),
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.list_chats(request).await }
-    };
-    let list = parse_document::<ChatList>(servers.call(call).await?)?.view;
+    let request = ListChats { token: token.to_owned(), api_url: api_url.to_owned(), proxy: proxy.to_owned() };
+    let list = servers.send(&request).await?;
     let bot = list.warnings.first().cloned().unwrap_or_default();
     match &list.items[..] {
         [] => Err(Error::new(Kind::NotFound, format!("the bot @{bot} has not received any messages recently")).hint(
@@ -248,17 +238,4 @@ async fn discover_chat(
                 .hint("choose the chats to notify with --chat"))
         }
     }
-}
-
-/// Sends a test notification through a channel.
-pub(super) async fn send_test(
-    servers: &Servers,
-    channel: &str,
-) -> Result<proto::wire::v1::WriteReply, proto::error::Error> {
-    let request = proto::wire::v1::TestChannelRequest { channel: channel.to_owned() };
-    let call = |mut client: crate::api_client::Client| {
-        let request = request.clone();
-        async move { client.test_channel(request).await }
-    };
-    servers.call(call).await
 }

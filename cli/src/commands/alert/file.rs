@@ -6,12 +6,11 @@ use std::path::Path;
 use jobspec::alertfile::ALERT_SECRET_BYTES;
 use jobspec::alertfile::{self, Alerting, Secret, SecretSource};
 use jobspec::yaml::JOB_FILE_BYTES;
+use proto::api::alerts::{ExportAlerts, PutAlerts};
 use proto::error::{Error, Kind};
-use proto::view::{AlertList, WriteResult};
-use proto::wire::v1;
+use proto::view::WriteResult;
 
-use crate::api_client::read::{Document, parse_document};
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self, Servers};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -75,13 +74,7 @@ pub(super) async fn put(
     secrets: BTreeMap<String, String>,
     expected_version: Option<u64>,
 ) -> Result<WriteResult, Error> {
-    let request =
-        v1::PutAlertsRequest { request_id: write_result::request_id(), file, secrets, expected_version };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.put_alerts(request).await }
-    };
-    write_result::parse_reply(&servers.call(call).await?)
+    servers.send(&PutAlerts { file, secrets, expected_version }).await
 }
 
 /// Reads a secret from a file or an environment variable. Relative paths are resolved against `base`.
@@ -129,7 +122,7 @@ pub(super) fn remove(channel: &str, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     let result = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        let before = fetch_with_file(&servers).await?.view;
+        let before = servers.send(&ExportAlerts {}).await?;
         let text = alertfile::without_channel(&before.file, channel)
             .map_err(|diagnostics| invalid_file("alerts.yml", &diagnostics))?;
         let text = text.ok_or_else(|| {
@@ -141,24 +134,9 @@ pub(super) fn remove(channel: &str, global: &Global) -> Result<Exit, Failure> {
     write_result::show(&mut out, &result, None, &format!("{channel}: removed"))
 }
 
-pub(super) async fn fetch_alerts(servers: &Servers) -> Result<Document<AlertList>, Error> {
-    fetch(servers, false).await
-}
-
-/// Like [`fetch_alerts`], but fails if the token may not read the alert file.
-pub(super) async fn fetch_with_file(servers: &Servers) -> Result<Document<AlertList>, Error> {
-    fetch(servers, true).await
-}
-
-async fn fetch(servers: &Servers, require_file: bool) -> Result<Document<AlertList>, Error> {
-    let call =
-        |mut client: Client| async move { client.list_alerts(v1::ListAlertsRequest { require_file }).await };
-    parse_document::<AlertList>(servers.call(call).await?)
-}
-
 pub(super) fn export(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let list = runtime::single_threaded(async { Ok(fetch_with_file(&Servers::new(global)?).await?) })?;
+    let list = api_client::fetch(global, &ExportAlerts {})?;
     if out.json {
         out.write_json(&serde_json::json!({"file": list.view.file, "version": list.view.version}))?;
     } else if list.view.file.trim().is_empty() {

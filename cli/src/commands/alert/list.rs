@@ -1,20 +1,19 @@
 //! Lists firing alerts, resolved alerts and channels.
 
+use proto::api::alerts::ListAlerts;
 use proto::model::Alert;
 use proto::time::{Timestamp, now};
 use proto::view::{AlertList, ChannelView};
 
-use super::file::fetch_alerts;
-use crate::api_client::Servers;
+use crate::api_client;
 use crate::commands::events::tone;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, ago, format_duration};
-use crate::runtime;
 
 pub(super) fn firing(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let list = runtime::single_threaded(async { Ok(fetch_alerts(&Servers::new(global)?).await?) })?;
+    let list = api_client::fetch(global, &ListAlerts {})?;
     if out.json {
         return write_filtered_json(&mut out, list.view, |alert| alert.ended.is_none());
     }
@@ -78,7 +77,7 @@ fn notification_status(list: &AlertList, alert: &Alert, now: Timestamp) -> Strin
 
 pub(super) fn history(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let list = runtime::single_threaded(async { Ok(fetch_alerts(&Servers::new(global)?).await?) })?;
+    let list = api_client::fetch(global, &ListAlerts {})?;
     if out.json {
         return write_filtered_json(&mut out, list.view, |alert| alert.ended.is_some());
     }
@@ -99,7 +98,7 @@ pub(super) fn history(global: &Global) -> Result<Exit, Failure> {
 
 pub(super) fn channels(global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
-    let list = runtime::single_threaded(async { Ok(fetch_alerts(&Servers::new(global)?).await?) })?;
+    let list = api_client::fetch(global, &ListAlerts {})?;
     if out.json {
         out.write_raw_json(&list.raw)?;
         return Ok(Exit::SUCCESS);

@@ -7,17 +7,16 @@ mod list;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use proto::api::alerts::{AcknowledgeAlert, ListAlerts, MuteAlerts, TestChannel};
 use proto::model::Job;
 use proto::names::{did_you_mean, nearest};
 use proto::units::{parse_duration, show_duration};
-use proto::wire::v1;
 
 use super::write_result;
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Stderr};
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -132,7 +131,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// Prints the server's alerting warnings, such as a missing channel, and any unknown channels that the jobs
 /// refer to. Prints nothing if the alert configuration cannot be fetched.
 pub async fn print_warnings(servers: &Servers, jobs: &[Job], stderr: Stderr) {
-    let Ok(list) = file::fetch_alerts(servers).await else { return };
+    let Ok(list) = servers.fetch(&ListAlerts {}).await else { return };
     list.view.warnings.iter().for_each(|warning| stderr.notice(warning));
     let known = || list.view.channels.iter().map(|channel| channel.name.as_str());
     for job in jobs {
@@ -146,54 +145,35 @@ pub async fn print_warnings(servers: &Servers, jobs: &[Job], stderr: Stderr) {
 }
 
 fn test(channel: &str, global: &Global) -> Result<Exit, Failure> {
-    let mut out = Out::new(global);
-    let reply =
-        runtime::single_threaded(async { Ok(add::send_test(&Servers::new(global)?, channel).await?) })?;
+    let result = api_client::send(global, &TestChannel { name: channel.to_owned() })?;
     write_result::show(
-        &mut out,
-        &write_result::parse_reply(&reply)?,
+        &mut Out::new(global),
+        &result,
         None,
         &format!("{channel}: test notification delivered"),
     )
 }
 
 fn acknowledge(alert: u64, global: &Global) -> Result<Exit, Failure> {
-    let request = v1::AcknowledgeAlertRequest { request_id: write_result::request_id(), alert };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.acknowledge_alert(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
+    let result = api_client::send(global, &AcknowledgeAlert { id: alert })?;
     let summary = match result.changed {
         true => format!(
             "#{alert}: acknowledged; reminders are stopped, and you will be notified when it is resolved"
         ),
         false => format!("#{alert}: nothing changed, already acknowledged"),
     };
-    write_result::show(&mut out, &result, None, &summary)
+    write_result::show(&mut Out::new(global), &result, None, &summary)
 }
 
 fn mute(target: &str, time: Option<Duration>, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = global.qualify(target);
-    let request = v1::MuteAlertsRequest {
-        request_id: write_result::request_id(),
-        namespace: namespace.to_owned(),
-        target: name.to_owned(),
-        for_ms: time.map_or(0, proto::time::millis),
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.mute_alerts(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
+    let duration = time.filter(|time| !time.is_zero()).map(show_duration);
+    let request = MuteAlerts { target: name.to_owned(), namespace: namespace.to_owned(), duration };
+    let result = api_client::send(global, &request)?;
     let summary = match (time, result.changed) {
         (Some(time), _) => format!("{target}: muted for {}", show_duration(time)),
         (None, true) => format!("{target}: unmuted"),
         (None, false) => format!("{target}: nothing changed, it was not muted"),
     };
-    write_result::show(&mut out, &result, None, &summary)
+    write_result::show(&mut Out::new(global), &result, None, &summary)
 }

@@ -2,16 +2,19 @@
 
 pub(super) mod show;
 
+use proto::api::jobs::{
+    FailDeployment, GetDeployment, ListDeployments, PauseDeployment, PromoteDeployment, ResumeDeployment,
+};
 use proto::error::Error;
-use proto::ids::JobKey;
+use proto::ids::{JobKey, JobVersion};
 use proto::time::now;
-use proto::view::{DeploymentList, DeploymentView, WriteResult};
-use proto::wire::v1::{self, DeploymentAction};
+use proto::view::WriteResult;
+use server_core::state::DeploymentAction;
 
 use super::run::{FollowArgs, Submitted};
 use super::write_result;
-use crate::api_client::read::{self, parse_document};
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
+use crate::api_client::read::{self};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -102,7 +105,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             DeploymentAction::Pause => format!(
                 "{key}: paused the deployment of version {version}; continue with `minijob deployment resume {key}`"
             ),
-            _ => failure_summary(&servers, &key).await,
+            DeploymentAction::Fail => failure_summary(&servers, &key).await,
         };
         match follow {
             Some(follow) => follow.follow_write(&servers, Submitted { key, written }, &summary, global).await,
@@ -114,12 +117,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 async fn list(servers: &Servers, job: Option<&str>, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) =
         job.map_or((global.namespace().unwrap_or_default(), ""), |job| global.qualify(job));
-    let request = v1::ListDeploymentsRequest { namespace: namespace.to_owned(), name: name.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.list_deployments(request).await }
-    };
-    let list = parse_document::<DeploymentList>(servers.call(call).await?)?;
+    let list =
+        servers.fetch(&ListDeployments { namespace: namespace.to_owned(), job: name.to_owned() }).await?;
     let mut out = Out::new(global);
     if out.json { out.write_raw_json(&list.raw) } else { show::list(&mut out, &list.view.items, now()) }?;
     Ok(Exit::SUCCESS)
@@ -132,12 +131,7 @@ async fn status(
     global: &Global,
 ) -> Result<Exit, Failure> {
     let JobKey { namespace, name } = global.key(job);
-    let request = v1::GetDeploymentRequest { namespace, name, version };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.get_deployment(request).await }
-    };
-    let found = parse_document::<DeploymentView>(servers.call(call).await?)?;
+    let found = servers.fetch(&GetDeployment { name, namespace, version: version.map(JobVersion) }).await?;
     let mut out = Out::new(global);
     if out.json { out.write_raw_json(&found.raw) } else { show::status(&mut out, &found.view, now()) }?;
     Ok(Exit::SUCCESS)
@@ -149,18 +143,14 @@ async fn change(
     version: Option<u64>,
     action: DeploymentAction,
 ) -> Result<WriteResult, Error> {
-    let request = v1::ChangeDeploymentRequest {
-        request_id: write_result::request_id(),
-        namespace: key.namespace.clone(),
-        name: key.name.clone(),
-        version,
-        action: action.into(),
-    };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.change_deployment(request).await }
-    };
-    write_result::parse_reply(&servers.call(call).await?)
+    let JobKey { namespace, name } = key.clone();
+    let version = version.map(JobVersion);
+    match action {
+        DeploymentAction::Promote => servers.send(&PromoteDeployment { name, namespace, version }).await,
+        DeploymentAction::Pause => servers.send(&PauseDeployment { name, namespace, version }).await,
+        DeploymentAction::Resume => servers.send(&ResumeDeployment { name, namespace, version }).await,
+        DeploymentAction::Fail => servers.send(&FailDeployment { name, namespace, version }).await,
+    }
 }
 
 /// Describes the result of `fail`. Only the job's status shows whether the servers rolled the job back.

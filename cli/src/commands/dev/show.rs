@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use proto::api::streams::{Events, Logs};
 use proto::ids::Revision;
 use proto::model::{Job, Liveness, Severity};
-use proto::wire::v1;
 
 use crate::api_client::{Servers, read};
 use crate::commands::{events, logs, run, ui};
@@ -40,7 +40,7 @@ pub(super) async fn run_and_follow(
     global: &Global,
 ) -> Result<(), Failure> {
     let Endpoint { url, token } = endpoint;
-    let servers = Servers::with_token(url, token)?;
+    let servers = Servers::with_token(url, token, None)?;
     let stderr = Stderr::new(global);
     progress.line(&Line::new(
         Tone::Strong,
@@ -67,7 +67,7 @@ pub(super) async fn run_and_follow(
 /// Returns the shutdown notice, which names the running jobs if they can be listed quickly.
 pub(super) async fn shutdown_notice(endpoint: &Endpoint) -> String {
     let query = async {
-        let servers = Servers::with_token(&endpoint.url, &endpoint.token)?;
+        let servers = Servers::with_token(&endpoint.url, &endpoint.token, None)?;
         read::jobs(&servers, "").await
     };
     let listed = tokio::time::timeout(SHUTDOWN_QUERY_TIMEOUT, query).await;
@@ -150,7 +150,7 @@ async fn show_events(
     stderr: Stderr,
 ) -> Result<(), Failure> {
     let mut out = Out::new(global);
-    let request = v1::EventsRequest { follow: true, after: after.0, ..v1::EventsRequest::default() };
+    let request = Events { follow: true, after, ..Events::default() };
     events::follow(servers, request, stderr, |event| {
         if out.json {
             return out.write_json(event);
@@ -166,11 +166,11 @@ async fn show_events(
 
 async fn follow_logs(servers: &Servers, job: &Job, global: &Global, stderr: Stderr) -> Result<(), Failure> {
     let mut out = Out::new(global);
-    let request = v1::LogsRequest {
+    let request = Logs {
         namespace: job.key.namespace.clone(),
-        target: job.key.name.clone(),
+        name: job.key.name.clone(),
         follow: true,
-        ..v1::LogsRequest::default()
+        ..Logs::default()
     };
     let merger = Merger::new(&job.key.name, true, out.paint);
     match logs::stream(servers, request, merger, &mut out, stderr).await {

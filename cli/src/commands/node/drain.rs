@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use proto::api::nodes::{CancelDrain, DrainNode, GetNode};
 use proto::error::{Error, Kind};
 use proto::ids::{NodeId, Revision};
 use proto::model::Liveness;
 use proto::time::millis;
 use proto::units::parse_duration;
 use proto::view::{DrainView, NodeStatus, NodeView};
-use proto::wire::v1;
 
 use super::show::{self, MAX_NAMES};
-use crate::api_client::{Client, Servers, read};
+use crate::api_client::{Servers, read};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -66,23 +66,20 @@ fn parse_deadline(text: &str) -> Result<Duration, String> {
 /// Fails if the server rejects the request, or if the drain is canceled or the node is purged during the
 /// wait.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let request = v1::DrainNodeRequest {
-        request_id: write_result::request_id(),
-        node: args.node.clone(),
-        cancel: args.cancel,
+    let drain = DrainNode {
+        name: args.node.clone(),
         deadline_ms: if args.force { Some(0) } else { args.deadline.map(millis) },
         no_deadline: args.no_deadline,
         message: args.message.clone().unwrap_or_default(),
     };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.drain_node(request).await }
-    };
     let mut out = Out::new(global);
     runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        let reply = servers.call(call).await?;
-        let result = write_result::parse_reply(&reply)?;
+        let result = if args.cancel {
+            servers.send(&CancelDrain { name: drain.name }).await?
+        } else {
+            servers.send(&drain).await?
+        };
         let node = &args.node;
         let summary = match (result.changed, args.cancel) {
             (true, true) => format!("{node}: drain canceled; the remaining allocations stay on the node"),
@@ -143,12 +140,7 @@ fn drain_aborted(message: String) -> Failure {
 }
 
 async fn status(servers: &Servers, node: &str) -> Result<NodeStatus, Failure> {
-    let request = v1::NodeStatusRequest { node: node.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.node_status(request).await }
-    };
-    Ok(read::parse_document::<NodeStatus>(servers.call(call).await?)?.view)
+    Ok(servers.send(&GetNode { name: node.to_owned() }).await?)
 }
 
 /// Describes the allocations that remain on a draining node. Returns `None` if the last one has just stopped.

@@ -3,12 +3,11 @@
 mod drain;
 mod show;
 
+use proto::api::nodes::{CordonNode, GetNode, PurgeNode, StopUnknown, UncordonNode};
 use proto::time::now;
-use proto::view::NodeStatus;
-use proto::wire::v1;
 
 use super::write_result;
-use crate::api_client::{Client, Servers, read};
+use crate::api_client::{self, Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
@@ -78,28 +77,19 @@ fn list(global: &Global) -> Result<Exit, Failure> {
 }
 
 fn status(node: &str, global: &Global) -> Result<Exit, Failure> {
-    let request = v1::NodeStatusRequest { node: node.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.node_status(request).await }
-    };
+    let status = api_client::fetch(global, &GetNode { name: node.to_owned() })?;
     let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let status = read::parse_document::<NodeStatus>(document)?;
     if out.json { out.write_raw_json(&status.raw) } else { show::details(&mut out, &status.view, now()) }?;
     Ok(Exit::SUCCESS)
 }
 
 fn set_eligibility(node: &str, eligible: bool, global: &Global) -> Result<Exit, Failure> {
-    let request_id = write_result::request_id();
-    let request = v1::SetEligibilityRequest { request_id, node: node.to_owned(), eligible };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.set_eligibility(request).await }
+    let name = node.to_owned();
+    let result = if eligible {
+        api_client::send(global, &UncordonNode { name })?
+    } else {
+        api_client::send(global, &CordonNode { name })?
     };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
     let summary = match (result.changed, eligible) {
         (true, false) => {
             format!("{node}: cordoned; existing allocations keep running, and no new ones are placed")
@@ -108,31 +98,17 @@ fn set_eligibility(node: &str, eligible: bool, global: &Global) -> Result<Exit, 
         (false, false) => format!("{node}: already cordoned"),
         (false, true) => format!("{node}: was not cordoned"),
     };
-    write_result::show(&mut out, &result, None, &summary)
+    write_result::show(&mut Out::new(global), &result, None, &summary)
 }
 
 fn stop_unknown(node: &str, global: &Global) -> Result<Exit, Failure> {
-    let request = v1::StopUnknownRequest { request_id: write_result::request_id(), node: node.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.stop_unknown(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
+    let result = api_client::send(global, &StopUnknown { name: node.to_owned() })?;
     let summary =
         if result.changed { "stopping its unknown allocations" } else { "no unknown allocations to stop" };
-    write_result::show(&mut out, &result, None, &format!("{node}: {summary}"))
+    write_result::show(&mut Out::new(global), &result, None, &format!("{node}: {summary}"))
 }
 
 fn purge(node: &str, global: &Global) -> Result<Exit, Failure> {
-    let request = v1::PurgeNodeRequest { request_id: write_result::request_id(), node: node.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.purge_node(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
-    write_result::show(&mut out, &result, None, &format!("{node}: purged"))
+    let result = api_client::send(global, &PurgeNode { name: node.to_owned() })?;
+    write_result::show(&mut Out::new(global), &result, None, &format!("{node}: purged"))
 }

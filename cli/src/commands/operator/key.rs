@@ -2,17 +2,15 @@
 
 use std::path::{Path, PathBuf};
 
+use proto::api::cluster::GetKeys;
 use proto::error::{Error, Kind};
 use proto::key::{ClusterKey, KeyError};
 use proto::view::KeyStatus;
-use proto::wire::v1;
 
-use crate::api_client::read::{Document, parse_document};
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone};
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -122,7 +120,7 @@ fn retire(file: &Path, force: bool, global: &Global) -> Result<Exit, Failure> {
         );
     };
     if !force {
-        let status = fetch_key_status(global)?;
+        let status = api_client::fetch(global, &GetKeys {})?;
         check_can_retire(&format!("{:016x}", new.fingerprint()), &status.view)?;
     }
     ClusterKey::replace(std::slice::from_ref(new), file).map_err(refused)?;
@@ -151,14 +149,8 @@ fn check_can_retire(new: &str, status: &KeyStatus) -> Result<(), Error> {
     Ok(())
 }
 
-fn fetch_key_status(global: &Global) -> Result<Document<KeyStatus>, Failure> {
-    let call = |mut client: Client| async move { client.get_keys(v1::GetKeysRequest::default()).await };
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    Ok(parse_document::<KeyStatus>(document)?)
-}
-
 fn status(global: &Global) -> Result<Exit, Failure> {
-    let status = fetch_key_status(global)?;
+    let status = api_client::fetch(global, &GetKeys {})?;
     let mut out = Out::new(global);
     if out.json {
         out.write_raw_json(&status.raw)?;

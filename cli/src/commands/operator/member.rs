@@ -1,15 +1,13 @@
 //! `minijob operator member`: lists, revokes and reinstates cluster members.
 
-use proto::view::{MemberList, MemberView};
-use proto::wire::v1;
+use proto::api::cluster::{ListMembers, ReinstateMember, RevokeMember};
+use proto::view::MemberView;
 
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone};
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -59,11 +57,8 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 fn list(global: &Global) -> Result<Exit, Failure> {
-    let call =
-        |mut client: Client| async move { client.list_members(v1::ListMembersRequest::default()).await };
+    let members = api_client::fetch(global, &ListMembers {})?;
     let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let members = parse_document::<MemberList>(document)?;
     if out.json {
         out.write_raw_json(&members.raw)?;
         return Ok(Exit::SUCCESS);
@@ -90,15 +85,7 @@ fn state(member: &MemberView) -> (Tone, String) {
 }
 
 fn revoke(member: &str, global: &Global) -> Result<Exit, Failure> {
-    let request =
-        v1::RevokeMemberRequest { request_id: write_result::request_id(), member: member.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.revoke_member(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
+    let result = api_client::send(global, &RevokeMember { name: member.to_owned() })?;
     let summary = if result.changed {
         format!(
             "{member}: revoked; stop it, and run `minijob operator key rotate` if its host had the cluster key"
@@ -106,19 +93,11 @@ fn revoke(member: &str, global: &Global) -> Result<Exit, Failure> {
     } else {
         format!("{member}: nothing changed, already revoked")
     };
-    write_result::show(&mut out, &result, None, &summary)
+    write_result::show(&mut Out::new(global), &result, None, &summary)
 }
 
 fn reinstate(member: &str, global: &Global) -> Result<Exit, Failure> {
-    let request =
-        v1::ReinstateMemberRequest { request_id: write_result::request_id(), member: member.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.reinstate_member(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
+    let result = api_client::send(global, &ReinstateMember { name: member.to_owned() })?;
     let summary = if result.changed {
         format!(
             "{member}: reinstated; an agent reconnects automatically, and a server must rejoin with an empty data directory"
@@ -126,5 +105,5 @@ fn reinstate(member: &str, global: &Global) -> Result<Exit, Failure> {
     } else {
         format!("{member}: nothing changed, it was not revoked")
     };
-    write_result::show(&mut out, &result, None, &summary)
+    write_result::show(&mut Out::new(global), &result, None, &summary)
 }

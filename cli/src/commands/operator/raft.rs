@@ -1,13 +1,12 @@
 //! `minijob operator raft`: manages Raft peers.
 
-use proto::wire::v1;
+use proto::api::cluster::RemoveServer;
 
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -45,17 +44,11 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         RaftCommand::Remove { server } => server,
         RaftCommand::Recover(args) => return super::recover::main(args, global),
     };
-    let call = |mut client: Client| {
-        let request = v1::RemoveServerRequest { server: server.clone() };
-        async move { client.remove_server(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
+    let result = api_client::send(global, &RemoveServer { name: server.clone() })?;
     let summary = if result.changed {
         format!("{server}: removed; stop it if it is still running")
     } else {
         format!("{server}: nothing changed, it is not a server of this cluster")
     };
-    write_result::show(&mut out, &result, None, &summary)
+    write_result::show(&mut Out::new(global), &result, None, &summary)
 }

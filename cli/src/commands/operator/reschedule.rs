@@ -1,13 +1,12 @@
 //! `minijob operator reschedule`: ends the reschedule pause that follows the loss of many nodes at once.
 
-use proto::wire::v1;
+use proto::api::nodes::ResumeRescheduling;
 
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 When a third of the nodes, across several failure domains, become unreachable at
@@ -34,17 +33,10 @@ pub enum RescheduleCommand {
 
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let RescheduleCommand::Resume = &args.command;
-    let request = v1::ResumeReschedulingRequest { request_id: write_result::request_id() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.resume_rescheduling(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
+    let result = api_client::send(global, &ResumeRescheduling {})?;
     let summary = match result.changed {
         true => "rescheduling resumed; replacing the lost allocations",
         false => "nothing changed: rescheduling is not paused",
     };
-    write_result::show(&mut out, &result, None, summary)
+    write_result::show(&mut Out::new(global), &result, None, summary)
 }

@@ -1,15 +1,16 @@
 //! `minijob operator settings`: shows and changes cluster-wide settings.
 
-use proto::view::{SettingList, SettingView};
-use proto::wire::v1;
+use std::collections::BTreeMap;
 
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use proto::api::cluster::{GetSetting, ListSettings, NewValue, SetSettings};
+use proto::error::{Error, Kind};
+use proto::view::SettingView;
+
+use crate::api_client::{self};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, wrap_after};
-use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -64,11 +65,8 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 fn list(global: &Global) -> Result<Exit, Failure> {
-    let call =
-        |mut client: Client| async move { client.list_settings(v1::ListSettingsRequest::default()).await };
+    let settings = api_client::fetch(global, &ListSettings {})?;
     let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let settings = parse_document::<SettingList>(document)?;
     if out.json {
         out.write_raw_json(&settings.raw)?;
         return Ok(Exit::SUCCESS);
@@ -87,14 +85,8 @@ fn list(global: &Global) -> Result<Exit, Failure> {
 }
 
 fn get(name: &str, global: &Global) -> Result<Exit, Failure> {
-    let request = v1::GetSettingRequest { name: name.to_owned() };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.get_setting(request).await }
-    };
+    let setting = api_client::fetch(global, &GetSetting { name: name.to_owned() })?;
     let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let setting = parse_document::<SettingView>(document)?;
     if out.json {
         out.write_raw_json(&setting.raw)?;
         return Ok(Exit::SUCCESS);
@@ -122,22 +114,17 @@ fn value_cell(setting: &SettingView) -> Cell {
 }
 
 fn set(settings: &[(String, String)], global: &Global) -> Result<Exit, Failure> {
-    let change = |(name, value): &(String, String)| v1::set_settings_request::Change {
-        name: name.clone(),
-        value: value.clone(),
-    };
-    let changes = settings.iter().map(change).collect();
-    let request = v1::SetSettingsRequest { request_id: write_result::request_id(), changes };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.set_settings(request).await }
-    };
-    let mut out = Out::new(global);
-    let reply = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let result = write_result::parse_reply(&reply)?;
+    let mut values = BTreeMap::new();
+    for (name, value) in settings {
+        if values.insert(name.clone(), NewValue::Text(value.clone())).is_some() {
+            let error = Error::new(Kind::Invalid, format!("{name} is specified twice"));
+            return Err(error.hint("give each setting one value").into());
+        }
+    }
+    let result = api_client::send(global, &SetSettings { settings: values })?;
     let lines: Vec<String> =
         settings.iter().map(|(name, value)| change_message(name, value, result.changed)).collect();
-    write_result::show(&mut out, &result, None, &lines.join("\n"))
+    write_result::show(&mut Out::new(global), &result, None, &lines.join("\n"))
 }
 
 fn change_message(name: &str, value: &str, changed: bool) -> String {

@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use proto::api::grpc::Prepared;
+use proto::api::tokens::SetOperatorToken;
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 use proto::token;
-use proto::wire::v1;
 
+use crate::api_client::read::parse_document;
 use crate::api_client::{Client, Servers};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
@@ -84,14 +86,11 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         proto::fs::write_atomic(&staged, format!("{secret}\n").as_bytes(), 0o600)
             .map_err(|cause| write_error(&staged, &cause))?;
     }
-    let hash = token::hash(secret.as_bytes());
-    let request =
-        v1::SetOperatorTokenRequest { request_id: write_result::request_id(), hash: hash.to_vec().into() };
+    let request = Prepared::new(&SetOperatorToken { hash: token::hash(secret.as_bytes()) })?;
     let attempts = std::cell::Cell::new(0);
-    let call = |mut client: Client| {
+    let call = |client: Client| {
         attempts.set(attempts.get() + 1);
-        let request = request.clone();
-        async move { client.set_operator_token(request).await }
+        request.send(client)
     };
     let reply = match runtime::single_threaded(async { Ok(servers.call(call).await) })? {
         Ok(reply) => reply,
@@ -112,7 +111,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             return Err(explain_key_mismatch(error).into());
         }
     };
-    let result = write_result::parse_reply(&reply)?;
+    let result = parse_document(reply)?.view;
     if to_stdout {
         return Ok(Exit::SUCCESS);
     }

@@ -1,16 +1,15 @@
 //! `minijob plan --lose`: checks whether all allocations would still fit without some nodes.
 
+use proto::api::EncodedJob;
+use proto::api::nodes::PlanLoss;
 use proto::ids::JobKey;
 use proto::model::Job;
 use proto::view::{GroupLossView, JobLoss, LossView, Move};
-use proto::wire::v1;
 
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use crate::api_client::{self};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, Tone, count};
-use crate::runtime;
 
 /// Runs the simulation and prints it. Always exits with code 1 if some allocations would not fit, even
 /// without `--exit-code`.
@@ -20,18 +19,13 @@ pub(super) fn main(
     jobs: &[Job],
     global: &Global,
 ) -> Result<Exit, Failure> {
-    let request = v1::PlanLossRequest {
+    let request = PlanLoss {
         nodes: nodes.to_vec(),
         failure_domains: domains.to_vec(),
-        jobs: jobs.iter().map(proto::wire::job::to_wire).collect(),
+        jobs: jobs.iter().cloned().map(EncodedJob).collect(),
     };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.plan_loss(request).await }
-    };
+    let simulation = api_client::fetch(global, &request)?;
     let mut out = Out::new(global);
-    let document = runtime::single_threaded(async { Ok(Servers::new(global)?.call(call).await?) })?;
-    let simulation = parse_document::<LossView>(document)?;
     if out.json { out.write_raw_json(&simulation.raw) } else { show(&mut out, &simulation.view) }?;
     Ok(if simulation.view.fits { Exit::SUCCESS } else { Exit::FAILED })
 }

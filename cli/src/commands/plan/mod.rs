@@ -6,13 +6,14 @@ mod rollout;
 
 use std::path::PathBuf;
 
+use proto::api::EncodedJob;
+use proto::api::jobs::PlanJob;
+use proto::error::Error;
 use proto::model::Job;
 use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan, RunsPreview};
-use proto::wire::v1;
 use similar::{ChangeTag, TextDiff};
 
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Stderr, Table, Tone, count};
@@ -85,13 +86,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 ///
 /// # Errors
 /// See [`Servers::call`].
-pub async fn fetch_plan(servers: &Servers, job: &Job) -> Result<Plan, Failure> {
-    let request = v1::PlanJobRequest { job: Some(proto::wire::job::to_wire(job)) };
-    let call = |mut client: Client| {
-        let request = request.clone();
-        async move { client.plan_job(request).await }
-    };
-    Ok(parse_document::<Plan>(servers.call(call).await?)?.view)
+pub async fn fetch_plan(servers: &Servers, job: &Job) -> Result<Plan, Error> {
+    servers.send(&PlanJob { job: EncodedJob(job.clone()) }).await
 }
 
 fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {

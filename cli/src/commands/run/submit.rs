@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use proto::api::EncodedJob;
+use proto::api::jobs::PutJob;
+use proto::api::tokens::WhoAmI;
 use proto::error::{Error, Kind};
-use proto::ids::{JobKey, JobVersion, Revision};
+use proto::ids::{JobKey, JobVersion};
 use proto::model::Job;
-use proto::view::{Health, Placement, Plan, TokenView, WriteResult};
-use proto::wire::v1;
+use proto::view::{Health, WriteResult};
 
 use crate::api_client::{Servers, read};
 use crate::commands::placement::job_placement_lines;
-use crate::commands::write_result;
+use crate::commands::plan::fetch_plan;
 use crate::output::{Line, Progress, Tone};
 
 /// A job that the servers have accepted.
@@ -48,20 +50,19 @@ pub async fn submit(
     // A missing secret or permission must be found before the first job changes.
     let is_scoped = jobs.len() > 1 && is_token_scoped(servers).await;
     for job in jobs.iter().skip(1).filter(|job| is_scoped || uses_secrets(job)) {
-        plan(servers, job).await.map_err(|error| with_job_context(error, job, &[], jobs.len()))?;
+        fetch_plan(servers, job).await.map_err(|error| with_job_context(error, job, &[], jobs.len()))?;
     }
     for job in jobs {
-        let request = v1::PutJobRequest {
-            request_id: write_result::request_id(),
-            job: Some(proto::wire::job::to_wire(job)),
+        let request = PutJob {
+            job: EncodedJob(job.clone()),
             expected_version: match on_existing {
                 OnExisting::Update => None,
-                OnExisting::RequireVersion(version) => Some(version),
-                OnExisting::RequireIdentical => Some(0),
+                OnExisting::RequireVersion(version) => Some(JobVersion(version)),
+                OnExisting::RequireIdentical => Some(JobVersion(0)),
             },
             message: message.to_owned(),
         };
-        let written = match put(servers, request.clone()).await {
+        let written = match servers.send(&request).await {
             Err(error) if error.kind == Kind::Conflict && on_existing == OnExisting::RequireIdentical => {
                 put_if_identical(servers, job, request).await
             }
@@ -82,11 +83,7 @@ pub async fn submit(
 
 /// Returns false if the request fails. The submission then reports the error.
 async fn is_token_scoped(servers: &Servers) -> bool {
-    let call = |client: crate::api_client::Client| async move {
-        v1::tokens_client::TokensClient::new(client.transport).who_am_i(v1::WhoAmIRequest {}).await
-    };
-    let own = servers.call(call).await.and_then(read::parse_document::<TokenView>);
-    own.is_ok_and(|own| !own.view.scopes.is_empty())
+    servers.send(&WhoAmI {}).await.is_ok_and(|own| !own.scopes.is_empty())
 }
 
 fn uses_secrets(job: &Job) -> bool {
@@ -94,49 +91,15 @@ fn uses_secrets(job: &Job) -> bool {
     tasks.any(|task| !jobspec::template::task_secret_names(task).is_empty())
 }
 
-async fn plan(servers: &Servers, job: &Job) -> Result<Plan, Error> {
-    let call = |mut client: crate::api_client::Client| async move {
-        client.plan_job(v1::PlanJobRequest { job: Some(proto::wire::job::to_wire(job)) }).await
-    };
-    Ok(read::parse_document::<Plan>(servers.call(call).await?)?.view)
-}
-
-async fn put(servers: &Servers, request: v1::PutJobRequest) -> Result<WriteResult, Error> {
-    let call = |mut client: crate::api_client::Client| {
-        let request = request.clone();
-        async move { client.put_job(request).await }
-    };
-    let reply = servers.call(call).await?;
-    let unreadable =
-        |cause| Error::new(Kind::Internal, format!("cannot parse the server's response: {cause}"));
-    let placement: Option<Placement> = match reply.placement_json.is_empty() {
-        true => None,
-        false => Some(serde_json::from_slice(&reply.placement_json).map_err(unreadable)?),
-    };
-    Ok(WriteResult {
-        changed: reply.changed,
-        version: JobVersion(reply.version),
-        revision: Revision(reply.revision),
-        placement,
-        unpinned_images: reply.unpinned_images,
-    })
-}
-
 /// Resubmits a job whose name exists, provided that the definitions match. Requires the compared version, so
 /// that a concurrent change is detected.
-async fn put_if_identical(
-    servers: &Servers,
-    job: &Job,
-    mut request: v1::PutJobRequest,
-) -> Result<WriteResult, Error> {
-    let plan = plan(servers, job).await?;
+async fn put_if_identical(servers: &Servers, job: &Job, mut request: PutJob) -> Result<WriteResult, Error> {
+    let plan = fetch_plan(servers, job).await?;
     if !plan.changes.is_empty() {
         return Err(name_taken(job));
     }
-    // Use a new request ID, because the previous one belongs to the rejected request.
-    request.request_id = write_result::request_id();
-    request.expected_version = Some(plan.present.map_or(0, |version| version.0));
-    put(servers, request).await
+    request.expected_version = Some(plan.present.unwrap_or_default());
+    servers.send(&request).await
 }
 
 fn name_taken(job: &Job) -> Error {

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::api::jobs::StartRun;
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::RunStatus;
 use proto::time::now;
-use proto::view::{RunView, StartedRun};
-use proto::wire::v1;
+use proto::view::RunView;
 
 use super::summary;
-use crate::api_client::{Client, RETRY_DELAY, Servers, read};
-use crate::commands::write_result;
+use crate::api_client::{RETRY_DELAY, Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Line, Progress, Stderr, Tone};
@@ -69,22 +68,14 @@ pub fn trigger(args: &TriggerArgs, global: &Global) -> Result<Exit, Failure> {
 
 pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
     let key = global.key(&args.job);
-    let request = v1::StartRunRequest {
-        request_id: write_result::request_id(),
-        namespace: key.namespace.clone(),
-        name: key.name.clone(),
-        parameters: parse_parameters(&args.parameters)?,
-        idempotency_key: args.idempotency_key.clone(),
-    };
-    let call = |client: Client| {
-        let request = request.clone();
-        async move { v1::runs_client::RunsClient::new(client.transport).start_run(request).await }
-    };
+    let JobKey { namespace, name } = key.clone();
+    let parameters = parse_parameters(&args.parameters)?;
+    let request = StartRun { name, namespace, parameters, idempotency_key: args.idempotency_key.clone() };
     let (mut progress, stderr) = (Progress::new(global), Stderr::new(global));
     runtime::single_threaded(async {
         // A follower may not have the run yet.
         let servers = Servers::new(&Global { stale: false, ..global.clone() })?;
-        let started = read::parse_document::<StartedRun>(servers.call(call).await?)?.view;
+        let started = servers.send(&request).await?;
         let action = if started.is_new { "requested" } else { "already has this idempotency key" };
         let id = started.id;
         progress.text(&format!("{key}: run {id} {action}; see `minijob runs {key} {id}`"));

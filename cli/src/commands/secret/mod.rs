@@ -2,16 +2,15 @@
 
 mod set;
 
+use proto::api::secrets::{GetSecret, ListSecrets, RemoveSecret, SecretHistory};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::time::now;
-use proto::view::{SecretList, SecretValueView, SecretView};
-use proto::wire::v1;
-use proto::wire::v1::secrets_client::SecretsClient;
+use proto::view::{SecretList, SecretView};
 
 use super::write_result;
-use crate::api_client::read::{self, Document, parse_document};
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
+use crate::api_client::read::Document;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Table, Tone, ago};
@@ -67,7 +66,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         match &args.command {
             SecretCommand::Set(args) => set::main(&servers, args, global).await,
             SecretCommand::List => {
-                let list = read::secrets(&servers, global.namespace().unwrap_or_default()).await?;
+                let namespace = global.namespace().unwrap_or_default().to_owned();
+                let list = servers.fetch(&ListSecrets { namespace }).await?;
                 show(&mut out, &list)
             }
             SecretCommand::History { secret } => history(&servers, global.key(secret), &mut out).await,
@@ -84,11 +84,7 @@ async fn history(
     JobKey { namespace, name }: JobKey,
     out: &mut Out,
 ) -> Result<Exit, Failure> {
-    let request = &v1::SecretHistoryRequest { namespace, name };
-    let call = |client: Client| async move {
-        SecretsClient::new(client.transport).secret_history(request.clone()).await
-    };
-    show(out, &parse_document(servers.call(call).await?)?)
+    show(out, &servers.fetch(&SecretHistory { name, namespace }).await?)
 }
 
 async fn get(
@@ -97,11 +93,7 @@ async fn get(
     version: Option<u64>,
     out: &mut Out,
 ) -> Result<Exit, Failure> {
-    let request = &v1::GetSecretRequest { namespace, name, version };
-    let call = |client: Client| async move {
-        SecretsClient::new(client.transport).get_secret(request.clone()).await
-    };
-    let document = parse_document::<SecretValueView>(servers.call(call).await?)?;
+    let document = servers.fetch(&GetSecret { name, namespace, version }).await?;
     let value = document
         .view
         .value()
@@ -116,15 +108,8 @@ async fn get(
 
 async fn remove(servers: &Servers, id: JobKey, out: &mut Out) -> Result<Exit, Failure> {
     let summary = format!("secret {id}: removed");
-    let request = &v1::RemoveSecretRequest {
-        request_id: write_result::request_id(),
-        namespace: id.namespace,
-        name: id.name,
-    };
-    let call = |client: Client| async move {
-        SecretsClient::new(client.transport).remove_secret(request.clone()).await
-    };
-    write_result::show(out, &write_result::parse_reply(&servers.call(call).await?)?, None, &summary)
+    let result = servers.send(&RemoveSecret { name: id.name, namespace: id.namespace }).await?;
+    write_result::show(out, &result, None, &summary)
 }
 
 fn show(out: &mut Out, list: &Document<SecretList>) -> Result<Exit, Failure> {

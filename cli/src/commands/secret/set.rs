@@ -4,17 +4,14 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
 use std::path::PathBuf;
 
+use proto::api::secrets::SetSecret;
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
-use proto::view::{SECRET_BYTES, SecretWrite, WriteResult};
-use proto::wire::v1;
-use proto::wire::v1::secrets_client::SecretsClient;
+use proto::view::{SECRET_BYTES, WriteResult};
 use rustix::termios::{QueueSelector, tcflush};
 
-use crate::api_client::read::parse_document;
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
 use crate::commands::run::{FollowArgs, Submitted};
-use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::terminal::RawMode;
@@ -58,17 +55,8 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
         Error::new(Kind::Invalid, format!("cannot read the value from {source}: {cause}"))
     })?;
     warning(&value).into_iter().for_each(|text| stderr.notice(text));
-    let request = &v1::SetSecretRequest {
-        request_id: write_result::request_id(),
-        namespace: id.namespace,
-        name: id.name,
-        value: value.into(),
-        no_rollback: args.no_rollback,
-    };
-    let call = |client: Client| async move {
-        SecretsClient::new(client.transport).set_secret(request.clone()).await
-    };
-    let document = parse_document::<SecretWrite>(servers.call(call).await?)?;
+    let request = SetSecret::from_bytes(id.namespace, id.name, &value, args.no_rollback);
+    let document = servers.fetch(&request).await?;
     let (set, mut out) = (document.view, Out::new(global));
     let key = |name: &String| JobKey::new(&set.namespace, name);
     if out.json {

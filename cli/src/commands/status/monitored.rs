@@ -1,10 +1,11 @@
 //! Shows monitored resources: external services and node conditions.
 
+use proto::api::nodes::ListMonitored;
 use proto::model::{MonitoredResource, MonitoredState};
 use proto::time::Timestamp;
 use proto::view::MonitoredView;
 
-use crate::api_client::{Servers, read};
+use crate::api_client::Servers;
 use crate::exit::Failure;
 use crate::output::{Cell, Out, Table, Tone, ago};
 
@@ -16,7 +17,7 @@ pub(super) async fn show(
     now: Timestamp,
 ) -> Result<(), Failure> {
     // The job list has already been printed, so a failure of this second request does not fail the command.
-    let Ok(found) = read::monitored(servers).await else { return Ok(()) };
+    let Ok(found) = servers.fetch(&ListMonitored {}).await else { return Ok(()) };
     let found = found.view.items;
     let is_shown = |view: &&MonitoredView| !failing || view.monitored.state == MonitoredState::Down;
     let shown: Vec<&MonitoredView> = found.iter().filter(is_shown).collect();
@@ -39,7 +40,7 @@ pub(super) async fn show_named(
     name: &str,
     now: Timestamp,
 ) -> Result<Option<()>, Failure> {
-    let Ok(found) = read::monitored(servers).await else { return Ok(None) };
+    let Ok(found) = servers.fetch(&ListMonitored {}).await else { return Ok(None) };
     let found: Vec<MonitoredView> =
         found.view.items.into_iter().filter(|view| view.monitored.name == name).collect();
     if found.is_empty() {

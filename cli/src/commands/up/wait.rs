@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use pki::files::PkiDir;
 use pki::tls::Credentials;
+use proto::api::cluster::ListServers;
 use proto::error::{Error, Kind};
 use proto::model::Liveness;
 use proto::time::boottime;
-use proto::view::ServerList;
-use proto::wire::v1;
 
 use crate::address::Address;
-use crate::api_client::{Client, Servers, read, token};
+use crate::api_client::{Servers, read, token};
 use crate::config::{self, agent};
 
 /// Time for the server and the agent to respond. Long enough for a first start on a slow disk.
@@ -138,12 +137,9 @@ impl Probe {
             // The CA is created at bootstrap. Until then, only a TCP connection can be tested.
             return tokio::net::TcpStream::connect(&self.address).await.is_ok();
         }
-        let call =
-            |mut client: Client| async move { client.list_servers(v1::ListServersRequest::default()).await };
         let Ok(servers) = self.servers() else { return false };
-        let Ok(document) = servers.call(call).await else { return false };
-        let list = read::parse_document::<ServerList>(document);
-        list.is_ok_and(|list| list.view.items.iter().all(|server| !server.voter))
+        let list = servers.send(&ListServers {}).await;
+        list.is_ok_and(|list| list.items.iter().all(|server| !server.voter))
     }
 
     fn servers(&self) -> Result<Servers, Error> {
@@ -153,9 +149,6 @@ impl Probe {
             }
             Credential::Agent(_) => String::new(),
         };
-        match &self.ca {
-            Some(ca) => Servers::with_token_and_ca(&self.address, &secret, ca),
-            None => Servers::with_token(&self.address, &secret),
-        }
+        Servers::with_token(&self.address, &secret, self.ca.as_deref())
     }
 }

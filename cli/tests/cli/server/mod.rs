@@ -4,6 +4,7 @@ mod calls;
 mod script;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,9 +16,12 @@ use proto::wire::v1::control_server::ControlServer;
 use serde::Serialize;
 use tokio_stream::Stream;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status};
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::{Response, Status};
+use tower::{ServiceExt as _, service_fn};
 
-pub use self::script::{Script, StreamEnd, WriteFault};
+pub use self::script::{Recorded, Script, StreamEnd, WriteFault, written};
 
 pub const TOKEN: &str = "0123456789abcdef";
 
@@ -44,9 +48,8 @@ impl Server {
             runtime.block_on(async {
                 let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
                 let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-                let service = ControlServer::with_interceptor(fake, check_token);
-                let serving =
-                    tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming);
+                let service = service_fn(move |request| fake.clone().route(request));
+                let serving = tonic::transport::Server::builder().serve_with_incoming(service, incoming);
                 tokio::select! {
                     served = serving => served.expect("the server runs"),
                     () = token.cancelled() => {}
@@ -88,14 +91,7 @@ pub fn dead_address() -> String {
     format!("http://{}", listener.local_addr().expect("an address"))
 }
 
-fn check_token(request: Request<()>) -> Result<Request<()>, Status> {
-    let given = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
-    match given == Some(&format!("Bearer {TOKEN}")) {
-        true => Ok(request),
-        false => Err(Error::new(Kind::Forbidden, "unknown token").into()),
-    }
-}
-
+#[derive(Clone)]
 struct Fake {
     script: Arc<Mutex<Script>>,
     stop: CancellationToken,
@@ -108,28 +104,21 @@ impl Fake {
         self.script.lock().expect("the lock is not poisoned")
     }
 
-    fn handle_read(
-        &self,
-        method: &'static str,
-        request: &impl std::fmt::Debug,
-    ) -> Result<Response<v1::Document>, Status> {
-        let mut script = self.script();
-        script.requests.push(format!("{method} {request:?}"));
-        match script.documents.get(method) {
-            Some(value) => Ok(Response::new(document(value))),
-            None => Err(Error::new(Kind::NotFound, format!("no scripted response for {method}")).into()),
+    /// Checks the token, and passes the request to the generated service or to [`Self::answer`].
+    async fn route(self, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
+        let given = request.headers().get("authorization").and_then(|value| value.to_str().ok());
+        if given != Some(&format!("Bearer {TOKEN}")) {
+            return Ok(Status::from(Error::new(Kind::Forbidden, "unknown token")).into_http());
         }
-    }
-
-    async fn handle_write(
-        &self,
-        method: &'static str,
-        request: &impl std::fmt::Debug,
-    ) -> Result<Response<v1::WriteReply>, Status> {
-        self.script().requests.push(format!("{method} {request:?}"));
-        self.inject_fault().await?;
-        let default_reply = v1::WriteReply { changed: true, version: 2, revision: 11, ..Default::default() };
-        Ok(Response::new(self.script().write.clone().unwrap_or(default_reply)))
+        let method = request.uri().path().rsplit('/').next().expect("a method").to_owned();
+        if ["Events", "Logs", "ListAudit", "Exec", "GetSnapshot", "RestoreSnapshot"].contains(&&*method) {
+            return ControlServer::new(self).oneshot(request).await;
+        }
+        let answer = service_fn(move |request| {
+            let (fake, method) = (self.clone(), method.clone());
+            async move { fake.answer(&method, request).await.map(Response::new) }
+        });
+        Ok(proto::api::grpc::serve(answer, request).await)
     }
 
     async fn inject_fault(&self) -> Result<(), Status> {

@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use proto::api::jobs::{ListJobs, PutJob, StopJob};
+use proto::api::streams::{Events, Logs};
 use proto::error::Error;
-use proto::view::{AllocView, JobStatus, JobSummary};
+use proto::ids::{JobVersion, Revision};
+use proto::view::{AllocView, JobStatus, JobSummary, WriteResult};
 use proto::wire::v1;
 
 /// Scripted responses and recorded requests.
@@ -16,7 +19,7 @@ pub struct Script {
     /// Faults to inject, one per write. Writes succeed once the queue is empty.
     pub faults: VecDeque<WriteFault>,
     /// The reply to `PutJob`. Defaults to `changed` with version 1 and revision 10.
-    pub reply: Option<v1::PutJobReply>,
+    pub reply: Option<WriteResult>,
     /// The number of job status requests to answer with "not found", like a lagging server.
     pub lagging: usize,
     /// The items and the ending of each successive stream.
@@ -27,15 +30,28 @@ pub struct Script {
     pub documents: BTreeMap<&'static str, serde_json::Value>,
     /// The reply to writes other than `PutJob` and `StopJob`. Defaults to `changed` with version 2 and
     /// revision 11.
-    pub write: Option<v1::WriteReply>,
-    /// The method name and `Debug` output of each request that was answered from `documents` or `write`.
+    pub write: Option<WriteResult>,
+    /// The method name and JSON of each request that was answered from `documents` or `write`.
     pub requests: Vec<String>,
 
-    pub puts: Vec<v1::PutJobRequest>,
-    pub stops: Vec<v1::StopJobRequest>,
-    pub event_requests: Vec<v1::EventsRequest>,
-    pub log_requests: Vec<v1::LogsRequest>,
-    pub list_requests: Vec<v1::ListJobsRequest>,
+    pub puts: Vec<Recorded<PutJob>>,
+    pub stops: Vec<Recorded<StopJob>>,
+    pub event_requests: Vec<Events>,
+    pub log_requests: Vec<Logs>,
+    pub list_requests: Vec<ListJobs>,
+}
+
+/// A write with its request ID.
+#[derive(Clone)]
+pub struct Recorded<O> {
+    pub id: String,
+    pub request: O,
+}
+
+/// Returns the reply to a write, without a placement.
+pub fn written(changed: bool, version: u64, revision: u64) -> WriteResult {
+    let (version, revision) = (JobVersion(version), Revision(revision));
+    WriteResult { changed, version, revision, ..WriteResult::default() }
 }
 
 /// A fault to inject into a write request.

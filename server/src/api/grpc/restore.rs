@@ -9,10 +9,9 @@ use proto::wire::v1;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-use super::codec::request_id;
 use crate::api::Context;
 use crate::api::handlers::RESTORE_PART_TIMEOUT;
-use crate::api::handlers::{self, Caller};
+use crate::api::handlers::{self, Call, Caller};
 
 /// Restores the backup that the messages contain.
 ///
@@ -30,13 +29,12 @@ pub(super) async fn restore(
     let old_keys = old_keys.ok_or_else(|| Error::new(Kind::Invalid, "`old_keys` contains an invalid key"))?;
     let options =
         handlers::RestoreOptions { force: first.force, old_keys, discard_secrets: first.discard_secrets };
-    let id = request_id(&first.request_id)?;
+    let id = handlers::parse_request_id(first.request_id.as_deref())?;
     // A broken stream is an error, so that a partial upload is never treated as complete.
     let broken = |status: Status| {
         Error::new(Kind::Invalid, format!("the snapshot upload was interrupted: {}", status.message()))
     };
     let rest = inbound.map(|part| part.map(|part| part.data).map_err(broken));
     let parts = futures::stream::once(async { Ok(first.data) }).chain(rest);
-    Ok(handlers::restore_snapshot((&context.cluster, &context.secret_store), caller, id, options, parts)
-        .await?)
+    Ok(handlers::restore_snapshot(Call::new(context, caller, id), options, parts).await?)
 }

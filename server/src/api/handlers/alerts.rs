@@ -4,21 +4,23 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jobspec::alertfile::{self, Channel, SecretSource};
+use proto::api::Capability;
+use proto::api::alerts::{
+    AcknowledgeAlert, ExportAlerts, ListAlerts, ListChats, MuteAlerts, PutAlerts, TestChannel,
+};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{JobKey, RequestId, Revision};
+use proto::ids::{JobKey, Revision};
 use proto::model::{Action, Alert, AlertKind, Message};
+use proto::units::parse_duration;
 use proto::view::{AlertList, ChatList, ChatView, WriteResult};
 use server_core::alerts::conditions;
 use server_core::state::{AlertChange, Kind};
 
 use super::blocking::run_blocking;
-use super::jobs::write_result;
-use super::{Caller, Capability, resolve};
+use super::{Call, Caller, Handler, resolve};
 use crate::alerts::receivers::{Bot, Delivery, DeliveryError, deliver};
 use crate::alerts::secrets::{Secrets, open_all, seal_all};
 use crate::api::views;
-use crate::cluster::Cluster;
-use crate::secrets::SecretStore;
 
 /// Maximum size of the alert configuration file.
 const ALERTS_FILE_BYTES: usize = 64 << 10;
@@ -28,27 +30,31 @@ const MAX_MUTE: Duration = Duration::from_secs(365 * 24 * 3600);
 const TELEGRAM_API_URL: &str = "https://api.telegram.org";
 
 /// Lists active and resolved alerts, channels and mutes. Only operators get the configuration file.
-///
-/// # Errors
-/// `forbidden` without the `read` capability.
-pub fn list_alerts(cluster: &Cluster, caller: &Caller) -> Result<AlertList, Error> {
-    caller.require(Capability::Read)?;
-    let state = cluster.snapshot();
-    let mut list = views::alert_list(&state);
-    // The state time of an idle cluster can be a minute old.
-    list.mutes.retain(|mute| mute.until > cluster.now());
-    if !caller.has(Capability::Operator) {
-        list.file.clear();
+impl Handler for ListAlerts {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<AlertList, Error> {
+        let state = cluster.snapshot();
+        let mut list = views::alert_list(&state);
+        // The state time of an idle cluster can be a minute old.
+        list.mutes.retain(|mute| mute.until > cluster.now());
+        if !caller.has(Capability::Operator) {
+            list.file.clear();
+        }
+        if caller.is_scoped() {
+            list.items.retain(|alert| job_of(alert).is_some_and(|key| caller.can_see(&key)));
+            let job =
+                |subject: &str| subject.strip_prefix("job ")?.split_once('/').map(|(a, b)| JobKey::new(a, b));
+            list.mutes.retain(|mute| job(&mute.subject).is_none_or(|key| caller.can_see(&key)));
+            // A receiver's error can quote the notification.
+            list.channels.iter_mut().for_each(|channel| channel.message.clear());
+        }
+        Ok(list)
     }
-    if caller.is_scoped() {
-        list.items.retain(|alert| job_of(alert).is_some_and(|key| caller.can_see(&key)));
-        let job =
-            |subject: &str| subject.strip_prefix("job ")?.split_once('/').map(|(a, b)| JobKey::new(a, b));
-        list.mutes.retain(|mute| job(&mute.subject).is_none_or(|key| caller.can_see(&key)));
-        // A receiver's error can quote the notification.
-        list.channels.iter_mut().for_each(|channel| channel.message.clear());
+}
+
+impl Handler for ExportAlerts {
+    async fn handle(self, call: Call<'_>) -> Result<AlertList, Error> {
+        call.run(ListAlerts {}).await
     }
-    Ok(list)
 }
 
 fn job_of(alert: &Alert) -> Option<JobKey> {
@@ -82,38 +88,34 @@ fn check_values_given(caller: &Caller, name: &str, channel: &Channel, given: &Se
 /// configuration again changes nothing.
 ///
 /// # Errors
-/// `forbidden`, `too_large`, `invalid` if the file has errors or a secret is missing, `conflict` if
-/// `expected` is not the current version, or any write error.
-pub async fn put_alerts(
-    cluster: &Cluster,
-    secret_store: &SecretStore,
-    caller: &Caller,
-    request: RequestId,
-    (text, secrets): (String, Secrets),
-    expected: Option<u64>,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
-    if text.len() > ALERTS_FILE_BYTES {
-        let message =
-            format!("the file has {} bytes, which exceeds the limit of {ALERTS_FILE_BYTES}", text.len());
-        return Err(Error::new(ErrorKind::TooLarge, message));
-    }
-    let source = text.clone();
-    let file =
-        run_blocking(caller, move || alertfile::read("alerts.yml", &source).map_err(invalid_config)).await?;
-    let state = cluster.snapshot();
-    let stored = alertfile::read_stored(&state.alerts.text).unwrap_or_default();
-    for (name, channel) in &file.channels {
-        let has_new_value = channel.secrets().iter().any(|secret| secrets.contains_key(&secret.name));
-        if has_new_value || stored.channels.get(name) != Some(channel) {
-            check_command(caller, name, channel)?;
-            check_values_given(caller, name, channel, &secrets)?;
+/// `too_large`, `invalid` if the file has errors or a secret is missing, or `conflict` if `expected_version`
+/// is not the current version.
+impl Handler for PutAlerts {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let Self { file: text, secrets, expected_version: expected } = self;
+        if text.len() > ALERTS_FILE_BYTES {
+            let message =
+                format!("the file has {} bytes, which exceeds the limit of {ALERTS_FILE_BYTES}", text.len());
+            return Err(Error::new(ErrorKind::TooLarge, message));
         }
+        let source = text.clone();
+        let file =
+            run_blocking(call.caller, move || alertfile::read("alerts.yml", &source).map_err(invalid_config))
+                .await?;
+        let state = call.cluster.snapshot();
+        let stored = alertfile::read_stored(&state.alerts.text).unwrap_or_default();
+        for (name, channel) in &file.channels {
+            let has_new_value = channel.secrets().iter().any(|secret| secrets.contains_key(&secret.name));
+            if has_new_value || stored.channels.get(name) != Some(channel) {
+                check_command(call.caller, name, channel)?;
+                check_values_given(call.caller, name, channel, &secrets)?;
+            }
+        }
+        let secrets = seal_all((call.cluster, &state), &call.context.secret_store, &file, &secrets).await?;
+        let channels = file.channels.keys().cloned().collect();
+        let put = AlertChange::Put { text, secrets, channels, expected };
+        call.write(Kind::ChangeAlerts(Box::new(put))).await
     }
-    let secrets = seal_all((cluster, &state), secret_store, &file, &secrets).await?;
-    let channels = file.channels.keys().cloned().collect();
-    let put = AlertChange::Put { text, secrets, channels, expected };
-    write_result(cluster.write(caller, request, Kind::ChangeAlerts(Box::new(put))).await?)
 }
 
 fn invalid_config(errors: jobspec::yaml::Diagnostics) -> Error {
@@ -124,55 +126,59 @@ fn invalid_config(errors: jobspec::yaml::Diagnostics) -> Error {
 /// Sends a test notification to a channel, bypassing its queue.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, or `refused` with the cause if the delivery fails.
-pub async fn test_channel(
-    cluster: &Cluster,
-    secret_store: &SecretStore,
-    caller: &Caller,
-    name: &str,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
-    let state = cluster.snapshot();
-    let file = alertfile::read_stored(&state.alerts.text).map_err(invalid_config)?;
-    let channel = file.channels.get(name).ok_or_else(|| {
-        let error = Error::new(ErrorKind::NotFound, format!("channel `{name}` not found"));
-        match file.channels.is_empty() {
-            true => error.hint("create one with `minijob alert add`"),
-            false => error.hint(format!(
-                "available channels: {}",
-                file.channels.keys().cloned().collect::<Vec<_>>().join(", ")
-            )),
-        }
-    })?;
-    check_command(caller, name, channel)?;
-    let now = cluster.now();
-    cluster.audit(caller, "alert test", name).await?;
-    let summary = format!("test notification for channel {name}, sent by {}", caller.actor);
-    let alert = conditions::new_alert(AlertKind::Test, format!("channel {name}"), now, summary);
-    let epoch = state.cluster_epoch.map(|id| id.to_string()).unwrap_or_default();
-    let id = format!("{epoch}-test-{}", now.0);
-    let message =
-        Message { id, action: Action::Test, at: now, quiet: false, alerts: vec![alert], more: 0, dropped: 0 };
-    let (secrets, mut done) = (open_all(secret_store, &state), BTreeSet::new());
-    let delivery = Delivery {
-        file: &file,
-        channel,
-        secrets: &secrets,
-        message: &message,
-        public_url: &state.settings.public_url,
-        reference: "",
-        done: &mut done,
-    };
-    let delivered = deliver(delivery).await;
-    // Record the result, so that the channel's status reflects the test.
-    let channel = name.to_owned();
-    let change = match &delivered {
-        Ok(_) => AlertChange::Delivered { channel, message: String::new(), reference: String::new() },
-        Err(error) => AlertChange::Failing { channel, message: error.error.clone() },
-    };
-    cluster.propose(Kind::ChangeAlerts(Box::new(change))).await?;
-    delivered.map_err(|error| delivery_error(&format!("channel {name}"), error))?;
-    Ok(WriteResult { changed: false, revision: Revision(state.revision.0), ..WriteResult::default() })
+/// `refused` with the cause if the delivery fails.
+impl Handler for TestChannel {
+    async fn handle(self, Call { context, cluster, caller, .. }: Call<'_>) -> Result<WriteResult, Error> {
+        let name = self.name.as_str();
+        let state = cluster.snapshot();
+        let file = alertfile::read_stored(&state.alerts.text).map_err(invalid_config)?;
+        let channel = file.channels.get(name).ok_or_else(|| {
+            let error = Error::new(ErrorKind::NotFound, format!("channel `{name}` not found"));
+            match file.channels.is_empty() {
+                true => error.hint("create one with `minijob alert add`"),
+                false => error.hint(format!(
+                    "available channels: {}",
+                    file.channels.keys().cloned().collect::<Vec<_>>().join(", ")
+                )),
+            }
+        })?;
+        check_command(caller, name, channel)?;
+        let now = cluster.now();
+        cluster.audit(caller, "alert test", name).await?;
+        let summary = format!("test notification for channel {name}, sent by {}", caller.actor);
+        let alert = conditions::new_alert(AlertKind::Test, format!("channel {name}"), now, summary);
+        let epoch = state.cluster_epoch.map(|id| id.to_string()).unwrap_or_default();
+        let id = format!("{epoch}-test-{}", now.0);
+        let message = Message {
+            id,
+            action: Action::Test,
+            at: now,
+            quiet: false,
+            alerts: vec![alert],
+            more: 0,
+            dropped: 0,
+        };
+        let (secrets, mut done) = (open_all(&context.secret_store, &state), BTreeSet::new());
+        let delivery = Delivery {
+            file: &file,
+            channel,
+            secrets: &secrets,
+            message: &message,
+            public_url: &state.settings.public_url,
+            reference: "",
+            done: &mut done,
+        };
+        let delivered = deliver(delivery).await;
+        // Record the result, so that the channel's status reflects the test.
+        let channel = name.to_owned();
+        let change = match &delivered {
+            Ok(_) => AlertChange::Delivered { channel, message: String::new(), reference: String::new() },
+            Err(error) => AlertChange::Failing { channel, message: error.error.clone() },
+        };
+        cluster.propose(Kind::ChangeAlerts(Box::new(change))).await?;
+        delivered.map_err(|error| delivery_error(&format!("channel {name}"), error))?;
+        Ok(WriteResult { changed: false, revision: Revision(state.revision.0), ..WriteResult::default() })
+    }
 }
 
 fn delivery_error(target: &str, error: DeliveryError) -> Error {
@@ -188,93 +194,80 @@ fn delivery_error(target: &str, error: DeliveryError) -> Error {
 /// Lists the Telegram chats in which a bot received messages.
 ///
 /// # Errors
-/// `forbidden`, or `refused` with the cause if the Telegram request fails.
-pub async fn list_chats(
-    cluster: &Cluster,
-    caller: &Caller,
-    token: &str,
-    api_url: &str,
-    proxy: &str,
-) -> Result<ChatList, Error> {
-    caller.require(Capability::Operator)?;
-    let api_url = if api_url.is_empty() { TELEGRAM_API_URL } else { api_url };
-    let to_api_error = |error: DeliveryError| {
-        let hint = match error.is_permanent {
-            true => "use the token from @BotFather, such as `110201543:AAHd..`",
-            false => "check that the servers can reach Telegram, directly or through a proxy",
+/// `refused` with the cause if the Telegram request fails.
+impl Handler for ListChats {
+    async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<ChatList, Error> {
+        let api_url = if self.api_url.is_empty() { TELEGRAM_API_URL } else { &self.api_url };
+        let to_api_error = |error: DeliveryError| {
+            let hint = match error.is_permanent {
+                true => "use the token from @BotFather, such as `110201543:AAHd..`",
+                false => "check that the servers can reach Telegram, directly or through a proxy",
+            };
+            Error::new(ErrorKind::Refused, format!("cannot query the bot: {}", error.error)).hint(hint)
         };
-        Error::new(ErrorKind::Refused, format!("cannot query the bot: {}", error.error)).hint(hint)
-    };
-    let bot =
-        Bot::new(api_url, token, Some(proxy).filter(|proxy| !proxy.is_empty())).map_err(to_api_error)?;
-    let name = bot.name().await.map_err(to_api_error)?;
-    let chats = bot.chats().await.map_err(to_api_error)?;
-    let items = chats.into_iter().map(|chat| ChatView { id: chat.id, name: chat.name }).collect();
-    Ok(ChatList { items, next: None, revision: cluster.snapshot().revision, warnings: vec![name] })
+        let bot = Bot::new(api_url, &self.token, Some(self.proxy.as_str()).filter(|proxy| !proxy.is_empty()))
+            .map_err(to_api_error)?;
+        let name = bot.name().await.map_err(to_api_error)?;
+        let chats = bot.chats().await.map_err(to_api_error)?;
+        let items = chats.into_iter().map(|chat| ChatView { id: chat.id, name: chat.name }).collect();
+        Ok(ChatList { items, next: None, revision: cluster.snapshot().revision, warnings: vec![name] })
+    }
 }
 
 /// Acknowledges the reported causes of an alert, which stops their reminders and escalation. A later cause is
 /// notified as usual.
-///
-/// # Errors
-/// `forbidden`, `not_found`, or any write error.
-pub async fn acknowledge_alert(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    alert: u64,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Mute)?;
-    let job = cluster.snapshot().alerts.open.get(&alert).and_then(|known| job_of(known));
-    if caller.is_scoped() && !job.is_some_and(|key| caller.can_see(&key)) {
-        return Err(caller.refusal(&format!(
-            "`mute` for alert {alert}, which is not an open alert of a job in its scope"
-        )));
+impl Handler for AcknowledgeAlert {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let alert = self.id;
+        let job = call.cluster.snapshot().alerts.open.get(&alert).and_then(|known| job_of(known));
+        if call.caller.is_scoped() && !job.is_some_and(|key| call.caller.can_see(&key)) {
+            return Err(call.caller.refusal(&format!(
+                "`mute` for alert {alert}, which is not an open alert of a job in its scope"
+            )));
+        }
+        let change = AlertChange::Acknowledge { alert, by: None };
+        call.write(Kind::ChangeAlerts(Box::new(change))).await
     }
-    let change = AlertChange::Acknowledge { alert, by: None };
-    write_result(cluster.write(caller, request, Kind::ChangeAlerts(Box::new(change))).await?)
 }
 
-/// Mutes the alerts of a job, a node, or everything (`*`) for `time`. `None` removes the mute. `node NAME`
+/// Mutes the alerts of a job, a node, or everything (`*`) for `duration`, or else unmutes them. `node NAME`
 /// selects a node even if a job has the same name.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, `invalid` if `time` exceeds a year, or any write error.
-pub async fn mute_alerts(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    (namespace, target): (&str, &str),
-    time: Option<Duration>,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Mute)?;
-    if time.is_some_and(|time| time > MAX_MUTE) {
-        let error = Error::new(ErrorKind::Invalid, "a mute cannot last longer than a year");
-        return Err(error.hint("to silence a job permanently, exclude it with a rule in alerts.yml"));
-    }
-    let state = cluster.snapshot();
-    let key = JobKey::new(caller.namespace(namespace)?, target);
-    let node_name = target.strip_prefix("node ").unwrap_or(target);
-    let node = format!("node {node_name}");
-    // A purged node may still have a mute.
-    let is_muted = || state.alerts.mutes.iter().any(|mute| mute.subject == node);
-    let subject = if target == "*" {
-        caller.require(Capability::Operator)?;
-        target.to_owned()
-    } else if state.jobs.get(&key).is_some() && caller.can_see(&key) {
-        conditions::subject_of_job(&key)
-    } else if state.nodes.named(node_name).next().is_some() || (time.is_none() && is_muted()) {
-        caller.require(Capability::Operator)?;
-        node
-    } else {
-        let found = resolve::job(&state, caller, &key);
-        let suggest_wildcard = |error: Error| match target {
-            "all" => error.hint("use `'*'` to mute all alerts"),
-            _ => error,
+/// `invalid` if `duration` exceeds a year.
+impl Handler for MuteAlerts {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let time = self.duration.as_deref().map(parse_duration).transpose();
+        let time = time.map_err(|error| Error::new(ErrorKind::Invalid, format!("`for`: {error}")))?;
+        if time.is_some_and(|time| time > MAX_MUTE) {
+            let error = Error::new(ErrorKind::Invalid, "a mute cannot last longer than a year");
+            return Err(error.hint("to silence a job permanently, exclude it with a rule in alerts.yml"));
+        }
+        let state = call.cluster.snapshot();
+        let target = self.target.as_str();
+        let key = call.caller.job_key(&self.namespace, target)?;
+        let node_name = target.strip_prefix("node ").unwrap_or(target);
+        let node = format!("node {node_name}");
+        // A purged node may still have a mute.
+        let is_muted = || state.alerts.mutes.iter().any(|mute| mute.subject == node);
+        let subject = if target == "*" {
+            call.caller.require(Capability::Operator)?;
+            target.to_owned()
+        } else if state.jobs.get(&key).is_some() && call.caller.can_see(&key) {
+            conditions::subject_of_job(&key)
+        } else if state.nodes.named(node_name).next().is_some() || (time.is_none() && is_muted()) {
+            call.caller.require(Capability::Operator)?;
+            node
+        } else {
+            let found = resolve::job(&state, call.caller, &key);
+            let suggest_wildcard = |error: Error| match target {
+                "all" => error.hint("use `'*'` to mute all alerts"),
+                _ => error,
+            };
+            conditions::subject_of_job(&found.map_err(suggest_wildcard)?.key)
         };
-        conditions::subject_of_job(&found.map_err(suggest_wildcard)?.key)
-    };
-    let until = time.map(|time| cluster.now().plus(time));
-    let mute = AlertChange::Mute { subject, until, by: None };
-    write_result(cluster.write(caller, request, Kind::ChangeAlerts(Box::new(mute))).await?)
+        let until = time.map(|time| call.cluster.now().plus(time));
+        let mute = AlertChange::Mute { subject, until, by: None };
+        call.write(Kind::ChangeAlerts(Box::new(mute))).await
+    }
 }

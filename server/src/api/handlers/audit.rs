@@ -1,16 +1,18 @@
-//! Lists and follows the audit log.
+//! Lists, follows and appends to the audit log.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
+use proto::api::Capability;
+use proto::api::cluster::AppendAudit;
+use proto::api::streams::ListAudit;
 use proto::error::{Error, Kind};
-use proto::time::Timestamp;
+use proto::time::{Timestamp, millis};
 use proto::view::{AuditEntry, AuditList};
-use proto::wire::v1::AuditRequest;
-use server_core::state::State;
+use server_core::state::{Kind as Command, State};
 
-use super::{Caller, Capability};
+use super::{Call, Caller, Handler};
 use crate::cluster::Cluster;
 
 /// Maximum entries per list, so that a list fits in a message even if JSON escapes every character.
@@ -27,13 +29,13 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub fn list_audit(
     cluster: &Cluster,
     caller: &Caller,
-    query: AuditRequest,
+    query: ListAudit,
 ) -> Result<impl Stream<Item = Result<AuditList, Error>> + Send + use<>, Error> {
     caller.require(Capability::Admin)?;
     let (state, was_leader) = (cluster.snapshot(), cluster.leadership().borrow().is_leader);
-    let since = Timestamp(query.last_ms.map_or(0, |last| cluster.now().0.saturating_sub(last)));
+    let since = Timestamp(query.since.map_or(0, |age| cluster.now().0.saturating_sub(millis(age.0))));
     let stored = lists(&state, &query, since);
-    let start = query.follow.then(|| (cluster.clone(), state, AuditRequest { limit: 0, ..query }));
+    let start = query.follow.then(|| (cluster.clone(), state, ListAudit { limit: 0, ..query }));
     let new = stream::unfold(start, move |position| async move {
         let (cluster, mut state, mut query) = position?;
         query.after = state.audit.last_id();
@@ -48,7 +50,13 @@ pub fn list_audit(
     Ok(stream::iter(stored).chain(new.flat_map(stream::iter)))
 }
 
-fn lists(state: &State, query: &AuditRequest, since: Timestamp) -> Vec<Result<AuditList, Error>> {
+impl Handler for AppendAudit {
+    async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<(), Error> {
+        cluster.propose(Command::Audit(self.entries)).await.map(drop)
+    }
+}
+
+fn lists(state: &State, query: &ListAudit, since: Timestamp) -> Vec<Result<AuditList, Error>> {
     let name = &query.actor;
     let actors =
         [name.clone(), format!("agent `{name}`"), format!("server `{name}`"), format!("join token {name}")];

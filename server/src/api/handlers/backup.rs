@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
+use proto::api::Capability;
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{ClusterEpoch, RequestId, random_request_id};
+use proto::ids::{ClusterEpoch, RequestId};
 use proto::key::ClusterKey;
 use proto::view::WriteResult;
 use server_core::state::backup::{self, Meta};
@@ -16,11 +17,9 @@ use server_core::state::{COMMAND_BYTES_MAX, Kind, RESTORE_BYTES_MAX};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::jobs::write_result;
-use super::{Caller, Capability};
+use super::{Call, Caller};
 use crate::cluster::{Actor, Cluster};
 use crate::raft::snapshot::SNAPSHOT_CHUNK_BYTES;
-use crate::secrets::SecretStore;
 
 /// Bytes of a backup per command. The rest is reserved for the command itself.
 const RESTORE_PART_BYTES: usize = COMMAND_BYTES_MAX - (16 << 10);
@@ -112,21 +111,19 @@ pub struct RestoreOptions {
 /// secrets cannot be decrypted, or any write error. The state is unchanged after an error, except after
 /// `unavailable`. In that case, retry with the same request ID.
 pub async fn restore_snapshot(
-    (cluster, secret_store): (&Cluster, &SecretStore),
-    caller: &Caller,
-    request: RequestId,
+    call: Call<'_>,
     RestoreOptions { force, old_keys, discard_secrets }: RestoreOptions,
     parts: impl Stream<Item = Result<Bytes, Error>> + Send,
 ) -> Result<WriteResult, Error> {
+    let Call { context, cluster, caller, request, .. } = call;
     caller.require(Capability::Admin)?;
-    let request = if request.is_none() { random_request_id() } else { request };
     // Derive both from the request ID, so that a retry produces the same command.
     let (epoch, upload) = ((request.0 >> 64) as u64, request.0 as u64);
     let bytes = stage(cluster, caller, upload, parts).await?;
     if bytes == 0 {
         return Err(Error::new(ErrorKind::Invalid, "no snapshot was received"));
     }
-    let (state, store) = (cluster.snapshot(), secret_store.clone());
+    let (state, store) = (cluster.snapshot(), context.secret_store.clone());
     let adopt = move || match state.staging.as_ref().map(|staging| backup::read(staging.reader())) {
         _ if discard_secrets => Ok(RestoredSecrets::Discarded),
         Some(Ok(backup)) => store.adopt(&state, &backup.state, &old_keys),
@@ -136,7 +133,7 @@ pub async fn restore_snapshot(
     let stopped = |_| Error::new(ErrorKind::Unavailable, "the server is stopping");
     let secrets = tokio::task::spawn_blocking(adopt).await.map_err(stopped)??;
     let restore = Kind::Restore { upload, bytes, cluster_epoch: ClusterEpoch(epoch.max(1)), force, secrets };
-    let done = write_result(cluster.write(caller, request, restore).await?)?;
+    let done = call.write(restore).await?;
     wait_for_leader_epoch(cluster).await;
     Ok(done)
 }

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::Stream;
 use futures::stream;
+use proto::api::Capability;
+use proto::api::streams::Events;
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, NodeId, Revision};
 use proto::model::{Event, EventKind, Severity};
@@ -16,34 +17,13 @@ use server_core::state::State;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 
-use super::{Caller, Capability, resolve};
+use super::{Caller, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
 use crate::fsm::EventBatch;
 
 /// Maximum events per list. Each carries up to 4 KiB of output, and a message is limited to 8 MiB.
 pub(crate) const EVENTS_PER_LIST: usize = 1_000;
-
-/// Selects the events to return.
-#[derive(Clone, Debug, Default)]
-pub struct EventsQuery {
-    /// Empty means all namespaces that the caller may access.
-    pub namespace: String,
-    /// A job name, or a node name or ID. Empty means all events.
-    pub subject: String,
-    /// Whether to keep streaming new events.
-    pub follow: bool,
-    /// Only events after this revision.
-    pub after: Revision,
-    /// Only this many of the most recent stored events. 0 means no limit.
-    pub limit: usize,
-    /// The name of the minimum severity. Empty means all.
-    pub severity: String,
-    /// The names of the event kinds to return. Empty means all.
-    pub kinds: Vec<String>,
-    /// Only events from this long before now.
-    pub last: Option<Duration>,
-}
 
 /// Streams events, oldest first, in lists of at most `EVENTS_PER_LIST`. The stream has at least one list,
 /// which may be empty.
@@ -57,18 +37,18 @@ pub struct EventsQuery {
 pub fn events(
     cluster: &Cluster,
     caller: &Caller,
-    query: EventsQuery,
+    query: Events,
 ) -> Result<impl Stream<Item = EventList> + Send + use<>, Error> {
     caller.require(Capability::Read)?;
     // Subscribe before taking the snapshot, so that no event is missed. Duplicates are filtered out by
     // revision.
     let receiver = cluster.events();
     let state = cluster.snapshot();
-    let since = query.last.map(|last| Timestamp(cluster.now().0.saturating_sub(millis(last))));
+    let since = query.since.map(|age| Timestamp(cluster.now().0.saturating_sub(millis(age.0))));
     let filter = Filter::new(&state, caller, &query, since)?;
     let mut stored = filter.stored_events(&state, query.after);
-    if query.limit > 0 {
-        stored.drain(..stored.len().saturating_sub(query.limit));
+    if let Some(limit) = query.limit.filter(|limit| *limit > 0) {
+        stored.drain(..stored.len().saturating_sub(limit));
     }
     let seen = state.revision.max(query.after);
     let follower = Follower {
@@ -158,19 +138,15 @@ struct Filter {
 }
 
 impl Filter {
-    fn new(
-        state: &State,
-        caller: &Caller,
-        query: &EventsQuery,
-        since: Option<Timestamp>,
-    ) -> Result<Self, Error> {
+    fn new(state: &State, caller: &Caller, query: &Events, since: Option<Timestamp>) -> Result<Self, Error> {
         let namespace =
             if query.namespace.is_empty() { None } else { Some(caller.namespace(&query.namespace)?) };
         let subject = match query.subject.as_str() {
             "" => None,
             name => Some(subject(state, caller, &query.namespace, name)?),
         };
-        let kinds = query.kinds.iter().map(|word| kind(word)).collect::<Result<_, _>>()?;
+        let kinds =
+            query.kinds.split(',').filter(|word| !word.is_empty()).map(kind).collect::<Result<_, _>>()?;
         Ok(Self {
             caller: caller.clone(),
             namespace,
@@ -243,7 +219,7 @@ fn subject(
     namespace: &str,
     name: &str,
 ) -> Result<(Option<JobKey>, Option<NodeId>), Error> {
-    let key = JobKey::new(caller.namespace(namespace)?, name);
+    let key = caller.job_key(namespace, name)?;
     let job = state.jobs.get(&key).filter(|_| caller.can_see(&key)).map(|record| record.key.as_ref().clone());
     let node = resolve::exact_node(state, name)?.map(|node| node.identity.id);
     if job.is_none() && node.is_none() {

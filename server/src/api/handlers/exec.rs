@@ -1,10 +1,11 @@
 //! Validates an `exec` request and opens the connection to the task's agent.
 
+use proto::api::Capability;
 use proto::error::{Error, Kind};
 use proto::wire::v1;
 
 use super::signal::{TaskQuery, running_task};
-use super::{Caller, Capability, logs};
+use super::{Caller, logs};
 use crate::cluster::Cluster;
 use crate::sessions::{ExecChannels, ExecSpec, Hub};
 

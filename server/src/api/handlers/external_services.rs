@@ -1,29 +1,27 @@
 //! Lists and explains the systemd units and containers that nodes monitor but minijob does not manage.
 
+use proto::api::nodes::ListMonitored;
 use proto::error::Error;
 use proto::model::{Event, MonitoredState};
 use proto::view::{Explanation, ExplanationLine, MonitoredList, MonitoredView};
 use server_core::state::State;
 
-use super::{Caller, Capability};
-use crate::cluster::Cluster;
+use super::{Call, Handler};
 
 /// Lists the monitored resources of all nodes. Those that are down come first, then the rest by name. They
 /// belong to no job, so a caller with a scope sees none.
-///
-/// # Errors
-/// `forbidden` without the `read` capability.
-pub fn list_monitored(cluster: &Cluster, caller: &Caller) -> Result<MonitoredList, Error> {
-    caller.require(Capability::Read)?;
-    let state = cluster.snapshot();
-    let mut items: Vec<MonitoredView> = all(&state).filter(|_| !caller.is_scoped()).collect();
-    items.sort_by(|one, other| {
-        let order = |it: &MonitoredView| {
-            (it.monitored.state != MonitoredState::Down, it.monitored.name.clone(), it.node_name.clone())
-        };
-        order(one).cmp(&order(other))
-    });
-    Ok(MonitoredList { items, next: None, revision: state.revision, warnings: Vec::new() })
+impl Handler for ListMonitored {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<MonitoredList, Error> {
+        let state = cluster.snapshot();
+        let mut items: Vec<MonitoredView> = all(&state).filter(|_| !caller.is_scoped()).collect();
+        items.sort_by(|one, other| {
+            let order = |it: &MonitoredView| {
+                (it.monitored.state != MonitoredState::Down, it.monitored.name.clone(), it.node_name.clone())
+            };
+            order(one).cmp(&order(other))
+        });
+        Ok(MonitoredList { items, next: None, revision: state.revision, warnings: Vec::new() })
+    }
 }
 
 fn all(state: &State) -> impl Iterator<Item = MonitoredView> {

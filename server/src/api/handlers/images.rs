@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use proto::api::jobs::RestartJob;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{AllocId, JobKey, RequestId};
 use proto::model::{Auth, ImageName, Job};
@@ -11,9 +12,8 @@ use proto::wire::v1::{self, agent_request, agent_response, read_digests};
 use server_core::state::Kind;
 use server_core::state::images::{Digests, pinnable, pinned_digests, resolver_nodes};
 
-use super::jobs::{with_placement, write_job};
-use super::versions::resolve_key;
-use super::{Caller, Capability, resolve};
+use super::jobs::with_placement;
+use super::{Call, resolve};
 use crate::cluster::Cluster;
 use crate::sessions::{AgentRequest, Hub};
 
@@ -91,22 +91,16 @@ pub(super) async fn resolve_digests(
 /// # Errors
 /// `forbidden`, `not_found`, `refused` if the job is stopped or has no pinnable image, `unavailable` if the
 /// tags cannot be resolved, or an error of [`Cluster::write`].
-pub async fn renew_images(
-    (cluster, hub): (&Cluster, &Hub),
-    caller: &Caller,
-    request: RequestId,
-    key: &JobKey,
-    group: Option<String>,
-    at_once: bool,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Submit)?;
-    if let Some(group) = group {
+pub(super) async fn renew_images(call: Call<'_>, restart: RestartJob) -> Result<WriteResult, Error> {
+    let Call { context, cluster, caller, .. } = call;
+    if let Some(group) = restart.group {
+        let key = JobKey::new(restart.namespace, restart.name);
         let message = format!("newer images can be pulled only for the whole job, not for group `{group}`");
         let hint =
             format!("run `minijob restart {key} --pull`; it restarts only the groups whose image changed");
         return Err(Error::new(ErrorKind::Invalid, message).hint(hint));
     }
-    let key = resolve_key(caller, key)?;
+    let key = caller.job_key(&restart.namespace, &restart.name)?;
     let state = cluster.snapshot();
     let job = resolve::job(&state, caller, &key)?.current().job.clone();
     let images = pinnable(&job);
@@ -118,7 +112,7 @@ pub async fn renew_images(
         );
         return Err(Error::new(ErrorKind::Refused, message).hint(hint));
     }
-    let Resolution { resolved: digests, failed } = resolve_digests(cluster, hub, &job, images).await;
+    let Resolution { resolved: digests, failed } = resolve_digests(cluster, &context.hub, &job, images).await;
     // Tolerate failures for images that never had a digest, such as those loaded directly on a node.
     let pinned = pinned_digests(&job);
     if let Some((image, reason)) =
@@ -127,7 +121,7 @@ pub async fn renew_images(
         let message = format!("cannot resolve image {image}: {reason}");
         return Err(Error::new(ErrorKind::Unavailable, message).hint("nothing was restarted"));
     }
-    let kind = Kind::RenewImages { key: key.clone(), at_once, digests };
-    let result = write_job(cluster, caller, request, &key, kind).await?;
+    let kind = Kind::RenewImages { key: key.clone(), at_once: restart.at_once, digests };
+    let result = call.write_job(&key, kind).await?;
     Ok(with_placement(cluster, &key, result).await)
 }

@@ -3,16 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::api::Capability;
+use proto::api::EncodedJob;
+use proto::api::jobs::{GetJob, ListJobs, PutJob, PutJobFile, StopJob};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{JobKey, JobVersion, RequestId};
-use proto::model::{DEFAULT_PRIORITY, Job};
-use proto::view::{JobList, JobStatus, Placement, WriteResult};
+use proto::ids::{JobKey, RequestId};
+use proto::model::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Job};
+use proto::view::{JobList, JobStatus, List, Placement, PutItem, WriteResult};
 use server_core::scheduler::check_canaries;
-use server_core::state::{JobRecord, Kind, Outcome, State, images, passwords};
+use server_core::state::{JobRecord, Kind, State, images, passwords};
 
 use super::blocking::run_blocking;
 use super::images::resolve_digests;
-use super::{Caller, Capability, Wait, resolve};
+use super::stats::add_progress;
+use super::wait::wait_for;
+use super::{Call, Caller, Handler, resolve, secrets};
 use crate::api::views;
 use crate::cluster::Cluster;
 use crate::sessions::Hub;
@@ -22,17 +27,49 @@ const PLACEMENT_WAIT: Duration = Duration::from_secs(2);
 /// Maximum size of the message that is stored with each job version.
 const VERSION_MESSAGE_BYTES: usize = 4 << 10;
 
-/// A request to submit a job.
-#[derive(Clone, Debug)]
-pub struct PutJob {
-    /// The idempotency key.
-    pub request: RequestId,
-    /// An empty namespace means the caller's own namespace.
-    pub job: Job,
-    /// Rejects the write unless the job is at this version. 0 requires that the job does not exist.
-    pub expected: Option<JobVersion>,
-    /// A comment that is stored with the version.
-    pub message: String,
+impl Handler for PutJob {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let result = put_job(call, self).await?;
+        Ok(WriteResult { placement: Some(result.placement.unwrap_or_default()), ..result })
+    }
+}
+
+/// Validates all jobs of a file, then submits them one by one.
+impl Handler for PutJobFile {
+    async fn handle(self, call: Call<'_>) -> Result<List<PutItem>, Error> {
+        let mut jobs = parse_jobs(call.caller, self.file, self.job_file).await?;
+        jobs.iter_mut().for_each(|job| job.origin.clone_from(&self.origin));
+        let expected_version = self.expected_version;
+        if expected_version.is_some() && jobs.len() > 1 {
+            let message =
+                format!("`expected_version` requires a single job, but the file has {}", jobs.len());
+            return Err(Error::new(ErrorKind::Invalid, message));
+        }
+        secrets::check_exist(call.cluster, &jobs)?;
+        let mut items: Vec<PutItem> = Vec::new();
+        for (number, job) in jobs.into_iter().enumerate() {
+            let JobKey { namespace, name } = job.key.clone();
+            let request = RequestId(call.request.0.wrapping_add(number as u128));
+            let put = PutJob { job: EncodedJob(job), expected_version, message: self.message.clone() };
+            match put_job(Call { request, ..call }, put).await {
+                Ok(result) => items.push(PutItem { namespace, name, result }),
+                Err(error) => return Err(partial_failure(&items, &name, error)),
+            }
+        }
+        let revision = items.iter().map(|item| item.result.revision).max().unwrap_or_default();
+        Ok(List { items, next: None, revision, warnings: Vec::new() })
+    }
+}
+
+/// Adds the jobs that were already submitted to the error of a partially submitted file.
+fn partial_failure(done: &[PutItem], name: &str, mut error: Error) -> Error {
+    if !done.is_empty() {
+        let line =
+            |item: &PutItem| format!("job `{}` was submitted: version {}", item.name, item.result.version);
+        error.details.extend(done.iter().map(line));
+        error.message = format!("job `{name}`: {}", error.message);
+    }
+    error
 }
 
 /// Submits a job. The result includes the placement if the scheduler finishes within `PLACEMENT_WAIT`.
@@ -43,32 +80,37 @@ pub struct PutJob {
 /// # Errors
 /// `forbidden`, `invalid` or `too_large` if the job fails validation, `conflict` if it is not at the expected
 /// version, a rejection if a canary cannot be placed, or an error of [`Cluster::write`].
-pub async fn put_job(
-    (cluster, hub): (&Cluster, &Hub),
-    caller: &Caller,
-    put: PutJob,
-) -> Result<WriteResult, Error> {
-    let mut job = check_job(caller, put.job).await?;
+async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
+    let Call { context, cluster, caller, .. } = call;
+    let mut job = check_job(caller, put.job.0).await?;
     let max = VERSION_MESSAGE_BYTES;
     if put.message.len() > max {
         return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {max} bytes")));
     }
-    let unpinned_images = pin_images(cluster, hub, &mut job).await;
+    let unpinned_images = pin_images(cluster, &context.hub, &mut job).await;
     let (state, now) = (cluster.snapshot(), cluster.now());
     let job = run_blocking(caller, move || Ok(check_canaries(&state, &job, now).map(|()| job)?)).await?;
     let key = job.key.clone();
-    let kind = Kind::PutJob { job: Box::new(job), expected: put.expected, message: put.message };
-    let result = write_result(cluster.write(caller, put.request, kind).await?)?;
+    let kind = Kind::PutJob { job: Box::new(job), expected: put.expected_version, message: put.message };
+    let result = call.write(kind).await?;
     Ok(with_placement(cluster, &key, WriteResult { unpinned_images, ..result }).await)
 }
 
-/// Parses and validates a job file. `file` is the name shown in errors.
+/// Parses and validates a job file. `file` is the name shown in errors. Moves the jobs from the default namespace
+/// to that of the caller, as the CLI does.
 ///
 /// # Errors
-/// `invalid` with the errors of the file.
+/// `invalid` with the errors of the file, or `forbidden` if the caller may not submit one of its jobs.
 pub async fn parse_jobs(caller: &Caller, file: Option<String>, text: String) -> Result<Vec<Job>, Error> {
     let parse = move || Ok(jobspec::jobfile::parse(file.as_deref().unwrap_or("job file"), &text)?);
-    run_blocking(caller, parse).await
+    let mut jobs = run_blocking(caller, parse).await?;
+    for job in &mut jobs {
+        if job.key.namespace == DEFAULT_NAMESPACE {
+            job.key.namespace = caller.namespace("")?;
+        }
+        authorize_job(caller, job)?;
+    }
+    Ok(jobs)
 }
 
 /// Pins the job's new images to their current digests. Returns the images that could not be resolved, each
@@ -117,7 +159,7 @@ pub async fn check_job(caller: &Caller, mut job: Job) -> Result<Job, Error> {
 ///
 /// # Errors
 /// `forbidden`.
-pub fn authorize_job(caller: &Caller, job: &Job) -> Result<(), Error> {
+fn authorize_job(caller: &Caller, job: &Job) -> Result<(), Error> {
     caller.require_job(Capability::Submit, &job.key)?;
     // The status of a dependent job shows the state of its dependencies.
     for other in job.groups.values().flat_map(|group| &group.depends_on).filter_map(|it| it.job.as_ref()) {
@@ -145,80 +187,46 @@ fn placement(state: &State, key: &JobKey, result: &WriteResult) -> Option<Placem
 
 /// Stops a job. With `purge`, the job is also deleted once all allocations are terminal. Stopping a stopped
 /// job changes nothing.
-///
-/// # Errors
-/// `forbidden`, `not_found`, or an error of [`Cluster::write`].
-pub async fn stop_job(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    key: JobKey,
-    purge: bool,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Submit)?;
-    let key = JobKey::new(caller.namespace(&key.namespace)?, key.name);
-    let kind = Kind::StopJob { key: key.clone(), purge };
-    write_job(cluster, caller, request, &key, kind).await
-}
-
-/// Writes a command for an existing job. If the job does not exist, the error suggests the closest name.
-pub(super) async fn write_job(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    key: &JobKey,
-    kind: Kind,
-) -> Result<WriteResult, Error> {
-    caller.require_job(Capability::Submit, key)?;
-    match cluster.write(caller, request, kind).await {
-        Ok(outcome) => write_result(outcome),
-        Err(error) if error.kind == ErrorKind::NotFound => {
-            let state = cluster.snapshot();
-            Err(resolve::job(&state, caller, key).err().unwrap_or(error))
-        }
-        Err(error) => Err(error),
-    }
-}
-
-pub(super) fn write_result(outcome: Outcome) -> Result<WriteResult, Error> {
-    match outcome {
-        Outcome::Written { changed, version, revision } => {
-            Ok(WriteResult { changed, version, revision, ..WriteResult::default() })
-        }
-        other => Err(Error::new(ErrorKind::Internal, format!("unexpected outcome of a write: {other:?}"))),
+impl Handler for StopJob {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let key = call.caller.job_key(&self.namespace, &self.name)?;
+        call.write_job(&key, Kind::StopJob { key: key.clone(), purge: self.purge }).await
     }
 }
 
 /// Lists the jobs of a namespace, with unhealthy jobs first. An empty namespace means all that the caller may
 /// access.
-///
-/// # Errors
-/// `forbidden` without the `read` capability or access to the namespace.
-pub async fn list_jobs(
-    cluster: &Cluster,
-    caller: &Caller,
-    namespace: &str,
-    wait: Wait,
-) -> Result<JobList, Error> {
-    let is_listed = caller.listed(namespace)?;
-    let state = wait.snapshot(cluster).await;
-    let mut list = views::job_list(&state, |record: &JobRecord| is_listed(&record.key), cluster.now());
-    list.warnings.extend(cluster.skew().warnings());
-    Ok(list)
+impl Handler for ListJobs {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<JobList, Error> {
+        let is_listed = caller.listed(&self.namespace)?;
+        let state = wait_for(cluster, self.revision, self.wait).await;
+        let mut list = views::job_list(&state, |record: &JobRecord| is_listed(&record.key), cluster.now());
+        list.warnings.extend(cluster.skew().warnings());
+        Ok(list)
+    }
 }
 
-/// Returns the detailed status of a job.
+/// Returns the detailed status of a job, without the progress of image pulls.
 ///
 /// # Errors
 /// `forbidden`, or `not_found` with the closest name.
-pub async fn job_status(
+pub fn job_status(
     cluster: &Cluster,
     caller: &Caller,
-    key: JobKey,
-    wait: Wait,
+    namespace: &str,
+    name: &str,
 ) -> Result<JobStatus, Error> {
     caller.require(Capability::Read)?;
-    let key = JobKey::new(caller.namespace(&key.namespace)?, key.name);
-    let state = wait.snapshot(cluster).await;
+    let (state, key) = (cluster.snapshot(), caller.job_key(namespace, name)?);
     resolve::job(&state, caller, &key).map(|record| views::job_status(&state, record, cluster.now()))
+}
+
+impl Handler for GetJob {
+    async fn handle(self, Call { context, cluster, caller, .. }: Call<'_>) -> Result<JobStatus, Error> {
+        // Refuse a namespace outside the scope before the wait.
+        caller.job_key(&self.namespace, &self.name)?;
+        wait_for(cluster, self.revision, self.wait).await;
+        let status = job_status(cluster, caller, &self.namespace, &self.name)?;
+        Ok(add_progress(cluster, &context.hub, status).await)
+    }
 }

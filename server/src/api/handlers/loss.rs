@@ -2,57 +2,51 @@
 
 use std::collections::BTreeSet;
 
+use proto::api::nodes::{GetLoss, PlanLoss};
 use proto::error::{Error, Kind};
 use proto::ids::NodeId;
-use proto::model::{Job, Liveness};
+use proto::model::Liveness;
 use proto::view::LossView;
 use server_core::scheduler::simulate_loss;
 use server_core::state::State;
 
 use super::blocking::run_blocking;
 use super::jobs::check_job;
-use super::{Caller, Capability, resolve};
+use super::{Call, Handler, resolve};
 use crate::api::views;
-use crate::cluster::Cluster;
-
-/// The nodes whose loss is simulated.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LostNodes {
-    /// Names, IDs or unique ID prefixes.
-    pub nodes: Vec<String>,
-    /// Failure domains whose live nodes are all lost.
-    pub domains: Vec<String>,
-}
 
 /// Simulates submitting `jobs` and then losing nodes. Runs the real scheduler on a copy of the state and
 /// writes nothing.
 ///
 /// # Errors
-/// `forbidden`, `invalid` if no node is given, `not_found`, `refused` if a node is already down, or any error
-/// from submitting the jobs.
-pub async fn plan_loss(
-    cluster: &Cluster,
-    caller: &Caller,
-    lost: &LostNodes,
-    jobs: Vec<Job>,
-) -> Result<LossView, Error> {
-    caller.require(Capability::Read)?;
-    let mut checked = Vec::new();
-    for job in jobs {
-        checked.push(check_job(caller, job).await?);
+/// `invalid` if no node is given, `refused` if a node is already down, or any error from submitting the jobs.
+impl Handler for PlanLoss {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<LossView, Error> {
+        let mut checked = Vec::new();
+        for job in self.jobs {
+            checked.push(check_job(caller, job.0).await?);
+        }
+        let (state, now) = (cluster.snapshot(), cluster.now());
+        let nodes = nodes_of(&state, &self.nodes, &self.failure_domains)?;
+        // This is as expensive as placing all allocations of the lost nodes, so keep it off the async threads.
+        let original = state.clone();
+        let simulation = move || Ok((simulate_loss(&state, checked, &nodes, now)?, nodes));
+        let (outcome, nodes) = run_blocking(caller, simulation).await?;
+        Ok(views::loss(&original, &nodes, &outcome, |key| caller.can_see(key)))
     }
-    let (state, now) = (cluster.snapshot(), cluster.now());
-    let nodes = nodes_of(&state, lost)?;
-    // This is as expensive as placing all allocations of the lost nodes, so keep it off the async threads.
-    let original = state.clone();
-    let simulation = move || Ok((simulate_loss(&state, checked, &nodes, now)?, nodes));
-    let (outcome, nodes) = run_blocking(caller, simulation).await?;
-    Ok(views::loss(&original, &nodes, &outcome, |key| caller.can_see(key)))
 }
 
-fn nodes_of(state: &State, lost: &LostNodes) -> Result<BTreeSet<NodeId>, Error> {
+impl Handler for GetLoss {
+    async fn handle(self, call: Call<'_>) -> Result<LossView, Error> {
+        let list = |text: &str| text.split(',').filter(|one| !one.is_empty()).map(str::to_owned).collect();
+        let (nodes, failure_domains) = (list(&self.nodes), list(&self.failure_domains));
+        call.run(PlanLoss { nodes, failure_domains, jobs: Vec::new() }).await
+    }
+}
+
+fn nodes_of(state: &State, names: &[String], domains: &[String]) -> Result<BTreeSet<NodeId>, Error> {
     let mut nodes = BTreeSet::new();
-    for text in &lost.nodes {
+    for text in names {
         let node = resolve::node(state, text)?;
         let name = &node.identity.name;
         if node.liveness == Liveness::Down {
@@ -63,7 +57,7 @@ fn nodes_of(state: &State, lost: &LostNodes) -> Result<BTreeSet<NodeId>, Error> 
         }
         nodes.insert(node.identity.id);
     }
-    for domain in &lost.domains {
+    for domain in domains {
         let up = state.nodes.of_domain(domain).filter(|node| node.liveness == Liveness::Up);
         let before = nodes.len();
         nodes.extend(up.map(|node| node.identity.id));

@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use pki::Role;
 use pki::ca::CERTIFICATE_VALIDITY;
+use proto::api::cluster::{ListMembers, ReinstateMember, RevokeMember};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{RequestId, ServerId};
+use proto::ids::ServerId;
 use proto::view::{MemberList, MemberView, WriteResult};
 use server_core::state::{Kind, Revocation, State};
 
-use super::jobs::write_result;
-use super::{Caller, Capability, resolve, servers};
-use crate::cluster::Cluster;
-use crate::membership::Membership;
+use super::{Call, Handler, resolve, servers};
 use crate::raft::MemberStatus;
 
 /// How long a revocation outlives the certificate. A lagging server, whose clock may be ahead, may have
@@ -23,16 +21,14 @@ const REVOCATION_MARGIN: Duration = Duration::from_secs(24 * 3600);
 const UNKNOWN: &str = "unknown";
 
 /// Lists all members, including revoked ones. Servers come first, and each role is sorted by name.
-///
-/// # Errors
-/// `forbidden` without the role admin.
-pub fn list_members(cluster: &Cluster, caller: &Caller) -> Result<MemberList, Error> {
-    caller.require(Capability::Admin)?;
-    let state = cluster.snapshot();
-    let mut items: Vec<_> = all_members(&state, &cluster.raft().members()).into_values().collect();
-    let is_agent = |member: &MemberView| member.role != Role::Server.as_str();
-    items.sort_by(|one, other| (is_agent(one), &one.name).cmp(&(is_agent(other), &other.name)));
-    Ok(MemberList { items, next: None, revision: state.revision, warnings: Vec::new() })
+impl Handler for ListMembers {
+    async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<MemberList, Error> {
+        let state = cluster.snapshot();
+        let mut items: Vec<_> = all_members(&state, &cluster.raft().members()).into_values().collect();
+        let is_agent = |member: &MemberView| member.role != Role::Server.as_str();
+        items.sort_by(|one, other| (is_agent(one), &one.name).cmp(&(is_agent(other), &other.name)));
+        Ok(MemberList { items, next: None, revision: state.revision, warnings: Vec::new() })
+    }
 }
 
 /// Revokes a member by name or ID. The ID need not belong to a known member. A server is first removed from
@@ -40,70 +36,59 @@ pub fn list_members(cluster: &Cluster, caller: &Caller) -> Result<MemberList, Er
 /// Revoking it again changes nothing.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, `invalid` if the name is ambiguous, or an error of [`Cluster::write`]. `refused`
-/// if the cluster has no key, the member is the leader, or the remaining servers would have no quorum.
-pub async fn revoke_member(
-    cluster: &Cluster,
-    membership: Option<&Membership>,
-    caller: &Caller,
-    request: RequestId,
-    name_or_id: &str,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Admin)?;
-    if membership.is_none() {
-        let error = Error::new(
-            ErrorKind::Refused,
-            "this cluster has no key, so its members have no certificates to revoke",
-        );
-        return Err(
-            error.hint("anyone with the token counts as a member: change the server's `token` file instead")
-        );
-    }
-    let (state, servers) = (cluster.snapshot(), cluster.raft().members());
-    let found = find(&all_members(&state, &servers), name_or_id, false)?;
-    if let Some(status) = servers.iter().find(|status| status.member.id == found.id.0) {
-        if found.id == cluster.member().server {
-            let message = format!("server {} is the leader and cannot revoke itself", found.name);
-            return Err(Error::new(ErrorKind::Refused, message)
+/// `invalid` if the name is ambiguous. `refused` if the cluster has no key, the member is the leader, or the
+/// remaining servers would have no quorum.
+impl Handler for RevokeMember {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        if call.context.membership.is_none() {
+            let error = Error::new(
+                ErrorKind::Refused,
+                "this cluster has no key, so its members have no certificates to revoke",
+            );
+            return Err(error
+                .hint("anyone with the token counts as a member: change the server's `token` file instead"));
+        }
+        let (state, servers) = (call.cluster.snapshot(), call.cluster.raft().members());
+        let found = find(&all_members(&state, &servers), &self.name, false)?;
+        if let Some(status) = servers.iter().find(|status| status.member.id == found.id.0) {
+            if found.id == call.cluster.member().server {
+                let message = format!("server {} is the leader and cannot revoke itself", found.name);
+                return Err(Error::new(ErrorKind::Refused, message)
                 .hint("stop it so that another server becomes the leader, then try again; the only server of a cluster cannot be revoked"));
+            }
+            servers::remove(call, &servers, &status.member).await?;
+        } else if found.revoked {
+            return Ok(unchanged(&state));
         }
-        servers::remove(cluster, membership, caller, &servers, &status.member).await?;
-    } else if found.revoked {
-        return Ok(unchanged(&state));
+        let until = call.cluster.now().plus(CERTIFICATE_VALIDITY).plus(REVOCATION_MARGIN);
+        let revoked = Some(Revocation { role: found.role.clone(), name: found.name.clone(), until });
+        let done = call.write(Kind::RevokeMember { id: found.id.0, revoked }).await;
+        // A removed server can no longer be found by name, so suggest retrying with its ID.
+        done.map_err(|error| match error.kind {
+            ErrorKind::Unavailable | ErrorKind::NotLeader => {
+                let hint = format!("try again with `minijob operator member revoke {}`", found.id);
+                error.hint(hint)
+            }
+            _ => error,
+        })
     }
-    let until = cluster.now().plus(CERTIFICATE_VALIDITY).plus(REVOCATION_MARGIN);
-    let revoked = Some(Revocation { role: found.role.clone(), name: found.name.clone(), until });
-    let done = cluster.write(caller, request, Kind::RevokeMember { id: found.id.0, revoked }).await;
-    // A removed server can no longer be found by name, so suggest retrying with its ID.
-    let done = done.map_err(|error| match error.kind {
-        ErrorKind::Unavailable | ErrorKind::NotLeader => {
-            let hint = format!("try again with `minijob operator member revoke {}`", found.id);
-            error.hint(hint)
-        }
-        _ => error,
-    });
-    write_result(done?)
 }
 
 /// Reinstates a revoked member by name or ID. An agent reconnects by itself. A server has been removed and
 /// must join as a new one. Changes nothing if the member is not revoked.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, `invalid` if the name is ambiguous, or an error of [`Cluster::write`].
-pub async fn reinstate_member(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    name_or_id: &str,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Admin)?;
-    let state = cluster.snapshot();
-    let found = find(&all_members(&state, &cluster.raft().members()), name_or_id, true)?;
-    if !found.revoked {
-        return Ok(unchanged(&state));
+/// `invalid` if the name is ambiguous.
+impl Handler for ReinstateMember {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let state = call.cluster.snapshot();
+        let found = find(&all_members(&state, &call.cluster.raft().members()), &self.name, true)?;
+        if !found.revoked {
+            return Ok(unchanged(&state));
+        }
+        let kind = Kind::RevokeMember { id: found.id.0, revoked: None };
+        call.write(kind).await
     }
-    let kind = Kind::RevokeMember { id: found.id.0, revoked: None };
-    write_result(cluster.write(caller, request, kind).await?)
 }
 
 fn unchanged(state: &State) -> WriteResult {

@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
+use proto::api::Capability;
+use proto::api::nodes::{
+    CancelDrain, CordonNode, DrainNode, GetNode, ListNodes, PurgeNode, StopUnknown, UncordonNode,
+};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{JobKey, RequestId};
+use proto::ids::JobKey;
 use proto::model::Eligibility;
 use proto::units::show_duration;
 use proto::view::{AllocView, Explanation, NodeList, NodeStatus, WriteResult};
 use server_core::state::{DrainStep, Kind};
 
-use super::jobs::write_result;
-use super::{Caller, Capability, Wait, resolve};
+use super::wait::wait_for;
+use super::{Call, Caller, Handler, resolve};
 use crate::api::views;
 use crate::cluster::Cluster;
 
@@ -22,14 +26,12 @@ const DRAIN_DEADLINE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 const DRAIN_MESSAGE_BYTES: usize = 1024;
 
 /// Lists all nodes, sorted by name.
-///
-/// # Errors
-/// `forbidden` without the `read` capability.
-pub async fn list_nodes(cluster: &Cluster, caller: &Caller, wait: Wait) -> Result<NodeList, Error> {
-    caller.require(Capability::Read)?;
-    let mut list = views::node_list(&*wait.snapshot(cluster).await);
-    list.items.iter_mut().for_each(|node| cluster.usage().add_to(node));
-    Ok(list)
+impl Handler for ListNodes {
+    async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<NodeList, Error> {
+        let mut list = views::node_list(&*wait_for(cluster, self.revision, self.wait).await);
+        list.items.iter_mut().for_each(|node| cluster.usage().add_to(node));
+        Ok(list)
+    }
 }
 
 /// Lists the non-terminal allocations of all nodes that the caller may access.
@@ -48,7 +50,7 @@ pub fn list_running(cluster: &Cluster, caller: &Caller) -> Result<Vec<AllocView>
 /// Explains the state of a node, even if a job has the same name.
 ///
 /// # Errors
-/// The errors of [`node_status`], or `forbidden` for a token with a scope, because the text can name any job.
+/// The errors of [`GetNode`], or `forbidden` for a token with a scope, because the text can name any job.
 pub fn explain_node(cluster: &Cluster, caller: &Caller, text: &str) -> Result<Explanation, Error> {
     caller.require(Capability::Read)?;
     if caller.is_scoped() {
@@ -62,131 +64,98 @@ pub fn explain_node(cluster: &Cluster, caller: &Caller, text: &str) -> Result<Ex
 /// the caller may access.
 ///
 /// # Errors
-/// `forbidden`, `invalid` with the candidates if `text` is ambiguous, or `not_found` with the closest name.
-pub fn node_status(cluster: &Cluster, caller: &Caller, text: &str) -> Result<NodeStatus, Error> {
-    caller.require(Capability::Read)?;
-    let state = cluster.snapshot();
-    let mut status = views::node_status(&state, resolve::node(&state, text)?);
-    cluster.usage().add_to(&mut status.node);
-    status.running.retain(|alloc| caller.can_see(&JobKey::new(&alloc.namespace, &alloc.job)));
-    let job_of = |slot: &str| slot.split('.').next().unwrap_or_default().to_owned();
-    status.waiting.retain(|slot| caller.can_see(&JobKey::new(&slot.namespace, job_of(&slot.name))));
-    if caller.is_scoped() {
-        // Both can name any job or container.
-        status.events.clear();
-        status.monitored.clear();
+/// `invalid` with the candidates if the name is ambiguous.
+impl Handler for GetNode {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<NodeStatus, Error> {
+        let state = cluster.snapshot();
+        let mut status = views::node_status(&state, resolve::node(&state, &self.name)?);
+        cluster.usage().add_to(&mut status.node);
+        status.running.retain(|alloc| caller.can_see(&JobKey::new(&alloc.namespace, &alloc.job)));
+        let job_of = |slot: &str| slot.split('.').next().unwrap_or_default().to_owned();
+        status.waiting.retain(|slot| caller.can_see(&JobKey::new(&slot.namespace, job_of(&slot.name))));
+        if caller.is_scoped() {
+            // Both can name any job or container.
+            status.events.clear();
+            status.monitored.clear();
+        }
+        Ok(status)
     }
-    Ok(status)
 }
 
-/// Cordons or uncordons a node. Changes nothing if it is already in that state.
-///
-/// # Errors
-/// The errors of [`node_status`] and [`Cluster::write`].
-pub async fn set_eligibility(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    text: &str,
-    eligibility: Eligibility,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
-    let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
-    write_result(cluster.write(caller, request, Kind::NodeEligibility { node, eligibility }).await?)
+impl Handler for CordonNode {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let node = resolve::node(&call.cluster.snapshot(), &self.name)?.identity.id;
+        call.write(Kind::NodeEligibility { node, eligibility: Eligibility::Cordoned }).await
+    }
+}
+
+impl Handler for UncordonNode {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let node = resolve::node(&call.cluster.snapshot(), &self.name)?.identity.id;
+        call.write(Kind::NodeEligibility { node, eligibility: Eligibility::Eligible }).await
+    }
 }
 
 /// Removes a down node and its lost allocations from the state.
 ///
 /// # Errors
-/// The errors of [`node_status`] and [`Cluster::write`], or `refused` if the node is up.
-pub async fn purge_node(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    text: &str,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
-    let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
-    write_result(cluster.write(caller, request, Kind::PurgeNode { node }).await?)
+/// `refused` if the node is up.
+impl Handler for PurgeNode {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let node = resolve::node(&call.cluster.snapshot(), &self.name)?.identity.id;
+        call.write(Kind::PurgeNode { node }).await
+    }
 }
 
 /// Stops the allocations that run on a node but are unknown to the servers. Changes nothing if there are none.
 ///
 /// # Errors
-/// The errors of [`node_status`] and [`Cluster::write`], or `refused` if the node is down.
-pub async fn stop_unknown(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    text: &str,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
-    let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
-    write_result(cluster.write(caller, request, Kind::StopUnknown { node }).await?)
-}
-
-/// The options of a node drain.
-#[derive(Clone, Debug, Default)]
-pub struct Drain {
-    /// Time until the remaining allocations are stopped. Zero stops them immediately. Defaults to
-    /// `DRAIN_DEADLINE`.
-    pub deadline: Option<Duration>,
-    /// Drains without a deadline. Cannot be combined with `deadline`.
-    pub no_deadline: bool,
-    /// The operator's comment.
-    pub message: String,
+/// `refused` if the node is down.
+impl Handler for StopUnknown {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let node = resolve::node(&call.cluster.snapshot(), &self.name)?.identity.id;
+        call.write(Kind::StopUnknown { node }).await
+    }
 }
 
 /// Starts migrating a node's allocations to other nodes. For a drain in progress, resets the deadline
 /// relative to now. Changes nothing if the node is already drained.
 ///
 /// # Errors
-/// The errors of [`node_status`] and [`Cluster::write`], or `invalid` if the deadline options conflict or the
-/// deadline or message is too long.
-pub async fn drain_node(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    text: &str,
-    drain: Drain,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
-    let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
-    let Drain { deadline, no_deadline, message } = drain;
-    if no_deadline && deadline.is_some() {
-        let error = Error::new(ErrorKind::Invalid, "a drain cannot have both a deadline and no deadline");
-        return Err(error.hint("set only one of `deadline_ms` and `no_deadline`"));
+/// `invalid` if the deadline options conflict or the deadline or message is too long.
+impl Handler for DrainNode {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let node = resolve::node(&call.cluster.snapshot(), &self.name)?.identity.id;
+        let Self { deadline_ms, no_deadline, message, .. } = self;
+        let deadline = deadline_ms.map(Duration::from_millis);
+        if no_deadline && deadline.is_some() {
+            let error = Error::new(ErrorKind::Invalid, "a drain cannot have both a deadline and no deadline");
+            return Err(error.hint("set only one of `deadline_ms` and `no_deadline`"));
+        }
+        if deadline.is_some_and(|length| length > DRAIN_DEADLINE_MAX) {
+            let max = show_duration(DRAIN_DEADLINE_MAX);
+            let error = Error::new(ErrorKind::Invalid, format!("the drain deadline must be at most {max}"));
+            return Err(error.hint("use `--no-deadline` to wait indefinitely"));
+        }
+        if message.len() > DRAIN_MESSAGE_BYTES {
+            let (bytes, max) = (message.len(), DRAIN_MESSAGE_BYTES);
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                format!("the message has {bytes} bytes, which exceeds the limit of {max}"),
+            ));
+        }
+        let deadline = Some(deadline.unwrap_or(DRAIN_DEADLINE)).filter(|_| !no_deadline);
+        let step = DrainStep::Begin { deadline, message };
+        call.write(Kind::DrainNode { node, step }).await
     }
-    if deadline.is_some_and(|length| length > DRAIN_DEADLINE_MAX) {
-        let max = show_duration(DRAIN_DEADLINE_MAX);
-        let error = Error::new(ErrorKind::Invalid, format!("the drain deadline must be at most {max}"));
-        return Err(error.hint("use `--no-deadline` to wait indefinitely"));
-    }
-    if message.len() > DRAIN_MESSAGE_BYTES {
-        let (bytes, max) = (message.len(), DRAIN_MESSAGE_BYTES);
-        return Err(Error::new(
-            ErrorKind::Invalid,
-            format!("the message has {bytes} bytes, which exceeds the limit of {max}"),
-        ));
-    }
-    let deadline = Some(deadline.unwrap_or(DRAIN_DEADLINE)).filter(|_| !no_deadline);
-    let step = DrainStep::Begin { deadline, message };
-    write_result(cluster.write(caller, request, Kind::DrainNode { node, step }).await?)
 }
 
 /// Cancels a drain. Allocations that have not migrated stay, and the node becomes eligible again unless it
 /// was cordoned before. Changes nothing if the node has no drain.
-///
-/// # Errors
-/// The errors of [`node_status`] and [`Cluster::write`].
-pub async fn cancel_drain(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    text: &str,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
-    let node = resolve::node(&cluster.snapshot(), text)?.identity.id;
-    let step = DrainStep::Cancel;
-    write_result(cluster.write(caller, request, Kind::DrainNode { node, step }).await?)
+impl Handler for CancelDrain {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let node = resolve::node(&call.cluster.snapshot(), &self.name)?.identity.id;
+        let step = DrainStep::Cancel;
+        call.write(Kind::DrainNode { node, step }).await
+    }
 }

@@ -2,30 +2,24 @@
 
 use std::time::Duration;
 
+use proto::api::nodes::ResumeRescheduling;
 use proto::error::Error;
-use proto::ids::{NodeId, RequestId};
+use proto::ids::NodeId;
 use proto::model::Liveness;
 use proto::view::WriteResult;
 use server_core::state::Kind;
 use tokio::time::timeout;
 
-use super::jobs::write_result;
-use super::{Caller, Capability};
+use super::{Call, Handler};
 use crate::cluster::Cluster;
 
 /// Ends the reschedule pause, so that all lost allocations are replaced now. Changes nothing if rescheduling
 /// is not paused.
-///
-/// # Errors
-/// `forbidden`, or an error of [`Cluster::write`].
-pub async fn resume_rescheduling(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Operator)?;
-    wait_for_pending_expiries(cluster).await;
-    write_result(cluster.write(caller, request, Kind::ResumeRescheduling).await?)
+impl Handler for ResumeRescheduling {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        wait_for_pending_expiries(call.cluster).await;
+        call.write(Kind::ResumeRescheduling).await
+    }
 }
 
 /// Time allowed for a lease expiry to be committed to the state.

@@ -1,90 +1,77 @@
 //! Lists, shows and starts the runs of periodic and parameterized jobs.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
+use proto::api::Capability;
+use proto::api::jobs::{GetRun, ListRuns, StartRun};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{JobKey, RequestId};
 use proto::model::{Run, RunStatus};
 use proto::view::{RunList, RunView, StartedRun};
 use server_core::health::RescheduleInfo;
 use server_core::state::{JobRecord, Kind, Outcome, RUNS_KEPT};
 
-use super::versions::resolve_key;
-use super::{Caller, Capability, Wait, resolve};
-use crate::cluster::Cluster;
+use super::wait::wait_for;
+use super::{Call, Handler, resolve};
 
 /// Lists the kept runs of a job, newest first.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, or `invalid` if the job has never had a schedule or parameters.
-pub fn list_runs(
-    cluster: &Cluster,
-    caller: &Caller,
-    key: &JobKey,
-    limit: Option<u32>,
-) -> Result<RunList, Error> {
-    caller.require(Capability::Read)?;
-    let state = cluster.snapshot();
-    let record = resolve::job(&state, caller, &resolve_key(caller, key)?)?;
-    require_runs(record)?;
-    let mut items: Vec<Run> = record.runs.iter().map(|run| Run::clone(run)).collect();
-    items.sort_unstable_by_key(|run| Reverse(run.id));
-    items.truncate(limit.map_or(usize::MAX, |limit| limit as usize));
-    Ok(RunList { items, next: None, revision: state.revision, warnings: Vec::new() })
+/// `invalid` if the job has never had a schedule or parameters.
+impl Handler for ListRuns {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<RunList, Error> {
+        let state = cluster.snapshot();
+        let record = resolve::job(&state, caller, &caller.job_key(&self.namespace, &self.name)?)?;
+        require_runs(record)?;
+        let mut items: Vec<Run> = record.runs.iter().map(|run| Run::clone(run)).collect();
+        items.sort_unstable_by_key(|run| Reverse(run.id));
+        items.truncate(self.limit.map_or(usize::MAX, |limit| limit as usize));
+        Ok(RunList { items, next: None, revision: state.revision, warnings: Vec::new() })
+    }
 }
 
 /// Returns one run of a job.
 ///
 /// # Errors
-/// As for [`list_runs`], or `not_found` if the run is not kept.
-pub async fn get_run(
-    cluster: &Cluster,
-    caller: &Caller,
-    key: &JobKey,
-    id: u64,
-    wait: Wait,
-) -> Result<RunView, Error> {
-    caller.require(Capability::Read)?;
-    let key = resolve_key(caller, key)?;
-    let state = wait.snapshot(cluster).await;
-    let record = resolve::job(&state, caller, &key)?;
-    let run = find(record, id)?.clone();
-    let retry_at = record.runs.open.get(&id).and_then(|open| open.retry_at);
-    let is_placed = run.alloc.and_then(|id| state.allocs.get(id)).is_some_and(|alloc| alloc.is_active());
-    let group = record.current().job.groups.keys().next();
-    let waiting = group
-        .filter(|_| run.status == RunStatus::Pending && !is_placed)
-        .and_then(|group| RescheduleInfo::new(&state, record, group)?.waiting_with_advice());
-    Ok(RunView { run, waiting, retry_at, revision: state.revision })
+/// As for [`ListRuns`], or `not_found` if the run is not kept.
+impl Handler for GetRun {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<RunView, Error> {
+        let id = self.id.parse::<u64>();
+        let id =
+            id.map_err(|_| Error::new(ErrorKind::Invalid, format!("`{}` is not a run number", self.id)))?;
+        let key = caller.job_key(&self.namespace, &self.name)?;
+        let state = wait_for(cluster, self.revision, self.wait).await;
+        let record = resolve::job(&state, caller, &key)?;
+        let run = find(record, id)?.clone();
+        let retry_at = record.runs.open.get(&id).and_then(|open| open.retry_at);
+        let is_placed = run.alloc.and_then(|id| state.allocs.get(id)).is_some_and(|alloc| alloc.is_active());
+        let group = record.current().job.groups.keys().next();
+        let waiting = group
+            .filter(|_| run.status == RunStatus::Pending && !is_placed)
+            .and_then(|group| RescheduleInfo::new(&state, record, group)?.waiting_with_advice());
+        Ok(RunView { run, waiting, retry_at, revision: state.revision })
+    }
 }
 
 /// Requests a run of a job.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, a rejection if the parameters are wrong or the job accepts no further run, or an error
-/// of [`Cluster::write`].
-pub async fn start_run(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    key: &JobKey,
-    parameters: BTreeMap<String, String>,
-    idempotency_key: Option<String>,
-) -> Result<StartedRun, Error> {
-    caller.require(Capability::Submit)?;
-    let key = resolve_key(caller, key)?;
-    caller.require_job(Capability::Submit, &key)?;
-    let kind = Kind::StartRun { key: key.clone(), parameters, idempotency_key };
-    match cluster.write(caller, request, kind).await {
-        Ok(Outcome::Run { id, is_new }) => Ok(StartedRun { id, is_new }),
-        Ok(other) => {
-            Err(Error::new(ErrorKind::Internal, format!("unexpected outcome of a write: {other:?}")))
+/// A rejection if the parameters are wrong or the job accepts no further run.
+impl Handler for StartRun {
+    async fn handle(self, Call { cluster, caller, request, .. }: Call<'_>) -> Result<StartedRun, Error> {
+        let key = caller.job_key(&self.namespace, &self.name)?;
+        caller.require_job(Capability::Submit, &key)?;
+        let Self { parameters, idempotency_key, .. } = self;
+        let kind = Kind::StartRun { key: key.clone(), parameters, idempotency_key };
+        match cluster.write(caller, request, kind).await {
+            Ok(Outcome::Run { id, is_new }) => Ok(StartedRun { id, is_new }),
+            Ok(other) => {
+                Err(Error::new(ErrorKind::Internal, format!("unexpected outcome of a write: {other:?}")))
+            }
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                Err(resolve::job(&cluster.snapshot(), caller, &key).err().unwrap_or(error))
+            }
+            Err(error) => Err(error),
         }
-        Err(error) if error.kind == ErrorKind::NotFound => {
-            Err(resolve::job(&cluster.snapshot(), caller, &key).err().unwrap_or(error))
-        }
-        Err(error) => Err(error),
     }
 }
 

@@ -3,165 +3,162 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use proto::api::Capability;
+use proto::api::secrets::{GetSecret, ListSecrets, RemoveSecret, SecretHistory, SetSecret};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::RequestId;
 use proto::model::Job;
 use proto::names;
 use proto::view::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite, WriteResult};
 use server_core::state::secrets::{SecretId, SecretRecord, SecretVersion, service_pins};
 use server_core::state::{JobRecord, Kind, State};
 
-use super::jobs::write_result;
-use super::{Caller, Capability};
+use super::{Call, Caller, Handler};
 use crate::cluster::Cluster;
-use crate::secrets::{SecretStore, label};
-
-/// A request to set a secret.
-pub struct SetSecret {
-    pub request: RequestId,
-    pub id: SecretId,
-    pub value: bytes::Bytes,
-    pub no_rollback: bool,
-}
+use crate::secrets::label;
 
 /// Sets a secret and deploys the jobs that use it. Setting the current value only retries the jobs that are
 /// behind.
 ///
 /// # Errors
-/// `forbidden`, `invalid` for a bad name, an empty value or one that an alert channel cannot use, `too_large`,
-/// `refused` if the namespace is full, or an error of [`Cluster::write`].
-pub async fn set(
-    (cluster, store): (&Cluster, &SecretStore),
-    caller: &Caller,
-    set: SetSecret,
-) -> Result<SecretWrite, Error> {
-    let id = writable(caller, set.id)?;
-    if let Some(bad) = [&id.namespace, &id.name].into_iter().find(|it| !names::is_name(it)) {
-        let bad: String = bad.chars().take(100).collect();
-        return Err(Error::new(ErrorKind::Invalid, format!("`{bad}` is not a valid name"))
-            .hint(names::rule_hint(names::RULE, &bad)));
-    }
-    match set.value.len() {
-        0 => return Err(Error::new(ErrorKind::Invalid, format!("the value of secret `{id}` is empty"))),
-        1..=SECRET_BYTES => {}
-        _ => {
-            return Err(Error::new(
-                ErrorKind::TooLarge,
-                format!("the value of secret `{id}` exceeds {SECRET_BYTES} bytes"),
-            ));
+/// `invalid` for a bad name, an empty value or one that an alert channel cannot use, `too_large`, or
+/// `refused` if the namespace is full.
+impl Handler for SetSecret {
+    async fn handle(self, call: Call<'_>) -> Result<SecretWrite, Error> {
+        let value = decode_value(self.value, self.value_base64)?;
+        let id = writable(call.caller, SecretId::new(self.namespace, self.name))?;
+        if let Some(bad) = [&id.namespace, &id.name].into_iter().find(|it| !names::is_name(it)) {
+            let bad: String = bad.chars().take(100).collect();
+            return Err(Error::new(ErrorKind::Invalid, format!("`{bad}` is not a valid name"))
+                .hint(names::rule_hint(names::RULE, &bad)));
         }
-    }
-    crate::alerts::secrets::check_value(&cluster.snapshot(), &id, &set.value)?;
-    let value = store.seal(cluster, &label(&id), &set.value).await?;
-    let kind = Kind::PutSecret { id: id.clone(), value, no_rollback: set.no_rollback };
-    let WriteResult { changed, version, revision, .. } =
-        write_result(cluster.write(caller, set.request, kind).await?)?;
-    let (state, mut deployments, mut skipped) = (cluster.snapshot(), BTreeMap::new(), BTreeMap::new());
-    for (record, _) in state.secret_users(&id) {
-        let (job, current) = (record.key.name.clone(), record.current());
-        let is_deploying = current.deployment.status().is_active()
-            && !current.deployment.is_paused()
-            && service_pins(&current.job).get(id.name.as_str()).is_none_or(|pin| *pin >= version.0);
-        match record.versions.iter().find(|it| it.revision == revision) {
-            Some(created) => drop(deployments.insert(job, created.version)),
-            None if !state.is_behind(&record, &id.name, version.0) => {}
-            None if is_deploying => drop(deployments.insert(job, current.version)),
-            None => {
-                let reason = state.secret_deployment_blocker(&record);
-                let unknown =
-                    format!("some allocations were not replaced; see `minijob status {}`", record.key);
-                skipped.insert(job, reason.unwrap_or(unknown));
+        match value.len() {
+            0 => return Err(Error::new(ErrorKind::Invalid, format!("the value of secret `{id}` is empty"))),
+            1..=SECRET_BYTES => {}
+            _ => {
+                return Err(Error::new(
+                    ErrorKind::TooLarge,
+                    format!("the value of secret `{id}` exceeds {SECRET_BYTES} bytes"),
+                ));
             }
         }
+        crate::alerts::secrets::check_value(&call.cluster.snapshot(), &id, &value)?;
+        let value = call.context.secret_store.seal(call.cluster, &label(&id), &value).await?;
+        let kind = Kind::PutSecret { id: id.clone(), value, no_rollback: self.no_rollback };
+        let WriteResult { changed, version, revision, .. } = call.write(kind).await?;
+        let (state, mut deployments, mut skipped) =
+            (call.cluster.snapshot(), BTreeMap::new(), BTreeMap::new());
+        for (record, _) in state.secret_users(&id) {
+            let (job, current) = (record.key.name.clone(), record.current());
+            let is_deploying = current.deployment.status().is_active()
+                && !current.deployment.is_paused()
+                && service_pins(&current.job).get(id.name.as_str()).is_none_or(|pin| *pin >= version.0);
+            match record.versions.iter().find(|it| it.revision == revision) {
+                Some(created) => drop(deployments.insert(job, created.version)),
+                None if !state.is_behind(&record, &id.name, version.0) => {}
+                None if is_deploying => drop(deployments.insert(job, current.version)),
+                None => {
+                    let reason = state.secret_deployment_blocker(&record);
+                    let unknown =
+                        format!("some allocations were not replaced; see `minijob status {}`", record.key);
+                    skipped.insert(job, reason.unwrap_or(unknown));
+                }
+            }
+        }
+        let SecretId { namespace, name } = id;
+        Ok(SecretWrite { namespace, name, changed, version: version.0, revision, deployments, skipped })
     }
-    let SecretId { namespace, name } = id;
-    Ok(SecretWrite { namespace, name, changed, version: version.0, revision, deployments, skipped })
+}
+
+/// Returns the bytes of a new value. They are empty if neither form is given.
+fn decode_value(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, Error> {
+    let value = match (text, base64) {
+        (text, None) => Ok(text.unwrap_or_default().into_bytes()),
+        (None, Some(encoded)) => STANDARD.decode(encoded).map_err(|_| "`value_base64` is not valid base64"),
+        (Some(_), Some(_)) => Err("`value` and `value_base64` are mutually exclusive"),
+    };
+    value.map_err(|message| Error::new(ErrorKind::Invalid, message))
 }
 
 /// Removes a secret and all its versions.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, `refused` if the secret is in use, or an error of [`Cluster::write`].
-pub async fn remove(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    id: SecretId,
-) -> Result<WriteResult, Error> {
-    let id = writable(caller, id)?;
-    write_result(cluster.write(caller, request, Kind::RemoveSecret { id }).await?)
+/// `refused` if the secret is in use.
+impl Handler for RemoveSecret {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let id = writable(call.caller, SecretId::new(self.namespace, self.name))?;
+        call.write(Kind::RemoveSecret { id }).await
+    }
 }
 
 /// Lists the current versions of the secrets of a namespace. An empty namespace means all that the caller may
 /// access.
-///
-/// # Errors
-/// `forbidden`.
-pub fn list(cluster: &Cluster, caller: &Caller, namespace: &str) -> Result<SecretList, Error> {
-    let is_listed = caller.listed(namespace)?;
-    let state = cluster.snapshot();
-    let mut users: BTreeMap<SecretId, Vec<&Arc<JobRecord>>> = BTreeMap::new();
-    for (key, record) in state.jobs.iter().filter(|(key, _)| is_listed(key)) {
-        for name in state.needed_pins(record).into_iter().map(|(name, _)| name).collect::<BTreeSet<_>>() {
-            users.entry(SecretId::new(&key.namespace, name)).or_default().push(record);
+impl Handler for ListSecrets {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<SecretList, Error> {
+        let namespace = self.namespace.as_str();
+        let is_listed = caller.listed(namespace)?;
+        let state = cluster.snapshot();
+        let mut users: BTreeMap<SecretId, Vec<&Arc<JobRecord>>> = BTreeMap::new();
+        for (key, record) in state.jobs.iter().filter(|(key, _)| is_listed(key)) {
+            for name in state.needed_pins(record).into_iter().map(|(name, _)| name).collect::<BTreeSet<_>>() {
+                users.entry(SecretId::new(&key.namespace, name)).or_default().push(record);
+            }
         }
+        let is_visible = |id: &SecretId| {
+            (namespace.is_empty() || id.namespace == namespace) && caller.can_see_namespace(&id.namespace)
+        };
+        let items = state.secrets.all.iter().filter(|(id, _)| is_visible(id)).filter_map(|(id, secret)| {
+            Some(view(&state, (id, secret), secret.versions.last()?, &users.remove(id).unwrap_or_default()))
+        });
+        Ok(SecretList { items: items.collect(), next: None, revision: state.revision, warnings: Vec::new() })
     }
-    let is_visible = |id: &SecretId| {
-        (namespace.is_empty() || id.namespace == namespace) && caller.can_see_namespace(&id.namespace)
-    };
-    let items = state.secrets.all.iter().filter(|(id, _)| is_visible(id)).filter_map(|(id, secret)| {
-        Some(view(&state, (id, secret), secret.versions.last()?, &users.remove(id).unwrap_or_default()))
-    });
-    Ok(SecretList { items: items.collect(), next: None, revision: state.revision, warnings: Vec::new() })
 }
 
 /// Lists the retained versions of a secret, newest first.
-///
-/// # Errors
-/// `forbidden` or `not_found`.
-pub fn history(cluster: &Cluster, caller: &Caller, id: SecretId) -> Result<SecretList, Error> {
-    caller.require(Capability::Read)?;
-    let (state, id) = (cluster.snapshot(), resolve(caller, id)?);
-    let (secret, users) = (find(&state, &id)?, state.secret_users(&id));
-    let items = secret.versions.iter().rev().map(|version| {
-        let receives = |pins: &BTreeSet<u64>| pins.iter().any(|pin| secret.resolve(*pin) == Some(version));
-        let jobs = users.iter().filter(|(record, pins)| caller.can_see(&record.key) && receives(pins));
-        view(&state, (&id, secret), version, &jobs.map(|(record, _)| record).collect::<Vec<_>>())
-    });
-    Ok(SecretList { items: items.collect(), next: None, revision: state.revision, warnings: Vec::new() })
+impl Handler for SecretHistory {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<SecretList, Error> {
+        let (state, id) = (cluster.snapshot(), resolve(caller, SecretId::new(self.namespace, self.name))?);
+        let (secret, users) = (find(&state, &id)?, state.secret_users(&id));
+        let items = secret.versions.iter().rev().map(|version| {
+            let receives =
+                |pins: &BTreeSet<u64>| pins.iter().any(|pin| secret.resolve(*pin) == Some(version));
+            let jobs = users.iter().filter(|(record, pins)| caller.can_see(&record.key) && receives(pins));
+            view(&state, (&id, secret), version, &jobs.map(|(record, _)| record).collect::<Vec<_>>())
+        });
+        Ok(SecretList { items: items.collect(), next: None, revision: state.revision, warnings: Vec::new() })
+    }
 }
 
 /// Returns a value, after the audit log has recorded the request. Defaults to the current version.
 ///
 /// # Errors
-/// `forbidden`, `not_found` if the version is not retained or was destroyed, or an error of [`Cluster::audit`].
-pub async fn get(
-    (cluster, store): (&Cluster, &SecretStore),
-    caller: &Caller,
-    id: SecretId,
-    version: Option<u64>,
-) -> Result<SecretValueView, Error> {
-    caller.require(Capability::Admin)?;
-    let (state, id) = (cluster.snapshot(), resolve(caller, id)?);
-    let secret = find(&state, &id)?;
-    let number = version.unwrap_or(secret.latest());
-    let found =
-        secret.versions.iter().find(|it| it.version == number && it.sealed.is_some()).ok_or_else(|| {
-            Error::new(
-                ErrorKind::NotFound,
-                format!("the value of version {number} of secret `{id}` is not stored"),
-            )
-            .hint(format!("list the versions with `minijob secret history {id}`"))
-        })?;
-    cluster.audit(caller, "secret get", format!("{}/{} version {number}", id.namespace, id.name)).await?;
-    Ok(SecretValueView::new(number, &store.value(&state, &id, Some(found))?))
+/// `not_found` if the version is not retained or was destroyed, or an error of [`Cluster::audit`].
+impl Handler for GetSecret {
+    async fn handle(self, Call { context, cluster, caller, .. }: Call<'_>) -> Result<SecretValueView, Error> {
+        let (state, id) = (cluster.snapshot(), resolve(caller, SecretId::new(self.namespace, self.name))?);
+        let secret = find(&state, &id)?;
+        let number = self.version.unwrap_or(secret.latest());
+        let found =
+            secret.versions.iter().find(|it| it.version == number && it.sealed.is_some()).ok_or_else(
+                || {
+                    Error::new(
+                        ErrorKind::NotFound,
+                        format!("the value of version {number} of secret `{id}` is not stored"),
+                    )
+                    .hint(format!("list the versions with `minijob secret history {id}`"))
+                },
+            )?;
+        cluster.audit(caller, "secret get", format!("{}/{} version {number}", id.namespace, id.name)).await?;
+        Ok(SecretValueView::new(number, &context.secret_store.value(&state, &id, Some(found))?))
+    }
 }
 
 /// Checks that all secrets of the jobs exist, so that a file with several jobs is refused as a whole.
 ///
 /// # Errors
 /// `refused`, naming the first job that lacks a secret.
-pub fn check_exist(cluster: &Cluster, jobs: &[Job]) -> Result<(), Error> {
+pub(super) fn check_exist(cluster: &Cluster, jobs: &[Job]) -> Result<(), Error> {
     let state = cluster.snapshot();
     Ok(jobs.iter().try_for_each(|job| state.secrets.pin(&mut job.clone()))?)
 }

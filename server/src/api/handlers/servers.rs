@@ -3,76 +3,67 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use proto::api::cluster::{GetVersion, ListServers, RemoveServer};
 use proto::error::{Error, Kind};
 use proto::ids::ServerId;
-use proto::view::{ServerList, WriteResult};
+use proto::view::{ServerList, Version, WriteResult};
 use server_core::membership::bootstrap::may_remove;
 
-use super::{Caller, Capability, resolve};
-use crate::cluster::Cluster;
-use crate::membership::Membership;
+use super::{Call, Handler, resolve};
 use crate::raft::{Member, MemberStatus};
 use crate::status;
 
-/// Lists the servers and probes whether each is reachable. `name` and `address` identify this server. Without
-/// `membership`, it is the only one.
-///
-/// # Errors
-/// `forbidden` without the `read` capability.
-pub async fn list_servers(
-    cluster: &Cluster,
-    membership: Option<&Membership>,
-    caller: &Caller,
-    name: &str,
-    address: &str,
-) -> Result<ServerList, Error> {
-    caller.require(Capability::Read)?;
-    Ok(status::servers(cluster, membership, name, address).await)
+/// Lists the servers and probes whether each is reachable.
+impl Handler for ListServers {
+    async fn handle(self, Call { context, cluster, .. }: Call<'_>) -> Result<ServerList, Error> {
+        Ok(status::servers(cluster, context.membership.as_ref(), &context.name, &context.address).await)
+    }
+}
+
+impl Handler for GetVersion {
+    async fn handle(self, _: Call<'_>) -> Result<Version, Error> {
+        Ok(status::version())
+    }
 }
 
 /// Removes a server from the cluster by name or ID. An unknown ID changes nothing, but an unknown name is an
 /// error.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, `refused` if the remaining servers would have no quorum, or `unavailable` if a
-/// quorum does not confirm the change.
-pub async fn remove_server(
-    cluster: &Cluster,
-    membership: Option<&Membership>,
-    caller: &Caller,
-    name_or_id: &str,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Admin)?;
-    let members = cluster.raft().members();
-    resolve::check_unambiguous(name_or_id, members.iter().map(|it| (it.member.id, it.member.name.as_str())))?;
-    let found = members.iter().find(|status| {
-        status.member.name == name_or_id
-            || ServerId(status.member.id).to_string() == name_or_id.to_ascii_lowercase()
-    });
-    let changed = match (found, name_or_id.parse::<ServerId>()) {
-        (Some(status), _) => {
-            remove(cluster, membership, caller, &members, &status.member).await?;
-            true
-        }
-        (None, Ok(_)) => false,
-        (None, Err(_)) => {
-            let mut names: Vec<&str> = members.iter().map(|status| status.member.name.as_str()).collect();
-            names.sort_unstable();
-            let error = Error::new(Kind::NotFound, format!("server `{name_or_id}` not found"));
-            return Err(error.hint(format!("the servers are {}", names.join(", "))));
-        }
-    };
-    Ok(WriteResult { changed, revision: cluster.snapshot().revision, ..WriteResult::default() })
+/// `refused` if the remaining servers would have no quorum, or `unavailable` if a quorum does not confirm it.
+impl Handler for RemoveServer {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let name_or_id = self.name.as_str();
+        let members = call.cluster.raft().members();
+        resolve::check_unambiguous(
+            name_or_id,
+            members.iter().map(|it| (it.member.id, it.member.name.as_str())),
+        )?;
+        let found = members.iter().find(|status| {
+            status.member.name == name_or_id
+                || ServerId(status.member.id).to_string() == name_or_id.to_ascii_lowercase()
+        });
+        let changed = match (found, name_or_id.parse::<ServerId>()) {
+            (Some(status), _) => {
+                remove(call, &members, &status.member).await?;
+                true
+            }
+            (None, Ok(_)) => false,
+            (None, Err(_)) => {
+                let mut names: Vec<&str> = members.iter().map(|status| status.member.name.as_str()).collect();
+                names.sort_unstable();
+                let error = Error::new(Kind::NotFound, format!("server `{name_or_id}` not found"));
+                return Err(error.hint(format!("the servers are {}", names.join(", "))));
+            }
+        };
+        Ok(WriteResult { changed, revision: call.cluster.snapshot().revision, ..WriteResult::default() })
+    }
 }
 
 /// Removes a server, provided that the remaining servers still have a quorum.
-pub(super) async fn remove(
-    cluster: &Cluster,
-    membership: Option<&Membership>,
-    caller: &Caller,
-    members: &[MemberStatus],
-    target: &Member,
-) -> Result<(), Error> {
+pub(super) async fn remove(call: Call<'_>, members: &[MemberStatus], target: &Member) -> Result<(), Error> {
+    let Call { context, cluster, caller, .. } = call;
+    let membership = context.membership.as_ref();
     let own = cluster.member().server;
     let probes = join_all(members.iter().map(|status| status::probe(membership, own, status))).await;
     let voters: BTreeMap<u64, bool> = members

@@ -1,51 +1,57 @@
-//! Sets extra tags and metadata on a running task's service. The agent stores them with the task.
+//! Sets extra tags and metadata on a running task's service. The agent stores them with the task. Also lists
+//! the services for Prometheus HTTP service discovery.
 
+use proto::api::jobs::{ListScrapeTargets, SetService};
 use proto::error::{Error, Kind};
-use proto::ids::RequestId;
 use proto::model::ServiceOverlay;
-use proto::view::ServiceView;
+use proto::view::{ScrapeGroup, ServiceView};
 use proto::wire::v1::{self, agent_request};
 use server_core::state::{Alloc, State};
 
 use super::signal::SIGNAL_TIMEOUT;
 use super::signal::running_task;
-use super::{Caller, Capability, TaskQuery, logs, resolve};
-use crate::cluster::Cluster;
-use crate::sessions::{AgentRequest, Hub};
+use super::{Call, Handler, TaskQuery, logs, resolve};
+use crate::api::views;
+use crate::sessions::AgentRequest;
 
 /// Replaces the overlay of a running task's service. `service` is the registered name, and may be empty if
 /// the allocation has only one service. An empty overlay removes all added tags and metadata. The call is
 /// idempotent.
 ///
 /// # Errors
-/// `forbidden`, `invalid` if the overlay exceeds the limits of registries, a lookup error, `not_leader`, or
-/// `unavailable` if the node is not connected or does not respond within 5 s.
-pub async fn set_service(
-    cluster: &Cluster,
-    hub: &Hub,
-    caller: &Caller,
-    request: RequestId,
-    query: &TaskQuery,
-    service: &str,
-    overlay: ServiceOverlay,
-) -> Result<ServiceView, Error> {
-    caller.require(Capability::Submit)?;
-    if let Some(problem) = overlay.error() {
-        return Err(Error::new(Kind::Invalid, problem));
+/// `invalid` if the overlay exceeds the limits of registries, `not_leader`, or `unavailable` if the node is
+/// not connected or does not respond within 5 s.
+impl Handler for SetService {
+    async fn handle(
+        self,
+        Call { context, cluster, caller, request, .. }: Call<'_>,
+    ) -> Result<ServiceView, Error> {
+        let overlay = ServiceOverlay { tags: self.tags, meta: self.meta };
+        if let Some(problem) = overlay.error() {
+            return Err(Error::new(Kind::Invalid, problem));
+        }
+        logs::require_leader(cluster, "task operations")?;
+        let state = cluster.snapshot();
+        let alloc = resolve::running_alloc(&state, caller, &self.namespace, &self.id)?;
+        let (name, task) = find_service(&state, alloc, &self.service)?;
+        let target =
+            running_task(&state, caller, &TaskQuery { namespace: self.namespace, alloc: self.id, task })?;
+        cluster.audit(caller, "service set", target.describe(&state, &format!("service {name}"))).await?;
+        let ServiceOverlay { tags, meta } = overlay.clone();
+        let payload = v1::SetService { task: target.task.clone(), service: name.clone(), tags, meta };
+        let agent_request =
+            AgentRequest { alloc: target.alloc, request, kind: agent_request::Kind::SetService(payload) };
+        context.hub.call(target.node, &agent_request, SIGNAL_TIMEOUT).await?;
+        let ServiceOverlay { tags, meta } = overlay;
+        Ok(ServiceView { alloc: target.alloc, task: target.task, service: name, tags, meta })
     }
-    logs::require_leader(cluster, "task operations")?;
-    let state = cluster.snapshot();
-    let alloc = resolve::running_alloc(&state, caller, &query.namespace, &query.alloc)?;
-    let (name, task) = find_service(&state, alloc, service)?;
-    let target = running_task(&state, caller, &TaskQuery { task, ..query.clone() })?;
-    cluster.audit(caller, "service set", target.describe(&state, &format!("service {name}"))).await?;
-    let ServiceOverlay { tags, meta } = overlay.clone();
-    let payload = v1::SetService { task: target.task.clone(), service: name.clone(), tags, meta };
-    let agent_request =
-        AgentRequest { alloc: target.alloc, request, kind: agent_request::Kind::SetService(payload) };
-    hub.call(target.node, &agent_request, SIGNAL_TIMEOUT).await?;
-    let ServiceOverlay { tags, meta } = overlay;
-    Ok(ServiceView { alloc: target.alloc, task: target.task, service: name, tags, meta })
+}
+
+/// Lists the running services that expose metrics. An empty namespace means all that the caller may access.
+impl Handler for ListScrapeTargets {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<Vec<ScrapeGroup>, Error> {
+        Ok(views::targets(&cluster.snapshot(), caller.listed(&self.namespace)?))
+    }
 }
 
 /// Resolves a service of an allocation. Returns its registered name and its task.

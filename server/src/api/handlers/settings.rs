@@ -1,16 +1,17 @@
 //! Shows and changes the cluster settings.
 
+use std::collections::BTreeMap;
+
+use proto::api::cluster::{GetSetting, ListSettings, NewValue, SetSettings};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{RequestId, Revision};
+use proto::ids::Revision;
 use proto::names::{did_you_mean, nearest};
 use proto::time::millis;
 use proto::units::parse_duration;
 use proto::view::{SettingList, SettingView, WriteResult};
 use server_core::state::{Kind, Setting, SettingChange, SettingRange, SettingValue, Settings};
 
-use super::jobs::write_result;
-use super::{Caller, Capability};
-use crate::cluster::Cluster;
+use super::{Call, Handler};
 
 /// The value that resets a setting to its default.
 const DEFAULT: &str = "default";
@@ -18,39 +19,29 @@ const DEFAULT: &str = "default";
 const LIST_HINT: &str = "run `minijob operator settings` to list all settings";
 
 /// Lists all settings.
-///
-/// # Errors
-/// `forbidden` without the `read` capability.
-pub fn list_settings(cluster: &Cluster, caller: &Caller) -> Result<SettingList, Error> {
-    caller.require(Capability::Read)?;
-    let state = cluster.snapshot();
-    Ok(all(&state.settings, state.revision))
+impl Handler for ListSettings {
+    async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<SettingList, Error> {
+        let state = cluster.snapshot();
+        Ok(all(&state.settings, state.revision))
+    }
 }
 
 /// Returns one setting.
-///
-/// # Errors
-/// `forbidden`, or `not_found` with the closest name.
-pub fn setting(cluster: &Cluster, caller: &Caller, name: &str) -> Result<SettingView, Error> {
-    caller.require(Capability::Read)?;
-    Ok(view(find_setting(name)?, &cluster.snapshot().settings))
+impl Handler for GetSetting {
+    async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<SettingView, Error> {
+        Ok(view(find_setting(&self.name)?, &cluster.snapshot().settings))
+    }
 }
 
-/// Changes settings, given as pairs of a name and a human-readable value. `default` resets a setting. Other
+/// Changes settings, given as human-readable values by name. `default` resets a setting. Other
 /// settings are not written, so concurrent changes to them are preserved.
 ///
 /// # Errors
-/// `forbidden`, `not_found` with the closest name, `invalid` with the allowed values, or an error of
-/// [`Cluster::write`].
-pub async fn set_settings(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    pairs: &[(String, String)],
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Admin)?;
-    let changes = parse_changes(pairs)?;
-    write_result(cluster.write(caller, request, Kind::SetSettings(changes)).await?)
+/// `invalid` with the allowed values.
+impl Handler for SetSettings {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        call.write(Kind::SetSettings(parse_changes(self.settings)?)).await
+    }
 }
 
 /// Builds the view of all settings.
@@ -83,18 +74,14 @@ fn find_setting(name: &str) -> Result<Setting, Error> {
     })
 }
 
-fn parse_changes(pairs: &[(String, String)]) -> Result<Vec<SettingChange>, Error> {
-    let invalid = |message: String| Error::new(ErrorKind::Invalid, message);
-    if pairs.is_empty() {
-        return Err(invalid("no setting was specified".to_owned()).hint(LIST_HINT));
+fn parse_changes(settings: BTreeMap<String, NewValue>) -> Result<Vec<SettingChange>, Error> {
+    if settings.is_empty() {
+        return Err(Error::new(ErrorKind::Invalid, "no setting was specified").hint(LIST_HINT));
     }
-    let mut changes: Vec<SettingChange> = Vec::new();
-    for (name, text) in pairs {
-        let setting = find_setting(name)?;
-        if changes.iter().any(|change| change.setting == setting) {
-            return Err(invalid(format!("{name} is specified twice")).hint("give each setting one value"));
-        }
-        changes.push(SettingChange { setting, value: parse_value(setting, text)? });
+    let mut changes = Vec::new();
+    for (name, value) in settings {
+        let setting = find_setting(&name)?;
+        changes.push(SettingChange { setting, value: parse_value(setting, &String::from(value))? });
     }
     Ok(changes)
 }
@@ -132,12 +119,12 @@ mod tests {
 
     use super::*;
 
-    fn pairs(all: &[(&str, &str)]) -> Vec<(String, String)> {
-        all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    fn pairs(all: &[(&str, &str)]) -> BTreeMap<String, NewValue> {
+        all.iter().map(|(name, value)| ((*name).to_owned(), NewValue::Text((*value).to_owned()))).collect()
     }
 
     fn refusal(all: &[(&str, &str)]) -> (ErrorKind, String, String) {
-        let error = parse_changes(&pairs(all)).expect_err("refused");
+        let error = parse_changes(pairs(all)).expect_err("refused");
         (error.kind, error.message, error.hint)
     }
 
@@ -149,13 +136,13 @@ mod tests {
             ("preemption", "true"),
             ("heartbeat", "default"),
         ];
-        let read = parse_changes(&pairs(&result)).expect("read");
+        let read = parse_changes(pairs(&result)).expect("read");
         let values: Vec<SettingValue> = read.iter().map(|change| change.value.clone()).collect();
         let expected = [
-            SettingValue::Time(Duration::from_millis(1500)),
-            SettingValue::Count(3),
-            SettingValue::Switch(true),
             SettingValue::Time(Settings::default().heartbeat),
+            SettingValue::Count(3),
+            SettingValue::Time(Duration::from_millis(1500)),
+            SettingValue::Switch(true),
         ];
         assert_eq!(values, expected);
     }
@@ -172,10 +159,6 @@ mod tests {
         assert_eq!(hint, "expected 1s to 10m, and at least 3 heartbeats, or `default`");
         assert_eq!(refusal(&[("job_history_limit", "-1")]).1, "job_history_limit: `-1` is not a number");
         assert_eq!(refusal(&[("preemption", "yes")]).1, "preemption: `yes` is neither true nor false");
-        assert_eq!(
-            refusal(&[("job_history_limit", "1"), ("job_history_limit", "2")]).1,
-            "job_history_limit is specified twice"
-        );
         assert!(refusal(&[("public_url", "http://a/ui")]).1.contains("cannot have a path"));
         assert_eq!(refusal(&[]).2, LIST_HINT);
     }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use proto::api::jobs::Signal;
 use proto::error::{Error, Kind};
-use proto::ids::{AllocId, NodeId, RequestId};
+use proto::ids::{AllocId, NodeId};
 use proto::model::{Liveness, TaskPhase};
 use proto::signals;
 use proto::view::SignalResult;
@@ -11,9 +12,8 @@ use proto::wire::v1::agent_request;
 use server_core::format::node_name;
 use server_core::state::{Alloc, State};
 
-use super::{Caller, Capability, logs, resolve};
-use crate::cluster::Cluster;
-use crate::sessions::{AgentRequest, Hub};
+use super::{Call, Caller, Handler, logs, resolve};
+use crate::sessions::AgentRequest;
 
 /// Time for an agent to deliver a signal. Its executor may be blocked on a slow disk.
 pub(crate) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,27 +49,25 @@ impl RunningTask {
 /// without sending the signal again, as long as the agent remembers the ID.
 ///
 /// # Errors
-/// `forbidden`, `invalid` for an unknown signal, a lookup error, `not_leader`, or `unavailable` if the node
-/// is not connected or does not respond within 5 s. After `unavailable`, the signal may or may not have been
-/// sent.
-pub async fn signal(
-    cluster: &Cluster,
-    hub: &Hub,
-    caller: &Caller,
-    request: RequestId,
-    query: &TaskQuery,
-    signal: &str,
-) -> Result<SignalResult, Error> {
-    caller.require(Capability::Submit)?;
-    let number = signals::number(signal).ok_or_else(|| no_signal(signal))?;
-    logs::require_leader(cluster, "task operations")?;
-    let target = running_task(&cluster.snapshot(), caller, query)?;
-    cluster.audit(caller, "signal", target.describe(&cluster.snapshot(), &signals::show(number))).await?;
-    let payload = proto::wire::v1::SendSignal { task: target.task.clone(), signal: number.unsigned_abs() };
-    let agent_request =
-        AgentRequest { alloc: target.alloc, request, kind: agent_request::Kind::Signal(payload) };
-    hub.call(target.node, &agent_request, SIGNAL_TIMEOUT).await?;
-    Ok(SignalResult { alloc: target.alloc, task: target.task, signal: signals::show(number) })
+/// `invalid` for an unknown signal, `not_leader`, or `unavailable` if the node is not connected or does not
+/// respond within 5 s. After `unavailable`, the signal may or may not have been sent.
+impl Handler for Signal {
+    async fn handle(
+        self,
+        Call { context, cluster, caller, request, .. }: Call<'_>,
+    ) -> Result<SignalResult, Error> {
+        let number = signals::number(&self.signal).ok_or_else(|| no_signal(&self.signal))?;
+        logs::require_leader(cluster, "task operations")?;
+        let query = TaskQuery { namespace: self.namespace, alloc: self.id, task: self.task };
+        let target = running_task(&cluster.snapshot(), caller, &query)?;
+        cluster.audit(caller, "signal", target.describe(&cluster.snapshot(), &signals::show(number))).await?;
+        let payload =
+            proto::wire::v1::SendSignal { task: target.task.clone(), signal: number.unsigned_abs() };
+        let agent_request =
+            AgentRequest { alloc: target.alloc, request, kind: agent_request::Kind::Signal(payload) };
+        context.hub.call(target.node, &agent_request, SIGNAL_TIMEOUT).await?;
+        Ok(SignalResult { alloc: target.alloc, task: target.task, signal: signals::show(number) })
+    }
 }
 
 /// Resolves a query to a running task.

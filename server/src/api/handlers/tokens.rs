@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use proto::api::tokens::{CreateLoginCode, CreateToken, ListTokens, RevokeToken, WhoAmI};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::RequestId;
 use proto::model::access::{ADMIN_TOKEN, Role, only_namespace};
-use proto::view::{NewToken, TokenList, TokenView, WriteResult};
+use proto::view::{LoginCode, NewToken, TokenList, TokenView, WriteResult};
 use proto::{names, token};
 use server_core::state::{ApiToken, Kind, State, TokenSpec};
 
-use super::jobs::write_result;
-use super::{Caller, Capability};
+use super::{Call, Handler};
+use crate::api::ui::login;
 use crate::cluster::Cluster;
 
 /// The actors in events and in the audit log that are not created tokens.
@@ -19,25 +19,24 @@ const MAX_SCOPES: usize = 32;
 const MIN_TTL: Duration = Duration::from_secs(1);
 const MAX_TTL: Duration = Duration::from_secs(3650 * 24 * 3600);
 
-/// Creates a token. Without `secret`, generates one. Repeating the call with the same secret changes nothing.
+/// Creates a token. Without `token`, generates a secret. Repeating the call with the same secret changes nothing.
 ///
 /// # Errors
-/// `forbidden`, `invalid`, `conflict` if the name is taken, `refused` if there are too many tokens, or an error of
-/// [`Cluster::write`].
-pub async fn create(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    spec: TokenSpec,
-    secret: Option<String>,
-) -> Result<NewToken, Error> {
-    caller.require(Capability::Admin)?;
-    let secret = secret.unwrap_or_else(|| token::generate(only_namespace(&spec.scopes)));
-    check(&spec, &secret)
-        .map_err(|problem| Error::new(ErrorKind::Invalid, format!("cannot create the token: {problem}")))?;
-    let name = spec.name.clone();
-    cluster.write(caller, request, Kind::CreateToken { hash: token::hash(secret.as_bytes()), spec }).await?;
-    Ok(NewToken { token: secret, view: find(cluster, &name)? })
+/// `invalid`, `conflict` if the name is taken, or `refused` if there are too many tokens.
+impl Handler for CreateToken {
+    async fn handle(self, Call { cluster, caller, request, .. }: Call<'_>) -> Result<NewToken, Error> {
+        let Self { name, role, scopes, ttl, token } = self;
+        let spec = TokenSpec { name, role, scopes, ttl: ttl.map(|ttl| ttl.0) };
+        let secret = token.unwrap_or_else(|| token::generate(only_namespace(&spec.scopes)));
+        check(&spec, &secret).map_err(|problem| {
+            Error::new(ErrorKind::Invalid, format!("cannot create the token: {problem}"))
+        })?;
+        let name = spec.name.clone();
+        cluster
+            .write(caller, request, Kind::CreateToken { hash: token::hash(secret.as_bytes()), spec })
+            .await?;
+        Ok(NewToken { token: secret, view: find(cluster, &name)? })
+    }
 }
 
 fn check(TokenSpec { name, role, scopes, ttl }: &TokenSpec, secret: &str) -> Result<(), String> {
@@ -61,15 +60,27 @@ fn check(TokenSpec { name, role, scopes, ttl }: &TokenSpec, secret: &str) -> Res
 }
 
 /// Lists all tokens, including expired ones.
-///
-/// # Errors
-/// `forbidden`.
-pub fn list(cluster: &Cluster, caller: &Caller) -> Result<TokenList, Error> {
-    caller.require(Capability::Admin)?;
-    let state = cluster.snapshot();
-    let mut items: Vec<TokenView> = all(&state).collect();
-    items[1..].sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(TokenList { items, next: None, revision: state.revision, warnings: Vec::new() })
+impl Handler for ListTokens {
+    async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<TokenList, Error> {
+        let state = cluster.snapshot();
+        let mut items: Vec<TokenView> = all(&state).collect();
+        items[1..].sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(TokenList { items, next: None, revision: state.revision, warnings: Vec::new() })
+    }
+}
+
+impl Handler for WhoAmI {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<TokenView, Error> {
+        find(cluster, &caller.actor)
+    }
+}
+
+impl Handler for CreateLoginCode {
+    async fn handle(self, call: Call<'_>) -> Result<LoginCode, Error> {
+        let credential =
+            call.credential.ok_or_else(|| Error::new(ErrorKind::Forbidden, "a token is required"))?;
+        Ok(login::create_code(call.context, credential.clone()))
+    }
 }
 
 /// Returns the token with the given name. Checks no permission.
@@ -84,19 +95,15 @@ pub fn find(cluster: &Cluster, name: &str) -> Result<TokenView, Error> {
 /// Revokes a token, which also ends its open requests.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, `refused` for the token `admin`, or an error of [`Cluster::write`].
-pub async fn revoke(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    name: String,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Admin)?;
-    if name == ADMIN_TOKEN {
-        let error = Error::new(ErrorKind::Refused, "the token `admin` cannot be revoked");
-        return Err(error.hint("replace it with `minijob operator token rotate`"));
+/// `refused` for the token `admin`.
+impl Handler for RevokeToken {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        if self.name == ADMIN_TOKEN {
+            let error = Error::new(ErrorKind::Refused, "the token `admin` cannot be revoked");
+            return Err(error.hint("replace it with `minijob operator token rotate`"));
+        }
+        call.write(Kind::RevokeToken { name: self.name }).await
     }
-    write_result(cluster.write(caller, request, Kind::RevokeToken { name }).await?)
 }
 
 fn all(state: &State) -> impl Iterator<Item = TokenView> {

@@ -2,10 +2,14 @@
 
 use jobspec::jobfile;
 use jobspec::validate::ALLOCATIONS_PER_GROUP;
+use proto::api::Capability;
+use proto::api::EncodedJob;
+use proto::api::jobs::{
+    ExportJob, JobHistory, PlanJob, PlanJobFile, RestartJob, RevertJob, ScaleJob, StartJob,
+};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{JobKey, JobVersion, RequestId};
-use proto::model::Job;
-use proto::view::{Export, History, Plan, WriteResult};
+use proto::ids::JobKey;
+use proto::view::{Export, History, List, Plan, WriteResult};
 use server_core::job_diff::SENSITIVE;
 use server_core::scheduler::dry_run;
 use server_core::state::Kind;
@@ -13,44 +17,37 @@ use server_core::state::images::carry_over;
 use server_core::state::passwords::unredact;
 
 use super::blocking::run_blocking;
-use super::jobs::{check_job, check_priority, with_placement, write_job};
-use super::{Caller, Capability, resolve};
+use super::images::renew_images;
+use super::jobs::{check_job, check_priority, parse_jobs, with_placement};
+use super::{Call, Caller, Handler, resolve};
 use crate::api::views;
-use crate::cluster::Cluster;
 
 /// Lists the retained versions of a job, newest first. Only a deployer sees which keys changed.
-///
-/// # Errors
-/// `forbidden`, or `not_found` with the closest name.
-pub fn job_history(cluster: &Cluster, caller: &Caller, key: &JobKey) -> Result<History, Error> {
-    caller.require(Capability::Read)?;
-    let key = resolve_key(caller, key)?;
-    let state = cluster.snapshot();
-    let mut history = views::history(&state, resolve::job(&state, caller, &key)?);
-    if !caller.has(Capability::Submit) {
-        for version in &mut history.items {
-            (version.changes, version.diff, version.changes_omitted) = (Vec::new(), Vec::new(), 0);
+impl Handler for JobHistory {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<History, Error> {
+        let key = caller.job_key(&self.namespace, &self.name)?;
+        let state = cluster.snapshot();
+        let mut history = views::history(&state, resolve::job(&state, caller, &key)?);
+        if !caller.has(Capability::Submit) {
+            for version in &mut history.items {
+                (version.changes, version.diff, version.changes_omitted) = (Vec::new(), Vec::new(), 0);
+            }
         }
+        Ok(history)
     }
-    Ok(history)
 }
 
 /// Exports a job version as a job file in its full form. Defaults to the current version.
 ///
 /// # Errors
-/// `forbidden`, or `not_found` if the job does not exist or the version is not retained.
-pub fn export_job(
-    cluster: &Cluster,
-    caller: &Caller,
-    key: &JobKey,
-    version: Option<JobVersion>,
-) -> Result<Export, Error> {
-    // A job definition may hold passwords.
-    caller.require(Capability::Submit)?;
-    let key = resolve_key(caller, key)?;
-    let state = cluster.snapshot();
-    let record = resolve::job(&state, caller, &key)?;
-    Ok(views::export(record, resolve::version(record, version)?))
+/// `not_found` if the version is not retained.
+impl Handler for ExportJob {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<Export, Error> {
+        let key = caller.job_key(&self.namespace, &self.name)?;
+        let state = cluster.snapshot();
+        let record = resolve::job(&state, caller, &key)?;
+        Ok(views::export(record, resolve::version(record, self.version)?))
+    }
 }
 
 /// Returns an exported job file without its default values. With `hide_sensitive`, a placeholder replaces the values of
@@ -73,94 +70,80 @@ pub async fn shorten_export(caller: &Caller, export: Export, hide_sensitive: boo
 }
 
 /// Rolls a job back by submitting the spec of an earlier version as a new version. Changes nothing if that
-/// spec is already current and running. Without `to`, selects the newest stable version whose spec differs
+/// spec is already current and running. Without `version`, selects the newest stable version whose spec differs
 /// apart from counts, and keeps the current counts.
 ///
 /// # Errors
-/// `forbidden`, `not_found` if the job does not exist or the version is not retained, a rejection if there is
-/// no stable version to select, or an error of [`Cluster::write`].
-pub async fn revert_job(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    key: &JobKey,
-    to: Option<JobVersion>,
-) -> Result<WriteResult, Error> {
-    let state = cluster.snapshot();
-    let record = resolve::job(&state, caller, &resolve_key(caller, key)?)?;
-    if let Some(target) = to.map_or_else(|| record.revert_target(), |to| record.version(to)) {
-        check_priority(caller, &target.job)?;
+/// `not_found` if the version is not retained, or a rejection if there is no stable version to select.
+impl Handler for RevertJob {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let key = call.caller.job_key(&self.namespace, &self.name)?;
+        let state = call.cluster.snapshot();
+        let record = resolve::job(&state, call.caller, &key)?;
+        let current = record.current().version;
+        if let Some(expected) = self.expected_version.filter(|expected| *expected != current) {
+            let message = format!("job `{}` is at version {current}, not {expected}", key.name);
+            return Err(Error::new(ErrorKind::Conflict, message).hint("review the current version first"));
+        }
+        if let Some(target) = self.version.map_or_else(|| record.revert_target(), |to| record.version(to)) {
+            check_priority(call.caller, &target.job)?;
+        }
+        change(call, key, |key| Kind::RevertJob { key, to: self.version }).await
     }
-    change(cluster, caller, request, key, |key| Kind::RevertJob { key, to }).await
 }
 
 /// Changes the count of a group. `group` may be empty if the job has only one. Setting the same count changes
 /// nothing.
 ///
 /// # Errors
-/// `forbidden`, `invalid` if the count exceeds [`ALLOCATIONS_PER_GROUP`] or the group is ambiguous,
-/// `not_found` for an unknown job or group, `refused` if the job is stopped, or an error of
-/// [`Cluster::write`].
-pub async fn scale_job(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    key: &JobKey,
-    group: &str,
-    count: u32,
-) -> Result<WriteResult, Error> {
-    caller.require(Capability::Submit)?;
-    if count > ALLOCATIONS_PER_GROUP {
-        let message = format!("`count` is {count}, at most {ALLOCATIONS_PER_GROUP} are allowed");
-        return Err(Error::new(ErrorKind::Invalid, message));
+/// `invalid` if the count exceeds [`ALLOCATIONS_PER_GROUP`] or the group is ambiguous, `not_found` for an
+/// unknown group, or `refused` if the job is stopped.
+impl Handler for ScaleJob {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let Self { name, namespace, group, count } = self;
+        if count > ALLOCATIONS_PER_GROUP {
+            let message = format!("`count` is {count}, at most {ALLOCATIONS_PER_GROUP} are allowed");
+            return Err(Error::new(ErrorKind::Invalid, message));
+        }
+        let key = call.caller.job_key(&namespace, &name)?;
+        check_priority(
+            call.caller,
+            &resolve::job(&call.cluster.snapshot(), call.caller, &key)?.current().job,
+        )?;
+        change(call, key, |key| Kind::ScaleJob { key, group, count }).await
     }
-    check_priority(
-        caller,
-        &resolve::job(&cluster.snapshot(), caller, &resolve_key(caller, key)?)?.current().job,
-    )?;
-    let group = group.to_owned();
-    change(cluster, caller, request, key, |key| Kind::ScaleJob { key, group, count }).await
 }
 
 /// Starts a stopped job with its current spec. Changes nothing if the job is not stopped.
-///
-/// # Errors
-/// `forbidden`, `not_found`, or an error of [`Cluster::write`].
-pub async fn start_job(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    key: &JobKey,
-) -> Result<WriteResult, Error> {
-    change(cluster, caller, request, key, |key| Kind::StartJob { key }).await
+impl Handler for StartJob {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let key = call.caller.job_key(&self.namespace, &self.name)?;
+        change(call, key, |key| Kind::StartJob { key }).await
+    }
 }
 
 /// Replaces all allocations of a job or of one group, one at a time or all at once. A batch job runs again.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, `refused` if the job is stopped, or an error of [`Cluster::write`].
-pub async fn restart_job(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    key: &JobKey,
-    group: Option<String>,
-    at_once: bool,
-) -> Result<WriteResult, Error> {
-    change(cluster, caller, request, key, |key| Kind::RestartJob { key, group, at_once }).await
+/// `refused` if the job is stopped.
+impl Handler for RestartJob {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        if self.pull {
+            return renew_images(call, self).await;
+        }
+        let key = call.caller.job_key(&self.namespace, &self.name)?;
+        change(call, key, |key| Kind::RestartJob { key, group: self.group, at_once: self.at_once }).await
+    }
 }
 
+/// Writes a command for a job, and returns the resulting placement.
 async fn change(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    key: &JobKey,
+    call: Call<'_>,
+    key: JobKey,
     kind: impl FnOnce(JobKey) -> Kind,
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Submit)?;
-    let key = resolve_key(caller, key)?;
-    let result = write_job(cluster, caller, request, &key, kind(key.clone())).await?;
-    Ok(with_placement(cluster, &key, result).await)
+    let result = call.write_job(&key, kind(key.clone())).await?;
+    Ok(with_placement(call.cluster, &key, result).await)
 }
 
 /// Returns how submitting a job would change it and where its allocations would be placed. Runs the real
@@ -168,27 +151,41 @@ async fn change(
 ///
 /// # Errors
 /// Any error that submitting the job would cause.
-pub async fn plan_job(cluster: &Cluster, caller: &Caller, job: Job) -> Result<Plan, Error> {
-    let mut job = check_job(caller, job).await?;
-    let (state, now) = (cluster.snapshot(), cluster.now());
-    carry_over(state.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
-    let reader = caller.clone();
-    run_blocking(caller, move || {
-        // Restore hidden passwords as a real submission would, so that they do not appear as changes.
-        let current = state.jobs.get(&job.key).map(|record| record.current().job.clone());
-        let mut job = unredact(job, current.as_deref())?;
-        state.secrets.pin(&mut job)?;
-        let mut outcome = dry_run(&state, job.clone(), now)?;
-        let hidden: u32 =
-            outcome.preempted.iter().filter(|(key, _)| !reader.can_see(key)).map(|(_, count)| count).sum();
-        outcome.preempted.retain(|key, _| reader.can_see(key));
-        let mut plan = views::plan(&state, &job, &outcome);
-        plan.preempted.extend((hidden > 0).then(|| ("other jobs".to_owned(), hidden)));
-        Ok(plan)
-    })
-    .await
+impl Handler for PlanJob {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<Plan, Error> {
+        let mut job = check_job(caller, self.job.0).await?;
+        let (state, now) = (cluster.snapshot(), cluster.now());
+        carry_over(state.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
+        let reader = caller.clone();
+        run_blocking(caller, move || {
+            // Restore hidden passwords as a real submission would, so that they do not appear as changes.
+            let current = state.jobs.get(&job.key).map(|record| record.current().job.clone());
+            let mut job = unredact(job, current.as_deref())?;
+            state.secrets.pin(&mut job)?;
+            let mut outcome = dry_run(&state, job.clone(), now)?;
+            let hidden: u32 = outcome
+                .preempted
+                .iter()
+                .filter(|(key, _)| !reader.can_see(key))
+                .map(|(_, count)| count)
+                .sum();
+            outcome.preempted.retain(|key, _| reader.can_see(key));
+            let mut plan = views::plan(&state, &job, &outcome);
+            plan.preempted.extend((hidden > 0).then(|| ("other jobs".to_owned(), hidden)));
+            Ok(plan)
+        })
+        .await
+    }
 }
 
-pub(super) fn resolve_key(caller: &Caller, key: &JobKey) -> Result<JobKey, Error> {
-    Ok(JobKey::new(caller.namespace(&key.namespace)?, &key.name))
+/// Plans each job of a file independently against the current state.
+impl Handler for PlanJobFile {
+    async fn handle(self, call: Call<'_>) -> Result<List<Plan>, Error> {
+        let mut items = Vec::new();
+        for job in parse_jobs(call.caller, self.file, self.job_file).await? {
+            items.push(call.run(PlanJob { job: EncodedJob(job) }).await?);
+        }
+        let revision = items.iter().map(|item| item.revision).max().unwrap_or_default();
+        Ok(List { items, next: None, revision, warnings: Vec::new() })
+    }
 }

@@ -3,70 +3,60 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use proto::api::jobs::{ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{AllocId, NodeId, RequestId};
+use proto::ids::{AllocId, NodeId};
 use proto::view::{VolumeList, WriteResult};
 use proto::wire::v1::agent_request;
 use server_core::format::node_name;
 use server_core::state::{Kind, State};
 
-use super::jobs::{with_placement, write_job};
+use super::jobs::with_placement;
 use super::resolve::{self, Target};
-use super::{Caller, Capability, logs};
+use super::{Call, Handler, logs};
 use crate::api::views;
-use crate::cluster::Cluster;
-use crate::sessions::{AgentRequest, Hub};
+use crate::sessions::AgentRequest;
 
 /// Time for an agent to delete a volume. The deletion continues after a timeout.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Lists volume bindings by job and slot. An empty namespace means all that the caller may access.
-///
-/// # Errors
-/// `forbidden` without the `read` capability or access to the namespace.
-pub fn list_volumes(cluster: &Cluster, caller: &Caller, namespace: &str) -> Result<VolumeList, Error> {
-    Ok(views::volume_list(&cluster.snapshot(), caller.listed(namespace)?))
+impl Handler for ListVolumes {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<VolumeList, Error> {
+        Ok(views::volume_list(&cluster.snapshot(), caller.listed(&self.namespace)?))
+    }
 }
 
 /// Drops the volume bindings of a job or one of its allocations, so that waiting slots can be placed on any
-/// node without their data. `target` is a namespace and a name. Running allocations keep their bindings, and
+/// node without their data. Running allocations keep their bindings, and
 /// no data is deleted.
 ///
 /// # Errors
-/// `forbidden`, the lookup errors of [`super::why`], `refused` if all bindings are in use, or an error of
-/// [`Cluster::write`].
-pub async fn release_volume(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    target: (&str, &str),
-) -> Result<WriteResult, Error> {
-    rebind(cluster, caller, request, target, None).await
+/// `refused` if all bindings are in use.
+impl Handler for ReleaseVolume {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        rebind(call, &self.namespace, &self.target, None).await
+    }
 }
 
 /// Binds the slots of a job, or of one allocation, to the node to which an operator has moved their data. No
 /// data is copied.
 ///
 /// # Errors
-/// As for [`release_volume`], or `not_found` for an unknown node.
-pub async fn move_volume(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    target: (&str, &str),
-    node: &str,
-) -> Result<WriteResult, Error> {
-    rebind(cluster, caller, request, target, Some(node)).await
+/// As for [`ReleaseVolume`], or `not_found` for an unknown node.
+impl Handler for MoveVolume {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        rebind(call, &self.namespace, &self.target, Some(&self.node)).await
+    }
 }
 
 async fn rebind(
-    cluster: &Cluster,
-    caller: &Caller,
-    request: RequestId,
-    (namespace, text): (&str, &str),
+    call: Call<'_>,
+    namespace: &str,
+    text: &str,
     node: Option<&str>,
 ) -> Result<WriteResult, Error> {
-    caller.require(Capability::Submit)?;
+    let Call { cluster, caller, .. } = call;
     let (key, group, index) = {
         let state = cluster.snapshot();
         match resolve::target(&state, caller, namespace, text)? {
@@ -83,7 +73,7 @@ async fn rebind(
     let to =
         node.map(|node| resolve::node(&cluster.snapshot(), node).map(|node| node.identity.id)).transpose()?;
     let kind = Kind::RebindVolume { key: key.clone(), group, index, to };
-    let result = write_job(cluster, caller, request, &key, kind).await?;
+    let result = call.write_job(&key, kind).await?;
     Ok(with_placement(cluster, &key, result).await)
 }
 
@@ -91,24 +81,19 @@ async fn rebind(
 /// node can be meant. Volume bindings do not change.
 ///
 /// # Errors
-/// `forbidden`, `invalid` if the node is ambiguous, `refused` if a job or a container uses the volume,
-/// `not_found`, or `unavailable` if the agent does not respond.
-pub async fn remove_volume(
-    cluster: &Cluster,
-    hub: &Hub,
-    caller: &Caller,
-    request: RequestId,
-    name: &str,
-    node: &str,
-) -> Result<String, Error> {
-    caller.require(Capability::Operator)?;
-    logs::require_leader(cluster, "volume removals")?;
-    let node = node_of_unused_volume(&cluster.snapshot(), name, node)?;
-    let target = format!("{name} on {}", node_name(&cluster.snapshot(), node));
-    cluster.audit(caller, "volume rm", target).await?;
-    let kind = agent_request::Kind::RemoveVolume(name.to_owned());
-    hub.call(node, &AgentRequest { alloc: AllocId(0), request, kind }, REMOVE_TIMEOUT).await?;
-    Ok(node_name(&cluster.snapshot(), node).into_owned())
+/// `invalid` if the node is ambiguous, `refused` if a job or a container uses the volume, or `unavailable` if
+/// the agent does not respond.
+impl Handler for RemoveVolume {
+    async fn handle(self, Call { context, cluster, caller, request, .. }: Call<'_>) -> Result<String, Error> {
+        let Self { name, node } = self;
+        logs::require_leader(cluster, "volume removals")?;
+        let node = node_of_unused_volume(&cluster.snapshot(), &name, &node)?;
+        let target = format!("{name} on {}", node_name(&cluster.snapshot(), node));
+        cluster.audit(caller, "volume rm", target).await?;
+        let kind = agent_request::Kind::RemoveVolume(name);
+        context.hub.call(node, &AgentRequest { alloc: AllocId(0), request, kind }, REMOVE_TIMEOUT).await?;
+        Ok(node_name(&cluster.snapshot(), node).into_owned())
+    }
 }
 
 fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId, Error> {

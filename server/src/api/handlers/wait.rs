@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::api::DurationParam;
 use proto::ids::Revision;
 use server_core::state::State;
 
@@ -11,25 +12,11 @@ use crate::cluster::Cluster;
 /// Longest blocking read. Proxies tend to close a request that takes longer.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The parameters of a blocking query, which returns when the state is newer than a revision or the timeout
-/// expires.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Wait {
-    /// The revision that the client has already seen.
-    pub after: Revision,
-    /// The maximum wait, capped at `WAIT_MAX`. Zero returns immediately.
-    pub timeout: Duration,
-}
-
-impl Wait {
-    /// A query that does not block.
-    pub const NONE: Self = Self { after: Revision(0), timeout: Duration::ZERO };
-
-    /// Waits if necessary, then returns the latest snapshot.
-    pub async fn snapshot(self, cluster: &Cluster) -> Arc<State> {
-        if self.timeout.is_zero() {
-            return cluster.snapshot();
-        }
-        cluster.wait_for(self.after, self.timeout.min(WAIT_MAX)).await
+/// Returns the latest snapshot once the state is newer than `seen`, or after `wait`, which is capped at `WAIT_MAX`.
+/// Returns immediately without `wait`.
+pub(super) async fn wait_for(cluster: &Cluster, seen: Revision, wait: Option<DurationParam>) -> Arc<State> {
+    match wait {
+        Some(DurationParam(wait)) if !wait.is_zero() => cluster.wait_for(seen, wait.min(WAIT_MAX)).await,
+        _ => cluster.snapshot(),
     }
 }

@@ -1,25 +1,27 @@
-//! The HTTP/JSON endpoints of `docs/reference/api.md`. Each one decodes its request, calls a handler and encodes the result.
+//! The HTTP/JSON endpoints of `docs/reference/api.md`: one for each operation of [`proto::api`] that declares a path,
+//! the streams and the probes.
 
-pub(super) mod alerts;
-pub(super) mod deployments;
+mod extract;
 mod failure;
-pub(super) mod jobs;
-pub(super) mod join_tokens;
-pub(super) mod members;
-pub(super) mod nodes;
 pub(super) mod openapi;
 pub(super) mod probes;
-mod query;
-pub(super) mod reads;
-pub(super) mod reschedule_pause;
-pub(super) mod runs;
-pub(super) mod secrets;
-pub(super) mod settings;
 pub(super) mod streams;
-pub(super) mod tasks;
-pub(super) mod tokens;
-pub(super) mod versions;
-pub(super) mod volumes;
 
+use axum::extract::State;
+use axum::{Extension, Json};
+
+pub(super) use extract::Body;
 pub(super) use failure::HttpError;
-pub(super) use query::Body;
+
+use super::Context;
+use super::handlers::{Call, Caller, Handler};
+use extract::Decoded;
+
+/// Serves an operation.
+pub(super) async fn serve<O: Handler>(
+    State(context): State<Context>,
+    Extension(caller): Extension<Caller>,
+    Decoded(operation, id): Decoded<O>,
+) -> Result<Json<O::Response>, HttpError> {
+    Ok(Json(Call::new(&context, &caller, id).run(operation).await?))
+}

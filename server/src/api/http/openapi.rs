@@ -3,11 +3,12 @@
 use std::sync::LazyLock;
 
 use axum::Json;
+use proto::api::Access;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};
 
-use crate::api::routes::{Access, Endpoint, Param, ResponseBody, endpoints};
+use crate::api::routes::{Endpoint, ResponseBody, endpoints};
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(document);
 
@@ -56,7 +57,7 @@ fn operation(
     error: &Value,
 ) -> Value {
     let mut parameters: Vec<Value> = path_params(endpoint.path).map(in_path).collect();
-    parameters.extend(endpoint.params.iter().map(in_query));
+    parameters.extend(query_params(endpoint));
     let mut operation = json!({
         "operationId": operation_id(endpoint),
         "summary": endpoint.summary,
@@ -97,7 +98,23 @@ fn in_path(name: &str) -> Value {
     json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } })
 }
 
-fn in_query(Param(name, kind, description): &Param) -> Value {
+/// Describes the query parameters of an endpoint.
+pub(in crate::api) fn query_params(endpoint: &Endpoint) -> Vec<Value> {
+    let schema = json!(endpoint.query.map(|schema| schema(&mut SchemaGenerator::default())));
+    let fields = schema["properties"].as_object().into_iter().flatten();
+    fields.map(|(name, field)| in_query(name, field)).collect()
+}
+
+fn in_query(name: &str, field: &Value) -> Value {
+    // The declarations do not repeat the descriptions of the parameters that many operations have.
+    let description = match name {
+        "namespace" => "The namespace. Defaults to the token's namespace, or else `default`.",
+        "wait" => "How long to wait for a state newer than `revision`, such as `30s`.",
+        "revision" => "The revision that the client has already seen. Used with `wait`.",
+        _ => field["description"].as_str().unwrap_or_default(),
+    };
+    // An optional field has the types `[TYPE, "null"]`.
+    let kind = field["type"].get(0).unwrap_or(&field["type"]);
     json!({ "name": name, "in": "query", "description": description, "schema": { "type": kind } })
 }
 

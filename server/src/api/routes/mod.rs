@@ -1,59 +1,30 @@
 //! The route table: every gRPC method and HTTP endpoint on the server's port, with its access rule and its mode.
 //!
 //! The router is built from the table and from nothing else, so a handler without a row cannot be reached. The OpenAPI
-//! document is built from the same rows.
+//! document is built from the same rows. Most rows come from the declarations in [`proto::api`].
 
 mod table;
 mod ui_table;
 
-use axum::routing::MethodRouter;
+use axum::handler::Handler;
+use axum::routing::{MethodRouter, delete, get, post};
+use proto::api::{Access, Mode};
 use schemars::{Schema, SchemaGenerator};
 
-pub(super) use table::{RPCS, endpoints};
+pub(super) use table::{endpoints, rpcs};
 pub(super) use ui_table::ui_routes;
 
 use super::Context;
-use crate::api::handlers::Capability;
 
-/// The access rule of a route.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
-    /// Anyone, without credentials.
-    Public,
-    /// Anyone, under any host name. The handler verifies a proof of the cluster key, a join token or an
-    /// expired certificate before it issues a certificate.
-    Enrollment,
-    /// A connection that has proved the cluster key. A joining server has no certificate yet.
-    ClusterKey,
-    /// A caller with this capability. `Peer` requires a server certificate. With TLS, `Node` requires an agent
-    /// certificate.
-    Needs(Capability),
-    /// Like `Needs`, but the cluster key is accepted too, so that a lost token can be replaced.
-    NeedsOrKey(Capability),
+/// A gRPC method.
+pub(super) struct Rpc {
+    /// `Service/Method` in the package `minijob.v1`.
+    pub(super) method: &'static str,
+    pub(super) access: Access,
+    pub(super) mode: Mode,
+    /// `None` if a service that is generated from a .proto file serves the method.
+    pub(super) handler: Option<MethodRouter<Context>>,
 }
-
-/// Whether a route reads or writes, and which server answers it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
-    /// Forwarded to the leader, which confirms its leadership with a quorum before it answers. A request that allows a
-    /// stale read is answered locally instead.
-    LeaderRead,
-    /// Like `LeaderRead`, but answered locally and marked as stale if no leader answers. Only for requests without
-    /// a body.
-    PreferLeader,
-    /// Forwarded to the leader. It changes the replicated state or has another side effect.
-    LeaderWrite,
-    /// Answered by the server that receives it.
-    LocalRead,
-    /// Handled by the server that receives it. A handler that needs the leader redirects the caller itself.
-    LocalWrite,
-}
-
-/// A gRPC method, as `Service/Method` in the package `minijob.v1`.
-pub(super) type Rpc = (&'static str, Access, Mode);
-
-/// The prefix of every gRPC path.
-pub(super) const GRPC_PREFIX: &str = "/minijob.v1.";
 
 /// One HTTP method on one path.
 pub(super) struct Endpoint {
@@ -63,11 +34,30 @@ pub(super) struct Endpoint {
     pub(super) access: Access,
     pub(super) mode: Mode,
     pub(super) summary: &'static str,
-    /// The accepted query parameters.
-    pub(super) params: &'static [Param],
+    /// An object with the accepted query parameters.
+    pub(super) query: Option<MakeSchema>,
     pub(super) body: Option<MakeSchema>,
     pub(super) response: ResponseBody,
-    pub(super) handler: fn() -> MethodRouter<Context>,
+    pub(super) handler: MethodRouter<Context>,
+}
+
+impl Endpoint {
+    /// Defines an endpoint without query parameters or a documented body.
+    fn new<T: 'static>(
+        method: &'static str,
+        path: &'static str,
+        access: Access,
+        mode: Mode,
+        handler: impl Handler<T, Context>,
+    ) -> Self {
+        let handler = match method {
+            "get" => get(handler),
+            "delete" => delete(handler),
+            _ => post(handler),
+        };
+        let response = ResponseBody::Text("text/html");
+        Self { method, path, access, mode, summary: "", query: None, body: None, response, handler }
+    }
 }
 
 type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
@@ -82,7 +72,3 @@ pub(super) enum ResponseBody {
     /// Any JSON object.
     Object,
 }
-
-/// A query parameter: name, JSON type and description.
-#[derive(Clone, Copy)]
-pub(super) struct Param(pub(super) &'static str, pub(super) &'static str, pub(super) &'static str);

@@ -1,25 +1,27 @@
 //! The rows of the route table for the web UI. They are not part of the API, so the OpenAPI document omits them.
 
-use axum::routing::{get, post};
+use proto::api::Access::{Needs, Public};
+use proto::api::Capability::{self, Read};
+use proto::api::Mode::{self, LocalRead, PreferLeader};
 
-use super::Access::{Needs, Public};
-use super::Mode::{LocalRead, PreferLeader};
-use super::{Access, Endpoint, Mode, ResponseBody};
-use crate::api::Context;
-use crate::api::handlers::Capability::{self, Read};
+use super::Endpoint;
 use crate::api::ui::{self, Source, overview};
 
 pub(in crate::api) fn ui_routes() -> Vec<Endpoint> {
     vec![
-        route("get", "/ui/assets/{name}", Public, LocalRead, || get(ui::assets::show)),
-        route("get", "/", Public, LocalRead, || get(ui::responses::to_overview)),
-        route("get", "/ui/", Public, LocalRead, || get(ui::responses::to_overview)),
-        route("get", "/ui/login", Public, LocalRead, || get(ui::login::page)),
-        route("post", "/ui/login", Public, Mode::LocalWrite, || post(ui::login::login)),
-        route("post", ui::login::REDEEM, Needs(Capability::Peer), Mode::LocalWrite, || {
-            post(ui::login::redeem)
-        }),
-        route("post", "/ui/logout", Public, LocalRead, || post(ui::login::logout)),
+        Endpoint::new("get", "/ui/assets/{name}", Public, LocalRead, ui::assets::show),
+        Endpoint::new("get", "/", Public, LocalRead, ui::responses::to_overview),
+        Endpoint::new("get", "/ui/", Public, LocalRead, ui::responses::to_overview),
+        Endpoint::new("get", "/ui/login", Public, LocalRead, ui::login::page),
+        Endpoint::new("post", "/ui/login", Public, Mode::LocalWrite, ui::login::login),
+        Endpoint::new(
+            "post",
+            ui::login::REDEEM,
+            Needs(Capability::Peer),
+            Mode::LocalWrite,
+            ui::login::redeem,
+        ),
+        Endpoint::new("post", "/ui/logout", Public, LocalRead, ui::login::logout),
         page::<overview::Overview>("/ui", Read),
         page::<ui::job::Jobs>("/ui/jobs", Read),
         page::<ui::job::Overview>("/ui/jobs/{namespace}/{name}", Read),
@@ -29,14 +31,22 @@ pub(in crate::api) fn ui_routes() -> Vec<Endpoint> {
         page::<ui::versions::Definition>("/ui/jobs/{namespace}/{name}/definition", Read),
         page::<ui::editor::Edit>("/ui/jobs/{namespace}/{name}/edit", Capability::Submit),
         page::<ui::editor::New>("/ui/new", Capability::Submit),
-        route("post", "/ui/plan", Needs(Capability::Submit), Mode::LeaderRead, || post(ui::editor::plan)),
+        Endpoint::new("post", "/ui/plan", Needs(Capability::Submit), Mode::LeaderRead, ui::editor::plan),
         page::<ui::logs::Logs>("/ui/jobs/{namespace}/{name}/logs", Read),
-        route("get", "/ui/jobs/{namespace}/{name}/logs/stream", Needs(Read), PreferLeader, || {
-            get(ui::logs::follow)
-        }),
-        route("get", "/ui/jobs/{namespace}/{name}/logs/download", Needs(Read), PreferLeader, || {
-            get(ui::logs::download)
-        }),
+        Endpoint::new(
+            "get",
+            "/ui/jobs/{namespace}/{name}/logs/stream",
+            Needs(Read),
+            PreferLeader,
+            ui::logs::follow,
+        ),
+        Endpoint::new(
+            "get",
+            "/ui/jobs/{namespace}/{name}/logs/download",
+            Needs(Read),
+            PreferLeader,
+            ui::logs::download,
+        ),
         page::<ui::alloc::Alloc>("/ui/allocs/{id}", Read),
         page::<ui::logs::Logs>("/ui/allocs/{id}/logs", Read),
         page::<ui::nodes::Nodes>("/ui/nodes", Read),
@@ -50,16 +60,5 @@ pub(in crate::api) fn ui_routes() -> Vec<Endpoint> {
 
 /// Defines a page, whose URL also serves its live updates.
 fn page<S: Source>(path: &'static str, capability: Capability) -> Endpoint {
-    route("get", path, Needs(capability), PreferLeader, || get(ui::serve::<S>))
-}
-
-fn route(
-    method: &'static str,
-    path: &'static str,
-    access: Access,
-    mode: Mode,
-    handler: fn() -> axum::routing::MethodRouter<Context>,
-) -> Endpoint {
-    let response = ResponseBody::Text("text/html");
-    Endpoint { method, path, access, mode, summary: "", params: &[], body: None, response, handler }
+    Endpoint::new("get", path, Needs(capability), PreferLeader, ui::serve::<S>)
 }

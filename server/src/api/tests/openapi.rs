@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::rig::Rig;
+use crate::api::http::openapi::query_params;
 use crate::api::routes::endpoints;
 
 /// Calls `visit` with every value in a document and its path.
@@ -88,8 +89,11 @@ async fn document_is_valid_openapi() {
 async fn documented_query_parameters_are_accepted() {
     let rig = Rig::leading().await;
     for endpoint in endpoints() {
-        for param in endpoint.params {
-            let value = match (param.0, param.1) {
+        let params = query_params(&endpoint);
+        for param in &params {
+            let name = param["name"].as_str().unwrap();
+            assert_ne!(param["description"], "", "{}: {name}", endpoint.path);
+            let value = match (name, param["schema"]["type"].as_str().unwrap()) {
                 ("request_id", _) => "000000000000000000000000000000ff",
                 ("wait" | "since", _) => "1ms",
                 ("follow", _) => "false",
@@ -97,11 +101,11 @@ async fn documented_query_parameters_are_accepted() {
                 (_, "boolean") => "true",
                 _ => "default",
             };
-            let query = format!("{}?{}={value}", request(endpoint.method, endpoint.path), param.0);
+            let query = format!("{}?{name}={value}", request(endpoint.method, endpoint.path));
             let response = rig.request(&query).await;
             assert!(!response.body.contains("query string"), "{query}: {response:?}");
         }
-        if endpoint.path.starts_with("/v1/") && endpoint.method == "get" && !endpoint.params.is_empty() {
+        if endpoint.path.starts_with("/v1/") && endpoint.method == "get" && !params.is_empty() {
             let response = rig.request(&format!("{}?nonsense=1", request("get", endpoint.path))).await;
             assert!(response.body.contains("unknown field `nonsense`"), "{}: {response:?}", endpoint.path);
         }

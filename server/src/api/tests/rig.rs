@@ -10,10 +10,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tonic::service::Routes;
+use tonic::transport::Channel;
 
-use crate::api::{Context, Forwarder, Token, router, serve};
-use crate::metrics::Metrics;
-use crate::raft::PlainDialer;
+use crate::api::{Context, Token, router, serve};
+use crate::testing::client::Client;
 pub(super) use crate::testing::live::{LiveCluster, TIMEOUT};
 
 /// Paths that have a handler in the test server but no row in the route table.
@@ -63,24 +63,7 @@ impl Rig {
         let addr = listener.local_addr().expect("an address");
         let token = Token::random();
         let shown = token.reveal().to_owned();
-        let context = Context {
-            cluster: live.cluster.clone(),
-            sources: Arc::new(live.hub.clone()),
-            hub: live.hub.clone(),
-            token: Arc::new(token),
-            logins: crate::api::Logins::new(None, live.dir.path()),
-            enrollment: None,
-            members: None,
-            secret_store: live.hub.secret_store().clone(),
-            forward: Forwarder::new(Arc::new(PlainDialer)),
-            membership: None,
-            hosts: Arc::new(["s1.example".to_owned()]),
-            name: "s1".into(),
-            address: addr.to_string().into(),
-            metrics: Metrics::default(),
-            losses: Default::default(),
-            servers: Default::default(),
-        };
+        let context = Context { token: Arc::new(token), address: addr.to_string().into(), ..live.context() };
         let mut services = Routes::new(live.hub.service()).into_axum_router();
         for path in UNLISTED {
             services = services.route(path, axum::routing::any(async || "an unlisted handler ran"));
@@ -123,6 +106,12 @@ impl Rig {
     pub(super) async fn post(&self, path: &str, body: &Value) -> HttpResponse {
         let head = ["Host: localhost", &self.bearer(), "Content-Type: application/json"];
         self.send(&format!("POST {path}"), &head, &body.to_string()).await
+    }
+
+    /// Returns a gRPC client with the admin token.
+    pub(super) async fn client(&self) -> Client {
+        let channel = Channel::from_shared(format!("http://{}", self.addr)).unwrap().connect().await.unwrap();
+        Client::new(channel).with_token(&self.token)
     }
 
     pub(super) fn bearer(&self) -> String {

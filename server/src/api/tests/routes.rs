@@ -2,14 +2,16 @@
 
 use std::fs;
 
+use proto::api::grpc::PATH_PREFIX;
+use proto::api::{Access, Capability, Mode};
 use proto::error::{Error, Kind};
+use schemars::{Schema, SchemaGenerator};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 use super::rig::{Rig, UNLISTED};
-use crate::api::handlers::Capability;
-use crate::api::routes::{Access, GRPC_PREFIX, Mode, RPCS, endpoints, ui_routes};
+use crate::api::routes::{Rpc, endpoints, rpcs, ui_routes};
 
 const PROTO_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/api/minijob/v1");
 
@@ -45,20 +47,32 @@ async fn call(rig: &Rig, path: &str, token: Option<&str>) -> Status {
 #[test]
 fn the_table_lists_exactly_the_methods_of_the_proto_files() {
     let mut declared = declared_methods();
-    let mut listed: Vec<&str> = RPCS.iter().map(|(method, ..)| *method).collect();
+    let mut listed: Vec<&str> = rpcs().filter(|rpc| rpc.handler.is_none()).map(|rpc| rpc.method).collect();
     declared.sort_unstable();
     listed.sort_unstable();
     assert_eq!(listed, declared);
 }
 
 #[test]
+fn every_http_write_accepts_a_request_id_unless_documented() {
+    let has_id = |schema: Option<fn(&mut SchemaGenerator) -> Schema>| {
+        schema
+            .is_some_and(|it| it(&mut SchemaGenerator::default()).pointer("/properties/request_id").is_some())
+    };
+    let writes = endpoints().filter(|endpoint| endpoint.mode == Mode::LeaderWrite);
+    let without_id = writes.filter(|it| !has_id(if it.method == "post" { it.body } else { it.query }));
+    let paths: Vec<_> = without_id.map(|endpoint| endpoint.path).collect();
+    assert_eq!(paths, ["/v1/servers/{name}", "/v1/secrets/{name}/reveal", "/v1/tokens"]);
+}
+
+#[test]
 fn the_read_capability_allows_no_write() {
     let http = endpoints().chain(ui_routes()).map(|endpoint| (endpoint.path, endpoint.access, endpoint.mode));
-    for (route, access, mode) in RPCS.iter().copied().chain(http) {
+    for (route, access, mode) in rpcs().map(|rpc| (rpc.method, rpc.access, rpc.mode)).chain(http) {
         if matches!(access, Access::Public | Access::Needs(Capability::Read)) {
             // Login codes are only in one server's memory.
             let is_login =
-                mode == Mode::LocalWrite && ["Tokens/CreateLoginCode", "/ui/login"].contains(&route);
+                mode == Mode::LocalWrite && ["Control/CreateLoginCode", "/ui/login"].contains(&route);
             assert!(
                 is_login || matches!(mode, Mode::LeaderRead | Mode::PreferLeader | Mode::LocalRead),
                 "{route}"
@@ -82,10 +96,10 @@ async fn an_unlisted_route_is_denied_even_to_the_operator() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_grpc_method_except_enroll_needs_credentials() {
     let rig = Rig::leading().await;
-    let protected: Vec<_> = RPCS.iter().filter(|(_, access, _)| *access != Access::Enrollment).collect();
-    assert_eq!(protected.len(), RPCS.len() - 4);
-    for (method, ..) in protected {
-        let status = call(&rig, &format!("{GRPC_PREFIX}{method}"), None).await;
+    let protected: Vec<_> = rpcs().filter(|rpc| rpc.access != Access::Enrollment).collect();
+    assert_eq!(protected.len(), rpcs().count() - 4);
+    for Rpc { method, .. } in protected {
+        let status = call(&rig, &format!("{PATH_PREFIX}{method}"), None).await;
         assert_eq!(status.code(), Code::PermissionDenied, "{method}: {status:?}");
         assert_eq!(Error::from(&status).kind, Kind::Forbidden);
     }

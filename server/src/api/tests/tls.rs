@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use pki::tls::{Credentials, ExpectedServer, Trust, explain};
 use pki::{Ca, Identity, Member, PendingIdentity, Role};
+use proto::api::grpc::PATH_PREFIX;
+use proto::api::jobs::ListJobs;
 use proto::wire::v1::agent_client::AgentClient;
-use proto::wire::v1::control_client::ControlClient;
 use proto::wire::v1::{self, server_message};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -13,9 +14,10 @@ use tower::ServiceExt as _;
 
 use super::rig::{LiveCluster, Rig};
 use crate::api::forward::CALLER;
-use crate::api::routes::{GRPC_PREFIX, RPCS};
+use crate::api::routes::rpcs;
 use crate::api::serve::AUTH_TIMEOUT;
 use crate::raft::{Dial, Purpose, TlsDialer};
+use crate::testing::client::Client;
 
 /// A cluster CA and a server with a certificate from it.
 struct TlsRig {
@@ -70,10 +72,10 @@ impl TlsRig {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_need_a_token_and_no_certificate() {
     let secure = TlsRig::leading().await;
-    let mut control = ControlClient::new(secure.channel(secure.user()));
-    let error = control.list_jobs(v1::ListJobsRequest::default()).await.unwrap_err();
+    let control = Client::new(secure.channel(secure.user()));
+    let error = control.send(ListJobs::default()).await.unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied);
-    control.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
+    control.with_token(&secure.rig.token).send(ListJobs::default()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -89,8 +91,8 @@ async fn agents_need_their_certificate_and_no_token() {
     let mut session = AgentClient::new(channel.clone()).session(nothing()).await.unwrap().into_inner();
     let first = session.message().await.unwrap().and_then(|message| message.kind);
     assert!(matches!(first, Some(server_message::Kind::Hello(_))), "{first:?}");
-    let mut control = ControlClient::new(channel);
-    let error = control.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap_err();
+    let control = Client::new(channel);
+    let error = control.with_token(&secure.rig.token).send(ListJobs::default()).await.unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied, "an agent certificate grants only agent access");
 }
 
@@ -98,14 +100,14 @@ async fn agents_need_their_certificate_and_no_token() {
 async fn a_new_certificate_takes_effect_without_a_restart() {
     let secure = TlsRig::leading().await;
     let expected = |name: &str| ExpectedServer { name: Some(name.into()), id: None };
-    let mut before = ControlClient::new(secure.channel(secure.user()));
-    before.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
+    let before = Client::new(secure.channel(secure.user()));
+    before.with_token(&secure.rig.token).send(ListJobs::default()).await.unwrap();
     assert_eq!(secure.connect_error(&secure.user(), expected("s1")).await, None);
     secure.credentials.set_identity(&issue(&secure.ca, Role::Server, "s9", 1));
     assert_eq!(secure.connect_error(&secure.user(), expected("s9")).await, None);
     let error = secure.connect_error(&secure.user(), expected("s1")).await.unwrap();
     assert!(error.contains("the peer is server `s9`, expected `s1`"), "{error}");
-    before.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
+    before.with_token(&secure.rig.token).send(ListJobs::default()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,20 +138,19 @@ async fn stalled_handshake_is_closed_after_timeout() {
         began.elapsed() >= AUTH_TIMEOUT - Duration::from_millis(500),
         "both connections stayed open until the timeout"
     );
-    let mut control = ControlClient::new(secure.channel(secure.user()));
-    control.list_jobs(secure.with_token(v1::ListJobsRequest::default())).await.unwrap();
+    let control = Client::new(secure.channel(secure.user()));
+    control.with_token(&secure.rig.token).send(ListJobs::default()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_a_server_may_name_the_caller() {
     let secure = TlsRig::leading().await;
     let list_jobs = async |credentials, caller: Option<&'static str>| {
-        let mut request = secure.with_token(v1::ListJobsRequest::default());
+        let mut client = Client::new(secure.channel(credentials)).with_token(&secure.rig.token);
         if let Some(caller) = caller {
-            let key: tonic::metadata::AsciiMetadataKey = CALLER.as_str().parse().unwrap();
-            request.metadata_mut().insert(key, caller.parse().unwrap());
+            client = client.with_header(CALLER.as_str(), caller);
         }
-        let response = ControlClient::new(secure.channel(credentials)).list_jobs(request).await;
+        let response = client.send(ListJobs::default()).await;
         response.map(drop).map_err(|status| status.code())
     };
     let reader = Some(r#"{"has_prefix":false,"is_initial":false}"#);
@@ -164,12 +165,12 @@ async fn only_a_server_may_name_the_caller() {
 async fn server_methods_reject_tokens_and_agent_certificates() {
     let secure = TlsRig::leading().await;
     let for_servers = |method: &&str| method.starts_with("Raft/") || method.starts_with("Peer/");
-    let methods: Vec<&str> = RPCS.iter().map(|(method, ..)| *method).filter(for_servers).collect();
+    let methods: Vec<&str> = rpcs().map(|rpc| rpc.method).filter(for_servers).collect();
     assert!(!methods.is_empty());
     for credentials in [secure.user(), secure.member(Role::Agent, "vm7", 7)] {
         let channel = secure.channel(credentials);
         for method in &methods {
-            let request = http::Request::post(format!("{GRPC_PREFIX}{method}"))
+            let request = http::Request::post(format!("{PATH_PREFIX}{method}"))
                 .header("authorization", format!("Bearer {}", secure.rig.token));
             let request = request.body(tonic::body::Body::empty()).unwrap();
             let response = channel.clone().oneshot(request).await.unwrap();

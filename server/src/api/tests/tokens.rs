@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use proto::wire::v1::{self, control_client::ControlClient};
+use proto::api::jobs::ListJobs;
 use serde_json::{Value, json};
 
 use super::rig::{HttpResponse, Rig, TIMEOUT};
@@ -158,13 +158,11 @@ async fn a_scoped_token_sees_no_other_job_in_any_read() {
 async fn checking_a_token_costs_less_than_five_percent_of_a_request() {
     let rig = Rig::leading().await;
     let token = create(&rig, "ci", "viewer", &["shop"]).await;
-    let mut client = ControlClient::connect(format!("http://{}", rig.addr)).await.unwrap();
+    let client = rig.client().await.with_token(&token);
     let (mut check, mut request) = (Duration::MAX, Duration::MAX);
     for _ in 0..200 {
-        let mut list = tonic::Request::new(v1::ListJobsRequest::default());
-        list.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
         let began = Instant::now();
-        client.list_jobs(list).await.unwrap();
+        client.send(ListJobs::default()).await.unwrap();
         request = request.min(began.elapsed());
         let began = Instant::now();
         let credential =

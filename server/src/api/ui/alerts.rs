@@ -1,5 +1,6 @@
 //! The source of the alerts page and of the page of one alert.
 
+use proto::api::alerts::ListAlerts;
 use proto::error::{Error, Kind};
 use serde::Deserialize;
 use ui::Page;
@@ -7,7 +8,7 @@ use ui::pages::alerts;
 
 use super::{Source, viewer};
 use crate::api::Context;
-use crate::api::handlers::{self, Caller};
+use crate::api::handlers::Caller;
 
 #[derive(Deserialize)]
 pub(in crate::api) struct Alerts {
@@ -18,7 +19,7 @@ pub(in crate::api) struct Alerts {
 
 impl Source for Alerts {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let list = handlers::list_alerts(&context.cluster, caller)?;
+        let list = context.run(caller, ListAlerts {}).await?;
         let alerts = alerts::Alerts { viewer: viewer(caller), list, search: self.q.clone() };
         let Some(id) = self.id else { return Ok(alerts.page()) };
         alerts.page_of(id).ok_or_else(|| {

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use proto::api::jobs::Why;
+use proto::api::streams::Events;
 use proto::error::Error;
 use proto::view::AllocView;
 use serde::Deserialize;
@@ -13,7 +15,7 @@ use ui::pages::usage::Usage;
 
 use super::{Source, viewer};
 use crate::api::Context;
-use crate::api::handlers::{self, Caller, EventsQuery};
+use crate::api::handlers::{self, Caller};
 
 /// The shortest time between two queries of the agent, however often the state changes.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(1500);
@@ -36,12 +38,9 @@ impl Source for Alloc {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
         let cluster = &context.cluster;
         let mut alloc = handlers::alloc_status(cluster, caller, "", &self.id)?;
-        let why = handlers::why(cluster, caller, "", &alloc.id.to_string())?;
-        let query = EventsQuery {
-            namespace: alloc.namespace.clone(),
-            subject: alloc.job.clone(),
-            ..Default::default()
-        };
+        let why = context.run(caller, Why { target: alloc.id.to_string(), namespace: String::new() }).await?;
+        let query =
+            Events { namespace: alloc.namespace.clone(), subject: alloc.job.clone(), ..Default::default() };
         let lists: Vec<_> = handlers::events(cluster, caller, query)?.collect().await;
         let events = lists.into_iter().flat_map(|list| list.items);
         let events = events.filter(|event| event.subject.alloc == Some(alloc.id)).collect();

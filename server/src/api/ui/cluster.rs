@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures::TryStreamExt;
+use proto::api::cluster::ListSettings;
+use proto::api::streams::ListAudit;
 use proto::error::Error;
-use proto::wire::v1::AuditRequest;
 use serde::Deserialize;
 use ui::Page;
 use ui::pages::cluster;
@@ -23,7 +24,7 @@ impl Source for Servers {
     }
 
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let settings = handlers::list_settings(&context.cluster, caller)?;
+        let settings = context.run(caller, ListSettings {}).await?;
         let servers = servers::list(context).await;
         Ok(cluster::Servers { viewer: viewer(caller), servers, settings }.page())
     }
@@ -42,7 +43,7 @@ impl Source for Audit {
         let limit =
             if self.q.is_empty() && self.before.is_none() { cluster::ENTRIES_SHOWN as u32 + 1 } else { 0 };
         let lists =
-            handlers::list_audit(&context.cluster, caller, AuditRequest { limit, ..Default::default() })?;
+            handlers::list_audit(&context.cluster, caller, ListAudit { limit, ..Default::default() })?;
         let entries = lists.map_ok(|list| list.items).try_concat().await?;
         Ok(cluster::Audit::new(viewer(caller), entries, &self.q, self.before).page())
     }

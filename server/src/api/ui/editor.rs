@@ -3,6 +3,8 @@
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Html;
+use proto::api::EncodedJob;
+use proto::api::jobs::{ExportJob, PlanJob};
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion};
 use proto::view::Plan;
@@ -12,8 +14,8 @@ use ui::pages::editor::{self, Planned, Rejected};
 
 use super::Source;
 use crate::api::Context;
-use crate::api::handlers::{self, Caller, Wait};
-use crate::api::http::{Body, HttpError, jobs};
+use crate::api::handlers::{self, Caller};
+use crate::api::http::{Body, HttpError};
 
 #[derive(Deserialize)]
 pub(in crate::api) struct New {}
@@ -32,9 +34,9 @@ pub(in crate::api) struct Edit {
 
 impl Source for Edit {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let key = JobKey::new(&self.namespace, &self.name);
-        let job = handlers::job_status(&context.cluster, caller, key.clone(), Wait::default()).await?.summary;
-        let export = handlers::export_job(&context.cluster, caller, &key, Some(job.version))?;
+        let job = handlers::job_status(&context.cluster, caller, &self.namespace, &self.name)?.summary;
+        let (namespace, name) = (job.namespace.clone(), job.name.clone());
+        let export = context.run(caller, ExportJob { name, namespace, version: Some(job.version) }).await?;
         Ok(editor::page(Some((&job, &handlers::shorten_export(caller, export, false).await?))))
     }
 }
@@ -74,14 +76,13 @@ async fn plan_file(
     caller: &Caller,
     text: String,
 ) -> Result<(Plan, Option<String>), Error> {
-    let mut all = handlers::parse_jobs(caller, None, text).await?;
-    jobs::authorize(caller, &mut all)?;
+    let all = handlers::parse_jobs(caller, None, text).await?;
     let [mut job] = <[_; 1]>::try_from(all).map_err(|all| {
         Error::new(Kind::Invalid, format!("the file has {} jobs, but the editor submits only one", all.len()))
             .hint("submit the jobs one at a time, or use `minijob run FILE`")
     })?;
-    let current = handlers::job_status(&context.cluster, caller, job.key.clone(), Wait::default()).await;
+    let current = handlers::job_status(&context.cluster, caller, &job.key.namespace, &job.key.name);
     let origin = current.ok().and_then(|current| current.summary.origin);
     job.origin.clone_from(&origin);
-    Ok((handlers::plan_job(&context.cluster, caller, job).await?, origin))
+    Ok((context.run(caller, PlanJob { job: EncodedJob(job) }).await?, origin))
 }

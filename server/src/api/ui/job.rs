@@ -1,8 +1,9 @@
 //! The sources of the list of jobs, and of the tabs Overview, Events and Runs of a job.
 
 use futures::StreamExt;
+use proto::api::jobs::{ListJobs, ListRuns, Why};
+use proto::api::streams;
 use proto::error::Error;
-use proto::ids::JobKey;
 use proto::model::Event;
 use proto::view::UptimeView;
 use serde::Deserialize;
@@ -12,26 +13,25 @@ use ui::pages::{job, jobs};
 
 use super::{Source, viewer};
 use crate::api::Context;
-use crate::api::handlers::{self, Caller, EventsQuery, Wait};
+use crate::api::handlers::{self, Caller};
 
 /// The number of events on a job's overview.
 const LATEST_EVENTS: usize = 6;
 
-pub(super) async fn header(
+pub(super) fn header(
     context: &Context,
     caller: &Caller,
     namespace: &str,
     name: &str,
     tab: &'static str,
 ) -> Result<JobHeader, Error> {
-    let job =
-        handlers::job_status(&context.cluster, caller, JobKey::new(namespace, name), Wait::default()).await?;
+    let job = handlers::job_status(&context.cluster, caller, namespace, name)?;
     Ok(JobHeader { viewer: viewer(caller), job, tab })
 }
 
 /// Returns `None` if the job has been purged since it was read.
 fn uptime(context: &Context, caller: &Caller, namespace: &str, name: &str) -> Option<UptimeView> {
-    handlers::list_uptime(&context.cluster, caller, namespace, name).ok()?.items.pop()
+    handlers::job_uptime(&context.cluster, caller, namespace, name).ok()
 }
 
 #[derive(Default, Deserialize)]
@@ -45,7 +45,7 @@ pub(in crate::api) struct Jobs {
 
 impl Source for Jobs {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let all = handlers::list_jobs(&context.cluster, caller, "", Wait::default()).await?;
+        let all = context.run(caller, ListJobs::default()).await?;
         let Self { q: search, health, namespace, page } = self;
         let filter = jobs::Filter { search, health, namespace, page: *page };
         let list = jobs::Jobs::new(viewer(caller), &all, filter, |job| {
@@ -64,9 +64,9 @@ pub(in crate::api) struct Overview {
 impl Source for Overview {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
         let Self { namespace, name } = self;
-        let header = header(context, caller, namespace, name, "Overview").await?;
+        let header = header(context, caller, namespace, name, "Overview")?;
         let overview = job::Overview {
-            why: handlers::why(&context.cluster, caller, namespace, name)?,
+            why: context.run(caller, Why { target: name.clone(), namespace: namespace.clone() }).await?,
             uptime: uptime(context, caller, namespace, name),
             events: events(context, caller, &header, "", LATEST_EVENTS).await?,
             header,
@@ -84,8 +84,13 @@ async fn events(
     limit: usize,
 ) -> Result<Vec<Event>, Error> {
     let (namespace, subject) = (header.job.summary.namespace.clone(), header.job.summary.name.clone());
-    let query =
-        EventsQuery { namespace, subject, severity: severity.to_owned(), limit, ..EventsQuery::default() };
+    let query = streams::Events {
+        namespace,
+        subject,
+        severity: severity.to_owned(),
+        limit: Some(limit),
+        ..Default::default()
+    };
     Ok(handlers::events(&context.cluster, caller, query)?.map(|list| list.items).concat().await)
 }
 
@@ -99,7 +104,7 @@ pub(in crate::api) struct Events {
 
 impl Source for Events {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let header = header(context, caller, &self.namespace, &self.name, "Events").await?;
+        let header = header(context, caller, &self.namespace, &self.name, "Events")?;
         let events = events(context, caller, &header, &self.severity, job::EVENTS_SHOWN).await?;
         Ok(job::Events { header, severity: self.severity.clone(), events }.page())
     }
@@ -113,9 +118,9 @@ pub(in crate::api) struct Runs {
 
 impl Source for Runs {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let header = header(context, caller, &self.namespace, &self.name, "Runs").await?;
-        let key = JobKey::new(&self.namespace, &self.name);
-        let runs = handlers::runs::list_runs(&context.cluster, caller, &key, None)?.items;
+        let header = header(context, caller, &self.namespace, &self.name, "Runs")?;
+        let request = ListRuns { name: self.name.clone(), namespace: self.namespace.clone(), limit: None };
+        let runs = context.run(caller, request).await?.items;
         Ok(job::Runs { header, runs }.page())
     }
 }

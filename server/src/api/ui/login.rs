@@ -11,6 +11,7 @@ use axum::extract::{Request, State};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use http::request::Parts;
 use http::{HeaderName, Method, Uri, header};
+use proto::api::Mode;
 use proto::error::{Error, Kind};
 use proto::ids::ServerId;
 use proto::time::{BootTime, boottime};
@@ -23,7 +24,6 @@ use serde_json::json;
 use super::session::{COOKIE_PREFIX, LIFETIME, Session};
 use crate::api::credential::Credential;
 use crate::api::http::HttpError;
-use crate::api::routes::Mode;
 use crate::api::{Context, access, forward, origin};
 use crate::cluster::Actor;
 

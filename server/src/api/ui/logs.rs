@@ -11,8 +11,9 @@ use axum::response::{IntoResponse, Response};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use http::{Uri, header};
+use proto::api::streams;
 use proto::error::{Error, Kind};
-use proto::ids::{AllocId, JobKey};
+use proto::ids::AllocId;
 use proto::text::sanitize;
 use proto::time::Timestamp;
 use proto::view::JobStatus;
@@ -24,8 +25,8 @@ use ui::pages::logs::{Header, LogPage};
 
 use super::{Source, document, job, live, parse, viewer};
 use crate::api::Context;
-use crate::api::handlers::logs::{LogChunk, LogRange, LogsQuery};
-use crate::api::handlers::{self, Caller, Wait};
+use crate::api::handlers::logs::LogChunk;
+use crate::api::handlers::{self, Caller};
 
 /// The stored lines that a stream starts with, divided among its tasks.
 const STORED_LINES: usize = 2000;
@@ -58,7 +59,7 @@ pub(in crate::api) struct Logs {
 impl Source for Logs {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
         let header = if self.id.is_empty() {
-            Header::Job(Box::new(job::header(context, caller, &self.namespace, &self.name, "Logs").await?))
+            Header::Job(Box::new(job::header(context, caller, &self.namespace, &self.name, "Logs")?))
         } else {
             let alloc = handlers::alloc_status(&context.cluster, caller, "", &self.id)?;
             Header::Alloc(Box::new(AllocHeader { viewer: viewer(caller), alloc, tab: "Logs" }))
@@ -113,26 +114,24 @@ impl From<LogChunk> for Update {
 }
 
 impl Logs {
-    fn query(&self) -> LogsQuery {
-        LogsQuery {
+    fn query(&self) -> streams::Logs {
+        streams::Logs {
             namespace: self.namespace.clone(),
-            target: if self.alloc.is_empty() { self.name.clone() } else { self.alloc.clone() },
+            name: if self.alloc.is_empty() { self.name.clone() } else { self.alloc.clone() },
             task: self.task.clone(),
             run: self.run,
             timestamps: true,
-            omit_quietly: true,
-            ..LogsQuery::default()
+            ..streams::Logs::default()
         }
     }
 
-    async fn job(&self, context: &Context, caller: &Caller) -> Result<JobStatus, Error> {
-        let key = JobKey::new(&self.namespace, &self.name);
-        handlers::job_status(&context.cluster, caller, key, Wait::default()).await
+    fn job(&self, context: &Context, caller: &Caller) -> Result<JobStatus, Error> {
+        handlers::job_status(&context.cluster, caller, &self.namespace, &self.name)
     }
 
     /// Returns the reads of a stream: the allocations that ended while the browser was away, the stored lines in time
     /// order, and the live lines. All have the same limit, so the browser notices a gap by the missing overlap.
-    fn reads(&self, job: &JobStatus, now: Timestamp) -> Result<Vec<LogsQuery>, Error> {
+    fn reads(&self, job: &JobStatus, now: Timestamp) -> Result<Vec<streams::Logs>, Error> {
         let is_whole_job = self.alloc.is_empty() && self.run.is_none();
         let live = job.allocs.iter().filter(|alloc| is_whole_job && !alloc.state.is_terminal());
         let tasks =
@@ -144,16 +143,15 @@ impl Logs {
                 "this job has too many tasks to follow: select an allocation",
             ));
         }
-        let range = LogRange { tail: Some((STORED_LINES / tasks) as u32), last: None };
-        let stored = LogsQuery { range, ..self.query() };
+        let stored = streams::Logs { tail: Some((STORED_LINES / tasks) as u32), ..self.query() };
         let left = self.away.filter(|_| is_whole_job).map(|away| Timestamp(now.0.saturating_sub(away)));
         let missed = job.allocs.iter().filter(|alloc| left.is_some() && alloc.ended_at >= left);
         let mut missed: Vec<AllocId> = missed.map(|alloc| alloc.id).collect();
         missed.sort_unstable();
         let missed = missed.split_off(missed.len().saturating_sub(MAX_MISSED)).into_iter();
         let mut reads: Vec<_> =
-            missed.map(|id| LogsQuery { target: id.to_string(), ..stored.clone() }).collect();
-        reads.extend([stored.clone(), LogsQuery { follow: true, ..stored }]);
+            missed.map(|id| streams::Logs { name: id.to_string(), ..stored.clone() }).collect();
+        reads.extend([stored.clone(), streams::Logs { follow: true, ..stored }]);
         Ok(reads)
     }
 
@@ -161,7 +159,7 @@ impl Logs {
     async fn wait_for_alloc(self, job: JobStatus, context: Context, caller: Caller) {
         let newest = |job: &JobStatus| job.allocs.iter().map(|alloc| alloc.id).max();
         let mut revisions = context.cluster.revisions();
-        while self.job(&context, &caller).await.is_ok_and(|now| newest(&now) <= newest(&job)) {
+        while self.job(&context, &caller).is_ok_and(|now| newest(&now) <= newest(&job)) {
             sleep(RETRY_DELAY).await;
             if revisions.changed().await.is_err() {
                 return;
@@ -182,9 +180,9 @@ fn updates(
     let end =
         idle("no task is running".to_owned(), logs.wait_for_alloc(job, context.clone(), caller.clone()));
     let parts = reads.into_iter().map(move |query| {
-        let query: LogsQuery = query?;
+        let query: streams::Logs = query?;
         let start = Update::Read { live: query.follow };
-        let chunks = handlers::logs::logs(&context.cluster, &context.sources, &caller, query)?;
+        let chunks = handlers::logs::logs(&context.cluster, &context.sources, &caller, query, false)?;
         Ok(stream::iter([start]).chain(chunks.map(Update::from)).boxed())
     });
     let parts = parts.chain([Ok(end)]).scan(false, |has_failed, part: Result<_, Error>| {
@@ -216,7 +214,7 @@ pub(in crate::api) async fn follow(
 ) -> Response {
     let found = async {
         let logs = parse::<Logs>(&path, &uri)?;
-        Ok::<_, Error>((logs.job(&context, &caller).await?, logs))
+        Ok::<_, Error>((logs.job(&context, &caller)?, logs))
     };
     match found.await {
         Ok((job, logs)) => live::events(&context, updates(logs, job, context.clone(), caller)),
@@ -231,8 +229,8 @@ pub(in crate::api) async fn download(
     (path, uri): (RawPathParams, Uri),
 ) -> Response {
     let response = parse::<Logs>(&path, &uri).and_then(|logs| {
-        let query = LogsQuery { all: logs.run.is_none(), ..logs.query() };
-        let chunks = handlers::logs::logs(&context.cluster, &context.sources, &caller, query)?;
+        let query = streams::Logs { all: logs.run.is_none(), ..logs.query() };
+        let chunks = handlers::logs::logs(&context.cluster, &context.sources, &caller, query, false)?;
         let name = logs.name.replace(|char: char| !char.is_ascii_alphanumeric(), "-");
         let headers = [
             (header::CONTENT_TYPE, "text/plain; charset=utf-8".to_owned()),
@@ -295,13 +293,11 @@ mod tests {
         live.put(&crate::testing::job("web", 1)).await;
         let id = live.placed("web", 1).await;
         live.report_running(1).await;
-        let key = JobKey::new("default", "web");
-        let mut job =
-            handlers::job_status(&live.cluster, &Caller::admin(), key, Wait::default()).await.unwrap();
+        let mut job = handlers::job_status(&live.cluster, &Caller::admin(), "default", "web").unwrap();
         job.allocs[0].ended_at = Some(Timestamp(5000));
         let reads = |job: &JobStatus, away| {
             let reads = Logs { name: "web".into(), away, ..Logs::default() }.reads(job, Timestamp(9000));
-            reads.map(|reads| reads.into_iter().map(|read| (read.target, read.follow)).collect::<Vec<_>>())
+            reads.map(|reads| reads.into_iter().map(|read| (read.name, read.follow)).collect::<Vec<_>>())
         };
         let all = [(id.to_string(), false), ("web".into(), false), ("web".into(), true)];
         assert_eq!(reads(&job, Some(4000)).unwrap(), all);

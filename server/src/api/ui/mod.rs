@@ -24,6 +24,7 @@ use axum::extract::{Query, RawPathParams, State};
 use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderMap, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use proto::api::Capability;
 use proto::error::{Error, Kind};
 use proto::model::access::show_scopes;
 use serde::de::DeserializeOwned;
@@ -31,7 +32,7 @@ use ui::layout::Document;
 use ui::{Page, Viewer};
 
 use super::Context;
-use super::handlers::{Caller, Capability};
+use super::handlers::Caller;
 
 /// Time between two renderings of an unchanged state. Some values, such as uptime, change slowly by themselves.
 const IDLE_REFRESH: Duration = Duration::from_secs(60);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proto::api::nodes::{GetNode, ListMonitored, ListNodes};
 use proto::error::Error;
 use proto::model::Liveness;
 use proto::view::{MonitoredList, NodeView};
@@ -12,7 +13,7 @@ use ui::pages::{node, nodes};
 
 use super::{Source, viewer};
 use crate::api::Context;
-use crate::api::handlers::{self, Caller, Wait};
+use crate::api::handlers::{self, Caller};
 
 /// Time between two updates of the usage, which changes without a change of the state. The map of a large cluster is
 /// expensive, so it is updated less often.
@@ -39,11 +40,11 @@ impl Source for Nodes {
     }
 
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let list = handlers::list_nodes(&context.cluster, caller, Wait::default()).await?;
+        let list = context.run(caller, ListNodes::default()).await?;
         let cached = match self.cached.take().filter(|(monitored, _)| monitored.revision == list.revision) {
             Some(cached) => cached,
             None => (
-                handlers::list_monitored(&context.cluster, caller)?,
+                context.run(caller, ListMonitored {}).await?,
                 AllocLinks::new(&handlers::list_running(&context.cluster, caller)?, &self.q),
             ),
         };
@@ -67,7 +68,7 @@ impl Source for Node {
     }
 
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let status = handlers::node_status(&context.cluster, caller, &self.name)?;
+        let status = context.run(caller, GetNode { name: self.name.clone() }).await?;
         let why = handlers::explain_node(&context.cluster, caller, &self.name).ok();
         let loss = loss(context, caller, &status.node);
         self.refresh = refresh([(&status.node, &loss)].into_iter());

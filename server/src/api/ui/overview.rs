@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use proto::api::alerts::ListAlerts;
+use proto::api::jobs::{ListDeployments, ListJobs};
+use proto::api::nodes::{ListMonitored, ListNodes};
 use proto::error::Error;
-use proto::ids::{JobKey, Revision};
+use proto::ids::Revision;
 use proto::time::monotonic;
 use serde::Deserialize;
 use ui::Page;
@@ -11,7 +14,7 @@ use ui::pages::overview::{self, SHOWN};
 
 use super::{IDLE_REFRESH, Source, servers, viewer};
 use crate::api::Context;
-use crate::api::handlers::{self, Caller, Wait};
+use crate::api::handlers::{self, Caller};
 
 #[derive(Deserialize)]
 pub(in crate::api) struct Overview {
@@ -40,23 +43,22 @@ impl Source for Overview {
         {
             return Ok(last.page.clone());
         }
-        let jobs = handlers::list_jobs(cluster, caller, "", Wait::default()).await?;
+        let jobs = context.run(caller, ListJobs::default()).await?;
         let mut failing = Vec::new();
         for job in jobs.items.iter().filter(|job| job.health.is_down()).take(SHOWN) {
-            let key = JobKey::new(&job.namespace, &job.name);
             // The job may have been purged since it was listed.
-            failing.extend(handlers::job_status(cluster, caller, key, Wait::default()).await.ok());
+            failing.extend(handlers::job_status(cluster, caller, &job.namespace, &job.name).ok());
         }
-        let mut deployments = handlers::list_deployments(cluster, caller, "", "")?.items;
+        let mut deployments = context.run(caller, ListDeployments::default()).await?.items;
         deployments.retain(|deployment| deployment.status.is_active() && deployment.health_gated);
         let content = overview::Overview {
             viewer: viewer(caller),
             jobs,
             failing,
             deployments,
-            alerts: handlers::list_alerts(cluster, caller)?,
-            nodes: handlers::list_nodes(cluster, caller, Wait::default()).await?,
-            monitored: handlers::list_monitored(cluster, caller)?,
+            alerts: context.run(caller, ListAlerts {}).await?,
+            nodes: context.run(caller, ListNodes::default()).await?,
+            monitored: context.run(caller, ListMonitored {}).await?,
             servers,
         };
         Ok(self.last.insert(Rendered { page: content.page(), inputs, at }).page.clone())

@@ -1,7 +1,9 @@
 //! The sources of a job's tabs "Versions" and "Definition".
 
+use proto::api::Capability;
+use proto::api::jobs::{ExportJob, JobHistory};
 use proto::error::Error;
-use proto::ids::{JobKey, JobVersion};
+use proto::ids::JobVersion;
 use proto::view::Export;
 use serde::Deserialize;
 use ui::Page;
@@ -10,7 +12,7 @@ use ui::pages::versions;
 use super::Source;
 use super::job::header;
 use crate::api::Context;
-use crate::api::handlers::{self, Caller, Capability};
+use crate::api::handlers::{self, Caller};
 
 #[derive(Deserialize)]
 pub(in crate::api) struct Versions {
@@ -20,9 +22,9 @@ pub(in crate::api) struct Versions {
 
 impl Source for Versions {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let header = header(context, caller, &self.namespace, &self.name, "Versions").await?;
-        let history =
-            handlers::job_history(&context.cluster, caller, &JobKey::new(&self.namespace, &self.name))?;
+        let header = header(context, caller, &self.namespace, &self.name, "Versions")?;
+        let request = JobHistory { name: self.name.clone(), namespace: self.namespace.clone() };
+        let history = context.run(caller, request).await?;
         Ok(versions::Versions { header, history }.page())
     }
 }
@@ -39,12 +41,13 @@ pub(in crate::api) struct Definition {
 
 impl Source for Definition {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
-        let key = JobKey::new(&self.namespace, &self.name);
-        let header = header(context, caller, &self.namespace, &self.name, "Definition").await?;
-        let history = handlers::job_history(&context.cluster, caller, &key)?;
+        let header = header(context, caller, &self.namespace, &self.name, "Definition")?;
+        let request = JobHistory { name: self.name.clone(), namespace: self.namespace.clone() };
+        let history = context.run(caller, request).await?;
         let version = self.version.map_or(header.job.summary.version, JobVersion);
         if caller.has(Capability::Submit) {
-            let export = handlers::export_job(&context.cluster, caller, &key, Some(version))?;
+            let (name, namespace) = (self.name.clone(), self.namespace.clone());
+            let export = context.run(caller, ExportJob { name, namespace, version: Some(version) }).await?;
             if self.shown.as_ref().is_none_or(|(known, _)| *known != export) {
                 self.shown = Some((export.clone(), handlers::shorten_export(caller, export, true).await?));
             }

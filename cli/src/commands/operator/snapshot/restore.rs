@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::error::{Error, Kind};
+use proto::ids::random_request_id;
 use proto::key::ClusterKey;
 use proto::time::now;
 use proto::wire::v1;
@@ -15,7 +16,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::file::{SnapshotSummary, read};
 use super::progress::Progress;
-use crate::api_client::{Client, Servers};
+use crate::api_client::read::parse_document;
+use crate::api_client::{self, Client, Servers};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -74,7 +76,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let keys = keys.map_err(|error| Error::new(Kind::Refused, error.to_string()))?;
     confirm(args, &view)?;
     let first = v1::RestoreSnapshotRequest {
-        request_id: write_result::request_id(),
+        request_id: Some(random_request_id().to_string()),
         force: args.force,
         old_keys: keys.iter().flatten().map(ClusterKey::reveal).collect(),
         discard_secrets: args.discard_secrets,
@@ -84,7 +86,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let call = |client: Client| send(client, args, &view, first.clone(), global);
         Ok(Servers::new(global)?.call_with_wait(RESTORE_TIMEOUT, call).await?)
     })?;
-    let result = write_result::parse_reply(&reply)?;
+    let result = parse_document(reply)?.view;
     let mut summary = format!("restored {}: {}", view.file, view.content());
     if args.discard_secrets {
         summary +=
@@ -123,12 +125,12 @@ fn confirm(args: &Args, view: &SnapshotSummary) -> Result<(), Error> {
 
 /// Uploads the file. Retries reuse the request ID of the `first` message, so the snapshot is restored only once.
 async fn send(
-    mut client: Client,
+    client: Client,
     args: &Args,
     view: &SnapshotSummary,
     first: v1::RestoreSnapshotRequest,
     global: &Global,
-) -> Result<tonic::Response<v1::WriteReply>, tonic::Status> {
+) -> Result<tonic::Response<v1::Document>, tonic::Status> {
     let to_status = |cause: io::Error| {
         let message = format!("cannot read {}: {cause}", args.file.display());
         tonic::Status::from(Error::new(Kind::Refused, message))
@@ -153,6 +155,7 @@ async fn send(
             progress.add(length);
         }
     };
+    let mut client = api_client::streams(client);
     let answer = client.restore_snapshot(ReceiverStream::new(queue));
     let (fed, answer) = futures::future::join(feed, answer).await;
     fed.and(answer)

@@ -10,7 +10,7 @@ use server::backup::BackupWriter;
 
 use super::file::{SnapshotSummary, read_error};
 use super::progress::Progress;
-use crate::api_client::{self, Client, Servers};
+use crate::api_client::{self, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Out, size};
@@ -68,8 +68,9 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 async fn fetch(file: &mut BackupWriter, path: &Path, global: &Global) -> Result<(), Failure> {
-    let call =
-        |mut client: Client| async move { client.get_snapshot(v1::GetSnapshotRequest::default()).await };
+    let call = |client| async move {
+        api_client::streams(client).get_snapshot(v1::GetSnapshotRequest::default()).await
+    };
     let mut parts = Servers::new(global)?.call(call).await?;
     let mut progress = Progress::new(global, "saved", None);
     while let Some(part) = parts.next().await {

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use import::compose::LocalPath;
+use proto::api::jobs::{ExportJob, ListVolumes};
 use proto::error::{Error, Kind};
 use proto::model::{Group, Health, Job, Mount, VolumeSource};
-use proto::view::{Export, NodeView, VolumeList};
-use proto::wire::v1;
+use proto::view::NodeView;
 
 use super::local_node::is_this_host;
-use crate::api_client::read::{self, parse_document};
-use crate::api_client::{Client, Servers};
+use crate::api_client::Servers;
+use crate::api_client::read::{self};
 use crate::exit::Failure;
 use crate::files::{self, CheckedFile, Loaded, ReadOptions};
 use crate::global::Global;
@@ -67,24 +67,16 @@ struct Context<'a> {
 
 async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<Existing>, Error> {
     let (namespace, name) = (&job.key.namespace, &job.key.name);
-    let export = |mut client: Client| {
-        let request =
-            v1::ExportJobRequest { namespace: namespace.clone(), name: name.clone(), version: None };
-        async move { client.export_job(request).await }
-    };
-    let text = match servers.call(export).await {
+    let export = ExportJob { name: name.clone(), namespace: namespace.clone(), version: None };
+    let text = match servers.send(&export).await {
         Err(error) if error.kind == Kind::NotFound => return Ok(None),
-        result => parse_document::<Export>(result?)?.view.job_file,
+        result => result?.job_file,
     };
     let Some(job) = jobspec::jobfile::parse("", &text).ok().and_then(|mut jobs| jobs.pop()) else {
         let error = Error::new(Kind::Internal, format!("cannot read the current version of `{}`", job.key));
         return Err(error.hint("use the same version of minijob as the servers"));
     };
-    let list = |mut client: Client| {
-        let request = v1::ListVolumesRequest { namespace: namespace.clone() };
-        async move { client.list_volumes(request).await }
-    };
-    let volumes = parse_document::<VolumeList>(servers.call(list).await?)?.view.items;
+    let volumes = servers.send(&ListVolumes { namespace: namespace.clone() }).await?.items;
     let own = volumes.into_iter().filter(|volume| volume.name.split('.').next() == Some(name.as_str()));
     // The volumes of a stopped job are also listed as released.
     let bound_node = own.min_by_key(|volume| volume.state == "released").map(|volume| volume.node_name);

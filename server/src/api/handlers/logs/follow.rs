@@ -95,7 +95,7 @@ impl Follow {
     async fn open_new(&mut self, first: bool) -> bool {
         let state = self.reader.cluster.snapshot();
         let found = self.reader.select(&state);
-        if first && self.reader.query.range != LogRange::EMPTY {
+        if first && LogRange::of(&self.reader.query) != LogRange::EMPTY {
             self.reader.notify_omitted(found.omitted).await;
         }
         let keys: BTreeSet<SourceKey> = found.sources.iter().map(Source::key).collect();
@@ -110,7 +110,7 @@ impl Follow {
             let key = source.key();
             let (progress, mut cursor, before) = match self.progress.get(&key) {
                 None => {
-                    let range = if first { self.reader.query.range } else { LogRange::default() };
+                    let range = if first { LogRange::of(&self.reader.query) } else { LogRange::default() };
                     (Progress::Reading, Box::new(Cursor::new(range)), None)
                 }
                 Some(Progress::Interrupted(at, cursor, before)) if *at <= Instant::now() => {

@@ -24,11 +24,11 @@ const LOG_MERGED: usize = 24;
 pub(super) async fn read(reader: LogReader) {
     let state = reader.cluster.snapshot();
     let found = reader.select(&state);
-    if reader.query.range != LogRange::EMPTY {
+    if LogRange::of(&reader.query) != LogRange::EMPTY {
         reader.notify_omitted(found.omitted).await;
     }
     let planned = |source: &Source<'_>| PlannedSource {
-        request: source.request(reader.query.range, false),
+        request: source.request(LogRange::of(&reader.query), false),
         origin: source.origin(&state),
         name: source.name(),
         superseded: source.superseded,

@@ -20,6 +20,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, Stream};
+use proto::api::Capability;
+use proto::api::streams::Logs;
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, NodeId};
 use proto::time::Timestamp;
@@ -27,38 +29,12 @@ use server_core::state::State;
 use tokio::sync::mpsc::Sender;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::Caller;
 use super::resolve::{self, Target};
-use super::{Caller, Capability};
 use crate::cluster::Cluster;
 
 /// Queued chunks per client. A full queue slows the sources down.
 const LOG_PIECES_QUEUED: usize = 32;
-
-/// Selects the logs to read.
-#[derive(Clone, Debug, Default)]
-pub struct LogsQuery {
-    /// Empty means the caller's own namespace.
-    pub namespace: String,
-    /// A job name, `job/group`, an allocation ID, a unique ID prefix, or `job.group.index`.
-    pub target: String,
-    /// Empty means all tasks.
-    pub task: String,
-    /// Whether to keep streaming new output, including that of replacement allocations.
-    pub follow: bool,
-    /// How much stored output to return. The output of later replacements is always returned in full.
-    pub range: LogRange,
-    /// If neither `stdout` nor `stderr` is set, both streams are returned.
-    pub stdout: bool,
-    pub stderr: bool,
-    /// For a job or slot, whether to include all older allocations.
-    pub all: bool,
-    /// Whether to skip the notice about omitted older allocations, because the client lists them itself.
-    pub omit_quietly: bool,
-    /// Whether to split chunks by timestamp. Otherwise chunks are as large as possible and have no timestamp.
-    pub timestamps: bool,
-    /// The run of a periodic or parameterized job. Defaults to the latest run and, with `follow`, the later ones.
-    pub run: Option<u64>,
-}
 
 /// Limits the stored output that is read per task. If both limits are set, both apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,6 +46,11 @@ pub struct LogRange {
 }
 
 impl LogRange {
+    /// Returns the stored output that a request selects. The output of later replacements is returned in full.
+    fn of(query: &Logs) -> Self {
+        Self { tail: query.tail, last: query.since.map(|age| age.0) }
+    }
+
     /// Selects no stored output.
     pub(super) const EMPTY: Self = Self { tail: Some(0), last: None };
 }
@@ -161,7 +142,8 @@ impl LogChunk {
 }
 
 /// Streams the logs of a target. For each current slot, reads the newest allocation, and also its predecessor
-/// if that ran the same spec. With `all`, reads every retained allocation.
+/// if that ran the same spec. With `all`, reads every retained allocation. With `reports_omitted`, a
+/// notice counts the allocations that are not read.
 ///
 /// Without `follow`, the stream ends after the stored output. With `follow`, it ends when the allocation is
 /// terminal, or when the job has been purged, or is stopped or complete and has nothing running.
@@ -173,18 +155,26 @@ pub fn logs(
     cluster: &Cluster,
     sources: &Arc<dyn LogSources>,
     caller: &Caller,
-    query: LogsQuery,
+    query: Logs,
+    reports_omitted: bool,
 ) -> Result<impl Stream<Item = LogChunk> + Send + use<>, Error> {
     caller.require(Capability::Read)?;
     let state = cluster.snapshot();
-    let name = query.target.split_once('/').map_or(query.target.as_str(), |(job, _)| job);
+    let name = query.name.split_once('/').map_or(query.name.as_str(), |(job, _)| job);
     let target = resolve::target(&state, caller, &query.namespace, name)?;
     select::check_task(&state, &target, &query.task)?;
     let runs = runs::RunSelector::new(&state, &target, &query)?;
     require_leader(cluster, "log requests")?;
     let (sender, chunks) = tokio::sync::mpsc::channel(LOG_PIECES_QUEUED);
-    let reader =
-        LogReader { cluster: cluster.clone(), sources: sources.clone(), target, runs, query, sender };
+    let reader = LogReader {
+        cluster: cluster.clone(),
+        sources: sources.clone(),
+        target,
+        runs,
+        query,
+        reports_omitted,
+        sender,
+    };
     tokio::spawn(reader.run());
     Ok(ReceiverStream::new(chunks))
 }
@@ -196,7 +186,8 @@ struct LogReader {
     target: Target,
     /// Present if the target is a job with runs.
     runs: Option<runs::RunSelector>,
-    query: LogsQuery,
+    query: Logs,
+    reports_omitted: bool,
     sender: Sender<LogChunk>,
 }
 
@@ -249,7 +240,7 @@ impl LogReader {
 
     /// Notifies the client if older allocations are omitted.
     async fn notify_omitted(&self, allocs: usize) {
-        if let Some(message) = omitted_notice(allocs).filter(|_| !self.query.omit_quietly) {
+        if let Some(message) = omitted_notice(allocs).filter(|_| self.reports_omitted) {
             self.notify(LogChunk::notice(message, false)).await;
         }
     }

@@ -2,13 +2,13 @@
 
 use std::ops::RangeInclusive;
 
+use proto::api::streams::Logs;
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::Run;
 use server_core::state::{Alloc, JobRecord, State};
 
-use super::LogsQuery;
-use super::select::{Selection, Source, sources_of};
+use super::select::{Selection, Source, includes, sources_of, streams_of};
 use crate::api::handlers::resolve::{self, Target};
 use crate::api::handlers::runs::find;
 
@@ -23,7 +23,7 @@ impl RunSelector {
     ///
     /// # Errors
     /// If the query names a run that does not exist or has no output.
-    pub(super) fn new(state: &State, target: &Target, query: &LogsQuery) -> Result<Option<Self>, Error> {
+    pub(super) fn new(state: &State, target: &Target, query: &Logs) -> Result<Option<Self>, Error> {
         let record = if let Target::Job(key) = target { state.jobs.get(key) } else { None };
         let (record, ids) = match (record, query.run) {
             (None, Some(_)) => {
@@ -67,7 +67,7 @@ impl RunSelector {
         self.ids.contains(&run.id) || (self.follows_job() && run.status.is_in_progress())
     }
 
-    pub(super) fn sources<'s>(&self, state: &'s State, query: &LogsQuery) -> Selection<'s> {
+    pub(super) fn sources<'s>(&self, state: &'s State, query: &Logs) -> Selection<'s> {
         let mut sources = Vec::new();
         let Some(record) = state.jobs.get(&self.job) else { return Selection::default() };
         let allocs: Vec<&Alloc> = resolve::allocs_of(state, &self.job).collect();
@@ -94,7 +94,7 @@ fn collected_sources<'s>(
     state: &State,
     record: &'s JobRecord,
     run: &Run,
-    query: &LogsQuery,
+    query: &Logs,
 ) -> Option<Vec<Source<'s>>> {
     let (alloc, node) = (run.alloc.filter(|id| state.allocs.get(*id).is_none())?, run.node?);
     let version = run.version.and_then(|version| record.version(version)).unwrap_or(record.current());
@@ -106,9 +106,9 @@ fn collected_sources<'s>(
         group,
         index: 0,
         task,
-        streams: query.streams(),
+        streams: streams_of(query),
         has_ended: true,
         superseded: query.all,
     };
-    Some(spec.tasks.keys().filter(|task| query.includes(task)).map(source).collect())
+    Some(spec.tasks.keys().filter(|task| includes(query, task)).map(source).collect())
 }

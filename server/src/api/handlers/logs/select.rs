@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proto::api::streams::Logs;
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, StopReason};
 use server_core::state::{Alloc, State};
 use server_core::{format, health};
 
-use super::{LogChunk, LogRange, LogsQuery, SourceRequest, Streams};
+use super::{LogChunk, LogRange, SourceRequest, Streams};
 use crate::api::handlers::resolve::{self, Target};
 
 /// A task that has started at least once and therefore may have output.
@@ -66,7 +67,7 @@ pub(super) struct Selection<'s> {
 }
 
 /// Returns the sources of a target. For a job or slot, [`choose`] selects the allocations.
-pub(super) fn sources<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Selection<'s> {
+pub(super) fn sources<'s>(state: &'s State, target: &Target, query: &Logs) -> Selection<'s> {
     let mut found = Selection::default();
     for (alloc, choice) in allocs(state, target, query) {
         let sources = sources_of(alloc, query, choice == Choice::Older);
@@ -79,8 +80,8 @@ pub(super) fn sources<'s>(state: &'s State, target: &Target, query: &LogsQuery) 
 }
 
 /// Returns the requested tasks of an allocation that have started, sorted by name.
-pub(super) fn sources_of<'s>(alloc: &'s Alloc, query: &LogsQuery, superseded: bool) -> Vec<Source<'s>> {
-    let tasks = alloc.tasks.iter().filter(|task| task.attempt > 0 && query.includes(&task.name));
+pub(super) fn sources_of<'s>(alloc: &'s Alloc, query: &Logs, superseded: bool) -> Vec<Source<'s>> {
+    let tasks = alloc.tasks.iter().filter(|task| task.attempt > 0 && includes(query, &task.name));
     let mut tasks: Vec<&str> = tasks.map(|task| task.name.as_str()).collect();
     tasks.sort_unstable();
     let source = |task| Source {
@@ -90,24 +91,22 @@ pub(super) fn sources_of<'s>(alloc: &'s Alloc, query: &LogsQuery, superseded: bo
         group: &alloc.group,
         index: alloc.index,
         task,
-        streams: query.streams(),
+        streams: streams_of(query),
         has_ended: alloc.is_terminal(),
         superseded,
     };
     tasks.into_iter().map(source).collect()
 }
 
-impl LogsQuery {
-    pub(super) fn includes(&self, task: &str) -> bool {
-        self.task.is_empty() || self.task == task
-    }
+pub(super) fn includes(query: &Logs, task: &str) -> bool {
+    query.task.is_empty() || query.task == task
+}
 
-    pub(super) const fn streams(&self) -> Streams {
-        match (self.stdout, self.stderr) {
-            (true, false) => Streams::Stdout,
-            (false, true) => Streams::Stderr,
-            _ => Streams::Both,
-        }
+pub(super) const fn streams_of(query: &Logs) -> Streams {
+    match (query.stdout, query.stderr) {
+        (true, false) => Streams::Stdout,
+        (false, true) => Streams::Stderr,
+        _ => Streams::Both,
     }
 }
 
@@ -122,7 +121,7 @@ enum Choice {
     Omitted,
 }
 
-fn allocs<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Vec<(&'s Alloc, Choice)> {
+fn allocs<'s>(state: &'s State, target: &Target, query: &Logs) -> Vec<(&'s Alloc, Choice)> {
     let (key, slot) = match target {
         Target::Alloc(id) => {
             return state.allocs.get(*id).map(|alloc| (alloc, Choice::Newest)).into_iter().collect();
@@ -136,7 +135,7 @@ fn allocs<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Vec<(&'s 
     for alloc in resolve::allocs_of(state, key) {
         slots.entry((&alloc.group, alloc.index)).or_default().push(alloc);
     }
-    let only = query.target.split_once('/').map(|(_, group)| group);
+    let only = query.name.split_once('/').map(|(_, group)| group);
     slots.retain(|of, _| slot.is_none_or(|slot| slot == *of) && only.is_none_or(|group| group == of.0));
     let mut found = Vec::new();
     for ((group, index), mut all) in slots {
@@ -165,7 +164,7 @@ fn allocs<'s>(state: &'s State, target: &Target, query: &LogsQuery) -> Vec<(&'s 
 /// Reads the newest allocation. Unless following, also reads its predecessor if that ran the same spec,
 /// because its output shows why it was replaced. For a slot that is no longer desired, reads only allocations
 /// that are still running.
-fn choose(allocs: &[&Alloc], is_desired: bool, query: &LogsQuery) -> Vec<Choice> {
+fn choose(allocs: &[&Alloc], is_desired: bool, query: &Logs) -> Vec<Choice> {
     let newest = allocs.len().saturating_sub(1);
     let choose = |(at, alloc): (usize, &&Alloc)| {
         let newer = allocs.get(at + 1);
@@ -225,7 +224,7 @@ mod tests {
     use super::*;
     use crate::testing::{World, batch, job};
 
-    fn found(world: &World, target: &Target, query: &LogsQuery) -> (Vec<u64>, usize) {
+    fn found(world: &World, target: &Target, query: &Logs) -> (Vec<u64>, usize) {
         let found = sources(&world.state, target, query);
         (found.sources.iter().map(|source| source.alloc.0).collect(), found.omitted)
     }
@@ -236,7 +235,7 @@ mod tests {
         world.put(&job("web", 2));
         let ids = [world.place("web", 0, 1), world.place("web", 1, 2)];
         let target = Target::Job(JobKey::new("default", "web"));
-        assert_eq!(found(&world, &target, &LogsQuery::default()), (vec![], 0), "nothing has started");
+        assert_eq!(found(&world, &target, &Logs::default()), (vec![], 0), "nothing has started");
         ids.iter().for_each(|id| world.healthy(*id));
         (world, target, ids)
     }
@@ -247,9 +246,9 @@ mod tests {
         world.lose(2);
         let third = world.place("web", 1, 1);
         world.healthy(third);
-        let query = LogsQuery::default();
+        let query = Logs::default();
         assert_eq!(found(&world, &target, &query), (vec![first.0, second.0, third.0], 0));
-        let follow = LogsQuery { follow: true, ..LogsQuery::default() };
+        let follow = Logs { follow: true, ..Logs::default() };
         assert_eq!(
             found(&world, &target, &follow),
             (vec![first.0, third.0], 1),
@@ -259,7 +258,7 @@ mod tests {
         let fourth = world.place("web", 1, 3);
         world.healthy(fourth);
         assert_eq!(found(&world, &target, &query), (vec![first.0, third.0, fourth.0], 1));
-        let all = LogsQuery { all: true, ..LogsQuery::default() };
+        let all = Logs { all: true, ..Logs::default() };
         assert_eq!(found(&world, &target, &all), (vec![first.0, second.0, third.0, fourth.0], 0));
         assert_eq!(
             found(&world, &Target::Alloc(second), &query),
@@ -275,12 +274,12 @@ mod tests {
     fn scaled_down_allocation_is_omitted_once_terminal() {
         let (mut world, target, [first, second]) = two_slots();
         world.put(&job("web", 1));
-        let query = LogsQuery::default();
+        let query = Logs::default();
         assert_eq!(found(&world, &target, &query).0, [first.0, second.0], "it still runs");
         let tasks = world.state.allocs.get(second).expect("it").tasks.to_vec();
         world.report(second, AllocState::Failed, tasks);
         assert_eq!(found(&world, &target, &query), (vec![first.0], 1));
-        let all = LogsQuery { all: true, ..LogsQuery::default() };
+        let all = Logs { all: true, ..Logs::default() };
         assert_eq!(found(&world, &target, &all).0, [first.0, second.0]);
         let slot = Target::Slot(JobKey::new("default", "web"), "web".into(), 1);
         assert_eq!(found(&world, &slot, &query), (vec![second.0], 0), "it is requested explicitly");
@@ -298,7 +297,7 @@ mod tests {
         world.plan(server_core::state::Plan { stops: vec![stop], ..Default::default() });
         let tasks = world.state.allocs.get(first).expect("it").tasks.to_vec();
         world.report(first, AllocState::Failed, tasks);
-        let query = LogsQuery::default();
+        let query = Logs::default();
         assert_eq!(found(&world, &target, &query), (vec![first.0, second.0], 0));
         let third = world.place("web", 0, 1);
         world.healthy(third);
@@ -328,20 +327,20 @@ mod tests {
         };
         world.plan(Plan { items: vec![item], ..Plan::default() });
         world.healthy(new);
-        let (query, slot) = (LogsQuery::default(), Target::Slot(changed.key, "web".into(), 0));
+        let (query, slot) = (Logs::default(), Target::Slot(changed.key, "web".into(), 0));
         assert_eq!(found(&world, &slot, &query), (vec![first.0], 1));
         assert_eq!(found(&world, &target, &query), (vec![first.0, new.0, second.0], 0));
         let tasks = world.state.allocs.get(new).expect("it").tasks.to_vec();
         world.report(new, AllocState::Failed, tasks);
         assert_eq!(found(&world, &target, &query), (vec![first.0, second.0], 1));
-        assert_eq!(found(&world, &slot, &LogsQuery { all: true, ..query }).0, [first.0, new.0]);
+        assert_eq!(found(&world, &slot, &Logs { all: true, ..query }).0, [first.0, new.0]);
     }
 
     #[test]
     fn selects_requested_streams() {
         let (world, target, _) = two_slots();
         let streams = |stdout, stderr| {
-            let query = LogsQuery { stdout, stderr, ..LogsQuery::default() };
+            let query = Logs { stdout, stderr, ..Logs::default() };
             sources(&world.state, &target, &query).sources[0].streams
         };
         assert_eq!([streams(false, false), streams(true, true)], [Streams::Both; 2]);

@@ -57,14 +57,8 @@ async fn next(pieces: &mut (impl Stream<Item = LogChunk> + Unpin)) -> Option<Log
     timeout(TIMEOUT, pieces.next()).await.expect("the next chunk or the end of the stream arrives in time")
 }
 
-fn query(follow: bool) -> LogsQuery {
-    LogsQuery {
-        target: "web".into(),
-        follow,
-        range: LogRange { tail: Some(3), last: None },
-        stdout: true,
-        ..LogsQuery::default()
-    }
+fn query(follow: bool) -> Logs {
+    Logs { name: "web".into(), follow, tail: Some(3), stdout: true, ..Logs::default() }
 }
 
 /// Returns a job with one allocation that runs on node 1.
@@ -82,7 +76,7 @@ async fn follow_continues_through_replacement_until_job_stops() {
     let (live, first) = running_job().await;
     let fake = Arc::new(FakeSources::default());
     let sources: Arc<dyn LogSources> = fake.clone();
-    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true)).expect("opened");
+    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true), true).expect("opened");
     let mut pieces = std::pin::pin!(pieces);
     let writer = fake.writer(first).await;
     writer.send(out(0, "one\ntw")).await.unwrap();
@@ -119,7 +113,7 @@ async fn interrupted_source_resumes_with_one_notice() {
     let (live, id) = running_job().await;
     let fake = Arc::new(FakeSources::default());
     let sources: Arc<dyn LogSources> = fake.clone();
-    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true)).expect("opened");
+    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true), true).expect("opened");
     let mut pieces = std::pin::pin!(pieces);
     let writer = fake.writer(id).await;
     writer.send(out(5_000, "one\n")).await.unwrap();
@@ -146,7 +140,7 @@ async fn interruption_without_timestamps_warns_of_missing_lines() {
     let (live, id) = running_job().await;
     let fake = Arc::new(FakeSources::default());
     let sources: Arc<dyn LogSources> = fake.clone();
-    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true)).expect("opened");
+    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true), true).expect("opened");
     let mut pieces = std::pin::pin!(pieces);
     let writer = fake.writer(id).await;
     writer.send(out(0, "one\n")).await.unwrap();
@@ -165,7 +159,7 @@ async fn client_disconnect_closes_sources() {
     let (live, id) = running_job().await;
     let fake = Arc::new(FakeSources::default());
     let sources: Arc<dyn LogSources> = fake.clone();
-    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true)).expect("opened");
+    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true), true).expect("opened");
     let writer = fake.writer(id).await;
     drop(pieces);
     timeout(TIMEOUT, writer.closed()).await.expect("the source is closed in time");
@@ -188,8 +182,8 @@ async fn stored_logs_are_merged_by_time_preserving_source_order() {
     let (live, [first, second]) = two_running().await;
     let fake = Arc::new(FakeSources::default());
     let sources: Arc<dyn LogSources> = fake.clone();
-    let both = LogsQuery { stdout: false, timestamps: true, ..query(false) };
-    let pieces = logs(&live.cluster, &sources, &Caller::admin(), both).expect("opened");
+    let both = Logs { stdout: false, timestamps: true, ..query(false) };
+    let pieces = logs(&live.cluster, &sources, &Caller::admin(), both, true).expect("opened");
     let (one, other) = (fake.writer(first).await, fake.writer(second).await);
     for lines in [out(10, "a\n"), line(true, 30, "c\n"), out(25, "clock went back\n"), out(0, "no time\n")] {
         one.send(lines).await.unwrap();
@@ -224,7 +218,7 @@ async fn only_unavailable_output_counts_as_missing() {
         let (live, id) = running_job().await;
         let fake = Arc::new(FakeSources::default());
         let sources: Arc<dyn LogSources> = fake.clone();
-        let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(false)).expect("opened");
+        let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(false), true).expect("opened");
         let mut pieces = std::pin::pin!(pieces);
         fake.writer(id).await.send(Err(Error::new(kind, "it was removed"))).await.unwrap();
         let notice = next(&mut pieces).await.expect("a notice");
@@ -248,8 +242,8 @@ async fn down_node_produces_one_notice() {
     live.lose(1).await;
     for follow in [false, true] {
         let sources: Arc<dyn LogSources> = Arc::new(UnreachableSources);
-        let both = LogsQuery { stdout: false, ..query(follow) };
-        let pieces = logs(&live.cluster, &sources, &Caller::admin(), both).expect("opened");
+        let both = Logs { stdout: false, ..query(follow) };
+        let pieces = logs(&live.cluster, &sources, &Caller::admin(), both, true).expect("opened");
         let mut pieces = std::pin::pin!(pieces);
         let notice = next(&mut pieces).await.expect("a notice");
         assert!(notice.missing && notice.notice.contains(" has been down for "), "{notice:?}");
@@ -268,7 +262,7 @@ async fn interrupted_source_of_replaced_allocation_is_not_reopened() {
     let (live, first) = running_job().await;
     let fake = Arc::new(FakeSources::default());
     let sources: Arc<dyn LogSources> = fake.clone();
-    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true)).expect("opened");
+    let pieces = logs(&live.cluster, &sources, &Caller::admin(), query(true), true).expect("opened");
     let mut pieces = std::pin::pin!(pieces);
     let writer = fake.writer(first).await;
     live.node(2).await;

@@ -4,13 +4,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use proto::api::Capability;
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
 use proto::model::{Desired, StopReason, TaskPhase};
 use server_core::format::node_name;
 use server_core::state::{Alloc, JobRecord, NodeRecord, Role, State, VersionRecord};
 
-use super::{Caller, Capability};
+use super::Caller;
 
 /// Maximum number of candidates listed for an ambiguous name.
 const CANDIDATES: usize = 10;

@@ -1,107 +1,73 @@
 //! HTTP endpoints for events, logs and the audit log, optionally streamed.
 
-mod audit;
 mod sse;
 
-pub(crate) use audit::audit;
 pub(in crate::api) use sse::accepts_events;
 
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::{Bytes, BytesMut};
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, TryStreamExt as _, stream};
 use http::{HeaderMap, header};
+use proto::api::streams::{Events, ListAudit, Logs};
 use proto::error::{Error, Kind};
 use proto::ids::Revision;
-use proto::view::List;
-use serde::Deserialize;
+use proto::view::{AuditList, List};
 
 use super::HttpError;
-use super::query::{DurationParam, Params, switch};
+use super::extract::Decoded;
 use crate::api::Context;
 use crate::api::handlers::EVENTS_PER_LIST;
-use crate::api::handlers::logs::{LogChunk, LogRange, LogsQuery};
-use crate::api::handlers::{self, Caller, EventsQuery};
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct EventsParams {
-    #[serde(default)]
-    namespace: String,
-    #[serde(default)]
-    subject: String,
-    #[serde(default, deserialize_with = "switch")]
-    follow: bool,
-    #[serde(default)]
-    after: u64,
-    #[serde(default)]
-    limit: Option<usize>,
-    #[serde(default)]
-    severity: String,
-    #[serde(default)]
-    kinds: String,
-    #[serde(default)]
-    since: Option<DurationParam>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct LogsParams {
-    #[serde(default)]
-    namespace: String,
-    #[serde(default)]
-    task: String,
-    #[serde(default, deserialize_with = "switch")]
-    follow: bool,
-    #[serde(default)]
-    tail: Option<u32>,
-    #[serde(default)]
-    since: Option<DurationParam>,
-    #[serde(default, deserialize_with = "switch")]
-    stdout: bool,
-    #[serde(default, deserialize_with = "switch")]
-    stderr: bool,
-    #[serde(default, deserialize_with = "switch")]
-    all: bool,
-    #[serde(default, deserialize_with = "switch")]
-    timestamps: bool,
-    #[serde(default)]
-    run: Option<u64>,
-}
+use crate::api::handlers::logs::LogChunk;
+use crate::api::handlers::{self, Caller};
 
 /// Returns one list of the most recent events. With `follow`, streams one event per line indefinitely.
 pub(crate) async fn events(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-    Params(params): Params<EventsParams>,
     headers: HeaderMap,
+    Decoded(params, _): Decoded<Events>,
 ) -> Result<Response, HttpError> {
     let max = EVENTS_PER_LIST;
     let (is_sse, seen) = (accepts_events(&headers), sse::last_event_id(&headers));
-    let query = EventsQuery {
-        namespace: params.namespace,
-        subject: params.subject,
-        follow: params.follow || is_sse,
+    let follow = params.follow;
+    let query = Events {
+        follow: follow || is_sse,
         // Resume at the last revision that the client saw, because it may not have received all events of
         // that revision.
-        after: seen.map_or(Revision(params.after), |(revision, _)| Revision(revision.0.saturating_sub(1))),
-        limit: params.limit.unwrap_or(max).clamp(1, max),
-        severity: params.severity,
-        kinds: params.kinds.split(',').filter(|kind| !kind.is_empty()).map(str::to_owned).collect(),
-        last: params.since.map(|since| since.0),
+        after: seen.map_or(params.after, |(revision, _)| Revision(revision.0.saturating_sub(1))),
+        limit: Some(params.limit.unwrap_or(max).clamp(1, max)),
+        ..params
     };
     let lists = handlers::events(&context.cluster, &caller, query)?;
     if is_sse {
         return Ok(sse::response(lists, seen));
     }
-    if params.follow {
+    if follow {
         return Ok(streamed("application/x-ndjson", lists.map(|list| lines(&list))));
     }
     let list = std::pin::pin!(lists).next().await;
     let none = || HttpError(Error::new(Kind::Internal, "the event stream ended without a list"));
     list.map(|list| Json(list).into_response()).ok_or_else(none)
+}
+
+/// Returns one list of entries. With `follow`, streams one entry per line until the leader changes.
+pub(crate) async fn audit(
+    State(context): State<Context>,
+    Extension(caller): Extension<Caller>,
+    Decoded(query, _): Decoded<ListAudit>,
+) -> Result<Response, HttpError> {
+    let follow = query.follow;
+    let lists = handlers::list_audit(&context.cluster, &caller, query)?;
+    if follow {
+        return Ok(streamed("application/x-ndjson", lists.flat_map(stream::iter).map(|list| lines(&list))));
+    }
+    let lists: Vec<AuditList> = lists.try_collect().await?;
+    let all =
+        lists.into_iter().reduce(|all, list| AuditList { items: [all.items, list.items].concat(), ..list });
+    Ok(Json(all).into_response())
 }
 
 fn lines(list: &List<impl serde::Serialize>) -> Bytes {
@@ -119,24 +85,10 @@ fn lines(list: &List<impl serde::Serialize>) -> Bytes {
 pub(crate) async fn logs(
     State(context): State<Context>,
     Extension(caller): Extension<Caller>,
-    Path(target): Path<String>,
-    Params(params): Params<LogsParams>,
+    Decoded(params, _): Decoded<Logs>,
 ) -> Result<Response, HttpError> {
-    let query = LogsQuery {
-        namespace: params.namespace,
-        target,
-        task: params.task,
-        follow: params.follow,
-        range: LogRange { tail: params.tail, last: params.since.map(|since| since.0) },
-        stdout: params.stdout,
-        stderr: params.stderr,
-        all: params.all,
-        omit_quietly: false,
-        timestamps: params.timestamps,
-        run: params.run,
-    };
-    let pieces = handlers::logs::logs(&context.cluster, &context.sources, &caller, query)?;
     let times = params.timestamps;
+    let pieces = handlers::logs::logs(&context.cluster, &context.sources, &caller, params, true)?;
     Ok(streamed("text/plain; charset=utf-8", pieces.map(move |piece| text(piece, times))))
 }
 

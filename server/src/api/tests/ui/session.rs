@@ -51,7 +51,7 @@ async fn the_cookie_alone_only_reads_pages() {
         ("POST /v1/jobs", &csrf, 200, "items"),
         ("GET /v1/tokens", &csrf, 403, "browser session"),
         ("POST /ui/login/redeem", &csrf, 403, "other servers"),
-        ("POST /minijob.v1.Tokens/CreateLoginCode", &csrf, 200, "grpc-status: 7"),
+        ("POST /minijob.v1.Control/CreateLoginCode", &csrf, 200, "grpc-status: 7"),
         ("POST /ui/logout", "X: 1", 200, "minijob_session_4650=; Path=/; Max-Age=0"),
     ] {
         let body = if request == "POST /v1/jobs" { job.as_str() } else { "" };

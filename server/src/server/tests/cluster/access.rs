@@ -1,16 +1,22 @@
 //! Every route with every role and scope, on the leader and through a follower.
 
+use std::collections::BTreeMap;
+
 use futures::future::join_all;
 use prost::Message as _;
-use prost::encoding::bytes::encode;
-use proto::ids::JobKey;
+use proto::api::nodes::ListNodes;
+use proto::api::streams::Events;
+use proto::api::tokens::WhoAmI;
+use proto::api::{self, DurationParam, EncodedJob, Operation, Registry};
+use proto::ids::{JobKey, Revision};
 use proto::model::access::Role::{self as TokenRole, Admin, Deployer, Operator, Viewer};
-use proto::wire::v1::tokens_client::TokensClient;
-use server_core::state::TokenSpec;
+use schemars::schema_for;
+use serde_json::{Map, Value, json};
+use server_core::state::{Kind, TokenSpec};
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::api::handlers::{Caller, tokens};
+use crate::api::handlers::Caller;
 
 /// The scopes from the widest to the narrowest. All requests concern the job `shop/web`.
 const SCOPES: [&str; 5] = ["", "shop", "shop/w*", "shop/api", "bank"];
@@ -27,20 +33,20 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
     (
         Viewer,
         ANY,
-        "ListNodes NodeStatus ListMonitored PlanLoss ListAlerts ListSettings GetSetting ListServers Version \
+        "ListNodes GetNode ListMonitored PlanLoss GetLoss ListAlerts ListSettings GetSetting ListServers GetVersion \
         WhoAmI CreateLoginCode GET/nodes GET/nodes/_ GET/monitored GET/loss GET/alerts GET/settings GET/settings/_ GET/servers \
         GET/version GET/openapi.json GET/whoami",
     ),
     (
         Viewer,
         IN_NAMESPACE,
-        "ListJobs ListVolumes GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
+        "ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
         GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history",
     ),
     (
         Viewer,
         JOB,
-        "JobStatus JobHistory AllocStatus Why ListUptime Events Logs ListDeployments GetDeployment GET/jobs/_ \
+        "GetJob JobHistory GetAlloc Why ListUptime Events Logs ListDeployments GetDeployment GET/jobs/_ \
         GET/jobs/_/history GET/jobs/_/logs GET/jobs/_/deployment GET/why/_ GET/allocs/_ \
         ListRuns GetRun GET/jobs/_/runs GET/jobs/_/runs/_",
     ),
@@ -50,7 +56,8 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         Deployer,
         JOB,
         "PutJob StopJob ScaleJob StartJob RevertJob RestartJob RestartAlloc Signal SetService ReleaseVolume \
-        MoveVolume PlanJob ExportJob ChangeDeployment POST/jobs DELETE/jobs/_ GET/jobs/_/export POST/jobs/_/scale \
+        MoveVolume PlanJob ExportJob PutJobFile PlanJobFile PromoteDeployment PauseDeployment ResumeDeployment \
+        FailDeployment POST/jobs DELETE/jobs/_ GET/jobs/_/export POST/jobs/_/scale \
         POST/jobs/_/start POST/jobs/_/restart POST/jobs/_/revert POST/plan POST/allocs/_/restart POST/allocs/_/signal \
         POST/allocs/_/service POST/volumes/_/release POST/volumes/_/move POST/jobs/_/deployment/promote \
         POST/jobs/_/deployment/pause POST/jobs/_/deployment/resume POST/jobs/_/deployment/fail \
@@ -61,7 +68,8 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
     (
         Operator,
         UNSCOPED,
-        "SetEligibility RemoveVolume PurgeNode StopUnknown DrainNode ResumeRescheduling PutAlerts \
+        "CordonNode UncordonNode RemoveVolume PurgeNode StopUnknown DrainNode CancelDrain ResumeRescheduling \
+        PutAlerts ExportAlerts \
         TestChannel ListChats AcknowledgeAlert DELETE/nodes/_ POST/nodes/_/cordon POST/nodes/_/uncordon \
         POST/nodes/_/stop-unknown POST/nodes/_/drain DELETE/nodes/_/drain POST/reschedule/resume POST/alerts \
         POST/alerts/_/acknowledge POST/channels/_/test",
@@ -72,7 +80,8 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         "SetSettings RemoveServer RevokeMember ReinstateMember ListMembers GetKeys RestoreSnapshot \
         GetSnapshot SetOperatorToken CreateToken ListTokens RevokeToken DELETE/servers/_ GET/members \
         POST/members/_/revoke POST/members/_/reinstate POST/settings GET/tokens POST/tokens POST/tokens/_/revoke \
-        List Create Revoke GET/audit GET/join-tokens POST/join-tokens POST/join-tokens/_/revoke GetSecret \
+        ListAudit ListJoinTokens CreateJoinToken RevokeJoinToken \
+        GET/audit GET/join-tokens POST/join-tokens POST/join-tokens/_/revoke GetSecret \
         POST/secrets/_/reveal GET/ui/cluster/audit",
     ),
 ];
@@ -81,37 +90,70 @@ pub(super) fn between<'t>(text: &'t str, start: &str, end: &str) -> &'t str {
     text.split_once(start).map_or("", |(_, rest)| rest.split(end).next().unwrap())
 }
 
-/// Encodes a request for a gRPC method. Its fields, which are read from the .proto files, name the job `shop/web`.
-fn grpc_body((service, method): (&str, &str)) -> Vec<u8> {
-    let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/api/minijob/v1")).unwrap();
-    let text: String = files.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap()).collect();
-    let declaration =
-        between(between(&text, &format!("service {service} {{"), "\n}"), &format!("rpc {method}("), ")");
-    let mut message = Vec::new();
-    for field in between(&text, &format!("message {declaration} {{"), "}").split(';') {
-        let words: Vec<&str> = field.split_whitespace().collect();
-        let [.., kind, name, "=", number] = words[..] else { continue };
-        let number = number.parse().unwrap();
-        let value = match (kind, name) {
-            ("string", "namespace") => b"shop".to_vec(),
-            ("string", "name" | "alloc" | "target" | "subject") => b"web".to_vec(),
-            ("string", "signal") => b"HUP".to_vec(),
-            (_, "job") => proto::wire::job::to_wire(&shop_web()).encode_to_vec(),
-            (_, "action") => {
-                prost::encoding::int32::encode(number, &1, &mut message);
-                continue;
-            }
-            _ => continue,
-        };
-        encode(number, &value, &mut message);
+/// A valid request for each operation, by gRPC method. Its fields name the job `shop/web`.
+#[derive(Default)]
+struct Samples(BTreeMap<&'static str, v1::Document>);
+
+impl<O: Operation> Registry<O> for Samples {
+    fn add(&mut self) {
+        let method = O::RPC.strip_prefix("Control/").unwrap();
+        let path = O::HTTP.map_or("", |route| route.path).split('/');
+        let mut fields: Vec<String> =
+            path.filter_map(|part| Some(part.strip_prefix('{')?.strip_suffix('}')?.to_owned())).collect();
+        for schema in [json!(schema_for!(O::Query)), json!(schema_for!(O::Body))] {
+            fields.extend(schema["properties"].as_object().into_iter().flat_map(Map::keys).cloned());
+        }
+        let values = fields.into_iter().filter_map(|field| Some((field.clone(), sample(method, &field)?)));
+        let request = encode(&values.collect::<Map<_, _>>()).unwrap();
+        // A malformed request would fail before its handler checks the scope.
+        assert_eq!(api::grpc::decode::<O>(&request).err(), None, "{method}");
+        self.0.insert(method, request);
     }
-    if method == "Exec" {
-        let command = Some(v1::ExecCommand { argv: vec!["ls".into()], ..Default::default() });
-        let start =
-            v1::ExecStart { namespace: "shop".into(), alloc: "web".into(), task: String::new(), command };
-        message = v1::ExecRequest { kind: Some(v1::exec_request::Kind::Start(start)) }.encode_to_vec();
+}
+
+/// Returns the value of a field, or `None` to omit it.
+fn sample(method: &str, field: &str) -> Option<Value> {
+    Some(match (method, field) {
+        ("PutJob" | "PlanJob", "job") => json!(EncodedJob(shop_web())),
+        ("GetRun", "id") => json!("1"),
+        ("AcknowledgeAlert", "id") | (_, "count") => json!(1),
+        (_, "namespace") => json!("shop"),
+        (_, "name" | "id" | "job" | "target" | "subject" | "node") => json!("web"),
+        (_, "signal") => json!("HUP"),
+        (_, "job_file") => json!("name: web\nnamespace: shop\ncommand: /bin/true"),
+        (_, "file" | "token") => json!(""),
+        (_, "role") => json!("viewer"),
+        (_, "settings") => json!({}),
+        (_, "entries") => json!([]),
+        (_, "hash") => json!(proto::token::hash(b"another token")),
+        _ => return None,
+    })
+}
+
+impl Samples {
+    fn all() -> Self {
+        let mut all = Self::default();
+        api::alerts::register(&mut all);
+        api::cluster::register(&mut all);
+        api::jobs::register(&mut all);
+        api::nodes::register(&mut all);
+        api::secrets::register(&mut all);
+        api::streams::register(&mut all);
+        api::tokens::register(&mut all);
+        all
     }
-    [&[0], &u32::try_from(message.len()).unwrap().to_be_bytes()[..], &message].concat()
+
+    /// Encodes the request for a gRPC method. It is an empty message if the method names no job.
+    fn grpc_body(&self, method: &str) -> Vec<u8> {
+        let mut message = self.0.get(method).map(|request| request.encode_to_vec()).unwrap_or_default();
+        if method == "Exec" {
+            let command = Some(v1::ExecCommand { argv: vec!["ls".into()], ..Default::default() });
+            let start =
+                v1::ExecStart { namespace: "shop".into(), alloc: "web".into(), task: String::new(), command };
+            message = v1::ExecRequest { kind: Some(v1::exec_request::Kind::Start(start)) }.encode_to_vec();
+        }
+        [&[0], &u32::try_from(message.len()).unwrap().to_be_bytes()[..], &message].concat()
+    }
 }
 
 fn http_body(path: &str) -> &'static str {
@@ -140,6 +182,7 @@ struct Route {
 
 /// Returns all routes that need credentials.
 fn routes() -> Vec<Route> {
+    let samples = Samples::all();
     let route = |(method, path, has_namespace): (String, String, bool)| {
         let rpc = path.strip_prefix("/minijob.v1.").and_then(|rpc| rpc.split_once('/'));
         let fill = |text: &str| {
@@ -151,7 +194,7 @@ fn routes() -> Vec<Route> {
         let expected =
             EXPECTED.iter().find(|(.., names)| names.split_whitespace().any(|known| known == name));
         let needs = match rpc {
-            Some(("Agent" | "Enrollment" | "Peer" | "Raft", _) | ("Audit", "Append")) => None,
+            Some(("Agent" | "Enrollment" | "Peer" | "Raft", _) | ("Control", "AppendAudit")) => None,
             _ if path == "/ui/login/redeem" => None,
             _ if expected.is_none() && name.starts_with("GET/ui") => Some((
                 Viewer,
@@ -163,7 +206,7 @@ fn routes() -> Vec<Route> {
                     .unwrap_or_else(|| panic!("{name} is not classified")),
             ),
         };
-        let body = rpc.map_or_else(|| http_body(&path).into(), grpc_body);
+        let body = rpc.map_or_else(|| http_body(&path).into(), |(_, method)| samples.grpc_body(method));
         let uri = fill(if path.contains("/alerts/") { "1" } else { "web" }).replace("/runs/web", "/runs/1")
             + if has_namespace { "?namespace=shop" } else { "" };
         Route { method, uri, body, needs }
@@ -204,12 +247,18 @@ impl TestCluster {
     ) -> String {
         let spec = TokenSpec { name: name.into(), role, scopes: scope.parse().into_iter().collect(), ttl };
         let leader = self.servers[self.leader().await].as_ref().unwrap().cluster();
-        tokens::create(leader, &Caller::admin(), random_request_id(), spec, None).await.unwrap().token
+        let secret = proto::token::generate(proto::model::access::only_namespace(&spec.scopes));
+        let create = Kind::CreateToken { hash: proto::token::hash(secret.as_bytes()), spec };
+        leader.write(&Caller::admin(), random_request_id(), create).await.unwrap();
+        secret
     }
 
     pub(super) async fn revoke_token(&self, name: &str) {
         let leader = self.servers[self.leader().await].as_ref().unwrap().cluster();
-        tokens::revoke(leader, &Caller::admin(), random_request_id(), name.into()).await.unwrap();
+        leader
+            .write(&Caller::admin(), random_request_id(), Kind::RevokeToken { name: name.into() })
+            .await
+            .unwrap();
     }
 }
 
@@ -256,38 +305,32 @@ async fn every_route_admits_exactly_the_expected_roles_and_scopes() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-fn with_token<T>(token: &str, body: T) -> Request<T> {
-    let mut request = Request::new(body);
-    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
-    request
-}
-
 /// A follower learns of a commit after the leader has acknowledged it, so these requests meet an outdated state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn creation_revocation_and_expiry_take_effect_through_a_follower() {
     let cluster = TestCluster::formed().await;
     let follower = (cluster.leader().await + 1) % 3;
-    let mut control = cluster.control(follower).await;
-    let channel = cluster.channel(follower, Credentials::for_client(cluster.trust()));
+    let (control, other) = (cluster.control(follower).await, cluster.control(follower).await);
     for _ in 0..10 {
         let token = cluster.create_token("ci", Deployer, "", None).await;
-        TokensClient::new(channel.clone()).who_am_i(with_token(&token, v1::WhoAmIRequest {})).await.unwrap();
+        other.with_token(&token).send(WhoAmI {}).await.unwrap();
         cluster.revoke_token("ci").await;
-        let stop = control.stop_job(with_token(&token, v1::StopJobRequest::default())).await;
+        let stop = control.with_token(&token).send(stop_request("web")).await;
         assert_eq!(stop.unwrap_err().code(), Code::PermissionDenied);
     }
     for (name, ttl) in [("revoked", None), ("expired", Some(Duration::from_secs(3)))] {
         let token = cluster.create_token(name, Viewer, "", ttl).await;
-        let follow = v1::EventsRequest { follow: true, ..Default::default() };
-        let mut events = control.events(with_token(&token, follow)).await.unwrap().into_inner();
-        let wait = Some(v1::Wait { revision: u64::MAX, wait_ms: 30_000 });
-        let (blocked, ()) =
-            tokio::join!(control.list_nodes(with_token(&token, v1::ListNodesRequest { wait })), async {
-                sleep(Duration::from_millis(200)).await;
-                if ttl.is_none() {
-                    cluster.revoke_token(name).await;
-                }
-            });
+        let control = control.with_token(&token);
+        let follow = encode(&Events { follow: true, ..Default::default() }).unwrap();
+        let mut events = control.streams().events(follow).await.unwrap().into_inner();
+        let wait = Some(DurationParam(Duration::from_secs(30)));
+        let list = ListNodes { wait, revision: Revision(u64::MAX), ..Default::default() };
+        let (blocked, ()) = tokio::join!(control.send(list), async {
+            sleep(Duration::from_millis(200)).await;
+            if ttl.is_none() {
+                cluster.revoke_token(name).await;
+            }
+        });
         let streamed = loop {
             if let Err(status) =
                 tokio::time::timeout(TIMEOUT, events.message()).await.unwrap().map(Option::unwrap)

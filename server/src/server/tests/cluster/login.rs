@@ -1,8 +1,7 @@
 //! Sessions of the web UI on several servers.
 
+use proto::api::tokens::CreateLoginCode;
 use proto::model::access::Role::Viewer;
-use proto::view::LoginCode;
-use proto::wire::v1::tokens_client::TokensClient;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
@@ -43,9 +42,8 @@ impl TestCluster {
     }
 
     async fn login_code(&self, number: usize) -> Value {
-        let mut tokens = TokensClient::new(self.channel(number, Credentials::for_client(self.trust())));
-        let document = tokens.create_login_code(self.request(v1::CreateLoginCodeRequest {})).await.unwrap();
-        json!({ "code": serde_json::from_slice::<LoginCode>(&document.into_inner().json).unwrap().code })
+        let login = self.control(number).await.send(CreateLoginCode {}).await.unwrap();
+        json!({ "code": login.code })
     }
 
     async fn until_overview(&self, number: usize, cookie: &str, is_stale: bool) {

@@ -6,19 +6,22 @@ use std::path::Path;
 use std::time::Duration;
 
 use pki::tls::{Keys, Trust};
+use proto::api::cluster::{ListServers, RemoveServer, RevokeMember};
+use proto::api::grpc::{Prepared, encode};
+use proto::api::jobs::ListJobs;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::random_request_id;
-use proto::view::ServerList;
+use proto::view::{ServerList, WriteResult};
 use proto::wire::v1;
-use proto::wire::v1::control_client::ControlClient;
 use server_core::testing::job;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Status};
 
 use super::*;
 use crate::raft::Purpose;
+use crate::testing::client::{Client, put_request, stop_request};
 
 mod access;
 mod agents;
@@ -123,34 +126,21 @@ impl TestCluster {
     }
 
     /// Returns an operator's client for a server.
-    async fn control(&self, number: usize) -> ControlClient<Channel> {
+    async fn control(&self, number: usize) -> Client {
         self.wait_enrolled(number).await;
-        ControlClient::new(self.channel(number, Credentials::for_client(self.trust())))
-    }
-
-    fn request<T>(&self, body: T) -> Request<T> {
-        let mut request = Request::new(body);
-        let token = self.running().next().expect("a server is running").1.token().to_owned();
-        request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
-        request
+        let token = self.running().next().expect("a server is running").1.token();
+        Client::new(self.channel(number, Credentials::for_client(self.trust()))).with_token(token)
     }
 
     /// Writes a job through a server, retrying while there is no leader or the outcome is unknown.
-    async fn put(&self, number: usize, name: &str) -> v1::PutJobReply {
-        let put = v1::PutJobRequest {
-            request_id: random_request_id().0.to_be_bytes().to_vec().into(),
-            job: Some(proto::wire::job::to_wire(&job(name, 1))),
-            ..v1::PutJobRequest::default()
-        };
-        let call = async || self.control(number).await.put_job(self.request(put.clone())).await;
-        with_retries(call).await
+    async fn put(&self, number: usize, name: &str) -> WriteResult {
+        let put = Prepared::new(&put_request(job(name, 1))).unwrap();
+        with_retries(async || self.control(number).await.send_prepared(&put).await).await
     }
 
     /// Lists the names of all jobs through a server.
     async fn jobs(&self, number: usize) -> BTreeSet<String> {
-        let all = v1::ListJobsRequest::default();
-        let call = async || self.control(number).await.list_jobs(self.request(all.clone())).await;
-        let list: proto::view::JobList = serde_json::from_slice(&with_retries(call).await.json).unwrap();
+        let list = with_retries(async || self.control(number).await.send(ListJobs::default()).await).await;
         list.items.into_iter().map(|job| job.name).collect()
     }
 
@@ -160,9 +150,7 @@ impl TestCluster {
 
     /// Lists the servers, returning an error instead of panicking.
     async fn try_members(&self, number: usize) -> Result<ServerList, Status> {
-        let request = self.request(v1::ListServersRequest::default());
-        let list = self.control(number).await.list_servers(request).await?;
-        Ok(serde_json::from_slice(&list.into_inner().json).unwrap())
+        self.control(number).await.send(ListServers {}).await
     }
 
     async fn until_members(
@@ -184,11 +172,11 @@ impl TestCluster {
 }
 
 /// Retries a call as the CLI does, while there is no leader or the outcome is unknown.
-async fn with_retries<T>(call: impl AsyncFn() -> Result<Response<T>, Status>) -> T {
+async fn with_retries<T>(call: impl AsyncFn() -> Result<T, Status>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let status = match call().await {
-            Ok(reply) => return reply.into_inner(),
+            Ok(reply) => return reply,
             Err(status) => Error::from(&status),
         };
         let again = matches!(status.kind, ErrorKind::NotLeader | ErrorKind::Unavailable);
@@ -265,9 +253,9 @@ async fn late_server_becomes_voter_and_removal_is_permanent() {
     let voting = |list: &ServerList| list.items.iter().filter(|server| server.voter).count();
     cluster.until_members(3, "the fourth server is a voter", |list| voting(list) == 4).await;
     assert!(cluster.put(3, "shop").await.changed);
-    let remove = v1::RemoveServerRequest { server: "s3".into() };
-    let removed = cluster.control(3).await.remove_server(cluster.request(remove)).await.expect("removed");
-    assert!(removed.into_inner().changed);
+    let remove = RemoveServer { name: "s3".into() };
+    let removed = cluster.control(3).await.send(remove).await.expect("removed");
+    assert!(removed.changed);
     cluster.until_members(0, "three are left", |list| list.items.len() == 3).await;
     cluster.stop(3).await;
     cluster.start(3, 0).await;
@@ -361,9 +349,8 @@ async fn revoking_a_server_removes_it() {
     let leader = cluster.leader().await;
     let (revoked, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
     let revoke = async |cluster: &TestCluster, name: String| {
-        let request = v1::RevokeMemberRequest { member: name, ..v1::RevokeMemberRequest::default() };
-        let answer = cluster.control(survivor).await.revoke_member(cluster.request(request)).await;
-        answer.map(|reply| reply.into_inner().changed).map_err(|status| Error::from(&status))
+        let answer = cluster.control(survivor).await.send(RevokeMember { name }).await;
+        answer.map(|reply| reply.changed).map_err(|status| Error::from(&status))
     };
     let refused = revoke(&cluster, format!("s{leader}")).await.expect_err("the leader cannot be revoked");
     assert!(refused.kind == ErrorKind::Refused && refused.hint.contains("stop it"), "{refused:?}");

@@ -6,8 +6,9 @@ use server_core::state::{backup, write_snapshot};
 use super::*;
 
 async fn save(cluster: &TestCluster, number: usize) -> Vec<u8> {
-    let request = cluster.request(v1::GetSnapshotRequest::default());
-    let mut parts = cluster.control(number).await.get_snapshot(request).await.expect("a stream").into_inner();
+    let request = v1::GetSnapshotRequest::default();
+    let mut parts =
+        cluster.control(number).await.streams().get_snapshot(request).await.expect("a stream").into_inner();
     let mut file = Vec::new();
     while let Some(part) = parts.next().await {
         file.extend(part.expect("a part").data);
@@ -15,19 +16,21 @@ async fn save(cluster: &TestCluster, number: usize) -> Vec<u8> {
     file
 }
 
-async fn restore(cluster: &TestCluster, number: usize, file: &[u8]) -> Result<v1::WriteReply, Error> {
-    let request_id = random_request_id().0.to_be_bytes().to_vec();
+async fn restore(cluster: &TestCluster, number: usize, file: &[u8]) -> Result<WriteResult, Error> {
+    let request_id = random_request_id().to_string();
     let part = |(at, data): (usize, &[u8])| v1::RestoreSnapshotRequest {
         old_keys: Vec::new(),
         discard_secrets: false,
-        request_id: if at == 0 { request_id.clone().into() } else { Default::default() },
+        request_id: (at == 0).then(|| request_id.clone()),
         force: false,
         data: data.to_vec().into(),
     };
     let parts: Vec<_> = file.chunks(1000).enumerate().map(part).collect();
-    let request = cluster.request(futures::stream::iter(parts));
-    let answer = cluster.control(number).await.restore_snapshot(request).await;
-    answer.map(tonic::Response::into_inner).map_err(|status| Error::from(&status))
+    let request = futures::stream::iter(parts);
+    let answer = cluster.control(number).await.streams().restore_snapshot(request).await;
+    answer
+        .map(|reply| serde_json::from_slice(&reply.get_ref().json).unwrap())
+        .map_err(|status| Error::from(&status))
 }
 
 fn bytes_of(server: &Handle) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! Secrets in a cluster of several servers.
 
-use proto::wire::v1::secrets_client::SecretsClient;
+use proto::api::secrets::SetSecret;
 use server_core::state::secrets::{LATEST, SecretId};
 
 use super::*;
@@ -18,19 +18,9 @@ async fn secret_survives_a_retry_and_a_key_rotation() {
         sleep(Duration::from_millis(20)).await;
     }
     let (id, value) = (SecretId::new("default", "db"), bytes::Bytes::from_static(b"\0\xff canary"));
-    let request_id = random_request_id().0.to_be_bytes().to_vec().into();
-    let set = v1::SetSecretRequest {
-        request_id,
-        name: id.name.clone(),
-        value: value.clone(),
-        ..Default::default()
-    };
+    let set = Prepared::new(&SetSecret::from_bytes(String::new(), id.name.clone(), &value, false)).unwrap();
     for number in 0..3 {
-        cluster.wait_enrolled(number).await;
-        let mut client =
-            SecretsClient::new(cluster.channel(number, Credentials::for_client(cluster.trust())));
-        let reply = client.set_secret(cluster.request(set.clone())).await.unwrap().into_inner();
-        let written: proto::view::SecretWrite = serde_json::from_slice(&reply.json).unwrap();
+        let written = cluster.control(number).await.send_prepared(&set).await.unwrap();
         assert_eq!((written.changed, written.version), (true, 1), "a retry returns the first outcome");
     }
 

@@ -1,0 +1,316 @@
+//! The operations on jobs, deployments, runs, allocations and volumes.
+
+use std::collections::BTreeMap;
+
+use super::fields::switch;
+use super::{DurationParam, EncodedJob};
+use crate::ids::{JobVersion, Revision};
+use crate::view::{
+    AllocView, DeploymentList, DeploymentView, Explanation, Export, History, JobList, JobStatus, List, Plan,
+    PutItem, RunList, RunView, ScrapeGroup, ServiceView, SignalResult, StartedRun, UptimeList, VolumeList,
+    WriteResult,
+};
+
+operations! {
+    /// List jobs, with unhealthy jobs first
+    #[derive(Default)]
+    ListJobs -> JobList, Needs(Read), LeaderRead, get "/v1/jobs" {
+        query { namespace: String, wait: Option<DurationParam>, revision: Revision }
+    }
+
+    /// Get the status of a job
+    GetJob -> JobStatus, Needs(Read), LeaderRead, get "/v1/jobs/{name}" {
+        path { name: String }
+        query { namespace: String, wait: Option<DurationParam>, revision: Revision }
+    }
+
+    /// Submit a job that the client has parsed
+    PutJob -> WriteResult, Needs(Submit), LeaderWrite {
+        body {
+            job: EncodedJob,
+            /// Rejects the write unless the job is at this version. 0 requires that the job does not exist.
+            expected_version: Option<JobVersion>,
+            /// A comment that is stored with the version.
+            #[serde(default)] message: String,
+        }
+    }
+
+    /// Submit the jobs of a job file
+    PutJobFile -> List<PutItem>, Needs(Submit), LeaderWrite, post "/v1/jobs" {
+        body + request_id {
+            /// The job file's text.
+            job_file: String,
+            /// The file name to use in error messages.
+            file: Option<String>,
+            #[serde(default)] message: String,
+            expected_version: Option<JobVersion>,
+            /// The `origin` from the job's status. Without it, the job no longer belongs to the directory that it
+            /// came from.
+            origin: Option<String>,
+        }
+    }
+
+    /// Show what submitting a parsed job would change
+    PlanJob -> Plan, Needs(Submit), LeaderRead {
+        body { job: EncodedJob }
+    }
+
+    /// Show what submitting a job file would change
+    PlanJobFile -> List<Plan>, Needs(Submit), LeaderRead, post "/v1/plan" {
+        body {
+            /// The job file's text.
+            job_file: String,
+            /// The file name to use in error messages.
+            file: Option<String>,
+        }
+    }
+
+    /// Stop a job
+    StopJob -> WriteResult, Needs(Submit), LeaderWrite, delete "/v1/jobs/{name}" {
+        path { name: String }
+        query + request_id {
+            namespace: String,
+            /// Also delete the job once all of its allocations have ended.
+            #[serde(deserialize_with = "switch")] purge: bool,
+        }
+    }
+
+    /// List the retained versions of a job, newest first
+    JobHistory -> History, Needs(Read), LeaderRead, get "/v1/jobs/{name}/history" {
+        path { name: String }
+        query { namespace: String }
+    }
+
+    // A job definition may hold passwords, so a viewer may not read it.
+    /// Export a job version as a job file
+    ExportJob -> Export, Needs(Submit), LeaderRead, get "/v1/jobs/{name}/export" {
+        path { name: String }
+        query {
+            namespace: String,
+            /// The job version. Defaults to the current version.
+            version: Option<JobVersion>,
+        }
+    }
+
+    /// Change the count of a group
+    ScaleJob -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/jobs/{name}/scale" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {
+            /// May be omitted if the job has only one group.
+            #[serde(default)] group: String,
+            /// The desired number of allocations.
+            count: u32,
+        }
+    }
+
+    /// Start a stopped job
+    StartJob -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/jobs/{name}/start" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {}
+    }
+
+    /// Restart all allocations of a job
+    RestartJob -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/jobs/{name}/restart" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {
+            /// Restarts only this group. Cannot be combined with `pull`.
+            group: Option<String>,
+            /// Restarts all allocations at the same time instead of one by one.
+            #[serde(default)] at_once: bool,
+            /// Restarts only the groups whose image has a newer digest in its registry, using the new image.
+            #[serde(default)] pull: bool,
+        }
+    }
+
+    /// Roll a job back to an earlier version
+    RevertJob -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/jobs/{name}/revert" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {
+            /// The version whose spec is submitted as a new version. Defaults to the newest stable version whose
+            /// spec differs from the current one, ignoring counts.
+            version: Option<JobVersion>,
+            /// Rejects the request if the job has another version when the request arrives. This includes the retry
+            /// of a request that has succeeded.
+            expected_version: Option<JobVersion>,
+        }
+    }
+
+    /// Explain the state of a job, allocation or node
+    Why -> Explanation, Needs(Read), LeaderRead, get "/v1/why/{target}" {
+        path { target: String }
+        query { namespace: String }
+    }
+
+    /// Get the uptime of jobs
+    ListUptime -> UptimeList, Needs(Read), LeaderRead, get "/v1/uptime" {
+        query {
+            namespace: String,
+            /// Return only this job, including its health history.
+            job: String,
+        }
+    }
+
+    /// List scrape targets for Prometheus service discovery
+    ListScrapeTargets -> Vec<ScrapeGroup>, Needs(Read), LeaderRead, get "/v1/sd/prometheus" {
+        query { namespace: String }
+    }
+
+    /// List deployments, newest first
+    #[derive(Default)]
+    ListDeployments -> DeploymentList, Needs(Read), LeaderRead, get "/v1/deployments" {
+        query {
+            namespace: String,
+            /// Return the deployments of all retained versions of this job.
+            job: String,
+        }
+    }
+
+    /// Get the deployment of a job version
+    GetDeployment -> DeploymentView, Needs(Read), LeaderRead, get "/v1/jobs/{name}/deployment" {
+        path { name: String }
+        query {
+            namespace: String,
+            /// The job version. Defaults to the current version.
+            version: Option<JobVersion>,
+        }
+    }
+
+    /// Promote the canaries of a deployment
+    PromoteDeployment -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/jobs/{name}/deployment/promote" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {
+            /// Rejects the request unless this is the job's current version.
+            version: Option<JobVersion>,
+        }
+    }
+
+    /// Pause a deployment
+    PauseDeployment -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/jobs/{name}/deployment/pause" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {
+            /// Rejects the request unless this is the job's current version.
+            version: Option<JobVersion>,
+        }
+    }
+
+    /// Resume a paused deployment
+    ResumeDeployment -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/jobs/{name}/deployment/resume" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {
+            /// Rejects the request unless this is the job's current version.
+            version: Option<JobVersion>,
+        }
+    }
+
+    /// Mark a deployment as failed
+    FailDeployment -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/jobs/{name}/deployment/fail" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {
+            /// Rejects the request unless this is the job's current version.
+            version: Option<JobVersion>,
+        }
+    }
+
+    /// List the runs of a job, newest first
+    ListRuns -> RunList, Needs(Read), LeaderRead, get "/v1/jobs/{name}/runs" {
+        path { name: String }
+        query {
+            namespace: String,
+            /// The number of most recent runs to return.
+            limit: Option<u32>,
+        }
+    }
+
+    /// Get one run of a job
+    GetRun -> RunView, Needs(Read), LeaderRead, get "/v1/jobs/{name}/runs/{id}" {
+        path { name: String, id: String }
+        query { namespace: String, wait: Option<DurationParam>, revision: Revision }
+    }
+
+    /// Start a run of a job
+    StartRun -> StartedRun, Needs(Submit), LeaderWrite, post "/v1/jobs/{name}/runs" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {
+            /// The values of the job's parameters.
+            #[serde(default)] parameters: BTreeMap<String, String>,
+            /// If a kept run of the job has this key, the response names that run, and no run starts.
+            idempotency_key: Option<String>,
+        }
+    }
+
+    /// Get the status of an allocation
+    GetAlloc -> AllocView, Needs(Read), LeaderRead, get "/v1/allocs/{id}" {
+        path { id: String }
+        query { namespace: String }
+    }
+
+    /// Restart an allocation
+    RestartAlloc -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/allocs/{id}/restart" {
+        path { id: String }
+        query { namespace: String }
+        body + request_id {}
+    }
+
+    /// Send a signal to a running task
+    Signal -> SignalResult, Needs(Submit), LeaderWrite, post "/v1/allocs/{id}/signal" {
+        path { id: String }
+        query { namespace: String }
+        body + request_id {
+            signal: String,
+            /// May be omitted if the allocation has only one task.
+            #[serde(default)] task: String,
+        }
+    }
+
+    /// Set additional tags and metadata on a running task's service
+    SetService -> ServiceView, Needs(Submit), LeaderWrite, post "/v1/allocs/{id}/service" {
+        path { id: String }
+        query { namespace: String }
+        body + request_id {
+            /// May be omitted if the allocation has only one service.
+            #[serde(default)] service: String,
+            #[serde(default)] tags: Vec<String>,
+            #[serde(default)] meta: BTreeMap<String, String>,
+        }
+    }
+
+    /// List the bindings of slots to node-local volumes
+    ListVolumes -> VolumeList, Needs(Read), LeaderRead, get "/v1/volumes" {
+        query { namespace: String }
+    }
+
+    /// Release the volume bindings of a job or slot
+    ReleaseVolume -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/volumes/{target}/release" {
+        path { target: String }
+        query { namespace: String }
+        body + request_id {}
+    }
+
+    /// Bind a job or slot to the node to which its data was moved
+    MoveVolume -> WriteResult, Needs(Submit), LeaderWrite, post "/v1/volumes/{target}/move" {
+        path { target: String }
+        query { namespace: String }
+        body + request_id {
+            /// The node that now has the data.
+            node: String,
+        }
+    }
+
+    /// Delete a Docker volume with its data, and return the name of its node
+    RemoveVolume -> String, Needs(Operator), LeaderWrite {
+        body {
+            name: String,
+            /// May be omitted if the volume bindings name exactly one node, or the cluster has one node.
+            #[serde(default)] node: String,
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! The operations on secrets.
+
+use crate::view::{SecretList, SecretValueView, SecretWrite, WriteResult};
+
+operations! {
+    /// List secrets and the jobs that use them
+    ListSecrets -> SecretList, Needs(Read), LeaderRead, get "/v1/secrets" {
+        query { namespace: String }
+    }
+
+    /// Set a secret and deploy the jobs that use it
+    SetSecret -> SecretWrite, Needs(Submit), LeaderWrite, post "/v1/secrets/{name}" {
+        path { name: String }
+        query { namespace: String }
+        body + request_id {
+            /// The new value. Exactly one of `value` and `value_base64` is required.
+            value: Option<String>,
+            value_base64: Option<String>,
+            /// Destroys the older values, and does not roll back a job whose deployment fails.
+            #[serde(default)] no_rollback: bool,
+        }
+    }
+
+    /// Remove a secret that is not in use
+    RemoveSecret -> WriteResult, Needs(Submit), LeaderWrite, delete "/v1/secrets/{name}" {
+        path { name: String }
+        query + request_id { namespace: String }
+    }
+
+    /// List the retained versions of a secret, newest first
+    SecretHistory -> SecretList, Needs(Read), LeaderRead, get "/v1/secrets/{name}/history" {
+        path { name: String }
+        query { namespace: String }
+    }
+
+    /// Read the value of a secret, which the audit log records
+    GetSecret -> SecretValueView, Needs(Admin), LeaderWrite, post "/v1/secrets/{name}/reveal" {
+        path { name: String }
+        query { namespace: String }
+        body {
+            /// Defaults to the current version.
+            version: Option<u64>,
+        }
+    }
+}
+
+impl SetSecret {
+    /// Returns the request for a value that need not be text.
+    #[must_use]
+    pub fn from_bytes(namespace: String, name: String, value: &[u8], no_rollback: bool) -> Self {
+        let value_base64 = Some(data_encoding::BASE64.encode(value));
+        Self { name, namespace, value: None, value_base64, no_rollback }
+    }
+}

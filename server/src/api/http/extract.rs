@@ -1,0 +1,72 @@
+//! Extracts operations and JSON bodies from requests. Unknown keys are rejected, so that a typo is not silently
+//! ignored.
+
+use axum::body::Bytes;
+use axum::extract::{FromRequest, FromRequestParts as _, Path, Query, Request};
+use axum::response::{IntoResponse as _, Response};
+use http::{Method, Uri};
+use proto::api::Operation;
+use proto::error::{Error, Kind};
+use proto::ids::RequestId;
+use serde::de::DeserializeOwned;
+
+use super::HttpError;
+use crate::api::HTTP_BODY_BYTES;
+use crate::api::handlers::parse_request_id;
+
+/// Extracts an operation and its request ID from the path, the query string and the body.
+pub(crate) struct Decoded<O>(pub(super) O, pub(super) RequestId);
+
+impl<S: Send + Sync, O: Operation> FromRequest<S> for Decoded<O> {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Response> {
+        let reject = |error| HttpError(error).into_response();
+        let (mut parts, body) = request.into_parts();
+        let Path(path) =
+            Path::from_request_parts(&mut parts, state).await.map_err(|it| it.into_response())?;
+        let query = query(&parts.uri).map_err(reject)?;
+        // Only a POST has fields in its body.
+        let body = if parts.method == Method::POST { body } else { axum::body::Body::empty() };
+        let body = Body::from_request(Request::from_parts(parts, body), state).await;
+        let (operation, id) = O::from_http(path, query, body.map_err(|error| reject(error.0))?.0);
+        Ok(Self(operation, parse_request_id(id.as_deref()).map_err(reject)?))
+    }
+}
+
+/// Parses the query string. An endpoint without query parameters, whose `T` has no fields, ignores it.
+fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Error> {
+    let uri = if size_of::<T>() == 0 { &Uri::default() } else { uri };
+    Query::try_from_uri(uri).map(|Query(params)| params).map_err(|rejection| {
+        let text = rejection.body_text();
+        let reason = text.strip_prefix("Failed to deserialize query string: ").unwrap_or(&text);
+        Error::new(Kind::Invalid, format!("invalid query string: {reason}"))
+    })
+}
+
+/// Extracts the JSON request body as a `T`.
+pub(crate) struct Body<T>(pub(crate) T);
+
+impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
+    type Rejection = HttpError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, HttpError> {
+        let bytes = Bytes::from_request(request, state).await.map_err(|rejection| {
+            let too_large = rejection.status() == http::StatusCode::PAYLOAD_TOO_LARGE;
+            let kind = if too_large { Kind::TooLarge } else { Kind::Invalid };
+            let max = HTTP_BODY_BYTES;
+            let message = if too_large {
+                format!("the request body exceeds the limit of {max} bytes")
+            } else {
+                "cannot read the request body".to_owned()
+            };
+            HttpError(Error::new(kind, message))
+        })?;
+        // Many writes need no body, so treat an empty body as an empty object.
+        let text = if bytes.is_empty() { b"{}" } else { bytes.as_ref() };
+        let parsed = serde_json::from_slice(text);
+        parsed
+            .map(Self)
+            .map_err(|error| Error::new(Kind::Invalid, format!("invalid request body: {error}")).into())
+    }
+}
