@@ -123,11 +123,14 @@ macro_rules! id_type {
         }
         impl Serialize for $name {
             fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                to.collect_str(self)
+                if to.is_human_readable() { to.collect_str(self) } else { to.serialize_u64(self.0) }
             }
         }
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+                if !from.is_human_readable() {
+                    return u64::deserialize(from).map(Self);
+                }
                 String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
             }
         }
@@ -194,7 +197,7 @@ counter! {
 pub type LeaderEpoch = Revision;
 
 /// A random 128-bit idempotency key. It lets a client retry a write without the write being applied twice.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub u128);
 
 impl RequestId {

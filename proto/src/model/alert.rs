@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Severity;
-use super::encoding::is_default;
+use crate::encoding::is_default;
 use crate::time::Timestamp;
 
 /// Maximum number of alerts listed in one notification. Further alerts are only counted.

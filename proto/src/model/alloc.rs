@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::CheckResult;
+use crate::encoding::millis;
 use crate::ids::AllocId;
 use crate::signals;
 use crate::time::Timestamp;
@@ -196,7 +197,7 @@ pub struct TaskExit {
     /// When the attempt ended, by the node's clock.
     pub at: Timestamp,
     /// How long the attempt ran.
-    #[serde(rename = "ran_ms", with = "as_millis")]
+    #[serde(rename = "ran_ms", with = "millis")]
     #[schemars(with = "u64")]
     pub ran: Duration,
     /// The last lines of output if the attempt failed. At most 4 KiB.
@@ -280,20 +281,6 @@ impl AllocStatus {
     #[must_use]
     pub const fn new(id: AllocId, seq: u64, state: AllocState, tasks: Vec<TaskStatus>) -> Self {
         Self { id, seq, state, tasks, ports: BTreeMap::new() }
-    }
-}
-
-mod as_millis {
-    use serde::{Deserializer, Serializer};
-
-    use super::{Deserialize, Duration};
-
-    pub(super) fn serialize<S: Serializer>(duration: &Duration, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_u64(crate::time::millis(*duration))
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        u64::deserialize(from).map(Duration::from_millis)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::is_default;
+use crate::encoding::is_default;
 
 /// A file or an archive that is downloaded into the task directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{is_default, optional_millis};
 use super::{ImageName, Rlimit};
+use crate::encoding::{is_default, optional_millis};
 
 /// The container-specific settings of a task. Empty and `None` values use the default of the image or the
 /// Docker daemon.

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Group;
-use super::encoding::is_default;
+use crate::encoding::is_default;
 
 /// A dependency on another group, or on all groups of another job.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{binary, is_default};
+use crate::encoding::{binary, is_default};
 
 /// A volume that the tasks of a group can mount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::is_default;
+use crate::encoding::is_default;
 
 /// The range from which the servers allocate the UID of each job. The job's GID is the same number. The range is
 /// above those that systemd and container runtimes use.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{is_default, optional_millis};
 use super::{
     Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, OnLoss, Overlap, Parameter,
     Placement, Port, Program, Reschedule, Resources, Restart, Schedule, Service, Task, Update, Volume,
     VolumeSource,
 };
+use crate::encoding::{is_default, optional_millis};
 pub use crate::ids::DEFAULT_NAMESPACE;
 use crate::ids::JobKey;
 

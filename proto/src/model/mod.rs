@@ -10,7 +10,6 @@ mod check_result;
 mod container;
 pub mod dependency;
 mod docker_access;
-mod encoding;
 mod event;
 mod files;
 mod grant;

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::is_default;
+use crate::encoding::is_default;
 
 /// A Docker network that containers of a group may join. It never spans nodes: each node has its own network
 /// of this name.

@@ -7,10 +7,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Resources;
+use crate::encoding::optional_millis;
 use crate::ids::NodeId;
 
 /// The information that an agent sends when it registers its node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeIdentity {
     /// Generated randomly and stored in the agent's data directory.
     pub id: NodeId,
@@ -32,6 +33,7 @@ pub struct NodeIdentity {
     /// the node is its own failure domain.
     pub failure_domain: Option<String>,
     /// Set if the agent is shutting down and requests a drain with this deadline first.
+    #[serde(with = "optional_millis")]
     pub leaving: Option<Duration>,
 }
 

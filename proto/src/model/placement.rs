@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::is_default;
+use crate::encoding::is_default;
 
 /// The placement rules of a group. Expressions and attribute names are stored as written. See
 /// `jobspec::expr`.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{is_default, millis};
+use crate::encoding::{is_default, millis};
 
 /// Minimum delay before a restart. Prevents a busy loop when a program exits immediately.
 pub const MIN_DELAY: Duration = Duration::from_millis(100);

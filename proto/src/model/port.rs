@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::Group;
-use super::encoding::is_default;
+use crate::encoding::is_default;
 
 /// A node port that is reserved for a group. See [`Group::reserved_port`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

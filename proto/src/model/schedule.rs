@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{is_default, millis};
+use crate::encoding::{is_default, millis};
 
 /// When a periodic job runs. `jobspec::schedule` computes the times.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

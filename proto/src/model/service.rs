@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{is_default, millis};
 use super::{Group, Lifecycle, Protocol};
+use crate::encoding::{is_default, millis};
 use crate::units::show_duration;
 
 /// Maximum number of tags. A Traefik router needs about five.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{is_default, millis};
 use super::{
     After, Confinement, Container, Limits, Mount, NodeEnvFile, OnExhausted, Resources, Restart, SecretRef,
     TaskFile, Template,
 };
+use crate::encoding::{is_default, millis};
 
 /// A process or container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

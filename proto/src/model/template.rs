@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::encoding::millis;
+use crate::encoding::millis;
 
 /// A file that is rendered before each start of its task, and again whenever its content would change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::encoding::{is_default, millis};
 use super::{Group, Network};
+use crate::encoding::{is_default, millis};
 
 /// Controls how a new version replaces the allocations of a group. The settings have the same meanings as in
 /// Nomad's `update` block.

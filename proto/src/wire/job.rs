@@ -1,19 +1,10 @@
-//! The encoding of a [`Job`] on the wire and on disk: the serde form of the model, as MessagePack with field names.
-//!
-//! Equal jobs have equal bytes, because the model uses only ordered collections. As in protobuf, a reader ignores unknown
-//! fields. A new field therefore needs `#[serde(default, skip_serializing_if = "is_default")]`, and renaming a field or a
-//! variant changes the format.
+//! Jobs and groups in gRPC messages, in the [`crate::encoding`] of the model.
 //!
 //! Decoding checks only the types. Call `jobspec::validate::validate` on a job from an untrusted source.
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::{BadMessage, v1};
+use crate::encoding::{decode, encode};
 use crate::model::{Group, Job, Resources};
-
-/// Bounds the recursion while unknown fields are skipped. A job needs about ten levels.
-const MAX_DEPTH: usize = 32;
 
 /// Encodes a job.
 #[must_use]
@@ -26,7 +17,7 @@ pub fn to_wire(job: &Job) -> v1::Job {
 /// # Errors
 /// [`BadMessage`] if the bytes are not an encoded job.
 pub fn from_wire(job: v1::Job) -> Result<Job, BadMessage> {
-    decode(&job.msgpack, "job")
+    decode(&job.msgpack).map_err(|_| BadMessage { field: "job" })
 }
 
 /// Encodes one group, for an agent.
@@ -40,23 +31,13 @@ pub fn group_to_wire(group: &Group) -> v1::Group {
 /// # Errors
 /// [`BadMessage`] if the bytes are not an encoded group.
 pub fn group_from_wire(group: v1::Group) -> Result<Group, BadMessage> {
-    decode(&group.msgpack, "group")
+    decode(&group.msgpack).map_err(|_| BadMessage { field: "group" })
 }
 
 /// Returns the size of the encoded job in bytes.
 #[must_use]
 pub fn stored_size(job: &Job) -> usize {
     encode(job).len()
-}
-
-fn encode(value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::to_vec_named(value).expect("the model serializes to memory without errors")
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8], field: &'static str) -> Result<T, BadMessage> {
-    let mut decoder = rmp_serde::Deserializer::from_read_ref(bytes);
-    decoder.set_max_depth(MAX_DEPTH);
-    T::deserialize(&mut decoder).map_err(|_| BadMessage { field })
 }
 
 #[must_use]

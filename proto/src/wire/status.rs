@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use prost::Message as _;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
 use super::{BadMessage, required, v1};
 use crate::ids::AllocId;
 use crate::model::{
@@ -40,6 +44,21 @@ pub fn from_wire(status: v1::AllocStatus) -> Result<AllocStatus, BadMessage> {
         tasks: status.tasks.into_iter().map(task_from_wire).collect::<Result<_, _>>()?,
         ports: status.ports.into_iter().map(port).collect::<Result<_, BadMessage>>()?,
     })
+}
+
+/// A command holds a report as the agent's message. Field names would triple its size, and the reports of a full
+/// node would no longer fit in the one command that registers it.
+impl Serialize for AllocStatus {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&to_wire(self).encode_to_vec())
+    }
+}
+
+impl<'de> Deserialize<'de> for AllocStatus {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = crate::encoding::binary::deserialize(deserializer)?;
+        from_wire(v1::AllocStatus::decode(bytes).map_err(D::Error::custom)?).map_err(D::Error::custom)
+    }
 }
 
 fn state_to_wire(state: AllocState) -> v1::AllocState {

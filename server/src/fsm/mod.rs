@@ -54,10 +54,8 @@ impl Fsm for StateMachine {
             }
             Err(error) => {
                 self.broken = true;
-                let cause =
-                    std::error::Error::source(&error).map_or(String::new(), |cause| format!(": {cause}"));
                 self.view.mark_broken(format!(
-                    "cannot decode the command in Raft log entry {index} ({error}{cause}); \
+                    "cannot decode the command in Raft log entry {index} ({error}); \
                     run the version of minijob that wrote it, or a newer one"
                 ));
                 self.refuse()

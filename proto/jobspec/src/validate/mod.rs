@@ -160,7 +160,7 @@ fn validate_with(job: &Job, parses: bool) -> Result<(), ValidationError> {
 
 /// Returns the size that a setting adds to an encoded job.
 pub(crate) fn encoded_size(setting: &impl serde::Serialize) -> usize {
-    rmp_serde::to_vec_named(setting).map_or(0, |bytes| bytes.len())
+    proto::encoding::encode(setting).len()
 }
 
 /// Checks the job-level placement keys of a job file. They need a separate check, because a `Job` only stores

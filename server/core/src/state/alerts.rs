@@ -9,6 +9,8 @@ use proto::model::{Alert, Message, Mute};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::codec::rows;
+
 /// Maximum length of a channel's outbox: a day of reminders. Further messages are only counted.
 pub const MESSAGES_PER_CHANNEL: usize = 100;
 /// After this many messages a channel is rate limited and further alerts are batched. Non-critical alerts are
@@ -16,7 +18,8 @@ pub const MESSAGES_PER_CHANNEL: usize = 100;
 pub const RATE_LIMIT_MESSAGES: usize = 10;
 
 /// The alert configuration, the alerts, and the delivery state of their notifications.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Alerts {
     /// The text of the alert configuration file.
     pub text: Arc<str>,
@@ -29,32 +32,31 @@ pub struct Alerts {
     /// The sequence number of the latest message.
     pub last_message: u64,
     /// Firing alerts, by id.
+    #[serde(with = "rows")]
     pub open: OrdMap<u64, Arc<Alert>>,
     /// Resolved alerts, oldest first.
+    #[serde(with = "rows")]
     pub resolved: Vector<Arc<Alert>>,
     /// Subjects whose notifications are temporarily muted.
     pub mutes: Arc<Vec<Mute>>,
     /// The outbox of each channel, by channel name.
+    #[serde(with = "rows")]
     pub channels: OrdMap<String, Outbox>,
 }
 
 /// The notification queue and delivery state of one channel.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Outbox {
     /// Undelivered messages, oldest first.
-    #[serde(default)]
     pub queue: Vec<Arc<Message>>,
     /// The number of messages dropped since the last successful delivery.
-    #[serde(default)]
     pub dropped: u64,
     /// The creation times of the most recent messages, oldest first. Used for rate limiting.
-    #[serde(default)]
     pub recent_times: Vec<Timestamp>,
     /// The time of the last successful delivery.
-    #[serde(default)]
     pub delivered_at: Option<Timestamp>,
     /// If delivery is failing, the time of the first failure and the error.
-    #[serde(default)]
     pub failing: Option<(Timestamp, String)>,
 }
 
@@ -117,64 +119,11 @@ pub enum AlertChange {
     },
 }
 
-/// One snapshot record of the alerting state.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum AlertPart {
-    /// The configuration, counters and mutes. See [`Alerts`] for the fields.
-    Head {
-        text: String,
-        config_revision: u64,
-        secrets: BTreeMap<String, String>,
-        last_alert_id: u64,
-        last_message: u64,
-        mutes: Vec<Mute>,
-    },
-    /// A firing or resolved alert.
-    Alert(Arc<Alert>),
-    /// A channel's name and outbox.
-    Channel(String, Outbox),
-}
-
 impl Alerts {
     /// Makes an [`AlertChange::Notify`] that was decided before now have no effect, so that it cannot undo a
     /// change to an open alert. The leader then decides again.
     pub(super) fn outdate_decisions(&mut self) {
         self.last_message += 1;
-    }
-
-    /// Splits the alerting state into snapshot records. Returns no records if alerting was never used.
-    pub fn parts(&self) -> impl Iterator<Item = AlertPart> + '_ {
-        let head = (self.config_revision > Revision(0) || !self.mutes.is_empty()).then(|| AlertPart::Head {
-            text: self.text.to_string(),
-            config_revision: self.config_revision.0,
-            secrets: self.secrets.as_ref().clone(),
-            last_alert_id: self.last_alert_id,
-            last_message: self.last_message,
-            mutes: self.mutes.as_ref().clone(),
-        });
-        let alerts = self.resolved.iter().chain(self.open.values()).cloned().map(AlertPart::Alert);
-        let channels =
-            self.channels.iter().map(|(name, outbox)| AlertPart::Channel(name.clone(), outbox.clone()));
-        head.into_iter().chain(alerts).chain(channels)
-    }
-
-    /// Loads one snapshot record.
-    pub fn add(&mut self, part: AlertPart) {
-        match part {
-            AlertPart::Head { text, config_revision, secrets, last_alert_id, last_message, mutes } => {
-                self.text = Arc::from(text);
-                self.config_revision = Revision(config_revision);
-                (self.secrets, self.mutes) = (Arc::new(secrets), Arc::new(mutes));
-                (self.last_alert_id, self.last_message) = (last_alert_id, last_message);
-            }
-            AlertPart::Alert(alert) if alert.ended.is_some() => self.resolved.push_back(alert),
-            AlertPart::Alert(alert) => {
-                self.open.insert(alert.id, alert);
-            }
-            AlertPart::Channel(name, outbox) => {
-                self.channels.insert(name, outbox);
-            }
-        }
     }
 
     /// Returns the time until which `subject` is muted, or `None` if it is not muted.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{Generation, JobKey, JobVersion, NodeId, Revision};
 use proto::model::Event;
+use serde::{Deserialize, Serialize};
 
 use super::{PlanRun, Touches};
 
@@ -19,7 +20,7 @@ pub struct Applied {
 }
 
 /// The response to the proposer of a command.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// A job, an allocation, a node or the settings were written.
     Written {
@@ -32,7 +33,8 @@ pub enum Outcome {
     },
     /// A plan was applied, except for the listed placements.
     Planned {
-        /// Placements that are no longer valid.
+        /// Placements that are no longer valid. Not stored, because plans have no request id.
+        #[serde(skip)]
         rejected: Vec<RejectedRun>,
     },
     /// A node was registered.
@@ -53,7 +55,7 @@ pub enum Outcome {
 }
 
 /// The reason why a command was rejected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejection {
     pub kind: ErrorKind,
     /// A human-readable description.

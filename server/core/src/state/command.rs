@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::encoding::{binary, optional_millis};
 use proto::ids::{
     AllocId, ClusterEpoch, Generation, JobKey, JobVersion, LeaderEpoch, NodeId, RequestId, Revision, ServerId,
 };
@@ -17,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use super::{
     AlertChange, Authority, DeploymentAction, OperatorToken, Replacement, Revocation, SettingChange, Settings,
 };
-use crate::state::codec::stored;
 use crate::state::images::{self, Digests};
 use crate::state::secrets::{DataKey, RestoredSecrets, SealedValue, SecretId};
 
@@ -59,8 +59,7 @@ impl Command {
 
 /// What a command does.
 ///
-/// The log encoding is derived, so renaming a variant or a field changes the disk format. Mark a field with
-/// `#[serde(with = "stored")]` if it holds a time, bytes or a model type such as a job.
+/// The log encoding is derived, so renaming a variant or a field changes the disk format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant)]
 pub enum Kind {
@@ -73,17 +72,13 @@ pub enum Kind {
         cluster_epoch: ClusterEpoch,
     },
     /// Moves the state time to the leader's wall clock. Every timer keeps its remaining time.
-    StepClock {
-        #[serde(with = "stored")]
-        to: Timestamp,
-    },
+    StepClock { to: Timestamp },
     /// Only advances the state time, so that a restarted server knows how long an idle cluster has run.
     Tick,
     /// Appends entries for requests that are not commands to the audit log.
     Audit(Vec<proto::view::AuditEntry>),
     /// Submits a job.
     PutJob {
-        #[serde(with = "stored")]
         job: Box<Job>,
         /// If set, the command is rejected unless the job is at this version. 0 requires that the job does
         /// not exist.
@@ -153,13 +148,12 @@ pub enum Kind {
         node: NodeId,
         /// The session that sent the report.
         generation: Generation,
-        #[serde(with = "stored")]
         resources: Vec<MonitoredResource>,
     },
     /// Appends to the health history of jobs.
-    RecordJobHealth(#[serde(with = "stored")] Vec<(JobKey, HealthInterval)>),
+    RecordJobHealth(Vec<(JobKey, HealthInterval)>),
     /// Updates alert routing or the delivery state of notifications.
-    ChangeAlerts(#[serde(with = "stored")] Box<AlertChange>),
+    ChangeAlerts(Box<AlertChange>),
     /// Changes or releases the volume bindings of slots that have no allocation.
     RebindVolume {
         key: JobKey,
@@ -175,17 +169,15 @@ pub enum Kind {
     /// Starts a new agent session.
     RegisterNode {
         /// The identity that the agent reported.
-        #[serde(with = "stored")]
         identity: NodeIdentity,
         /// The agent's allocations, including terminal ones, with their resources.
-        #[serde(with = "stored")]
         reported: Vec<(ClusterEpoch, AllocStatus, Resources)>,
         /// The revision that the agent was given before it listed its allocations. The command is rejected if
         /// the node has registered since then. `None` skips the check.
         seen: Option<Revision>,
     },
     /// Marks nodes as up or down after their leases started or expired.
-    NodeLiveness(#[serde(with = "stored")] Vec<LivenessChange>),
+    NodeLiveness(Vec<LivenessChange>),
     /// Cordons or uncordons a node.
     NodeEligibility { node: NodeId, eligibility: Eligibility },
     /// Starts, advances or cancels a node drain.
@@ -201,13 +193,12 @@ pub enum Kind {
         node: NodeId,
         /// The session that sent the report.
         generation: Generation,
-        #[serde(with = "stored")]
         statuses: Vec<AllocStatus>,
     },
     /// Marks allocations as healthy after they have passed their checks for long enough.
     PutHealth { healthy: Vec<AllocId> },
     /// Replaces the settings.
-    PutSettings(#[serde(with = "stored")] Settings),
+    PutSettings(Settings),
     /// Changes the listed settings and keeps all others.
     SetSettings(Vec<SettingChange>),
     /// Garbage collects terminal and lost allocations.
@@ -247,7 +238,7 @@ pub enum Kind {
         upload: u64,
         /// The byte offset of the chunk. Offset 0 of a new upload discards any other staged upload.
         offset: u64,
-        #[serde(with = "stored")]
+        #[serde(with = "binary")]
         data: Bytes,
     },
     /// Replaces the state with the staged backup and starts a new cluster epoch.
@@ -311,13 +302,20 @@ pub struct Gc {
     pub allocs: Vec<AllocId>,
 }
 
-/// A change of a node's liveness after its lease started or expired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A change of a node's liveness after its lease started or expired. It is stored without field names, so that the
+/// loss of 10,000 nodes fits in one command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct LivenessChange {
     pub node: NodeId,
     /// The session that the lease belongs to.
     pub generation: Generation,
     pub liveness: Liveness,
+}
+
+impl Serialize for LivenessChange {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.node, self.generation, self.liveness).serialize(serializer)
+    }
 }
 
 /// A step of a node's drain.
@@ -326,7 +324,7 @@ pub enum DrainStep {
     /// Starts a drain, or changes the deadline of a running drain.
     Begin {
         /// The deadline, relative to the command's time. `None` means no deadline.
-        #[serde(with = "stored")]
+        #[serde(with = "optional_millis")]
         deadline: Option<Duration>,
         /// The operator's reason for the drain.
         message: String,

@@ -6,6 +6,7 @@ use imbl::{OrdMap, OrdSet};
 use proto::error::Kind as ErrorKind;
 use proto::ids::RequestId;
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use super::{Outcome, Rejection};
 
@@ -24,7 +25,7 @@ pub struct DedupCache {
 }
 
 /// The cached result of one write.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CachedResult {
     /// When the write was applied.
     pub at: Timestamp,

@@ -3,11 +3,12 @@
 use proto::ids::{AllocId, NodeId};
 use proto::model::{Desired, Liveness};
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use super::{Alloc, State};
 
 /// A node drain. The record stays after completion until an operator uncordons the node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
     pub started_at: Timestamp,
     /// When the remaining allocations are stopped. `None` means no deadline.

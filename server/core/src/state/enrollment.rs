@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use proto::encoding::millis;
 use proto::error::Kind as ErrorKind;
 use proto::ids::{NodeId, Revision};
 use proto::model::NodeIdentity;
@@ -12,7 +13,6 @@ use proto::time::Timestamp;
 use proto::token::TokenHash;
 use serde::{Deserialize, Serialize};
 
-use super::codec::stored;
 use super::{Outcome, Rejection, State};
 
 /// Maximum number of join tokens that have not expired.
@@ -29,7 +29,6 @@ pub struct JoinTokenRecord {
     /// The maximum number of enrollments, if there is one.
     pub uses: Option<u32>,
     pub used: u32,
-    #[serde(with = "stored")]
     pub expires_at: Timestamp,
     pub created_by: String,
 }
@@ -58,7 +57,7 @@ pub enum EnrollmentChange {
         hash: TokenHash,
         node: Option<String>,
         uses: Option<u32>,
-        #[serde(with = "stored")]
+        #[serde(with = "millis")]
         ttl: Duration,
     },
     RevokeToken {

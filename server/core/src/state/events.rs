@@ -6,15 +6,17 @@ use imbl::{OrdMap, Vector};
 use proto::ids::{JobKey, NodeId, Revision};
 use proto::model::{Event, EventKind, Severity, Subject};
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
+use super::codec::rows;
 use super::{Changes, State};
 
 /// Number of cluster-wide events that are retained.
 const MAX_CLUSTER_EVENTS: usize = 1000;
 
 /// The recent events of one subject, oldest first.
-#[derive(Clone, Debug, Default)]
-pub struct RecentEvents(Vector<Arc<Event>>);
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RecentEvents(#[serde(with = "rows")] Vector<Arc<Event>>);
 
 impl RecentEvents {
     /// Appends an event and drops the oldest events beyond `limit`.
@@ -42,8 +44,9 @@ impl RecentEvents {
 
 /// The recent events of each node and of the cluster. Job events are stored in the job record, which the same
 /// commands modify anyway.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct EventLog {
+    #[serde(with = "rows")]
     nodes: OrdMap<NodeId, RecentEvents>,
     cluster: RecentEvents,
 }

@@ -4,8 +4,6 @@ use proto::time::Timestamp;
 use proto::token::TokenHash;
 use serde::{Deserialize, Serialize};
 
-use crate::state::codec::stored;
-
 /// The cluster CA. Its private key is encrypted with the cluster key, which is never stored in the log or in
 /// snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +33,5 @@ pub struct Revocation {
     pub role: String,
     pub name: String,
     /// When the record can be removed.
-    #[serde(with = "stored")]
     pub until: Timestamp,
 }

@@ -43,7 +43,7 @@ mod touched;
 pub mod uptime;
 mod volume_bindings;
 
-pub use alerts::{AlertChange, AlertPart, Alerts, Outbox};
+pub use alerts::{AlertChange, Alerts, Outbox};
 pub use alerts::{MESSAGES_PER_CHANNEL, RATE_LIMIT_MESSAGES};
 pub use apply::MAX_MONITORED_PER_NODE;
 pub use apply::MAX_REVOKED_MEMBERS;
@@ -53,10 +53,7 @@ pub use audit::AuditLog;
 pub use changes::{Applied, Changes, Outcome, RejectedRun, Rejection};
 pub use classes::{Class, Classes};
 pub use cluster_version::{MAX_CLUSTER_VERSION, next_cluster_version};
-pub use codec::{
-    RecordError, decode_command, decode_outcome, encode_command, encode_outcome, read_snapshot,
-    write_snapshot,
-};
+pub use codec::{RecordError, decode_command, encode_command, read_snapshot, write_snapshot};
 pub use colocation::{MoveCause, reruns_after_move};
 pub use command::COMMAND_BYTES_MAX;
 pub use command::{
@@ -99,9 +96,15 @@ use std::sync::Arc;
 
 use proto::ids::{AllocId, ClusterEpoch, Generation, JobKey, LeaderEpoch, NodeId, Revision, ServerId};
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use codec::rows;
 
 /// Everything that is replicated. All tables are persistent, so that `clone` is O(1) and readers never block the writer.
-#[derive(Clone, Debug)]
+///
+/// The snapshot format is derived. [`read_snapshot`] restores the skipped fields here and in the records.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default)]
 pub struct State {
     /// Identifies the cluster since its bootstrap or its last restore. `None` before the first leader is
     /// established.
@@ -110,6 +113,7 @@ pub struct State {
     pub previous_cluster_epoch: Option<ClusterEpoch>,
     /// Earlier cluster epochs that this one was restored from or replaced, oldest first. Agents from these
     /// epochs are accepted.
+    #[serde(with = "rows")]
     pub ancestor_epochs: imbl::Vector<ClusterEpoch>,
     /// The restore that started the current cluster epoch, if any.
     pub restored: Option<RestorePoint>,
@@ -132,6 +136,7 @@ pub struct State {
     /// The last long clock steps that have not been undone, oldest first.
     pub clock_steps: Vec<ClockStep>,
     /// Selects the behavior of `apply`. The leader raises it when all servers support a higher version.
+    #[serde(skip)]
     pub cluster_version: u32,
     /// The current leader and the revision at which its leadership began.
     pub leader_epoch: Option<LeaderEpochRecord>,
@@ -143,52 +148,67 @@ pub struct State {
     /// The cluster CA. `None` if the cluster does not use certificates.
     pub authority: Option<Arc<Authority>>,
     /// The join tokens, by ID. Expired ones are removed when a token is created or revoked.
+    #[serde(with = "rows")]
     pub join_tokens: imbl::OrdMap<String, JoinTokenRecord>,
     /// The newest certificate of each agent. An entry outlives its node, because the certificate does too.
+    #[serde(with = "rows")]
     pub enrolled_agents: imbl::OrdMap<NodeId, EnrolledAgent>,
     /// Revoked members, by id.
+    #[serde(with = "rows")]
     pub revoked: imbl::OrdMap<u64, Revocation>,
     /// The reschedule pause after a mass node loss. If `None`, lost allocations are replaced immediately.
     pub reschedule_pause: Option<Arc<ReschedulePause>>,
     /// The admin token. `None` without a cluster key, in which case the server uses a local token.
     pub operator_token: Option<OperatorToken>,
     /// The other API tokens, by hash. Expired tokens are included.
+    #[serde(with = "rows")]
     pub tokens: imbl::OrdMap<proto::token::TokenHash, Arc<ApiToken>>,
     /// All jobs, including stopped ones.
+    #[serde(with = "rows")]
     pub jobs: Jobs,
     /// The UIDs of all jobs, and of a bounded number of purged ones.
+    #[serde(with = "rows")]
     pub job_uids: JobUids,
     /// The jobs that have a system group. They are reevaluated whenever a node becomes schedulable.
+    #[serde(skip)]
     pub system_jobs: imbl::OrdSet<JobKey>,
     /// The jobs whose current version sets `colocate`.
+    #[serde(skip)]
     pub colocated_jobs: imbl::OrdSet<JobKey>,
     /// The periodic jobs, ordered by [`Cursor::due`].
+    #[serde(skip)]
     pub due_schedules: imbl::OrdSet<(Timestamp, JobKey)>,
     /// All registered nodes that have not been purged.
+    #[serde(with = "rows")]
     pub nodes: Nodes,
     /// The reverse index of job dependencies.
+    #[serde(skip)]
     pub dependents: Dependents,
     /// All allocations, including terminal ones that have not been garbage collected.
+    #[serde(with = "rows")]
     pub allocs: Pages<Alloc>,
     /// Allocations that pass their checks but are not yet marked healthy, ordered by the time they started
     /// passing.
+    #[serde(skip)]
     pub stabilizing: imbl::OrdSet<(Timestamp, AllocId)>,
     /// Recent node and cluster events. Job events are stored in the job records.
     pub events: EventLog,
     /// Who changed what, and the denied requests.
+    #[serde(with = "rows")]
     pub audit: AuditLog,
     /// The alert configuration, open alerts and pending notifications.
     pub alerts: Alerts,
     /// The encrypted secrets of all namespaces.
     pub secrets: secrets::Secrets,
     /// The outcomes of recent writes, which make retries idempotent.
+    #[serde(with = "rows")]
     pub dedup: DedupCache,
     /// The chunks received so far of a backup that is being restored.
     pub staging: Option<Staging>,
 }
 
 /// The effect of a clock step on recorded times, such as those of events.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovedRecords {
     /// Only later records move.
     pub after: Timestamp,
@@ -196,7 +216,7 @@ pub struct MovedRecords {
 }
 
 /// The time and revision of a restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorePoint {
     pub at: Timestamp,
     /// The backup knew every allocation of its cluster epoch with a lower ID.
@@ -205,7 +225,7 @@ pub struct RestorePoint {
 }
 
 /// The server that leads during a leader epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderEpochRecord {
     /// The revision at which the leader epoch began.
     pub epoch: LeaderEpoch,

@@ -55,14 +55,6 @@ impl NodeSlots {
     }
 }
 
-impl FromIterator<(NodeId, u32)> for NodeSlots {
-    fn from_iter<I: IntoIterator<Item = (NodeId, u32)>>(pairs: I) -> Self {
-        let mut slots = Self::default();
-        pairs.into_iter().for_each(|(node, slot)| slots.assign(node, slot));
-        slots
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

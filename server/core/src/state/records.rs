@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imbl::OrdSet;
+use proto::encoding::{is_default, optional_millis};
 use proto::ids::{AllocId, Generation, JobKey, JobVersion, NodeId, Revision};
 use proto::model::{
     AllocState, BlockedStarts, Desired, Eligibility, Group, HealthInterval, Job, Liveness, MonitoredResource,
@@ -12,14 +13,16 @@ use proto::model::{
 };
 use proto::names::alloc_name;
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
+use super::codec::rows;
 use super::{Deployment, Drain, Halt, NodeSlots, PlaceReason, Ports, RecentEvents, Role, VolumeBindings};
 
 /// How long all tasks must run and pass their checks before the allocation counts as healthy.
 pub const MIN_HEALTHY_TIME: Duration = Duration::from_secs(1);
 
 /// A job and its history.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct JobRecord {
     pub key: Arc<JobKey>,
     /// A user stopped the job, so none of its allocations should run.
@@ -35,14 +38,19 @@ pub struct JobRecord {
     /// The retained versions, oldest first. Never empty; the last entry is the current version.
     pub versions: Vec<Arc<VersionRecord>>,
     /// Allocations that are not terminal.
+    #[serde(skip)]
     pub live: OrdSet<AllocId>,
     /// Terminal allocations that have not been garbage collected.
+    #[serde(skip)]
     pub terminal: OrdSet<AllocId>,
     /// The occupant of each slot: an allocation that is neither terminal nor lost.
+    #[serde(skip)]
     pub filled: Slots,
     /// The replacement of each slot that is being rolled over.
+    #[serde(skip)]
     pub replacements: Slots,
     /// Lost occupants, by slot. One slot can have several after repeated node losses.
+    #[serde(skip)]
     pub lost: OrdSet<(Arc<str>, u32, AllocId)>,
     /// Per-group state that outlives individual allocations.
     pub groups: BTreeMap<String, Box<GroupState>>,
@@ -84,7 +92,7 @@ fn set_slot(list: &mut Slots, alloc: &Alloc, is_present: bool) {
 }
 
 /// One submitted version.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct VersionRecord {
     pub version: JobVersion,
     /// The job specification.
@@ -105,15 +113,20 @@ pub struct VersionRecord {
 }
 
 /// The state of a group that must survive the garbage collection of its allocations.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct GroupState {
     /// Batch slots that completed successfully.
+    #[serde(with = "rows")]
     pub done: OrdSet<u32>,
     /// Failed slots that await rescheduling or have exhausted their attempts.
+    #[serde(with = "rows")]
     pub failed: imbl::OrdMap<u32, FailedSlot>,
     /// Slots that a user restarted and that have no new allocation yet.
+    #[serde(with = "rows")]
     pub restarts: imbl::OrdMap<u32, Restarting>,
     /// For a system group, the slot assigned to each node.
+    #[serde(with = "rows")]
     pub node_slots: NodeSlots,
     /// Set while some allocations of the group cannot be placed.
     pub wait: Option<Wait>,
@@ -164,7 +177,7 @@ impl GroupState {
 }
 
 /// The reschedule state of a slot whose allocation failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailedSlot {
     /// The allocation that failed.
     pub last: AllocId,
@@ -177,7 +190,7 @@ pub struct FailedSlot {
 }
 
 /// A slot that a user restarted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restarting {
     /// The allocation that is being replaced.
     pub last: AllocId,
@@ -186,7 +199,7 @@ pub struct Restarting {
 }
 
 /// The unplaced allocations of a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
     /// The number of unplaced allocations.
     pub count: u32,
@@ -268,7 +281,7 @@ impl JobRecord {
 }
 
 /// A registered node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeRecord {
     /// The identity that the agent reported. It is in an `Arc` because the record is cloned on the first
     /// write after each snapshot.
@@ -282,12 +295,16 @@ pub struct NodeRecord {
     /// When the node first registered.
     pub registered_at: Timestamp,
     /// The number of allocations that hold resources on the node.
+    #[serde(skip)]
     pub alloc_count: usize,
     /// The resources held by allocations, including orphans.
+    #[serde(skip)]
     pub used: Resources,
     /// The host ports in use.
+    #[serde(skip)]
     pub ports: Ports,
     /// The node's allocations that have not been garbage collected.
+    #[serde(skip)]
     pub allocs: OrdSet<AllocId>,
     /// Allocations that the node runs but this state does not know, with their resources.
     pub orphans: BTreeMap<AllocId, Resources>,
@@ -341,7 +358,7 @@ impl NodeRecord {
 }
 
 /// One placed instance of a group.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Alloc {
     pub id: AllocId,
     pub job: Arc<JobKey>,
@@ -354,6 +371,7 @@ pub struct Alloc {
     pub index: u32,
     /// The node, which never changes.
     pub node: NodeId,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub role: Role,
     /// The status that the servers want.
     pub desired: Desired,
@@ -364,8 +382,10 @@ pub struct Alloc {
     /// The node generation and sequence number of the last applied report.
     pub reported: (Generation, u64),
     /// The node was lost. The allocation may still be running there.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub lost: bool,
     /// When the allocation was marked lost.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub lost_at: Option<Timestamp>,
     /// The allocation has passed its checks for at least the minimum healthy time.
     pub healthy: bool,
@@ -392,18 +412,23 @@ pub struct Alloc {
     /// The last revision with a change that the agent must receive.
     pub modified: Revision,
     /// When the allocation became terminal.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub ended_at: Option<Timestamp>,
     /// Why the node was chosen.
     pub reason: PlaceReason,
     /// The allocation that this one replaces.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub previous: Option<AllocId>,
     /// How many times the slot has been rescheduled after a failure, including this allocation.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub replacements: u32,
     /// The longest time that the allocation keeps running after its node's last contact, or `None` if it is
     /// not fenced. The value is fixed at placement, so shortening the lease later cannot shorten the wait for
     /// a replacement.
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub fence: Option<Duration>,
     /// The run that the allocation belongs to, if its job is periodic or parameterized.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub run: Option<u64>,
 }
 

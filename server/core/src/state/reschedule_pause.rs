@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use proto::ids::NodeId;
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
 /// The interval between rescheduling batches after the pause.
 const STEP: Duration = Duration::from_secs(10);
@@ -15,7 +16,7 @@ const STEPS: usize = 20;
 
 /// An active reschedule pause. It ends when an operator resumes rescheduling, or when the leader finds that
 /// no node is held back any longer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReschedulePause {
     pub since: Timestamp,
     /// The total number of nodes when the pause began.

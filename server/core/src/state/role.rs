@@ -5,7 +5,6 @@ use proto::model::{Order, RolloutFailure, StopReason};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::codec::stored;
 use super::{Alloc, JobRecord, Stage, State};
 
 /// The role of an allocation in its slot.
@@ -59,10 +58,8 @@ pub struct Halt {
     pub failure: RolloutFailure,
     /// The number of consecutive failures.
     pub attempts: u32,
-    #[serde(with = "stored")]
     pub since: Timestamp,
     /// `None` if a drain has exhausted the `reschedule` attempts.
-    #[serde(with = "stored")]
     pub retry_at: Option<Timestamp>,
 }
 

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jobspec::template::task_secret_names;
+use proto::encoding::{binary, optional_binary};
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
 use proto::model::{Group, Job};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::codec::stored;
+use super::codec::rows;
 use super::deployment::is_same_spec;
 use super::{Alloc, JobRecord, Rejection, State, VersionRecord, steps};
 
@@ -26,10 +27,11 @@ const REFERENCE_PREFIX: &str = "secret:";
 pub type SecretId = JobKey;
 
 /// All secrets, and the key that encrypts them.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Secrets {
     /// `None` until the first value is stored.
     pub key: Option<DataKey>,
+    #[serde(with = "rows")]
     pub all: imbl::OrdMap<SecretId, Arc<SecretRecord>>,
 }
 
@@ -40,7 +42,7 @@ pub struct DataKey {
     pub id: u64,
     /// The fingerprint of the cluster key or the key file that wraps it.
     pub wrapped_by: u64,
-    #[serde(with = "stored")]
+    #[serde(with = "binary")]
     pub wrapped: Bytes,
 }
 
@@ -57,11 +59,10 @@ pub struct SecretRecord {
 pub struct SecretVersion {
     /// Starts at 1.
     pub version: u64,
-    #[serde(with = "stored")]
     pub at: Timestamp,
     pub actor: String,
     /// The encrypted value. `None` if it was destroyed.
-    #[serde(with = "stored")]
+    #[serde(with = "optional_binary")]
     pub sealed: Option<Bytes>,
 }
 
@@ -72,7 +73,7 @@ pub struct SealedValue {
     pub key_id: u64,
     /// A keyed hash, which recognizes an unchanged value despite the random nonce of its ciphertext.
     pub digest: [u8; 32],
-    #[serde(with = "stored")]
+    #[serde(with = "binary")]
     pub sealed: Bytes,
 }
 

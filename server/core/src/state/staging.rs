@@ -1,11 +1,14 @@
 //! The chunks of a backup that is being restored. They are part of the state, so every server has them.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proto::encoding::binary_list;
 use proto::error::Kind as ErrorKind;
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use super::Rejection;
 
@@ -17,19 +20,19 @@ pub const RESTORE_BYTES_MAX: u64 = 1 << 30;
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// The chunks of one uploaded backup.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Staging {
     upload: u64,
     pub(super) updated_at: Timestamp,
-    chunks: imbl::Vector<Bytes>,
-    bytes: u64,
+    #[serde(with = "binary_list")]
+    chunks: Arc<[Bytes]>,
 }
 
 impl Staging {
     /// Creates an empty upload.
     #[must_use]
     pub fn new(upload: u64, updated_at: Timestamp) -> Self {
-        Self { upload, updated_at, chunks: imbl::Vector::new(), bytes: 0 }
+        Self { upload, updated_at, chunks: Arc::default() }
     }
 
     /// Returns the upload id.
@@ -38,21 +41,10 @@ impl Staging {
         self.upload
     }
 
-    /// Returns when the last chunk arrived.
-    #[must_use]
-    pub const fn updated_at(&self) -> Timestamp {
-        self.updated_at
-    }
-
     /// Returns the total size of the chunks.
     #[must_use]
-    pub const fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Returns the chunks in order.
-    pub fn chunks(&self) -> impl Iterator<Item = &Bytes> {
-        self.chunks.iter()
+    pub fn bytes(&self) -> u64 {
+        self.chunks.iter().map(|chunk| chunk.len() as u64).sum()
     }
 
     /// Returns whether no chunk has arrived within the idle timeout.
@@ -68,30 +60,24 @@ impl Staging {
     /// than `RESTORE_BYTES_MAX`.
     pub fn append(&mut self, offset: u64, data: Bytes, now: Timestamp) -> Result<(), Rejection> {
         let length = data.len() as u64;
+        let received = self.bytes();
         if length == 0 {
             return Err(Rejection::new(ErrorKind::Invalid, "snapshot chunk is empty"));
         }
-        if offset.saturating_add(length) <= self.bytes {
+        if offset.saturating_add(length) <= received {
             return Ok(());
         }
-        if offset != self.bytes {
-            let message =
-                format!("a snapshot chunk is missing: expected offset {}, got {offset}", self.bytes);
+        if offset != received {
+            let message = format!("a snapshot chunk is missing: expected offset {received}, got {offset}");
             return Err(Rejection::new(ErrorKind::Conflict, message).hint("start the restore again"));
         }
-        if self.bytes + length > RESTORE_BYTES_MAX {
+        if received + length > RESTORE_BYTES_MAX {
             let message = format!("the snapshot exceeds the limit of {RESTORE_BYTES_MAX} bytes");
             return Err(Rejection::new(ErrorKind::TooLarge, message));
         }
-        self.push(data);
+        self.chunks = self.chunks.iter().cloned().chain([data]).collect();
         self.updated_at = now;
         Ok(())
-    }
-
-    /// Appends a chunk without validation.
-    pub(super) fn push(&mut self, data: Bytes) {
-        self.bytes += data.len() as u64;
-        self.chunks.push_back(data);
     }
 
     /// Returns a reader over the concatenated chunks.

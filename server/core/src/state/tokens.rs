@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
+use proto::encoding::optional_millis;
 use proto::model::access::{Role, Scope};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::state::codec::stored;
-
-/// Maximum number of API tokens. All of them are stored in one snapshot record.
+/// Maximum number of API tokens.
 pub const MAX_TOKENS: usize = 1_000;
 
 /// The name and the permissions of a token.
@@ -19,7 +18,7 @@ pub struct TokenSpec {
     /// Empty means all jobs.
     pub scopes: Vec<Scope>,
     /// `None` if the token never expires.
-    #[serde(with = "stored")]
+    #[serde(with = "optional_millis")]
     pub ttl: Option<Duration>,
 }
 
@@ -29,7 +28,6 @@ pub struct ApiToken {
     pub spec: TokenSpec,
     pub created_by: String,
     /// For a clock step, this is a record and not a timer, so the downtime of the servers counts toward the TTL.
-    #[serde(with = "stored")]
     pub created_at: Timestamp,
 }
 

@@ -8,16 +8,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use imbl::OrdMap;
 use proto::ids::NodeId;
 use proto::model::{ExitReason, Group, TaskPhase, TaskStatus};
+use serde::{Deserialize, Serialize};
 
+use super::codec::rows;
 use super::{Alloc, JobRecord, State};
 
 /// The node that holds each slot's local volumes, by group.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeBindings {
-    groups: BTreeMap<String, OrdMap<u32, Binding>>,
+    groups: BTreeMap<String, GroupBindings>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct GroupBindings {
+    #[serde(with = "rows")]
+    slots: OrdMap<u32, Binding>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Binding {
     node: NodeId,
     /// The kept anonymous volumes that the slot's allocations have reported. The job does not name them.
@@ -28,19 +36,19 @@ impl VolumeBindings {
     /// Returns the node that holds a slot's volumes.
     #[must_use]
     pub fn get(&self, group: &str, index: u32) -> Option<NodeId> {
-        Some(self.groups.get(group)?.get(&index)?.node)
+        Some(self.groups.get(group)?.slots.get(&index)?.node)
     }
 
     /// Returns the names of the kept anonymous volumes of a slot.
     pub fn kept(&self, group: &str, index: u32) -> impl Iterator<Item = &String> + use<'_> {
-        let binding = self.groups.get(group).and_then(|slots| slots.get(&index));
+        let binding = self.groups.get(group).and_then(|group| group.slots.get(&index));
         binding.into_iter().flat_map(|binding| &binding.kept)
     }
 
     /// Returns the node on which a slot must run `spec`, or `None` if `spec` does not use the slot's data.
     #[must_use]
     pub fn node_for(&self, spec: &Group, group: &str, index: u32) -> Option<NodeId> {
-        let binding = self.groups.get(group)?.get(&index)?;
+        let binding = self.groups.get(group)?.slots.get(&index)?;
         let keeps = || !binding.kept.is_empty() && spec.keeps_anonymous_volumes() && !spec.kind.is_per_node();
         (spec.has_local_data() || keeps()).then_some(binding.node)
     }
@@ -48,15 +56,15 @@ impl VolumeBindings {
     /// Returns whether any slot of the group has kept anonymous volumes that `spec` would use.
     #[must_use]
     pub fn has_kept(&self, spec: &Group, group: &str) -> bool {
-        let mut bindings = self.groups.get(group).into_iter().flat_map(OrdMap::values);
+        let mut bindings = self.groups.get(group).into_iter().flat_map(|group| group.slots.values());
         spec.keeps_anonymous_volumes() && bindings.any(|binding| !binding.kept.is_empty())
     }
 
     /// Returns all bindings, ordered by group and slot.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u32, NodeId)> {
-        self.groups
-            .iter()
-            .flat_map(|(group, slots)| slots.iter().map(move |(index, it)| (group.as_str(), *index, it.node)))
+        self.groups.iter().flat_map(|(name, group)| {
+            group.slots.iter().map(move |(index, it)| (name.as_str(), *index, it.node))
+        })
     }
 
     /// Binds a slot to `node`, and adds `kept` to the kept volumes that are already known.
@@ -69,11 +77,11 @@ impl VolumeBindings {
     ) {
         let mut all: BTreeSet<String> = self.kept(group, index).cloned().collect();
         all.extend(kept.into_iter().cloned());
-        self.groups.entry(group.to_owned()).or_default().insert(index, Binding { node, kept: all });
+        self.groups.entry(group.to_owned()).or_default().slots.insert(index, Binding { node, kept: all });
     }
 
     pub(super) fn release(&mut self, group: &str, index: u32) {
-        let Some(slots) = self.groups.get_mut(group) else { return };
+        let Some(GroupBindings { slots }) = self.groups.get_mut(group) else { return };
         slots.remove(&index);
         if slots.is_empty() {
             self.groups.remove(group);
@@ -83,14 +91,6 @@ impl VolumeBindings {
     /// Drops the bindings of the groups for which `can_resume` returns false.
     pub(super) fn retain_groups(&mut self, is_known: impl Fn(&str) -> bool) {
         self.groups.retain(|group, _| is_known(group));
-    }
-}
-
-impl<'g> FromIterator<(&'g str, u32, NodeId, &'g [String])> for VolumeBindings {
-    fn from_iter<I: IntoIterator<Item = (&'g str, u32, NodeId, &'g [String])>>(bindings: I) -> Self {
-        let mut all = Self::default();
-        bindings.into_iter().for_each(|(group, index, node, kept)| all.bind(group, index, node, kept));
-        all
     }
 }
 

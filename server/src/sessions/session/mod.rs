@@ -14,7 +14,7 @@ use std::pin::pin;
 use pki::CertificateInfo;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{Generation, LeaderEpoch, NodeId, Revision};
-use proto::model::Liveness;
+use proto::model::{Liveness, MonitoredResource};
 use proto::wire::monitored;
 use proto::wire::v1::{self, agent_message, server_message};
 use server_core::state::{MAX_MONITORED_PER_NODE, State, Touched};
@@ -26,6 +26,7 @@ use super::hub::{Outgoing, SessionHandle};
 use super::inbox::{self, Inbox, ReportOutcome};
 use super::node_time::NodeClock;
 use fence_renewal::{FenceHeartbeat, FenceRenewal};
+use proto::encoding::encode;
 
 /// The reason that a session ended.
 pub(super) enum SessionEnd {
@@ -156,11 +157,11 @@ impl Session {
     /// only the allocations of its own node.
     fn handle_monitored(&self, report: v1::MonitoredResources, clock: NodeClock) {
         let (state, mut room) = (self.hub.cluster().snapshot(), inbox::STATUS_BYTES_MAX / 2);
-        let fits = |resource: &v1::MonitoredResource| {
-            room.checked_sub(prost::Message::encoded_len(resource)).map(|left| room = left).is_some()
+        let fits = |resource: &MonitoredResource| {
+            room.checked_sub(encode(resource).len()).map(|left| room = left).is_some()
         };
         let all =
-            report.all.into_iter().take(MAX_MONITORED_PER_NODE).filter(fits).flat_map(monitored::from_wire);
+            report.all.into_iter().take(MAX_MONITORED_PER_NODE).flat_map(monitored::from_wire).filter(fits);
         let all = all.map(|mut resource| {
             resource.allocs.retain(|id| state.allocs.get(*id).is_none_or(|alloc| alloc.node == self.node));
             clock.convert_resource(resource)

@@ -32,7 +32,7 @@ impl SnapshotSummary {
     pub(super) fn new(path: &Path, Backup { meta, state, .. }: &Backup) -> Self {
         Self {
             file: path.display().to_string(),
-            cluster: meta.incarnation,
+            cluster: meta.cluster_epoch,
             revision: meta.revision,
             taken_at: meta.taken_at,
             version: meta.version.clone(),

@@ -7,7 +7,7 @@ use proto::ids::JobVersion;
 
 use crate::state::{Authority, OperatorToken, Outcome, Rejection, Revocation, State};
 
-/// Maximum number of revoked members. All of them are stored in one snapshot record.
+/// Maximum number of revoked members.
 pub const MAX_REVOKED_MEMBERS: usize = 1_000;
 
 impl State {

@@ -45,7 +45,7 @@ use proto::ids::{JobKey, Revision};
 use proto::time::Timestamp;
 
 use super::dedup::CachedResult;
-use super::{Applied, Changes, Command, Kind, Outcome, RecordError, State, codec};
+use super::{Applied, Changes, Command, Kind, MAX_CLUSTER_VERSION, Outcome, RecordError, State, codec};
 use crate::state::images;
 
 /// Number of recent results that are cached regardless of age, so that a clock jump cannot break a client's
@@ -73,8 +73,7 @@ impl State {
     /// # Errors
     /// Returns [`RecordError`] if this version cannot decode the command. The state is then unchanged.
     pub fn apply_encoded(&mut self, bytes: &[u8]) -> Result<Applied, RecordError> {
-        let command = codec::decode_command(bytes)?;
-        let hash = codec::body_hash_of(&command, bytes);
+        let (command, hash) = codec::decode_with_hash(bytes, MAX_CLUSTER_VERSION)?;
         Ok(self.apply_hashed(command, hash))
     }
 

@@ -125,7 +125,7 @@ impl State {
         if force || self.jobs.is_empty() || self.shares_lineage(&backup.state) {
             return Ok(backup);
         }
-        let (theirs, ours) = (backup.meta.incarnation, self.cluster_epoch.unwrap_or(ClusterEpoch(0)));
+        let (theirs, ours) = (backup.meta.cluster_epoch, self.cluster_epoch.unwrap_or(ClusterEpoch(0)));
         let message = format!(
             "the snapshot belongs to cluster {theirs}, but this is cluster {ours} and it has {} jobs",
             self.jobs.len()

@@ -26,6 +26,7 @@ pub use writer::write;
 
 use proto::ids::{ClusterEpoch, Revision};
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
 use crate::state::State;
 
@@ -36,10 +37,10 @@ const MAGIC: &[u8; 8] = b"mjKEPT\r\n";
 const HEADER_BYTES: usize = 20;
 
 /// The metadata in the header of a backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     /// The cluster epoch of the saved state.
-    pub incarnation: ClusterEpoch,
+    pub cluster_epoch: ClusterEpoch,
     /// The revision of the saved state.
     pub revision: Revision,
     /// When the backup was taken, by the server's clock.
@@ -60,7 +61,7 @@ impl Meta {
     #[must_use]
     pub fn new(state: &State, taken_at: Timestamp) -> Self {
         Self {
-            incarnation: state.cluster_epoch.unwrap_or(ClusterEpoch(0)),
+            cluster_epoch: state.cluster_epoch.unwrap_or(ClusterEpoch(0)),
             revision: state.revision,
             taken_at,
             version: env!("CARGO_PKG_VERSION").to_owned(),

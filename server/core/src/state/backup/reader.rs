@@ -2,10 +2,8 @@
 
 use std::io::Read;
 
-use prost::Message as _;
-use proto::ids::{ClusterEpoch, Revision};
-use proto::time::Timestamp;
-use proto::wire::v1;
+use proto::encoding::decode;
+use proto::ids::ClusterEpoch;
 
 use super::{Error, FORMAT, HEADER_BYTES, MAGIC, Meta, checksum};
 use crate::blocks::{self, le_u32, read_exact};
@@ -36,7 +34,8 @@ pub fn read<R: Read>(mut from: R) -> Result<Backup, Error> {
     if content.read(&mut [0]).map_err(Error::from_io)? != 0 {
         return Err(Error::Corrupt("unexpected data after the state".to_owned()));
     }
-    if state.revision != meta.revision || state.cluster_epoch.unwrap_or(ClusterEpoch(0)) != meta.incarnation {
+    if state.revision != meta.revision || state.cluster_epoch.unwrap_or(ClusterEpoch(0)) != meta.cluster_epoch
+    {
         return Err(Error::Corrupt("the state does not match the header".to_owned()));
     }
     Ok(Backup { meta, content_bytes: content.content_bytes(), state })
@@ -64,16 +63,5 @@ fn read_meta(from: &mut impl Read) -> Result<Meta, Error> {
     if checksum(&header, &meta) != le_u32(&header, 16) {
         return Err(Error::Corrupt("the header checksum does not match".to_owned()));
     }
-    let meta = v1::BackupMeta::decode(meta.as_slice())
-        .map_err(|error| Error::Corrupt(format!("cannot decode the header: {error}")))?;
-    Ok(Meta {
-        incarnation: ClusterEpoch(meta.cluster_epoch),
-        revision: Revision(meta.revision),
-        taken_at: Timestamp(meta.taken_ms),
-        version: meta.version,
-        state_version: meta.state_version,
-        jobs: meta.jobs,
-        nodes: meta.nodes,
-        allocs: meta.allocs,
-    })
+    decode(&meta).map_err(|error| Error::Corrupt(format!("cannot decode the header: {error}")))
 }

@@ -40,7 +40,7 @@ struct BackupName {
 #[must_use]
 pub fn file_name(meta: &Meta) -> String {
     let time: String = meta.taken_at.to_string().chars().filter(|letter| !"-:.".contains(*letter)).collect();
-    format!("{PREFIX}{}-{time}-{}{SUFFIX}", meta.incarnation, meta.revision.0)
+    format!("{PREFIX}{}-{time}-{}{SUFFIX}", meta.cluster_epoch, meta.revision.0)
 }
 
 /// Parses a backup's file name. Returns `None` for any other name.
@@ -94,7 +94,7 @@ mod tests {
 
     fn meta(cluster_epoch: u64, hours: u64) -> Meta {
         Meta {
-            incarnation: ClusterEpoch(cluster_epoch),
+            cluster_epoch: ClusterEpoch(cluster_epoch),
             revision: Revision(100 + hours),
             taken_at: Timestamp(BEGIN + hours * HOUR),
             version: "0.1.0".into(),

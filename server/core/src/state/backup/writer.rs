@@ -2,8 +2,7 @@
 
 use std::io::{self, Write};
 
-use prost::Message as _;
-use proto::wire::v1;
+use proto::encoding::encode;
 
 use super::{FORMAT, HEADER_BYTES, MAGIC, Meta, checksum};
 use crate::blocks;
@@ -22,20 +21,6 @@ pub fn write<W: Write>(state: &State, meta: &Meta, mut out: W) -> io::Result<W> 
     let mut content = blocks::Writer::new(out);
     write_snapshot(&state, &mut content)?;
     content.finish().map(|(out, _)| out)
-}
-
-fn encode(meta: &Meta) -> Vec<u8> {
-    v1::BackupMeta {
-        cluster_epoch: meta.incarnation.0,
-        revision: meta.revision.0,
-        taken_ms: meta.taken_at.0,
-        version: meta.version.clone(),
-        state_version: meta.state_version,
-        jobs: meta.jobs,
-        nodes: meta.nodes,
-        allocs: meta.allocs,
-    }
-    .encode_to_vec()
 }
 
 fn header(meta: &[u8]) -> [u8; HEADER_BYTES] {

@@ -1,10 +1,8 @@
-//! The encoding of commands in the Raft log: two MessagePack values, a header and the [`Kind`].
-//!
-//! The encoding of `Kind` is derived, so the names of its variants and fields are part of the format. Readers
-//! ignore unknown fields, and a new field needs `#[serde(default)]`.
+//! A command in the Raft log is two encoded values: a [`Header`] and the [`Kind`].
 
 use std::borrow::Cow;
 
+use proto::encoding::{self, is_default};
 use proto::ids::RequestId;
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -12,22 +10,23 @@ use serde::{Deserialize, Serialize};
 use super::{RecordError, check_version};
 use crate::state::{Command, Kind, MAX_CLUSTER_VERSION};
 
-/// Limits the recursion of the decoder. The deepest command, a plan, has eight levels.
-pub(super) const MAX_DEPTH: usize = 32;
+/// The fields of a [`Command`] that are not part of its [`body_hash`].
+#[derive(Serialize, Deserialize)]
+struct Header {
+    now: Timestamp,
+    #[serde(default, skip_serializing_if = "is_default")]
+    request: RequestId,
+    actor: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    source: String,
+}
 
 /// Encodes a command for the log.
 #[must_use]
 pub fn encode_command(command: &Command) -> Vec<u8> {
-    append(header(command), &command.kind)
-}
-
-fn header(command: &Command) -> Vec<u8> {
-    append(Vec::new(), &(command.now.0, command.request.0, &command.actor, &command.source))
-}
-
-fn append(mut bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::encode::write_named(&mut bytes, value).expect("writing a command to memory cannot fail");
-    bytes
+    let Command { now, request, actor, source, kind } = command;
+    let header = Header { now: *now, request: *request, actor: actor.clone(), source: source.clone() };
+    [encoding::encode(&header), encoding::encode(kind)].concat()
 }
 
 /// Decodes a command from the log.
@@ -36,35 +35,31 @@ fn append(mut bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
 /// Returns [`RecordError`] if the bytes are not a command that this binary supports. The server must then
 /// stop, because skipping the command would make its state differ from that of its peers.
 pub fn decode_command(bytes: &[u8]) -> Result<Command, RecordError> {
-    decode_command_up_to(bytes, MAX_CLUSTER_VERSION)
+    decode_with_hash(bytes, MAX_CLUSTER_VERSION).map(|(command, _)| command)
 }
 
-/// Decodes a command as a binary would whose maximum cluster version is `supported`.
-pub(super) fn decode_command_up_to(bytes: &[u8], supported: u32) -> Result<Command, RecordError> {
-    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    reader.set_max_depth(MAX_DEPTH);
-    let (now, request, actor, source) = Deserialize::deserialize(&mut reader)?;
-    let kind = Kind::deserialize(&mut reader)?;
+/// Decodes a command as a binary would whose maximum cluster version is `supported`. Also returns its
+/// [`body_hash`], usually without encoding it again.
+pub(in crate::state) fn decode_with_hash(
+    bytes: &[u8],
+    supported: u32,
+) -> Result<(Command, u64), RecordError> {
+    let mut body = bytes;
+    let Header { now, request, actor, source } = encoding::read(&mut body)?;
+    let kind = encoding::decode(body)?;
     if let Kind::RaiseClusterVersion(version) = kind {
         check_version(version, supported)?;
     }
-    Ok(Command { now: Timestamp(now), request: RequestId(request), actor, source, kind })
+    let command = Command { now, request, actor, source, kind };
+    let hashes_body = !request.is_none() && matches!(command.kind.without_digests(), Cow::Borrowed(_));
+    let hash = if hashes_body { fnv1a(body) } else { body_hash(&command) };
+    Ok((command, hash))
 }
 
 /// Hashes the client's request, to detect a request id that is reused for another write. Returns 0 for a
 /// command without a request id.
-#[must_use]
-pub fn body_hash(command: &Command) -> u64 {
-    if command.request.is_none() { 0 } else { fnv1a(&append(Vec::new(), &*command.kind.without_digests())) }
-}
-
-/// Like [`body_hash`] for a command that was decoded from `bytes`, usually without encoding it again.
-#[must_use]
-pub fn body_hash_of(command: &Command, bytes: &[u8]) -> u64 {
-    if !command.request.is_none() && matches!(command.kind.without_digests(), Cow::Borrowed(_)) {
-        return fnv1a(bytes.get(header(command).len()..).unwrap_or_default());
-    }
-    body_hash(command)
+pub(in crate::state) fn body_hash(command: &Command) -> u64 {
+    if command.request.is_none() { 0 } else { fnv1a(&encoding::encode(&command.kind.without_digests())) }
 }
 
 fn fnv1a(bytes: &[u8]) -> u64 {

@@ -12,15 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::encoding::millis;
 use proto::ids::{JobVersion, Revision};
 use proto::model::{Condition, Group, Job, OnCrash, Update};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::codec::stored;
 use super::{Alloc, JobRecord, State, VersionRecord};
 
-/// The deployment of one job version. Its snapshot encoding is derived.
+/// The deployment of one job version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deployment {
     /// Only [`Self::next_phase`] computes a new value.
@@ -41,13 +41,10 @@ pub struct Deployment {
     /// A user has resumed the deployment while it was waiting for a node, and accepts the risk for the service.
     pub ignores_missing: bool,
     /// When the deployment began, was resumed or got a new leader. No deadline counts from an earlier time.
-    #[serde(with = "stored")]
     pub resumed_at: Timestamp,
     /// The time from which `progress_deadline` counts.
-    #[serde(with = "stored")]
     pub progress_at: Timestamp,
     /// When the deployment succeeded, failed or was superseded.
-    #[serde(with = "stored")]
     pub ended_at: Option<Timestamp>,
 }
 
@@ -68,10 +65,9 @@ pub struct GroupDeployment {
     /// The number of updated allocations when the deployment ended.
     pub updated: u32,
     /// The finished periods without a healthy allocation.
-    #[serde(with = "stored")]
+    #[serde(with = "millis")]
     pub downtime: Duration,
     /// The start of the current period without a healthy allocation.
-    #[serde(with = "stored")]
     pub down_since: Option<Timestamp>,
 }
 

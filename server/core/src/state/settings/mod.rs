@@ -4,12 +4,12 @@ use core::net::Ipv6Addr;
 use std::fmt;
 use std::time::Duration;
 
+use proto::encoding::millis;
 use proto::error::Kind as ErrorKind;
 use proto::units::show_duration;
 use serde::{Deserialize, Serialize};
 
 use super::Rejection;
-use crate::state::codec::stored;
 
 /// Allowed range of the reschedule pause after a mass loss.
 const RESCHEDULE_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(24 * 3600));
@@ -33,7 +33,7 @@ const ALLOC_HISTORY_MAX: u64 = 5_000;
 /// Allowed range of the retention time of terminal allocations.
 const ALLOC_GC_THRESHOLD: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(30 * 24 * 3600));
-/// Upper limit for the versions retained per job. All of them must fit in one snapshot record.
+/// Upper limit for the versions retained per job.
 const JOB_HISTORY_MAX: u64 = 100;
 /// The text for an empty URL.
 const NO_URL: &str = "none";
@@ -41,17 +41,21 @@ const NO_URL: &str = "none";
 const HOST_BYTES_MAX: usize = 253;
 
 /// The cluster-wide settings. They are changed by replicated commands, so all servers agree on them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Settings {
     /// The interval between an agent's heartbeats.
+    #[serde(with = "millis")]
     pub heartbeat: Duration,
     /// The duration of a node's lease.
+    #[serde(with = "millis")]
     pub node_timeout: Duration,
     /// The number of events retained per job and per node.
     pub events_per_subject: usize,
     /// The number of terminal allocations retained per job.
     pub alloc_history_limit: usize,
     /// How long terminal allocations are retained.
+    #[serde(with = "millis")]
     pub alloc_gc_threshold: Duration,
     /// The number of versions retained per job. Older versions stay as long as allocations run them.
     pub job_history_limit: usize,
@@ -60,9 +64,11 @@ pub struct Settings {
     /// The percentage of nodes whose simultaneous loss, across several failure domains, pauses rescheduling.
     pub mass_loss_threshold: usize,
     /// How long rescheduling stays paused before it resumes node by node.
+    #[serde(with = "millis")]
     pub reschedule_pause: Duration,
     /// How long a server may be unreachable before it is removed from the cluster, provided that enough other
     /// servers remain.
+    #[serde(with = "millis")]
     pub dead_server_timeout: Duration,
     /// The address at which browsers reach the web UI, or an empty string. It has the form of an `Origin`
     /// header: `https://host[:port]` in lowercase, without the scheme's default port or a trailing slash.
@@ -88,7 +94,7 @@ impl Default for Settings {
 }
 
 /// Identifies one field of [`Settings`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Setting {
     Heartbeat,
     NodeTimeout,
@@ -107,7 +113,7 @@ pub enum Setting {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettingValue {
     /// A duration with millisecond precision.
-    Time(#[serde(with = "stored")] Duration),
+    Time(#[serde(with = "millis")] Duration),
     Count(u64),
     Switch(bool),
     /// A result of [`SettingValue::parse_url`], or an empty string.
@@ -117,7 +123,6 @@ pub enum SettingValue {
 /// A new value for one setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingChange {
-    #[serde(with = "stored")]
     pub setting: Setting,
     pub value: SettingValue,
 }
@@ -153,7 +158,7 @@ impl Setting {
         Self::ALL.into_iter().find(|setting| setting.name() == name)
     }
 
-    /// Returns the user-visible name. It is stored in the Raft log, so changing it changes the disk format.
+    /// Returns the user-visible name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

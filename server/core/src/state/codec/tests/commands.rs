@@ -7,8 +7,8 @@ use proptest::option;
 use proptest::prelude::*;
 use proto::ids::{ClusterEpoch, Generation, JobVersion, NodeId, RequestId, Revision, ServerId};
 use proto::model::{
-    Backoff, Group, Interval, Job, JobType, Liveness, LogPolicy, Migrate, NodeIdentity, OnExhausted,
-    Reschedule, Resources, Restart, RestartOn, StopReason, Task,
+    Backoff, CheckResult, CheckStatus, Group, Interval, Job, JobType, Liveness, LogPolicy, Migrate,
+    NodeIdentity, OnExhausted, Reschedule, Resources, Restart, RestartOn, StopReason, Task,
 };
 
 use super::*;
@@ -420,6 +420,36 @@ fn the_loss_of_ten_thousand_nodes_fits_in_one_command() {
 }
 
 #[test]
+fn the_registration_of_a_full_node_fits_in_one_command() {
+    let now = Timestamp(1_800_000_000_000);
+    let task = TaskStatus {
+        name: "application".into(),
+        phase: TaskPhase::Running,
+        attempt: 2,
+        restart_attempt: 1,
+        max_attempts: Some(4),
+        pid: 4_000_000,
+        started_at: Some(now),
+        last_exit: Some(TaskExit {
+            reason: ExitReason::Exit(1),
+            at: now,
+            ran: Duration::MAX,
+            tail: "".into(),
+        }),
+        health: Some(CheckResult { status: CheckStatus::Passing, since: now, message: String::new() }),
+        templates_changed: false,
+        kept_volumes: Vec::new(),
+    };
+    let status = AllocStatus::new(AllocId(1 << 40), 100_000, AllocState::Running, vec![task; 2]);
+    let resources = Resources { cpu_millis: 1000, memory_bytes: 1 << 30 };
+    let reported = vec![(ClusterEpoch(u64::MAX), status, resources); crate::state::ALLOCS_PER_NODE];
+    let world = World::new(1);
+    let identity = NodeIdentity::clone(&world.state.nodes.get(&world.node(0)).unwrap().identity);
+    let command = Command::internal(now, Kind::RegisterNode { identity, reported, seen: None });
+    assert!(encode_command(&command).len() <= COMMAND_BYTES_MAX);
+}
+
+#[test]
 fn unknown_fields_are_ignored_unless_nested_too_deeply() {
     let command = Command::internal(Timestamp(1), Kind::PurgeNode { node: NodeId(7) });
     let with_field = |depth: usize| {
@@ -441,7 +471,7 @@ proptest! {
         let again = decode_command(&bytes).expect("the command is decodable");
         prop_assert_eq!(&again, &command);
         prop_assert_eq!(body_hash(&again), body_hash(&command));
-        prop_assert_eq!(body_hash_of(&again, &bytes), body_hash(&command), "both hash functions agree");
+        prop_assert_eq!(decode_with_hash(&bytes, MAX_CLUSTER_VERSION).unwrap().1, body_hash(&command), "both hash functions agree");
     }
 
     #[test]
@@ -474,6 +504,6 @@ proptest! {
     fn write_outcome_round_trips(changed in any::<bool>(), version in any::<u64>(), at in any::<u64>()) {
         let outcome =
             Outcome::Written { changed, version: JobVersion(version), revision: Revision(at) };
-        prop_assert_eq!(decode_outcome(&encode_outcome(&outcome)).expect("reads"), outcome);
+        prop_assert_eq!(encoding::decode::<Outcome>(&encoding::encode(&outcome)).expect("reads"), outcome);
     }
 }

@@ -7,6 +7,7 @@ mod rolling_upgrade;
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use proto::encoding;
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
     AllocState, AllocStatus, Condition, Dependency, Eligibility, ExitReason, Port, TaskExit, TaskPhase,
@@ -83,8 +84,6 @@ fn drain_step() -> impl Strategy<Value = DrainStep> {
 
 fn world_of(ops: Vec<Op>) -> World {
     let mut world = World::new(3);
-    // A snapshot encodes time 0 as `None`.
-    world.advance(1000);
     for (number, op) in ops.into_iter().enumerate() {
         apply_op(&mut world, number as u128, op);
     }
@@ -254,11 +253,43 @@ fn end(world: &mut World, at: usize, code: i32, permanent: bool) {
     world.report_on(alloc.node, status);
 }
 
+/// Reads a snapshot whose state has only one field.
+fn read_field(name: &str, value: &[u8]) -> Result<State, RecordError> {
+    read(&[&[1, 0x81], &encoding::encode(&name)[..], value].concat())
+}
+
 #[test]
-fn oversized_record_length_is_rejected() {
-    let claims = [[0xff, 0xff, 0xff, 0xff, 0x7f].as_slice(), &[0xff, 0xff, 0xff, 0x7f], &[0x80; 20]];
-    for claim in claims {
-        assert!(matches!(read(claim), Err(RecordError::Truncated { records: 0 })), "{claim:?}");
+fn false_lengths_are_errors() {
+    // An array, a map, a string and a binary value that claim 4 GiB.
+    for marker in [0xdd, 0xdf, 0xdb, 0xc6] {
+        for name in ["future", "allocs", "tokens", "ancestor_epochs", "clock_steps", "alerts"] {
+            assert!(read_field(name, &[marker, 0xff, 0xff, 0xff, 0xff]).is_err(), "{name} {marker:x}");
+        }
+    }
+}
+
+#[test]
+fn missing_fields_have_defaults_and_unknown_fields_are_ignored_unless_nested_too_deeply() {
+    let nested = |depth| read_field("future", &[vec![0x91; depth], vec![0xc0]].concat());
+    assert!(bytes_of(&nested(2).unwrap()) == bytes_of(&State::default()));
+    assert!(nested(100_000).is_err());
+}
+
+#[test]
+fn inconsistent_snapshots_are_errors() {
+    let mut world = World::new(1);
+    world.put(job("web", 1));
+    world.settle_healthy();
+    let damages: [fn(&mut State); 4] = [
+        |state| state.jobs = Default::default(),
+        |state| state.nodes = Default::default(),
+        |state| state.job_uids = Default::default(),
+        |state| state.jobs.get_mut(&JobKey::new("default", "web")).unwrap().versions.clear(),
+    ];
+    for damage in damages {
+        let mut state = world.state.clone();
+        damage(&mut state);
+        assert!(matches!(read(&bytes_of(&state)), Err(RecordError::Inconsistent(_))));
     }
 }
 
@@ -286,6 +317,9 @@ proptest! {
         let again = read(&bytes).expect("the snapshot is readable");
         prop_assert_eq!(again.check(), vec![]);
         prop_assert!(bytes_of(&again) == bytes, "the bytes differ");
+        // This also compares the fields that are not stored.
+        let rows = |state: &State| format!("{:?} {:?}", state.jobs, state.nodes.iter().collect::<Vec<_>>());
+        prop_assert_eq!(rows(&again), rows(&world.state));
     }
 
     #[test]
@@ -327,7 +361,6 @@ proptest! {
     fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
         let _ = read(&bytes);
         let _ = decode_command(&bytes);
-        let _ = decode_outcome(&bytes);
     }
 }
 

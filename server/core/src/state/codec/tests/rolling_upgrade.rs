@@ -4,7 +4,6 @@ use proto::model::EventKind;
 
 use super::*;
 use crate::state::backup::{self, Meta};
-use crate::state::codec::command::decode_command_up_to;
 use crate::state::codec::snapshot::read_snapshot_up_to;
 use crate::state::{MAX_CLUSTER_VERSION, next_cluster_version};
 
@@ -24,9 +23,8 @@ fn encoded(kind: Kind) -> Vec<u8> {
 fn commit(servers: &mut [Server], kind: Kind) {
     let bytes = encoded(kind);
     for server in servers {
-        server
-            .state
-            .apply(decode_command_up_to(&bytes, server.supports).expect("every server can decode it"));
+        let (command, _) = decode_with_hash(&bytes, server.supports).expect("every server can decode it");
+        server.state.apply(command);
     }
 }
 
