@@ -7,7 +7,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use proto::model::{AllocState, Group, Resources, StopReason};
 use server_core::scheduler::Decision;
-use server_core::state::{Alloc, Cause, JobRecord, Role, RolloutStep, Stage, State};
+use server_core::state::{Alloc, JobRecord, Role, RolloutReason, RolloutStep, Stage, State};
 
 use crate::history::{cases, rollout_histories};
 use crate::world::World;
@@ -30,8 +30,8 @@ pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
     let is_draining = |old: &&Alloc| old.is_occupant() && before.state.nodes.is_draining(old.node);
     let has_blocked_migration = before.live().iter().filter(is_draining).any(|old| {
         let items = decision.plan.items.iter().filter(|it| it.job == *old.job && *it.group == *old.group);
-        let causes: Vec<Cause> = items.filter_map(|item| Some(item.replacement?.cause)).collect();
-        !causes.is_empty() && !causes.contains(&Cause::Drain) && decision.blocked.contains(&old.job)
+        let causes: Vec<RolloutReason> = items.filter_map(|item| Some(item.replacement?.cause)).collect();
+        !causes.is_empty() && !causes.contains(&RolloutReason::Drain) && decision.blocked.contains(&old.job)
     });
     let stops = stopped.any(|alloc| is_rolling(alloc).is_some());
     !decision.plan.steps.is_empty() || retries || refills || has_blocked_migration || stops
@@ -57,13 +57,14 @@ fn handovers<'s>(before: &'s World, decision: &Decision) -> Vec<&'s Alloc> {
 }
 
 /// Returns the cause of a replacement that is not a canary, if its occupant is healthy.
-fn replaces_healthy(state: &State, new: &Alloc) -> Option<Cause> {
+fn replaces_healthy(state: &State, new: &Alloc) -> Option<RolloutReason> {
     let replacement = new.replacement().filter(|it| it.stage != Stage::Canary)?;
     occupant_of(state, new)?.healthy.then_some(replacement.cause)
 }
 
-fn max_parallel(spec: &Group, cause: Cause) -> usize {
-    (if cause == Cause::Drain { spec.migrate.max_parallel } else { spec.update.max_parallel }) as usize
+fn max_parallel(spec: &Group, cause: RolloutReason) -> usize {
+    (if cause == RolloutReason::Drain { spec.migrate.max_parallel } else { spec.update.max_parallel })
+        as usize
 }
 
 proptest! {
@@ -93,9 +94,9 @@ proptest! {
                 let (record, cause) = (record_of(state, new), new.replacement().unwrap().cause);
                 prop_assert!(!new.is_canary(), "{} was not promoted", new.name());
                 let Some(old) = occupant_of(state, new) else { continue };
-                let is_paused = cause == Cause::Deployment && record.current().deployment.is_paused();
+                let is_paused = cause == RolloutReason::Deployment && record.current().deployment.is_paused();
                 let spec = &record.current().job.groups[&*new.group];
-                let time = if cause == Cause::Drain { spec.migrate.min_healthy_time } else { spec.update.min_healthy_time };
+                let time = if cause == RolloutReason::Drain { spec.migrate.min_healthy_time } else { spec.update.min_healthy_time };
                 let is_proven = new.passing_since.is_some_and(|since| since.plus(time) <= state.now);
                 let is_ready = match new.is_held() {
                     true => new.state == AllocState::Prepared,
@@ -113,7 +114,7 @@ proptest! {
     fn deployment_keeps_the_healthy_minimum(history in rollout_histories()) {
         history.play(|before, decision, after| {
             let all = handovers(before, decision);
-            for new in all.iter().filter(|new| replaces_healthy(&before.state, new) == Some(Cause::Deployment)) {
+            for new in all.iter().filter(|new| replaces_healthy(&before.state, new) == Some(RolloutReason::Deployment)) {
                 let record = record_of(&before.state, new);
                 let spec = &record.current().job.groups[&*new.group];
                 let in_group = |alloc: &&Alloc| alloc.job == new.job && alloc.group == new.group;
@@ -187,7 +188,7 @@ fn random_histories_exercise_rollouts() {
             for (name, occurs) in [
                 ("start first", handovers.iter().any(|new| !new.is_held())),
                 ("stop first", handovers.iter().any(|new| new.is_held())),
-                ("drain", begun().any(|it| it.cause == Cause::Drain)),
+                ("drain", begun().any(|it| it.cause == RolloutReason::Drain)),
                 ("canary", begun().any(|it| it.stage == Stage::Canary)),
                 ("fallback", items.iter().any(|item| item.fallback.is_some())),
                 ("rollback", deployments.any(|deployment| deployment.rollback_of.is_some())),

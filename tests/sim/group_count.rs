@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::{AllocId, NodeId};
 use proto::model::Desired;
-use server_core::state::{Alloc, Cause, JobRecord, Kind, Replacement, Role, Stage, State};
+use server_core::state::{Alloc, JobRecord, Kind, Replacement, Role, RolloutReason, Stage, State};
 
 use crate::invariants::{Step, ensure};
 use crate::sim::Violation;
@@ -59,9 +59,9 @@ impl Count {
         let peers = || present(step.after, record).filter(|alloc| alloc.group == new.group);
         let old = peers().find(|old| old.is_occupant() && old.index == new.index);
         let has_cause = old.is_some_and(|old| match cause {
-            Cause::Drain => step.before.nodes.is_draining(old.node),
-            Cause::Deployment => old.spec_version != new.spec_version,
-            Cause::Template => old.tasks.iter().any(|task| task.templates_changed),
+            RolloutReason::Drain => step.before.nodes.is_draining(old.node),
+            RolloutReason::Deployment => old.spec_version != new.spec_version,
+            RolloutReason::Template => old.tasks.iter().any(|task| task.templates_changed),
         });
         ensure(INVARIANT, has_cause && matches!(step.command.kind, Kind::ApplyPlan(_)), || {
             format!("{} (alloc {}) is a replacement without its cause {cause:?}", new.name(), new.id.0)
@@ -69,11 +69,15 @@ impl Count {
         let group = &record.current().job.groups[&*new.group];
         let (running, limit) = if stage == Stage::Canary {
             (peers().filter(|alloc| alloc.is_canary()).count(), group.update.canary)
-        } else if cause == Cause::Drain || old.is_some_and(|old| self.known_healthy.contains(&old.id)) {
+        } else if cause == RolloutReason::Drain || old.is_some_and(|old| self.known_healthy.contains(&old.id))
+        {
             self.limited.insert(new.id);
             let same = peers().filter(|alloc| alloc.replacement().is_some_and(|it| it.cause == cause));
-            let limit =
-                if cause == Cause::Drain { group.migrate.max_parallel } else { group.update.max_parallel };
+            let limit = if cause == RolloutReason::Drain {
+                group.migrate.max_parallel
+            } else {
+                group.update.max_parallel
+            };
             (same.filter(|alloc| self.limited.contains(&alloc.id)).count(), limit)
         } else {
             return Ok(());

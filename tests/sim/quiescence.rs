@@ -9,7 +9,7 @@ use proto::ids::AllocId;
 use proto::model::{AllocState, DeploymentStatus, Desired, Liveness};
 use proto::time::Timestamp;
 use server_core::scheduler::{self, DesiredSlots};
-use server_core::state::{Alloc, Cause, JobRecord, NodeRecord, Stage, State};
+use server_core::state::{Alloc, JobRecord, NodeRecord, RolloutReason, Stage, State};
 
 use crate::run_clients::CLOCK_TOLERANCE_MS;
 use crate::sim::{FAULT_PERIOD, START_TIME, Sim};
@@ -214,7 +214,7 @@ fn miscounted(
     let (desired, done) = (desired as usize, done as usize);
     let occupants = || allocs.iter().filter(|alloc| alloc.is_occupant());
     // An occupant whose replacement is blocked counts as both running and waiting.
-    let causes = [Cause::Deployment, Cause::Drain, Cause::Template];
+    let causes = [RolloutReason::Deployment, RolloutReason::Drain, RolloutReason::Template];
     let is_due = |alloc: &&&Alloc| causes.iter().any(|cause| state.needs_replacement(record, alloc, *cause));
     let (running, twice) = (occupants().count(), occupants().filter(is_due).count().min(waiting));
     // Completed and failed slots are retained after a scale-down, so their sum may exceed the desired count.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::model::{DeploymentStatus, Order};
-use server_core::state::{Cause, Kind, Stage};
+use server_core::state::{Kind, RolloutReason, Stage};
 
 use crate::invariants::{Invariants, Step};
 
@@ -38,11 +38,15 @@ impl RolloutCoverage {
             }
             if after.is_occupant() {
                 self.0.insert(match replacement.cause {
-                    Cause::Deployment if after.fence.is_some() && before.is_held() => "fenced handover",
-                    Cause::Deployment if after.ports.len() > before.ports.len() => "static port handover",
-                    Cause::Deployment => "handover",
-                    Cause::Drain => "drain handover",
-                    Cause::Template => "template handover",
+                    RolloutReason::Deployment if after.fence.is_some() && before.is_held() => {
+                        "fenced handover"
+                    }
+                    RolloutReason::Deployment if after.ports.len() > before.ports.len() => {
+                        "static port handover"
+                    }
+                    RolloutReason::Deployment => "handover",
+                    RolloutReason::Drain => "drain handover",
+                    RolloutReason::Template => "template handover",
                 });
             }
         }

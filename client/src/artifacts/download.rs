@@ -10,7 +10,7 @@ use reqwest::{Client, Response, Url, redirect};
 use ring::digest::{Context, SHA256};
 
 use super::output::{Output, hex};
-use super::{Cause, Failure, TaskNetwork};
+use super::{Failure, FailureKind, TaskNetwork};
 
 /// Maximum time to connect, and to wait for more data.
 const STALL: Duration = Duration::from_secs(30);
@@ -39,16 +39,15 @@ impl Download {
         }
         let found = hex(digest.finish());
         if found != sha256 {
-            return Err(
-                Cause::Job.with(format!("wrong checksum: the download has sha256 {found}, not {sha256}"))
-            );
+            return Err(FailureKind::Job
+                .with(format!("wrong checksum: the download has sha256 {found}, not {sha256}")));
         }
         Ok(file.sync_all()?)
     }
 
     async fn follow_redirects(&self) -> Result<Response, Failure> {
         let mut url =
-            Url::parse(&self.url).map_err(|error| Cause::Job.with(format!("invalid URL: {error}")))?;
+            Url::parse(&self.url).map_err(|error| FailureKind::Job.with(format!("invalid URL: {error}")))?;
         let (origin, mut headers) = (url.origin(), self.headers.as_slice());
         for _ in 0..=MAX_REDIRECTS {
             if url.origin() != origin {
@@ -60,13 +59,17 @@ impl Download {
                 (200..=299, _) => return Ok(response),
                 (301..=303 | 307 | 308, Some(location)) => redirect_target(&url, location)?,
                 (code, _) => {
-                    let cause = if matches!(code, 408 | 429 | 500..) { Cause::Transient } else { Cause::Job };
+                    let cause = if matches!(code, 408 | 429 | 500..) {
+                        FailureKind::Transient
+                    } else {
+                        FailureKind::Job
+                    };
                     let host = url.host_str().unwrap_or_default();
                     return Err(cause.with(format!("{host} responded with {status}")));
                 }
             };
         }
-        Err(Cause::Job.with(format!("more than {MAX_REDIRECTS} redirects")))
+        Err(FailureKind::Job.with(format!("more than {MAX_REDIRECTS} redirects")))
     }
 
     async fn get(&self, url: &Url, headers: &[(String, String)]) -> Result<Response, Failure> {
@@ -80,18 +83,18 @@ impl Download {
         if self.network != TaskNetwork::Node {
             // A proxy may be able to resolve a name that the node cannot.
             let addresses: Vec<SocketAddr> = url.socket_addrs(|| None).unwrap_or_else(|error| {
-                lookup_failure = Some(Cause::Transient.with(format!("cannot resolve {host}: {error}")));
+                lookup_failure = Some(FailureKind::Transient.with(format!("cannot resolve {host}: {error}")));
                 Vec::new()
             });
             if let Some(ip) = addresses.iter().map(SocketAddr::ip).find(|ip| is_local(*ip)) {
-                return Err(Cause::Job.with(format!(
+                return Err(FailureKind::Job.with(format!(
                     "{ip} is a loopback or link-local address, and the task does not use the node's network; use another address of the server"
                 )));
             }
             if self.network == TaskNetwork::None
                 && let Some(ip) = find_own(&addresses)?
             {
-                return Err(Cause::Job.with(format!(
+                return Err(FailureKind::Job.with(format!(
                     "{ip} is an address of the node, and the task has no network; serve the file from another machine"
                 )));
             }
@@ -100,7 +103,8 @@ impl Download {
         }
         let mut request = client.build().map_err(describe)?.get(url.clone());
         for (name, value) in headers {
-            let invalid = |_| Cause::Job.with(format!("the header `{name}` contains a control character"));
+            let invalid =
+                |_| FailureKind::Job.with(format!("the header `{name}` contains a control character"));
             request = request.header(name, HeaderValue::from_str(value).map_err(invalid)?);
         }
         request.send().await.map_err(|error| lookup_failure.unwrap_or_else(|| describe(error)))
@@ -119,7 +123,7 @@ impl Rate {
         if self.bytes >= MIN_BYTES {
             *self = Self { since: now, bytes: 0 };
         } else if now.duration_since(self.since) > STALL {
-            return Err(Cause::Transient
+            return Err(FailureKind::Transient
                 .with(format!("the server sent less than {} KiB in {STALL:?}", MIN_BYTES >> 10)));
         }
         Ok(())
@@ -138,10 +142,10 @@ fn find_own(addresses: &[SocketAddr]) -> std::io::Result<Option<IpAddr>> {
 
 pub(super) fn redirect_target(from: &Url, location: &str) -> Result<Url, Failure> {
     let target =
-        from.join(location).map_err(|error| Cause::Job.with(format!("invalid redirect: {error}")))?;
+        from.join(location).map_err(|error| FailureKind::Job.with(format!("invalid redirect: {error}")))?;
     match (from.scheme(), target.scheme()) {
         (_, "https") | ("http", "http") => Ok(target),
-        (old, new) => Err(Cause::Job.with(format!("refusing a redirect from {old} to {new:.20}"))),
+        (old, new) => Err(FailureKind::Job.with(format!("refusing a redirect from {old} to {new:.20}"))),
     }
 }
 
@@ -157,14 +161,14 @@ pub(super) fn is_local(ip: IpAddr) -> bool {
 /// Describes a failed request without its URL, which may contain a signature.
 fn describe(error: reqwest::Error) -> Failure {
     if error.is_timeout() {
-        return Cause::Transient.with(format!("the server sent nothing for {STALL:?}"));
+        return FailureKind::Transient.with(format!("the server sent nothing for {STALL:?}"));
     }
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| (*cause).source());
     let root = causes.last().map(ToString::to_string).unwrap_or_default();
     if root.contains("UnknownIssuer") {
         let message = "the server's certificate is from an unknown CA; add the CA to the node's trust store, or set SSL_CERT_FILE for the agent";
-        return Cause::Node.with(message);
+        return FailureKind::Node.with(message);
     }
-    Cause::Transient.with(format!("request failed: {root}"))
+    FailureKind::Transient.with(format!("request failed: {root}"))
 }

@@ -21,7 +21,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 
 use super::download::Download;
 use super::output::Output;
-use super::{Cause, Failure, Installation, Limits, OnDrop, TaskNetwork, unpack};
+use super::{Failure, FailureKind, Installation, Limits, OnDrop, TaskNetwork, unpack};
 
 /// The helper's `argv[0]`.
 const NAME: &str = "minijob-artifact";
@@ -89,7 +89,8 @@ pub(super) async fn run(
         .stdout(OwnedFd::from(theirs))
         .stderr(Stdio::null())
         .spawn();
-    let mut child = Some(child.map_err(|error| Cause::Node.with(format!("cannot start {NAME}: {error}")))?);
+    let mut child =
+        Some(child.map_err(|error| FailureKind::Node.with(format!("cannot start {NAME}: {error}")))?);
     let _reaper = OnDrop(|| {
         let Some(mut child) = child.take() else { return };
         // This fails if the agent is process 1 and has reaped the child elsewhere.
@@ -112,7 +113,7 @@ pub(super) async fn run(
             Err(_) => {
                 let limit = proto::units::show_size(MEMORY_BYTES);
                 let message = format!("{NAME} was stopped or killed, or needs more than {limit} of memory");
-                return Err(Cause::Transient.with(message));
+                return Err(FailureKind::Transient.with(message));
             }
         }
     }
@@ -134,12 +135,14 @@ fn serve(socket: &UnixStream, progress: &dyn Fn(u64, u64) -> io::Result<()>) -> 
     let Request { user, sha256, limits, work } = request.map_err(io::Error::other)?;
     let file = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let confine = || {
-        confine(user).map_err(|error| Cause::Node.with(format!("cannot switch to the task's user: {error}")))
+        confine(user)
+            .map_err(|error| FailureKind::Node.with(format!("cannot switch to the task's user: {error}")))
     };
     match work {
         Work::Download { url, headers, network } => {
             let ca = std::env::var_os("SSL_CERT_FILE").map(std::fs::read_to_string).transpose();
-            let ca = ca.map_err(|error| Cause::Node.with(format!("cannot read SSL_CERT_FILE: {error}")))?;
+            let ca =
+                ca.map_err(|error| FailureKind::Node.with(format!("cannot read SSL_CERT_FILE: {error}")))?;
             confine()?;
             let output = Output::new(limits.max_download, "max_download", progress);
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -46,7 +46,7 @@ impl Default for Limits {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Cause {
+enum FailureKind {
     /// The artifact would fail on every node.
     Job,
     Node,
@@ -56,7 +56,7 @@ enum Cause {
     Cache,
 }
 
-impl Cause {
+impl FailureKind {
     fn with(self, message: impl Into<String>) -> Failure {
         Failure { cause: self, message: message.into() }
     }
@@ -64,13 +64,13 @@ impl Cause {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Failure {
-    cause: Cause,
+    cause: FailureKind,
     message: String,
 }
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        Cause::Node.with(error.to_string())
+        FailureKind::Node.with(error.to_string())
     }
 }
 
@@ -149,9 +149,10 @@ impl Cache {
             self.show(it, 0, 0);
             let Err(Failure { cause, message }) = self.try_install(it).await else { return Ok(()) };
             let message = format!("artifact {location}: {message}");
-            let Some(delay) = delays.next().filter(|_| matches!(cause, Cause::Transient | Cause::Cache))
+            let Some(delay) =
+                delays.next().filter(|_| matches!(cause, FailureKind::Transient | FailureKind::Cache))
             else {
-                let job_fault = cause == Cause::Job;
+                let job_fault = cause == FailureKind::Job;
                 return Err(ExitReason::StartFailed {
                     step: "artifacts".into(),
                     errno: 0,
@@ -188,7 +189,7 @@ impl Cache {
         };
         let request = Request::new(it, Work::Install { to, format });
         let result = helper::run(&request, file, &it.dir, |_, _| {}).await;
-        if result.as_ref().is_err_and(|failure| failure.cause == Cause::Cache) {
+        if result.as_ref().is_err_and(|failure| failure.cause == FailureKind::Cache) {
             tokio::fs::remove_file(path).await.ok();
         }
         result

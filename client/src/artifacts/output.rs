@@ -7,7 +7,7 @@ use client_core::retention::DiskSpace;
 use proto::units::show_size;
 use ring::digest::Digest;
 
-use super::{Cause, Failure};
+use super::{Failure, FailureKind};
 
 /// The free space that is left to other tasks, unless it is more than 5% of the disk.
 const RESERVED_BYTES: u64 = 256 << 20;
@@ -53,7 +53,7 @@ impl<'a> Output<'a> {
         let reserved = RESERVED_BYTES.min(total / 20);
         if free < reserved.saturating_add(needed) {
             let (free, reserved) = (free >> 20, reserved.div_ceil(1 << 20));
-            return Err(Cause::Node.with(format!(
+            return Err(FailureKind::Node.with(format!(
                 "does not fit on the disk of the agent's data directory: {free} MiB are free, and {reserved} MiB must stay free"
             )));
         }
@@ -65,7 +65,7 @@ pub(super) fn exceeded(limit: &str, setting: &str) -> Failure {
     let message = format!(
         "exceeds the limit of {limit}; if that is expected, raise `artifacts.{setting}` in agent.yml"
     );
-    Cause::Job.with(message)
+    FailureKind::Job.with(message)
 }
 
 pub(super) fn space(file: &File) -> io::Result<DiskSpace> {

@@ -90,12 +90,12 @@ fn announced_size_must_fit_on_the_disk() {
     let disk = tempfile::tempfile().unwrap();
     let mut output = output::Output::new(u64::MAX, "", &|_, _| Ok(()));
     let failure = output.announce(&disk, output::space(&disk).unwrap().total).unwrap_err();
-    assert!(failure.cause == Cause::Node && failure.message.contains("does not fit"), "{failure:?}");
+    assert!(failure.cause == FailureKind::Node && failure.message.contains("does not fit"), "{failure:?}");
 }
 
 #[test]
 fn download_below_the_minimum_rate_ends() {
-    for (bytes_per_second, expected) in [(50, Err(Cause::Transient)), (2000, Ok(()))] {
+    for (bytes_per_second, expected) in [(50, Err(FailureKind::Transient)), (2000, Ok(()))] {
         let since = std::time::Instant::now();
         let mut rate = download::Rate { since, bytes: 0 };
         let result =
@@ -123,7 +123,7 @@ fn hostile_archives_are_refused() {
     for (entries, expected) in cases {
         unpack_all(entries, |_, result| {
             let failure = result.expect_err(expected);
-            assert!(failure.cause == Cause::Job && failure.message.contains(expected), "{failure:?}");
+            assert!(failure.cause == FailureKind::Job && failure.message.contains(expected), "{failure:?}");
         });
     }
 }

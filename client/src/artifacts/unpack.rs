@@ -15,7 +15,7 @@ use ring::digest::{Context, SHA256};
 use tar::EntryType;
 
 use super::output::{Output, exceeded, hex};
-use super::{Cause, Failure, Limits};
+use super::{Failure, FailureKind, Limits};
 
 /// The number of files that are synced one by one. For more, one sync of the file system is faster.
 const SYNCED_FILES: u64 = 64;
@@ -25,11 +25,13 @@ const PATH_MAX: u64 = 4096;
 /// Checks the checksum of a cache file, and rewinds it.
 pub(super) fn verify(mut file: &File, sha256: &str) -> Result<(), Failure> {
     let (mut digest, mut chunk) = (Context::new(&SHA256), vec![0; CHUNK_BYTES]);
-    while let length @ 1.. = file.read(&mut chunk).map_err(|error| Cause::Cache.with(error.to_string()))? {
+    while let length @ 1.. =
+        file.read(&mut chunk).map_err(|error| FailureKind::Cache.with(error.to_string()))?
+    {
         digest.update(&chunk[..length]);
     }
     if hex(digest.finish()) != sha256 {
-        return Err(Cause::Cache.with("the file in the node's cache is damaged"));
+        return Err(FailureKind::Cache.with("the file in the node's cache is damaged"));
     }
     Ok(file.rewind()?)
 }
@@ -151,7 +153,9 @@ impl Tree<'_> {
     fn create(&mut self, name: &Path, entry: Entry<'_>) -> Result<(), Failure> {
         let (path, depth) = self.resolve(name)?;
         let remove = || match fs::remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::IsADirectory => Err(Cause::Job.with("is a directory")),
+            Err(error) if error.kind() == ErrorKind::IsADirectory => {
+                Err(FailureKind::Job.with("is a directory"))
+            }
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
             _ => Ok(()),
         };
@@ -173,9 +177,8 @@ impl Tree<'_> {
                 let up = parts().take_while(|part| *part == Component::ParentDir).count();
                 if up >= depth || !parts().skip(up).all(|part| matches!(part, Component::Normal(_))) {
                     let target = target.to_string_lossy();
-                    return Err(
-                        Cause::Job.with(format!("the link to `{target:.100}` may leave the task directory"))
-                    );
+                    return Err(FailureKind::Job
+                        .with(format!("the link to `{target:.100}` may leave the task directory")));
                 }
                 remove()?;
                 symlink(target, &path)?;
@@ -184,14 +187,14 @@ impl Tree<'_> {
                 let (target, _) = self.resolve(&target)?;
                 // A symbolic link has a different meaning in another directory.
                 if !target.symlink_metadata().is_ok_and(|meta| meta.is_file()) {
-                    return Err(Cause::Job.with("the target of the hard link is not a file"));
+                    return Err(FailureKind::Job.with("the target of the hard link is not a file"));
                 }
                 if target != path {
                     remove()?;
                     fs::hard_link(target, &path)?;
                 }
             }
-            Entry::Special => return Err(Cause::Job.with("devices and pipes are not allowed")),
+            Entry::Special => return Err(FailureKind::Job.with("devices and pipes are not allowed")),
         }
         Ok(())
     }
@@ -201,7 +204,7 @@ impl Tree<'_> {
         let (mut path, mut depth, to) = (self.root.to_owned(), 0, self.to);
         for part in to.components().chain(name.components()).filter(|part| *part != Component::CurDir) {
             let Component::Normal(part) = part else {
-                return Err(Cause::Job.with("the path may leave the task directory"));
+                return Err(FailureKind::Job.with("the path may leave the task directory"));
             };
             if directory(&path)? {
                 self.count(0)?;
@@ -217,11 +220,11 @@ impl Tree<'_> {
 fn directory(path: &Path) -> Result<bool, Failure> {
     match path.symlink_metadata() {
         Ok(meta) if meta.is_dir() => Ok(false),
-        Ok(_) => Err(Cause::Job.with("a file or a link is in place of a directory")),
+        Ok(_) => Err(FailureKind::Job.with("a file or a link is in place of a directory")),
         Err(_) => Ok(fs::create_dir(path).map(|()| true)?),
     }
 }
 
 fn invalid(error: impl std::fmt::Display) -> Failure {
-    Cause::Job.with(format!("cannot read the archive: {:.200}; check `unpack`", error.to_string()))
+    FailureKind::Job.with(format!("cannot read the archive: {:.200}; check `unpack`", error.to_string()))
 }

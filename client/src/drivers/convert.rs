@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use executor::protocol::{self, Cause, Id};
+use executor::protocol::{self, ExitKind, Id};
 
 use super::{
     AttemptId, Bind, ExitCause, Exited, Isolation, Limits, Program, Refused, StartFailure, StartSpec, Usage,
@@ -121,14 +121,14 @@ impl From<protocol::Usage> for Usage {
 
 impl From<protocol::Exited> for Exited {
     fn from(ended: protocol::Exited) -> Exited {
-        let cause = match Cause::try_from(ended.cause) {
-            Ok(Cause::Exit) => ExitCause::Exit(ended.code),
-            Ok(Cause::Signal) => ExitCause::Signal(ended.code),
-            Ok(Cause::Oom) => ExitCause::Oom,
-            Ok(Cause::Killed) => ExitCause::Killed,
-            Ok(Cause::Lease) => ExitCause::Lease,
+        let cause = match ExitKind::try_from(ended.cause) {
+            Ok(ExitKind::Exit) => ExitCause::Exit(ended.code),
+            Ok(ExitKind::Signal) => ExitCause::Signal(ended.code),
+            Ok(ExitKind::Oom) => ExitCause::Oom,
+            Ok(ExitKind::Killed) => ExitCause::Killed,
+            Ok(ExitKind::Lease) => ExitCause::Lease,
             // Treat an unknown cause from a newer executor as lost.
-            Ok(Cause::Lost) | Err(_) => ExitCause::Lost,
+            Ok(ExitKind::Lost) | Err(_) => ExitCause::Lost,
         };
         Exited {
             id: ended.id.into(),

@@ -382,7 +382,7 @@ pub struct Item {
 /// Why the main process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum Cause {
+pub enum ExitKind {
     /// The status is unknown, because the executor and the reaper both died or the host went down.
     Lost = 0,
     /// The process exited, and `code` is its exit code.
@@ -403,7 +403,7 @@ pub enum Cause {
 pub struct Exited {
     #[prost(message, required, tag = "1")]
     pub id: Id,
-    #[prost(enumeration = "Cause", tag = "2")]
+    #[prost(enumeration = "ExitKind", tag = "2")]
     pub cause: i32,
     /// The exit code or signal number, depending on `cause`.
     #[prost(int32, tag = "3")]

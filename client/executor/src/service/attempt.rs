@@ -9,7 +9,7 @@ use crate::logs::Destinations;
 use crate::logs::extra::ExtraWriter;
 use crate::logs::redact::OutputFilter;
 use crate::logs::writer::Sink;
-use crate::protocol::{self, Cause, Exited, TAIL_BYTES_MAX};
+use crate::protocol::{self, ExitKind, Exited, TAIL_BYTES_MAX};
 
 /// How often the remaining processes of an attempt are polled when no event reports a change.
 const LEFTOVER_POLL: Duration = Duration::from_millis(100);
@@ -57,7 +57,7 @@ pub(super) enum NextAction {
     /// Send the stop signal because the fence is about to expire, then check again at this time.
     SignalFenced(u64),
     /// Send SIGKILL to all processes for this reason, then check again at this time.
-    Kill(Cause, u64),
+    Kill(ExitKind, u64),
     /// Send the stop signal to the processes that outlived the main process, then check again at this time.
     SignalLeftovers(u64),
     /// All processes are gone.
@@ -131,7 +131,7 @@ impl Attempt {
         if due(deadline) || due(kill_at) {
             let pause = (KILL_REPEAT.as_millis() as u64) << self.kills.min(5);
             self.kills += 1;
-            let cause = if due(kill_at) { Cause::Killed } else { Cause::Lease };
+            let cause = if due(kill_at) { ExitKind::Killed } else { ExitKind::Lease };
             return NextAction::Kill(cause, now + pause);
         }
         if self.main_alive {
@@ -173,12 +173,14 @@ impl Attempt {
         let record = &self.record;
         let (cause, code) = match record.external {
             // Only the parent of an external process knows its exit status.
-            true => (record.killed.and_then(|cause| Cause::try_from(cause).ok()).unwrap_or(Cause::Lost), 0),
+            true => {
+                (record.killed.and_then(|cause| ExitKind::try_from(cause).ok()).unwrap_or(ExitKind::Lost), 0)
+            }
             false => cause(record.wait_status, record.killed, oom),
         };
         // Once the fence has sent the stop signal, any exit is attributed to the fence.
-        let fenced_off = record.fenced && !record.stopping && (record.external || cause != Cause::Lost);
-        let cause = if fenced_off { Cause::Lease } else { cause };
+        let fenced_off = record.fenced && !record.stopping && (record.external || cause != ExitKind::Lost);
+        let cause = if fenced_off { ExitKind::Lease } else { cause };
         let ended = Exited {
             id: record.id.clone(),
             cause: cause.into(),
@@ -212,16 +214,16 @@ pub(super) fn extra_writer(
     })
 }
 
-fn cause(status: Option<i32>, killed: Option<i32>, oom: impl FnOnce() -> bool) -> (Cause, i32) {
-    let Some(status) = status else { return (Cause::Lost, 0) };
+fn cause(status: Option<i32>, killed: Option<i32>, oom: impl FnOnce() -> bool) -> (ExitKind, i32) {
+    let Some(status) = status else { return (ExitKind::Lost, 0) };
     if !libc::WIFSIGNALED(status) {
-        return (Cause::Exit, libc::WEXITSTATUS(status));
+        return (ExitKind::Exit, libc::WEXITSTATUS(status));
     }
     let signal = libc::WTERMSIG(status);
-    match killed.and_then(|cause| Cause::try_from(cause).ok()) {
+    match killed.and_then(|cause| ExitKind::try_from(cause).ok()) {
         Some(cause) if signal == libc::SIGKILL => (cause, signal),
-        _ if signal == libc::SIGKILL && oom() => (Cause::Oom, signal),
-        _ => (Cause::Signal, signal),
+        _ if signal == libc::SIGKILL && oom() => (ExitKind::Oom, signal),
+        _ => (ExitKind::Signal, signal),
     }
 }
 
@@ -268,9 +270,9 @@ mod tests {
     #[test]
     fn expired_deadline_repeats_sigkill() {
         let mut attempt = running(0, 900);
-        assert_eq!(attempt.decide(1000, never), NextAction::Kill(Cause::Lease, 1020));
-        assert_eq!(attempt.decide(1020, never), NextAction::Kill(Cause::Lease, 1060));
-        assert_eq!(running(1000, 0).decide(1000, never), NextAction::Kill(Cause::Killed, 1020));
+        assert_eq!(attempt.decide(1000, never), NextAction::Kill(ExitKind::Lease, 1020));
+        assert_eq!(attempt.decide(1020, never), NextAction::Kill(ExitKind::Lease, 1060));
+        assert_eq!(running(1000, 0).decide(1000, never), NextAction::Kill(ExitKind::Killed, 1020));
     }
 
     #[test]
@@ -283,7 +285,7 @@ mod tests {
         assert!(!attempt.may_move_fence(9000), "the attempt is already stopping");
         assert!(attempt.may_move_fence(4500), "an earlier deadline is safe");
         attempt.record.wait_status = Some(0);
-        assert_eq!(attempt.record_exit(0, 0, || false).cause, i32::from(Cause::Lease));
+        assert_eq!(attempt.record_exit(0, 0, || false).cause, i32::from(ExitKind::Lease));
     }
 
     #[test]
@@ -292,7 +294,7 @@ mod tests {
         attempt.record.fence_grace_ms = 1000;
         attempt.request_stop(60_000);
         assert_eq!(attempt.decide(4000, never), NextAction::Wait(Some(5000)));
-        assert!(matches!(attempt.decide(5000, never), NextAction::Kill(Cause::Lease, _)));
+        assert!(matches!(attempt.decide(5000, never), NextAction::Kill(ExitKind::Lease, _)));
     }
 
     #[test]
@@ -301,7 +303,7 @@ mod tests {
         attempt.main_alive = false;
         assert_eq!(attempt.decide(1000, || false), NextAction::SignalLeftovers(1100));
         assert_eq!(attempt.decide(1100, || false), NextAction::Wait(Some(1200)));
-        assert!(matches!(attempt.decide(4000, || false), NextAction::Kill(Cause::Killed, _)));
+        assert!(matches!(attempt.decide(4000, || false), NextAction::Kill(ExitKind::Killed, _)));
         assert_eq!(attempt.decide(4020, || true), NextAction::Finish);
     }
 
@@ -317,13 +319,13 @@ mod tests {
 
     #[test]
     fn sigkill_after_stop_timeout_is_not_an_oom_kill() {
-        let killed = Some(Cause::Killed.into());
-        assert_eq!(cause(Some(libc::SIGKILL), killed, || true), (Cause::Killed, 9));
-        assert_eq!(cause(Some(libc::SIGKILL), None, || true), (Cause::Oom, 9));
-        assert_eq!(cause(Some(libc::SIGKILL), None, || false), (Cause::Signal, 9));
-        assert_eq!(cause(Some(libc::SIGTERM), killed, || true), (Cause::Signal, 15));
-        assert_eq!(cause(Some(7 << 8), killed, || true), (Cause::Exit, 7));
-        assert_eq!(cause(None, killed, || true), (Cause::Lost, 0));
+        let killed = Some(ExitKind::Killed.into());
+        assert_eq!(cause(Some(libc::SIGKILL), killed, || true), (ExitKind::Killed, 9));
+        assert_eq!(cause(Some(libc::SIGKILL), None, || true), (ExitKind::Oom, 9));
+        assert_eq!(cause(Some(libc::SIGKILL), None, || false), (ExitKind::Signal, 9));
+        assert_eq!(cause(Some(libc::SIGTERM), killed, || true), (ExitKind::Signal, 15));
+        assert_eq!(cause(Some(7 << 8), killed, || true), (ExitKind::Exit, 7));
+        assert_eq!(cause(None, killed, || true), (ExitKind::Lost, 0));
     }
 
     #[test]

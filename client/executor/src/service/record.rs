@@ -1,7 +1,7 @@
 //! The persistent record of an attempt, kept by the reaper and in the journal.
 
 use crate::isolation::pid_namespace::Init;
-use crate::protocol::{Cause, Exited, ExtraOutput, Id, Usage, User};
+use crate::protocol::{ExitKind, Exited, ExtraOutput, Id, Usage, User};
 
 /// The state of an attempt that a new executor needs to resume supervising it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -47,7 +47,7 @@ pub struct Record {
     #[prost(uint64, tag = "14")]
     pub kill_at_boot_ms: u64,
     /// Why the executor sent SIGKILL, if it did.
-    #[prost(enumeration = "Cause", optional, tag = "15")]
+    #[prost(enumeration = "ExitKind", optional, tag = "15")]
     pub killed: Option<i32>,
     /// The wait status of the main process, once it has been reaped.
     #[prost(int32, optional, tag = "16")]

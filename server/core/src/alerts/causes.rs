@@ -8,7 +8,7 @@ use jobspec::alertfile::Routing;
 use proto::model::{Alert, AlertCause, AlertKind};
 use proto::time::Timestamp;
 
-use super::conditions::{Cause, Condition, MAX_CAUSES, MAX_LISTED};
+use super::conditions::{Condition, MAX_CAUSES, MAX_LISTED, ObservedCause};
 use crate::format::approx_duration;
 
 /// The minimum time between an alert's last notification and the report that an outage has returned, indexed by
@@ -29,7 +29,12 @@ const RELATED_CAUSES: usize = 8;
 const RELATED_DELAY: Duration = Duration::from_secs(600);
 
 /// Records that exactly the causes in `current` last now.
-pub(super) fn observe(alert: &mut Alert, current: &[(&Cause, Routing)], since: Timestamp, now: Timestamp) {
+pub(super) fn observe(
+    alert: &mut Alert,
+    current: &[(&ObservedCause, Routing)],
+    since: Timestamp,
+    now: Timestamp,
+) {
     // After a recovery, the alert reports the new incident and not the time since the first one.
     if !current.is_empty() && alert.causes.values().all(|cause| cause.recovered) {
         alert.since = current.iter().map(|(cause, _)| cause.alert.since).fold(since, Timestamp::min);
@@ -69,7 +74,7 @@ pub(super) fn observe(alert: &mut Alert, current: &[(&Cause, Routing)], since: T
     }
 }
 
-fn new_cause(cause: &Cause) -> AlertCause {
+fn new_cause(cause: &ObservedCause) -> AlertCause {
     AlertCause {
         kind: cause.alert.kind,
         severity: cause.alert.severity,

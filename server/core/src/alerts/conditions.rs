@@ -29,7 +29,7 @@ pub struct Condition {
     /// Describes the subject as a whole, without an id and delivery state.
     pub alert: Alert,
     /// Each cause is routed, notified and acknowledged by itself.
-    pub causes: Vec<Cause>,
+    pub causes: Vec<ObservedCause>,
     /// The job's own alert settings.
     pub job_alerts: JobAlerts,
     /// The failure is final, so reminders stop after a day.
@@ -40,7 +40,7 @@ pub struct Condition {
 
 /// One thing that is wrong with a subject.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Cause {
+pub struct ObservedCause {
     /// Identifies the cause within its subject. An id that is new to an alert causes a notification, so it
     /// contains no output, times or counters. Related causes share the text before the first colon.
     pub id: String,
@@ -59,7 +59,7 @@ pub struct Cause {
     pub ended: Option<Timestamp>,
 }
 
-impl Cause {
+impl ObservedCause {
     /// Creates a cause that is identified by the alert's kind and by `detail`, which may be empty.
     #[must_use]
     pub fn new(alert: Alert, detail: &str) -> Self {
@@ -72,7 +72,8 @@ impl Condition {
     /// Creates a condition with one cause for each of `details`, such as the names of unreachable servers.
     #[must_use]
     pub fn with_causes<'d>(alert: Alert, details: impl IntoIterator<Item = &'d str>) -> Self {
-        let causes = details.into_iter().take(MAX_CAUSES).map(|it| Cause::new(alert.clone(), it)).collect();
+        let causes =
+            details.into_iter().take(MAX_CAUSES).map(|it| ObservedCause::new(alert.clone(), it)).collect();
         Self { alert, causes, job_alerts: JobAlerts::default(), is_final: false, not_before: None }
     }
 

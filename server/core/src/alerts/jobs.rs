@@ -9,11 +9,12 @@ use proto::names::group_name;
 use proto::time::Timestamp;
 
 use super::conditions::{
-    Cause, Condition, MAX_CAUSES, SubjectStatus, new_alert, subject_of_job, subject_of_loss,
+    Condition, MAX_CAUSES, ObservedCause, SubjectStatus, new_alert, subject_of_job, subject_of_loss,
 };
 use crate::format::{node_name, one_line};
 use crate::health::{
-    self, GroupCounts, describe_problem, group_counts, is_past_loss, job_causes, job_health, live,
+    self, GroupCounts, JobProblem, describe_problem, group_counts, is_past_loss, job_health, job_problems,
+    live,
 };
 use crate::state::{Alloc, JobRecord, RunProblem, State, truncate_tail};
 
@@ -30,7 +31,7 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
     let health = job_health(state, record, &counts, now);
     let job = Evaluation { state, record, now };
     if record.current().job.has_runs() && !record.stopped {
-        return job.run_status(&job_causes(state, record, &counts, now));
+        return job.run_status(&job_problems(state, record, &counts, now));
     }
     match health.health {
         Health::Failing | Health::Waiting | Health::Pending => {}
@@ -38,12 +39,12 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
         Health::Complete => return SubjectStatus::Resolved("complete"),
         Health::Stopped => return SubjectStatus::Resolved("stopped"),
     }
-    let found = job_causes(state, record, &counts, now);
+    let found = job_problems(state, record, &counts, now);
     let of_groups = counts.iter().flat_map(|(name, counts)| {
-        let of_group: Vec<&health::Cause> = found.iter().filter(|cause| cause.group == *name).collect();
+        let of_group: Vec<&JobProblem> = found.iter().filter(|cause| cause.group == *name).collect();
         job.group_causes(name, counts, &of_group)
     });
-    let mut causes: Vec<Cause> = of_groups.collect();
+    let mut causes: Vec<ObservedCause> = of_groups.collect();
     let rank = |alert: &Alert| (alert.kind == AlertKind::JobDown, alert.kind, alert.since);
     causes.sort_by_key(|cause| Reverse(rank(&cause.alert)));
     causes.truncate(MAX_CAUSES);
@@ -64,16 +65,18 @@ struct Evaluation<'s> {
 
 impl Evaluation<'_> {
     /// Returns the status of a job with runs, given the problems that affect its health.
-    fn run_status(&self, found: &[health::Cause]) -> SubjectStatus {
+    fn run_status(&self, found: &[JobProblem]) -> SubjectStatus {
         let is_due = |problem: &&RunProblem| {
             let is_recent = |at| self.state.age_of(at, self.now) < UNREPORTED_RETENTION;
             problem.resolved_at.is_none_or(|at| problem.is_unreported() && is_recent(at))
         };
-        let mut causes: Vec<Cause> =
+        let mut causes: Vec<ObservedCause> =
             self.record.runs.problems.iter().filter(is_due).map(|problem| self.run_cause(problem)).collect();
         for found in found.iter().filter(|it| !it.kind.is_run_result()) {
-            let mut cause =
-                Cause { grace: Some(Duration::ZERO), ..Cause::new(self.describe(found), &found.id) };
+            let mut cause = ObservedCause {
+                grace: Some(Duration::ZERO),
+                ..ObservedCause::new(self.describe(found), &found.id)
+            };
             if found.kind == AlertKind::ScheduleHeld {
                 cause.alert.summary.push_str(&found.next);
             }
@@ -91,7 +94,7 @@ impl Evaluation<'_> {
         SubjectStatus::Firing(Box::new(Condition { alert, causes, job_alerts, is_final, not_before: None }))
     }
 
-    fn run_cause(&self, problem: &RunProblem) -> Cause {
+    fn run_cause(&self, problem: &RunProblem) -> ObservedCause {
         let (key, run) = (&self.record.key, &problem.run);
         let later = if problem.resolved_at.is_some() { "; a run has succeeded since" } else { "" };
         // A delayed cause keeps only its summary, so that has the parameters too.
@@ -119,11 +122,11 @@ impl Evaluation<'_> {
             ..new_alert(problem.kind, subject_of_job(key), problem.since.min(self.now), summary)
         };
         let (id, grace, ended) = (problem.cause_id(), Some(Duration::ZERO), problem.resolved_at);
-        Cause { id, alert, grace, is_outage: true, caused_by: None, ended }
+        ObservedCause { id, alert, grace, is_outage: true, caused_by: None, ended }
     }
 
     /// Returns the distinct causes of one group. `found` has the most important problem first.
-    fn group_causes(&self, name: &str, counts: &GroupCounts, found: &[&health::Cause]) -> Vec<Cause> {
+    fn group_causes(&self, name: &str, counts: &GroupCounts, found: &[&JobProblem]) -> Vec<ObservedCause> {
         let current = self.record.current();
         let Some(first) = found.first() else { return Vec::new() };
         let spec = current.job.groups.get(name);
@@ -139,19 +142,19 @@ impl Evaluation<'_> {
             && counts.healthy + counts.complete < counts.desired;
         let mut seen = BTreeSet::new();
         let distinct = found.iter().filter(|it| seen.insert((it.kind, &it.id)));
-        let cause_of = |found: &&health::Cause| {
-            let cause = || Cause::new(self.describe(found), &found.id);
+        let cause_of = |found: &&JobProblem| {
+            let cause = || ObservedCause::new(self.describe(found), &found.id);
             match found.health {
-                Health::Failing => Some(Cause { is_outage: is_down, ..cause() }),
-                Health::Waiting => Some(Cause {
+                Health::Failing => Some(ObservedCause { is_outage: is_down, ..cause() }),
+                Health::Waiting => Some(ObservedCause {
                     grace: Some(Duration::ZERO),
                     caused_by: self.loss_behind_wait(name),
                     ..cause()
                 }),
-                _ => is_overdue.then(|| Cause { grace: Some(deadline), ..cause() }),
+                _ => is_overdue.then(|| ObservedCause { grace: Some(deadline), ..cause() }),
             }
         };
-        let mut causes: Vec<Cause> = distinct.filter_map(cause_of).collect();
+        let mut causes: Vec<ObservedCause> = distinct.filter_map(cause_of).collect();
         if is_down {
             causes.extend(self.outage(name, counts, found, deadline));
         }
@@ -164,9 +167,9 @@ impl Evaluation<'_> {
         &self,
         name: &str,
         counts: &GroupCounts,
-        found: &[&health::Cause],
+        found: &[&JobProblem],
         deadline: Duration,
-    ) -> Option<Cause> {
+    ) -> Option<ObservedCause> {
         let first = found.first()?;
         let event = self.last_disruption(name);
         let is_recent = event.is_some_and(|event| self.now.since(event.time) < DOWN_GRACE);
@@ -174,7 +177,7 @@ impl Evaluation<'_> {
         let lost_node = lost_node.and_then(|event| self.state.nodes.get(&event.subject.node?));
         let lost_node =
             lost_node.filter(|node| node.liveness == Liveness::Down && first.health != Health::Failing);
-        let is_critical = |cause: &&health::Cause| {
+        let is_critical = |cause: &&JobProblem| {
             cause.health == Health::Failing && cause.kind.severity() == Severity::Critical
         };
         let grace = match (first.health, event.map(|event| (event.kind, &*event.reason))) {
@@ -202,7 +205,12 @@ impl Evaluation<'_> {
         );
         let alert = Alert { kind: AlertKind::JobDown, since: self.now, summary, ..cause };
         let caused_by = lost_node.map(|node| subject_of_loss(self.state, node));
-        Some(Cause { grace: Some(grace), is_outage: true, caused_by, ..Cause::new(alert, name) })
+        Some(ObservedCause {
+            grace: Some(grace),
+            is_outage: true,
+            caused_by,
+            ..ObservedCause::new(alert, name)
+        })
     }
 
     /// Returns the latest event that took an allocation of a group out of service, or that started the job.
@@ -243,7 +251,7 @@ impl Evaluation<'_> {
     }
 
     /// Describes one problem, with the output of the exit that it is about.
-    fn describe(&self, cause: &health::Cause) -> Alert {
+    fn describe(&self, cause: &JobProblem) -> Alert {
         let (key, text) = (&self.record.key, one_line(&cause.text));
         // The text of a failure starts with the name of an allocation, which includes the job's name.
         let (summary, since) = match cause.health {

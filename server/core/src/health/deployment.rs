@@ -10,7 +10,7 @@ use proto::view::{DeploymentView, GroupDeploymentView};
 use crate::format::one_line;
 use crate::scheduler::desired_slots;
 use crate::state::secrets::is_same_program;
-use crate::state::{Cause, GroupDeployment, Halt, JobRecord, Phase, State, VersionRecord};
+use crate::state::{GroupDeployment, Halt, JobRecord, Phase, RolloutReason, State, VersionRecord};
 
 /// Builds the view of a version's deployment. Scans the job's allocations if the deployment is active.
 #[must_use]
@@ -182,7 +182,7 @@ fn notes(state: &State, record: &JobRecord, version: &VersionRecord, view: &Depl
         return notes;
     }
     let halts = view.groups.keys().flat_map(|name| state.halts(record, name));
-    let halts = halts.filter(|halt| halt.cause == Cause::Deployment && view.status.is_active());
+    let halts = halts.filter(|halt| halt.cause == RolloutReason::Deployment && view.status.is_active());
     notes.extend(halts.map(|halt| format!("Retrying after a failed attempt: {}.", halt.failure.message)));
     for (name, group) in
         view.groups.iter().filter(|(_, group)| group.missing > 0 && deployment.is_successful())
@@ -227,16 +227,16 @@ pub(crate) fn reported_halts<'s>(
     record: &'s JobRecord,
 ) -> impl Iterator<Item = (&'s str, &'s Halt)> {
     let is_reported =
-        |halt: &&Halt| halt.cause != Cause::Deployment || record.current().deployment.is_successful();
+        |halt: &&Halt| halt.cause != RolloutReason::Deployment || record.current().deployment.is_successful();
     let groups = record.groups.keys();
     groups.filter_map(move |group| Some((group.as_str(), state.halts(record, group).find(is_reported)?)))
 }
 
 pub(crate) fn halt_message(record: &JobRecord, group: &str, halt: &Halt) -> String {
     let purpose = match halt.cause {
-        Cause::Drain => "move off a draining node",
-        Cause::Deployment => "be updated",
-        Cause::Template => "be restarted for a changed template",
+        RolloutReason::Drain => "move off a draining node",
+        RolloutReason::Deployment => "be updated",
+        RolloutReason::Template => "be restarted for a changed template",
     };
     let name = proto::names::group_name(&record.key.to_string(), group);
     format!("{name} cannot {purpose}, so the old allocations keep running: {}", halt.failure.message)

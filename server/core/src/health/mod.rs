@@ -1,19 +1,19 @@
 //! Job health: the status of a job, the cause of a problem and the time when it began.
 
-mod cause;
 mod checks;
 mod counts;
 mod deployment;
 mod exit_series;
+mod problem;
 mod reschedule;
 mod runs;
 mod unplaced;
 
-pub(crate) use cause::Cause;
 pub use checks::failing_check;
 pub use counts::{GroupCounts, group_counts, is_current, live};
 pub use deployment::deployment_view;
 pub(crate) use deployment::{halt_message, reported_halts};
+pub(crate) use problem::JobProblem;
 pub use reschedule::{NextAttempt, RescheduleInfo, after_failure, shortage, waiting};
 pub(crate) use runs::{describe_problem, starting_runs};
 pub use runs::{describe_run, next_run_at};
@@ -86,7 +86,7 @@ pub fn job_health(
         let message = if remaining == 0 { String::new() } else { format!("{remaining} still stopping") };
         return JobHealth::without_problem(Health::Stopped, message);
     }
-    let mut causes = job_causes(state, record, counts_by_group, now);
+    let mut causes = job_problems(state, record, counts_by_group, now);
     let mut shown = BTreeSet::new();
     causes.retain(|cause| cause.alloc.is_none_or(|id| shown.insert(id)));
     let Some(worst) = causes.iter().map(|cause| cause.health).min() else {
@@ -118,12 +118,12 @@ pub fn job_health(
 }
 
 /// Returns every problem of a job that is not stopped: failures, then unplaced and pending groups.
-pub(crate) fn job_causes(
+pub(crate) fn job_problems(
     state: &State,
     record: &JobRecord,
     counts_by_group: &BTreeMap<&str, GroupCounts>,
     now: Timestamp,
-) -> Vec<Cause> {
+) -> Vec<JobProblem> {
     if record.current().job.has_runs() {
         return runs::causes(state, record, counts_by_group, now.max(state.now));
     }
@@ -156,7 +156,7 @@ pub fn health_interval(state: &State, record: &JobRecord, now: Timestamp) -> Hea
 }
 
 /// Returns the time of the step that ends the output of [`format_causes`].
-fn next_step_at(causes: &[Cause]) -> Option<Timestamp> {
+fn next_step_at(causes: &[JobProblem]) -> Option<Timestamp> {
     let last = causes.last()?;
     if causes.iter().all(|cause| cause.next == last.next) {
         return causes.iter().filter_map(|cause| cause.next_at).min();
@@ -170,7 +170,7 @@ fn task_label(alloc: &Alloc, task: &TaskStatus) -> String {
     if is_implied { String::new() } else { format!(": task {}", task.name) }
 }
 
-fn format_causes(causes: &[Cause], next_of: impl Fn(&Cause) -> &str) -> String {
+fn format_causes(causes: &[JobProblem], next_of: impl Fn(&JobProblem) -> &str) -> String {
     // If all causes have the same next step, print it only once.
     let next = causes.first().map_or("", &next_of);
     let common = if causes.iter().all(|cause| next_of(cause) == next) { next } else { "" };
@@ -188,7 +188,7 @@ fn format_causes(causes: &[Cause], next_of: impl Fn(&Cause) -> &str) -> String {
 }
 
 /// Returns the failure causes in this order: failed empty slots, unhealthy or unreachable tasks, crash loops.
-fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<Cause> {
+fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<JobProblem> {
     let version = record.current();
     let empty = record.groups.iter().flat_map(|(name, group)| {
         let reschedule = RescheduleInfo::new(state, record, name);
@@ -218,27 +218,31 @@ fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<Cause> {
 }
 
 /// Returns a cause for each task with a failing health check, oldest first.
-fn unhealthy(state: &State, alloc: &Alloc) -> Vec<Cause> {
+fn unhealthy(state: &State, alloc: &Alloc) -> Vec<JobProblem> {
     let failing = alloc.tasks.iter().filter_map(|task| {
         let check = task.health.as_ref().filter(|check| check.is_failing())?;
         let (name, node) = (alloc.name(), node_name(state, alloc.node));
         let text = format!("{name} on {node}{} is unhealthy: {}", task_label(alloc, task), check.message);
-        Some(Cause::new(Health::Failing, Some(check.since), text).of(alloc, Some(&task.name), "health check"))
+        Some(JobProblem::new(Health::Failing, Some(check.since), text).of(
+            alloc,
+            Some(&task.name),
+            "health check",
+        ))
     });
-    let mut causes: Vec<Cause> = failing.collect();
+    let mut causes: Vec<JobProblem> = failing.collect();
     causes.sort_by_key(|cause| cause.since);
     causes
 }
 
 /// Returns the cause for an allocation whose containers are in an unknown state because the Docker daemon is
 /// unreachable.
-fn docker_unreachable(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<Cause> {
+fn docker_unreachable(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<JobProblem> {
     let group = record.version(alloc.version)?.job.groups.get(&*alloc.group)?;
     let node = state.nodes.get(&alloc.node).filter(|_| group.has_containers() && !alloc.lost)?;
     let error = node.identity.attributes.get("docker.error")?;
     let (name, node) = (alloc.name(), &node.identity.name);
     let text = format!("{name} on {node}: the Docker daemon is not responding: {error}");
-    Some(Cause::new(Health::Failing, None, text).of(alloc, None, "Docker daemon"))
+    Some(JobProblem::new(Health::Failing, None, text).of(alloc, None, "Docker daemon"))
 }
 
 fn failed_slot(
@@ -248,7 +252,7 @@ fn failed_slot(
     index: u32,
     slot: &FailedSlot,
     next: Option<&NextAttempt>,
-) -> Cause {
+) -> JobProblem {
     let last = state.allocs.get(slot.last);
     let tasks = last.into_iter().flat_map(|alloc| alloc.tasks.iter());
     // Report the earliest failure, because later ones may be its consequences. A hook that succeeded is none.
@@ -263,10 +267,10 @@ fn failed_slot(
     let series = exit_series(state, record, (group, slot.last), task);
     let (since, exits) = series.map_or((slot.failed_at, 0), |series| (series.since, series.exits.len()));
     let text = format!("{} failed on {node}{detail}", alloc_name(&record.key.name, group, index));
-    let cause = Cause::new(Health::Failing, Some(since), text);
+    let cause = JobProblem::new(Health::Failing, Some(since), text);
     let mut cause = match last.zip(failure) {
         Some((alloc, (task, exit))) => cause.of_exit(alloc, &task.name, &exit.reason, exits),
-        None => Cause {
+        None => JobProblem {
             kind: AlertKind::TaskFailed,
             id: format!("{group}: failed"),
             group: group.to_owned(),
@@ -278,7 +282,7 @@ fn failed_slot(
         // Each final failure needs an operator, and stays the same when its allocation is garbage collected.
         (cause.kind, cause.id) = (AlertKind::RetriesExhausted, format!("{group}: allocation {}", slot.last));
     }
-    Cause {
+    JobProblem {
         next: format!("; {next}"),
         next_summary: format!("; {}", next.summary()),
         next_at: next.at,
@@ -293,7 +297,7 @@ fn crash_loop(
     alloc: &Alloc,
     (task, exit): (&TaskStatus, &TaskExit),
     now: Timestamp,
-) -> Cause {
+) -> JobProblem {
     let is_own = alloc.tasks.iter().any(|own| std::ptr::eq(own, task));
     let of = task.max_attempts.map_or(String::new(), |max_attempts| format!(" of {max_attempts}"));
     let attempt = format!("; attempt {}{of}", task.restart_attempt);
@@ -313,9 +317,9 @@ fn crash_loop(
         format!("{} on {}{}{how}", alloc.name(), node_name(state, alloc.node), task_label(alloc, task));
     let (since, exits) = series.map_or((exit.at, 1), |series| (series.since, series.exits.len()));
     let cause =
-        Cause::new(Health::Failing, Some(since), text).of_exit(alloc, &task.name, &exit.reason, exits);
+        JobProblem::new(Health::Failing, Some(since), text).of_exit(alloc, &task.name, &exit.reason, exits);
     let exited = if is_own { Some(alloc.id) } else { alloc.previous };
-    Cause { next_summary: next.clone(), next, next_at, exited, ..cause }
+    JobProblem { next_summary: next.clone(), next, next_at, exited, ..cause }
 }
 
 /// Returns the tasks that have not recovered from a crash, each with its last exit. A task may belong to the

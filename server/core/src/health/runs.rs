@@ -9,7 +9,7 @@ use proto::time::Timestamp;
 use proto::units::show_duration;
 use proto::view::Health;
 
-use super::{Cause, GroupCounts, failures, waits};
+use super::{GroupCounts, JobProblem, failures, waits};
 use crate::format::{node_name, one_line};
 use crate::state::{Alloc, JobRecord, Next, RunProblem, State};
 
@@ -26,12 +26,13 @@ pub(super) fn causes(
     record: &JobRecord,
     counts_by_group: &BTreeMap<&str, GroupCounts>,
     now: Timestamp,
-) -> Vec<Cause> {
+) -> Vec<JobProblem> {
     let failed = record.runs.problems.lasting().filter(|it| it.kind == AlertKind::RunFailed).map(|it| {
-        Cause { kind: it.kind, ..Cause::new(Health::Failing, Some(it.since), describe_problem(it)) }
+        JobProblem { kind: it.kind, ..JobProblem::new(Health::Failing, Some(it.since), describe_problem(it)) }
     });
     // The result of a run reports a failed attempt, but a run that is restarted without a limit has no result.
-    let is_lasting = |cause: &Cause| matches!(cause.kind, AlertKind::CrashLoop | AlertKind::CheckFailing);
+    let is_lasting =
+        |cause: &JobProblem| matches!(cause.kind, AlertKind::CrashLoop | AlertKind::CheckFailing);
     let lasting = failures(state, record, now).into_iter().filter(is_lasting);
     let overdue = starting_runs(state, record).filter_map(|alloc| start_overdue(state, record, alloc, now));
     failed
@@ -49,22 +50,22 @@ pub(crate) fn starting_runs<'s>(state: &'s State, record: &'s JobRecord) -> impl
 }
 
 /// `max_run` counts only from the start of a main task, so it does not end a download or a prestart task that hangs.
-fn start_overdue(state: &State, record: &JobRecord, alloc: &Alloc, now: Timestamp) -> Option<Cause> {
+fn start_overdue(state: &State, record: &JobRecord, alloc: &Alloc, now: Timestamp) -> Option<JobProblem> {
     let limit = record.spec_of(alloc)?.max_run.unwrap_or(START_LIMIT).max(MIN_START_LIMIT);
     let (run, node) =
         (alloc.run.filter(|_| now.since(alloc.awaited_since) >= limit)?, node_name(state, alloc.node));
     let text = format!("run {run} on {node} has not started its main task within {}", show_duration(limit));
-    let cause = Cause::new(Health::Waiting, Some(alloc.awaited_since.plus(limit)), text);
-    Some(Cause { kind: AlertKind::StartOverdue, id: format!("run {run}"), ..cause })
+    let cause = JobProblem::new(Health::Waiting, Some(alloc.awaited_since.plus(limit)), text);
+    Some(JobProblem { kind: AlertKind::StartOverdue, id: format!("run {run}"), ..cause })
 }
 
-fn held(record: &JobRecord, now: Timestamp) -> Option<Cause> {
+fn held(record: &JobRecord, now: Timestamp) -> Option<JobProblem> {
     let until = record.runs.cursor?.held_until(now).filter(|until| until.since(now) > LONG_HOLD)?;
     let text =
         format!("no run starts before {until}, because the clock went back and would repeat scheduled times");
     let key = &record.key;
     let next = format!("; if the clock is correct now, run `minijob stop {key}` and `minijob start {key}`");
-    Some(Cause { kind: AlertKind::ScheduleHeld, next, ..Cause::new(Health::Waiting, None, text) })
+    Some(JobProblem { kind: AlertKind::ScheduleHeld, next, ..JobProblem::new(Health::Waiting, None, text) })
 }
 
 /// Describes the missed and skipped runs since the last success.

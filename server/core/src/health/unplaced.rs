@@ -7,7 +7,7 @@ use proto::time::Timestamp;
 use proto::view::{Health, Waiting};
 
 use super::exit_series::exit_series;
-use super::{Cause, GroupCounts, RescheduleInfo, failing_check, is_current, live, waiting};
+use super::{GroupCounts, JobProblem, RescheduleInfo, failing_check, is_current, live, waiting};
 use crate::format::node_name;
 use crate::state::{Alloc, JobRecord, State};
 
@@ -15,7 +15,7 @@ pub(super) fn waits<'s>(
     state: &'s State,
     record: &'s JobRecord,
     counts_by_group: &'s BTreeMap<&str, GroupCounts>,
-) -> impl Iterator<Item = Cause> + 's {
+) -> impl Iterator<Item = JobProblem> + 's {
     // A new version that waits is no outage while the old one runs. The deployment reports it.
     let deployment = &record.current().deployment;
     let is_only_deployment = move |name: &str| {
@@ -41,8 +41,8 @@ pub(super) fn waits<'s>(
             count => format!("{} of {name} cannot be placed: {}", allocations(count), waits.message),
         };
         let id = format!("v{} {name}", record.current().version);
-        let cause = Cause::new(Health::Waiting, Some(since), text);
-        Cause { kind: AlertKind::Unplaceable, id, group: name.clone(), ..cause }
+        let cause = JobProblem::new(Health::Waiting, Some(since), text);
+        JobProblem { kind: AlertKind::Unplaceable, id, group: name.clone(), ..cause }
     })
 }
 
@@ -52,12 +52,12 @@ pub(super) fn pending_causes(
     state: &State,
     record: &JobRecord,
     counts_by_group: &BTreeMap<&str, GroupCounts>,
-) -> Vec<Cause> {
+) -> Vec<JobProblem> {
     let unsettled = counts_by_group.iter().filter(|(name, counts)| !counts.is_serving(record, name));
     unsettled.map(|(name, counts)| pending_cause(state, record, name, counts)).collect()
 }
 
-fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupCounts) -> Cause {
+fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupCounts) -> JobProblem {
     let of_group = live(state, record).filter(|alloc| *alloc.group == *group && alloc.is_occupant());
     let of_group: Vec<&Alloc> = of_group.filter(|alloc| !is_past_loss(state, record, alloc)).collect();
     let starting = counts.current - counts.current_healthy;
@@ -90,7 +90,7 @@ fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupC
     parts.extend(wait.filter(Waiting::is_for_own_group).map(|wait| wait.message));
     let text = format!("{group}: {}{why}", parts.join(", "));
     let (kind, id) = (AlertKind::StartOverdue, format!("v{} {group}", record.current().version));
-    Cause { kind, id, group: group.to_owned(), ..Cause::new(Health::Pending, since, text) }
+    JobProblem { kind, id, group: group.to_owned(), ..JobProblem::new(Health::Pending, since, text) }
 }
 
 /// Returns when the outage of an allocation's slot began, if the slot was lost or failed and is not healthy

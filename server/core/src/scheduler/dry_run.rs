@@ -17,8 +17,8 @@ use super::explain::advice::{Shortage, advice};
 use super::scheduler_state::SchedulerState;
 use super::{Decision, PlacementInfo, desired_slots, has_unmet_dependency, schedule_scored, with_progress};
 use crate::state::{
-    Alloc, Cause, DeploymentAction, Kind, MIN_HEALTHY_TIME, Outcome, Plan, PlanItem, Rejection, RolloutStep,
-    State, Wait,
+    Alloc, DeploymentAction, Kind, MIN_HEALTHY_TIME, Outcome, Plan, PlanItem, Rejection, RolloutReason,
+    RolloutStep, State, Wait,
 };
 
 /// The maximum number of scheduler runs in a simulation without a rollout. Normally one stops old allocations,
@@ -237,7 +237,7 @@ impl DryRun {
 
 /// Describes the rollout that `item` is part of, if it replaces an allocation with the new version.
 fn rollout_plan(state: &State, item: &PlanItem) -> Option<RolloutPlan> {
-    let order = item.replacement.filter(|it| it.cause == Cause::Deployment)?.stage.order();
+    let order = item.replacement.filter(|it| it.cause == RolloutReason::Deployment)?.stage.order();
     let record = state.jobs.get(&item.job)?;
     let spec = record.current().job.groups.get(&item.group)?;
     let old = state.allocs.get(record.occupant_of(&item.group, item.runs.first()?.first_index)?)?;

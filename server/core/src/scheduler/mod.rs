@@ -38,7 +38,7 @@ use std::sync::Arc;
 use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::time::Timestamp;
 
-use crate::state::{Cause, JobRecord, PlanItem, PlanStep, PlanStop, PlanWait, State};
+use crate::state::{JobRecord, PlanItem, PlanStep, PlanStop, PlanWait, RolloutReason, State};
 use capacity::ProposedCapacity;
 use colocation::Search;
 use filter::Request;
@@ -247,8 +247,9 @@ fn place_group<'s>(
         if !unplaced.is_empty() {
             decision.blocked.insert(key.clone());
             count += u32::try_from(unplaced.len()).unwrap_or(u32::MAX);
-            let is_drain =
-                |slot: &SlotRequest| slot.replaces.is_some_and(|it| it.replacement.cause == Cause::Drain);
+            let is_drain = |slot: &SlotRequest| {
+                slot.replaces.is_some_and(|it| it.replacement.cause == RolloutReason::Drain)
+            };
             let prefix = "its node is draining, and no other node can take it";
             reasons.push(if unplaced.iter().all(is_drain) {
                 format!("{prefix}: {message}")

@@ -11,7 +11,7 @@ use super::filter::cache::FeasibilityCache;
 use super::filter::{Request, group_allocs};
 use super::reconcile::SlotRequest;
 use super::score::{Candidates, Choice, Selection};
-use crate::state::{Alloc, Cause, JobRecord, PlaceReason, Replacement, Role, Stage, State};
+use crate::state::{Alloc, JobRecord, PlaceReason, Replacement, Role, RolloutReason, Stage, State};
 
 /// The result of searching nodes for a group's open slots.
 #[derive(Default)]
@@ -116,7 +116,7 @@ impl<'s> Placer<'_, 's> {
     /// whether that is allowed and fits.
     fn place_over_occupant(&mut self, slot: &SlotRequest) -> bool {
         let Some(mut replace) =
-            slot.replaces.filter(|it| it.may_stop_first && it.replacement.cause != Cause::Drain)
+            slot.replaces.filter(|it| it.may_stop_first && it.replacement.cause != RolloutReason::Drain)
         else {
             return false;
         };

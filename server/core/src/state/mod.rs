@@ -81,7 +81,7 @@ pub use ports::Ports;
 pub use records::MIN_HEALTHY_TIME;
 pub use records::{Alloc, FailedSlot, GroupState, JobRecord, NodeRecord, Restarting, VersionRecord, Wait};
 pub use reschedule_pause::ReschedulePause;
-pub use role::{Cause, Halt, Replacement, Role};
+pub use role::{Halt, Replacement, Role, RolloutReason};
 pub use run_problems::{RunProblem, RunProblems};
 pub use runs::{ClockStep, Cursor, Next, OpenRun, RUNS_KEPT, Runs, ScheduleStep};
 pub use settings::{Setting, SettingChange, SettingRange, SettingValue, Settings};

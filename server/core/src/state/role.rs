@@ -22,20 +22,20 @@ pub enum Role {
 /// Why and how an allocation replaces the occupant of its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Replacement {
-    pub cause: Cause,
+    pub cause: RolloutReason,
     pub stage: Stage,
 }
 
 /// The reason for a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Cause {
+pub enum RolloutReason {
     Drain,
     /// A new version, including a restart of the job.
     Deployment,
     Template,
 }
 
-impl Cause {
+impl RolloutReason {
     /// Returns the reason with which the replaced allocation is stopped.
     #[must_use]
     pub const fn stop_reason(self) -> StopReason {
@@ -50,7 +50,7 @@ impl Cause {
 /// A rollout that begins no replacement for a time, because the last one failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Halt {
-    pub cause: Cause,
+    pub cause: RolloutReason,
     /// The allocation that was to be replaced. The halt ends when it no longer needs a replacement.
     pub occupant: AllocId,
     /// The node of the failed replacement. The next attempt avoids it.
@@ -92,11 +92,11 @@ impl Alloc {
 impl State {
     /// Returns whether `cause` applies to an active occupant.
     #[must_use]
-    pub fn needs_replacement(&self, record: &JobRecord, alloc: &Alloc, cause: Cause) -> bool {
+    pub fn needs_replacement(&self, record: &JobRecord, alloc: &Alloc, cause: RolloutReason) -> bool {
         match cause {
-            Cause::Drain => self.nodes.is_draining(alloc.node),
-            Cause::Deployment => !record.current().is_run_by(alloc),
-            Cause::Template => alloc.tasks.iter().any(|task| task.templates_changed),
+            RolloutReason::Drain => self.nodes.is_draining(alloc.node),
+            RolloutReason::Deployment => !record.current().is_run_by(alloc),
+            RolloutReason::Template => alloc.tasks.iter().any(|task| task.templates_changed),
         }
     }
 

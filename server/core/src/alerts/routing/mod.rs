@@ -12,7 +12,7 @@ use proto::model::{ALERTS_PER_MESSAGE, Action, Alert, AlertKind, Message, Severi
 use proto::time::Timestamp;
 
 use super::causes::{self, describe, unnotified};
-use super::conditions::{Cause, Condition};
+use super::conditions::{Condition, ObservedCause};
 use super::{Observed, Resolved};
 use crate::state::{AlertChange, Alerts, COMMAND_BYTES_MAX, RATE_LIMIT_MESSAGES};
 
@@ -128,7 +128,7 @@ impl Router<'_> {
 
     fn handle_firing(&mut self, condition: &Condition) {
         let before = self.open.get(condition.alert.subject.as_str()).map(|alert| &***alert);
-        let current: Vec<(&Cause, Routing)> = condition
+        let current: Vec<(&ObservedCause, Routing)> = condition
             .causes
             .iter()
             .filter_map(|cause| Some((cause, self.route(condition, cause, before)?)))
@@ -155,7 +155,12 @@ impl Router<'_> {
     }
 
     /// Returns the routing of a cause, or `None` if no rule matches it or it does not count yet.
-    fn route(&mut self, condition: &Condition, cause: &Cause, open: Option<&Alert>) -> Option<Routing> {
+    fn route(
+        &mut self,
+        condition: &Condition,
+        cause: &ObservedCause,
+        open: Option<&Alert>,
+    ) -> Option<Routing> {
         let mut routing = self.file.select_for(&cause.alert, &condition.job_alerts)?;
         if cause.alert.kind == AlertKind::ChannelDown {
             // Do not report a failing channel through that same channel.
@@ -233,8 +238,8 @@ impl Router<'_> {
     }
 
     /// Sends a reminder or an escalation if one is due for the causes that are not acknowledged.
-    fn remind(&mut self, alert: &mut Alert, condition: &Condition, current: &[(&Cause, Routing)]) {
-        let is_open = |(cause, _): &&(&Cause, Routing)| {
+    fn remind(&mut self, alert: &mut Alert, condition: &Condition, current: &[(&ObservedCause, Routing)]) {
+        let is_open = |(cause, _): &&(&ObservedCause, Routing)| {
             alert.causes.get(&cause.id).is_some_and(|it| !it.acknowledged && !it.notified.is_empty())
         };
         let open: Vec<&Routing> = current.iter().filter(is_open).map(|(_, routing)| routing).collect();

@@ -10,7 +10,7 @@ use crate::scheduler::filter::Request;
 use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::filter::constraints::ConstraintViolation;
 use crate::scheduler::score::start_failures;
-use crate::state::{Alloc, Cause, JobRecord, MoveCause, State, reruns_after_move};
+use crate::state::{Alloc, JobRecord, MoveCause, RolloutReason, State, reruns_after_move};
 
 /// Restricts the placements in `diffs` to the job's node. If the job needs a node, sets `needs_node` in one diff
 /// and defers the placements that must wait for it.
@@ -39,7 +39,7 @@ pub(super) fn restrict(
     let is_moving = state.is_moving(record);
     for diff in &mut diffs {
         let is_drain =
-            |slot: &SlotRequest| slot.replaces.is_some_and(|it| it.replacement.cause == Cause::Drain);
+            |slot: &SlotRequest| slot.replaces.is_some_and(|it| it.replacement.cause == RolloutReason::Drain);
         diff.place.retain(|slot| !is_moving && !(is_drain(slot) && (!may_move || !data.is_empty())));
         diff.place.retain(|slot| !is_clearing || slot.replaces.is_some() || slot.avoid.is_some());
         for slot in &mut diff.place {
@@ -116,7 +116,7 @@ fn unsuitable(
     let is_excluded = violation.is_some_and(|it| it != ConstraintViolation::SameValue) && !lacks_docker;
     let is_deployed = |slot: &SlotRequest| {
         slot.fallback.is_none()
-            && slot.replaces.map_or(is_down, |it| it.replacement.cause == Cause::Deployment)
+            && slot.replaces.map_or(is_down, |it| it.replacement.cause == RolloutReason::Deployment)
     };
     let waits_for_user = deployment.keeps_fallback() && deployment.needs_user();
     if is_excluded && !waits_for_user && diff.place.iter().any(is_deployed) {

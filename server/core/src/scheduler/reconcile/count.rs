@@ -11,7 +11,7 @@ use super::group::GroupView;
 use super::{GroupDiff, SlotRequest};
 use crate::fence::Fences;
 use crate::scheduler::filter::cache::FeasibilityCache;
-use crate::state::{Alloc, Cause, State};
+use crate::state::{Alloc, RolloutReason, State};
 
 /// A slot index and its allocation.
 type FilledSlot = (u32, AllocId);
@@ -39,7 +39,12 @@ impl GroupView<'_> {
         self.begin_replacements(state, may_deploy, cache, &mut diff, now);
         self.apply_volume_bindings(&mut diff);
         let kept = self.active.iter().filter(|alloc| !self.surplus.contains(&alloc.index)).count();
-        self.report_progress(state, self.required(Cause::Deployment).saturating_sub(kept), &mut diff, now);
+        self.report_progress(
+            state,
+            self.required(RolloutReason::Deployment).saturating_sub(kept),
+            &mut diff,
+            now,
+        );
         diff
     }
 

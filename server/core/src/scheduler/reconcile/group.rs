@@ -10,7 +10,8 @@ use super::GroupDiff;
 use super::missing::Missing;
 use crate::scheduler::dependencies;
 use crate::state::{
-    Alloc, Blocker, Cause, Deployment, GroupState, JobRecord, PlanStop, PlanUpdate, Role, State, steps,
+    Alloc, Blocker, Deployment, GroupState, JobRecord, PlanStop, PlanUpdate, Role, RolloutReason, State,
+    steps,
 };
 
 /// A group of a running job, with its non-terminal allocations.
@@ -94,8 +95,8 @@ impl<'a> GroupView<'a> {
 
     /// Returns the number of slots in which a rollout for `cause` expects a healthy occupant. Only a drain waits for
     /// missing copies, because it has a deadline of its own.
-    pub(super) fn required(&self, cause: Cause) -> usize {
-        let reachable = self.target - if cause == Cause::Drain { 0 } else { self.missing.count };
+    pub(super) fn required(&self, cause: RolloutReason) -> usize {
+        let reachable = self.target - if cause == RolloutReason::Drain { 0 } else { self.missing.count };
         let held = self.record.count(self.name) - self.group.count;
         reachable.min(self.target.saturating_sub(held as usize))
     }
@@ -124,7 +125,8 @@ impl<'a> GroupView<'a> {
     /// Returns the dependency message, or an empty string.
     pub(super) fn update_directly(&mut self, state: &State, diff: &mut GroupDiff) -> String {
         if self.group.kind.is_batch() {
-            let is_changed = |alloc: &&&Alloc| state.needs_replacement(self.record, alloc, Cause::Template);
+            let is_changed =
+                |alloc: &&&Alloc| state.needs_replacement(self.record, alloc, RolloutReason::Template);
             let changed = self.active.iter().filter(is_changed).map(|alloc| alloc.id).collect();
             self.stop_all(&changed, StopReason::TemplateChanged, diff);
         }

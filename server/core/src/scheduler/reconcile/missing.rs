@@ -17,7 +17,7 @@ use crate::fence::Fences;
 use crate::scheduler::capacity::ProposedCapacity;
 use crate::scheduler::filter::cache::FeasibilityCache;
 use crate::scheduler::filter::{FilterReason, Request};
-use crate::state::{Alloc, Blocker, Cause, Stage, State, VersionRecord};
+use crate::state::{Alloc, Blocker, RolloutReason, Stage, State, VersionRecord};
 
 /// A rollout waits for a lost allocation that may be replaced within this time, for example after a short fence.
 const SHORT_WAIT: Duration = Duration::from_secs(30);
@@ -52,7 +52,7 @@ impl GroupView<'_> {
     ) -> Missing {
         let present = self.active.len() + self.stopping.len();
         let is_due = |alloc: &&Alloc| {
-            [Cause::Deployment, Cause::Template]
+            [RolloutReason::Deployment, RolloutReason::Template]
                 .iter()
                 .any(|it| state.needs_replacement(self.record, alloc, *it))
         };
@@ -110,7 +110,8 @@ impl GroupView<'_> {
         let version = slot.fallback.and_then(|it| self.record.version(it)).unwrap_or(self.record.current());
         let only = self.only_node(state, version, slot);
         let beside = self.fit(state, cache, version, only, None);
-        let in_place = slot.replaces.filter(|it| it.may_stop_first && it.replacement.cause != Cause::Drain);
+        let in_place =
+            slot.replaces.filter(|it| it.may_stop_first && it.replacement.cause != RolloutReason::Drain);
         match in_place.and_then(|it| state.allocs.get(it.old)).filter(|_| beside != Fit::Now) {
             Some(old) => beside.min(self.fit(state, cache, version, Some(old.node), Some(old))),
             None => beside,

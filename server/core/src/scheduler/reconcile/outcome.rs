@@ -10,7 +10,7 @@ use proto::units::show_duration;
 use super::GroupDiff;
 use super::group::GroupView;
 use crate::scheduler::dependencies;
-use crate::state::{Alloc, Blocked, Blocker, Cause, JobRecord, Phase, RolloutStep, State};
+use crate::state::{Alloc, Blocked, Blocker, JobRecord, Phase, RolloutReason, RolloutStep, State};
 
 /// How far a group is in the current deployment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,9 +61,9 @@ impl GroupView<'_> {
             self.active.iter().filter(|alloc| self.is_current(alloc) || self.can_replace(state, alloc))
         {
             is_updated &= self.surplus.contains(&alloc.index)
-                || (self.is_current(alloc) && self.is_proven(state, alloc, Cause::Deployment, now));
+                || (self.is_current(alloc) && self.is_proven(state, alloc, RolloutReason::Deployment, now));
             if self.record.current().is_judged_by(alloc) {
-                self.watch_deadline(state, alloc, Cause::Deployment, diff, now);
+                self.watch_deadline(state, alloc, RolloutReason::Deployment, diff, now);
             } else if let Some(at) = state.proven_at(alloc, self.group.update.min_healthy_time) {
                 (at > now).then(|| diff.wake_by(at));
             }

@@ -12,7 +12,7 @@ use super::group::GroupView;
 use super::missing::Fit;
 use super::{GroupDiff, Replace, SlotRequest};
 use crate::scheduler::filter::cache::FeasibilityCache;
-use crate::state::{Alloc, Blocker, Cause, Phase, PlanStop, Replacement, RolloutStep, Stage, State};
+use crate::state::{Alloc, Blocker, Phase, PlanStop, Replacement, RolloutReason, RolloutStep, Stage, State};
 
 /// The next step for a replacement.
 enum Verdict {
@@ -38,7 +38,7 @@ impl<'a> GroupView<'a> {
             return;
         }
         let mut counted =
-            self.active.iter().filter(|it| self.counts(state, it, Cause::Deployment, now)).count();
+            self.active.iter().filter(|it| self.counts(state, it, RolloutReason::Deployment, now)).count();
         // A handover may be waiting for another occupant to prove itself.
         let min_healthy_time = self.group.update.min_healthy_time;
         let current = self.active.iter().filter(|alloc| self.is_current(alloc));
@@ -73,13 +73,14 @@ impl<'a> GroupView<'a> {
                 }
                 Verdict::HandOver => {
                     diff.steps.push(RolloutStep::HandOver(new.id));
-                    counted -=
-                        usize::from(old.is_some_and(|old| self.counts(state, old, Cause::Deployment, now)));
+                    counted -= usize::from(
+                        old.is_some_and(|old| self.counts(state, old, RolloutReason::Deployment, now)),
+                    );
                     replaced.extend(occupant.map(|old| old.id));
                     if new.is_held() {
                         self.replacements.push(new);
                     } else {
-                        counted += usize::from(self.counts(state, new, Cause::Deployment, now));
+                        counted += usize::from(self.counts(state, new, RolloutReason::Deployment, now));
                         self.active.push(new);
                     }
                 }
@@ -97,15 +98,18 @@ impl<'a> GroupView<'a> {
     /// Returns whether a replacement still has the specification that its slot should get.
     fn is_wanted(&self, state: &State, new: &Alloc, replacement: Replacement) -> bool {
         let has_version = match replacement.cause {
-            Cause::Deployment => self.is_current(new),
-            Cause::Drain | Cause::Template => self.record.matches_slot(new),
+            RolloutReason::Deployment => self.is_current(new),
+            RolloutReason::Drain | RolloutReason::Template => self.record.matches_slot(new),
         };
         // A fresh attempt renders the templates again, and avoids a node that has begun to drain. It is not
         // worth it for a replacement that is about to take over.
         let is_waiting = !new.healthy || new.is_canary() || self.is_paused(replacement.cause);
         let is_stale = |cause| is_waiting && state.needs_replacement(self.record, new, cause);
         let is_done = self.group_state.done.contains(&new.index);
-        has_version && !is_done && !is_stale(Cause::Template) && (new.is_held() || !is_stale(Cause::Drain))
+        has_version
+            && !is_done
+            && !is_stale(RolloutReason::Template)
+            && (new.is_held() || !is_stale(RolloutReason::Drain))
     }
 
     /// Decides about a replacement whose slot has an active occupant. `counted` occupants count as healthy.
@@ -121,10 +125,10 @@ impl<'a> GroupView<'a> {
         let is_needed = state.needs_replacement(self.record, old, cause);
         let has_other_occupant = new.previous != Some(old.id) && (new.is_held() || old.fence.is_some());
         // A healthy replacement may as well finish, even if its drain was canceled.
-        if has_other_occupant || !(is_needed || (cause == Cause::Drain && new.healthy)) {
+        if has_other_occupant || !(is_needed || (cause == RolloutReason::Drain && new.healthy)) {
             return Verdict::Abandon;
         }
-        if cause == Cause::Deployment && self.deployment.has_failed() && old.healthy {
+        if cause == RolloutReason::Deployment && self.deployment.has_failed() && old.healthy {
             return Verdict::Abandon;
         }
         let is_ready = match stage {
@@ -133,19 +137,19 @@ impl<'a> GroupView<'a> {
             Stage::Beside => self.is_proven(state, new, cause, now),
             Stage::Held | Stage::TakingOver => new.state == AllocState::Prepared,
         };
-        let others = counted - usize::from(self.counts(state, old, Cause::Deployment, now));
+        let others = counted - usize::from(self.counts(state, old, RolloutReason::Deployment, now));
         let keeps_minimum = match stage.order() {
             _ if !old.is_passing() => true,
-            Order::StartFirst => cause != Cause::Deployment || others + 1 >= self.required(cause),
+            Order::StartFirst => cause != RolloutReason::Deployment || others + 1 >= self.required(cause),
             Order::StopFirst => others + self.max_parallel(cause) >= self.required(cause),
         };
         // The replacement may have begun in an earlier deployment, which had no canaries.
-        let awaits_promotion = cause == Cause::Deployment && self.deployment.has_canaries();
+        let awaits_promotion = cause == RolloutReason::Deployment && self.deployment.has_canaries();
         if !is_ready || !keeps_minimum || awaits_promotion || self.is_paused(cause) {
             return Verdict::Wait;
         }
         self.precaution(old, stage)
-            .filter(|_| cause != Cause::Drain)
+            .filter(|_| cause != RolloutReason::Drain)
             .map_or(Verdict::HandOver, Verdict::Block)
     }
 
@@ -188,7 +192,7 @@ impl<'a> GroupView<'a> {
         &self,
         state: &State,
         alloc: &Alloc,
-        cause: Cause,
+        cause: RolloutReason,
         diff: &mut GroupDiff,
         now: Timestamp,
     ) {
@@ -218,7 +222,7 @@ impl<'a> GroupView<'a> {
         diff: &mut GroupDiff,
         now: Timestamp,
     ) {
-        let mut candidates: BTreeMap<Cause, Vec<&Alloc>> = BTreeMap::new();
+        let mut candidates: BTreeMap<RolloutReason, Vec<&Alloc>> = BTreeMap::new();
         for old in self.active.iter().copied().filter(|old| old.is_occupant()) {
             if let Some(cause) = self.cause_of(state, old, may_deploy)
                 && self.record.replacement_of(self.name, old.index).is_none()
@@ -238,8 +242,8 @@ impl<'a> GroupView<'a> {
             let has_unproven = self.has_unproven(state, now);
             for old in occupants {
                 let order = self.order_for(old);
-                let is_limited = old.is_passing() || cause == Cause::Drain;
-                let is_swap = cause != Cause::Deployment && order == Order::StartFirst;
+                let is_limited = old.is_passing() || cause == RolloutReason::Drain;
+                let is_swap = cause != RolloutReason::Deployment && order == Order::StartFirst;
                 let is_allowed = if is_limited {
                     (if is_swap { replacing } else { busy }) < self.max_parallel(cause)
                 } else {
@@ -276,27 +280,27 @@ impl<'a> GroupView<'a> {
         occupants.sort_by_key(|old| (old.healthy, old.index));
         let running = self.replacements.iter().filter(|new| new.is_canary()).count();
         for old in occupants.into_iter().take(wanted.saturating_sub(running)) {
-            let canary = Replacement { cause: Cause::Deployment, stage: Stage::Canary };
+            let canary = Replacement { cause: RolloutReason::Deployment, stage: Stage::Canary };
             self.request_replacement(state, old, canary, requests, now);
         }
     }
 
     /// Returns why an occupant should be replaced now. A drain goes first, because it has a deadline.
-    fn cause_of(&self, state: &State, old: &Alloc, may_deploy: bool) -> Option<Cause> {
+    fn cause_of(&self, state: &State, old: &Alloc, may_deploy: bool) -> Option<RolloutReason> {
         let needs = |cause| state.needs_replacement(self.record, old, cause);
         if self.group.kind.is_batch() {
             return None;
         }
         // System allocations and those with local volumes cannot move. The drain stops them last.
         let has_data = || self.record.is_tied_to_data(old);
-        if needs(Cause::Drain) && !self.group.kind.is_per_node() && !has_data() {
-            return Some(Cause::Drain);
+        if needs(RolloutReason::Drain) && !self.group.kind.is_per_node() && !has_data() {
+            return Some(RolloutReason::Drain);
         }
         let may_deploy =
             may_deploy && !self.surplus.contains(&old.index) && self.deployment.replaces(old.healthy);
         let cause = match () {
-            () if may_deploy && needs(Cause::Deployment) => Cause::Deployment,
-            () if needs(Cause::Template) => Cause::Template,
+            () if may_deploy && needs(RolloutReason::Deployment) => RolloutReason::Deployment,
+            () if needs(RolloutReason::Template) => RolloutReason::Template,
             () => return None,
         };
         self.can_replace(state, old).then_some(cause)
@@ -324,8 +328,8 @@ impl<'a> GroupView<'a> {
             _ => {}
         }
         let version = match cause {
-            Cause::Deployment => Some(self.record.current()),
-            Cause::Drain | Cause::Template => self.record.slot_version(self.name, old.index),
+            RolloutReason::Deployment => Some(self.record.current()),
+            RolloutReason::Drain | RolloutReason::Template => self.record.slot_version(self.name, old.index),
         };
         let is_taken =
             diff.place.iter().rev().take_while(|it| it.replaces.is_some()).any(|it| it.index == old.index);
@@ -356,7 +360,9 @@ impl<'a> GroupView<'a> {
             Fit::Now
         };
         match (fit, cause) {
-            (Fit::OnUnavailable(_) | Fit::Nowhere, Cause::Drain) => unplaceable.push((slot, old.node)),
+            (Fit::OnUnavailable(_) | Fit::Nowhere, RolloutReason::Drain) => {
+                unplaceable.push((slot, old.node))
+            }
             (Fit::OnUnavailable(node), _) => unplaceable.push((slot, node)),
             (Fit::Now | Fit::Nowhere, _) => {
                 diff.place.push(slot);
@@ -370,7 +376,7 @@ impl<'a> GroupView<'a> {
     fn busy_slots(
         &self,
         state: &State,
-        cause: Cause,
+        cause: RolloutReason,
         diff: &mut GroupDiff,
         now: Timestamp,
     ) -> (usize, usize) {
@@ -397,33 +403,43 @@ impl<'a> GroupView<'a> {
     /// Returns whether an allocation of the new version is still on trial.
     fn has_unproven(&self, state: &State, now: Timestamp) -> bool {
         let mut all = self.active.iter().chain(&self.replacements);
-        all.any(|alloc| self.is_current(alloc) && !self.is_proven(state, alloc, Cause::Deployment, now))
+        all.any(|alloc| {
+            self.is_current(alloc) && !self.is_proven(state, alloc, RolloutReason::Deployment, now)
+        })
     }
 
     /// Returns whether an unhealthy occupant may be replaced without regard to the new version's record. That
     /// holds unless it was healthy when the deployment began.
-    fn is_expendable(&self, old: &Alloc, cause: Cause) -> bool {
+    fn is_expendable(&self, old: &Alloc, cause: RolloutReason) -> bool {
         let progress = self.deployment.groups.get(self.name).filter(|_| self.deployment.keeps_fallback());
-        cause != Cause::Deployment || progress.is_none_or(|progress| progress.refill_of(old.index).is_none())
+        cause != RolloutReason::Deployment
+            || progress.is_none_or(|progress| progress.refill_of(old.index).is_none())
     }
 
     /// Returns whether an occupant counts toward the healthy minimum.
-    fn counts(&self, state: &State, alloc: &Alloc, cause: Cause, now: Timestamp) -> bool {
+    fn counts(&self, state: &State, alloc: &Alloc, cause: RolloutReason, now: Timestamp) -> bool {
         let needs = |cause| state.needs_replacement(self.record, alloc, cause);
         // For a deployment, an allocation of the new version always has to prove itself.
-        let is_old = needs(Cause::Deployment)
-            || (cause != Cause::Deployment && (needs(Cause::Drain) || needs(Cause::Template)));
+        let is_old = needs(RolloutReason::Deployment)
+            || (cause != RolloutReason::Deployment
+                && (needs(RolloutReason::Drain) || needs(RolloutReason::Template)));
         alloc.healthy
             && !self.surplus.contains(&alloc.index)
             && (is_old || self.is_proven(state, alloc, cause, now))
     }
 
-    pub(super) fn is_proven(&self, state: &State, alloc: &Alloc, cause: Cause, now: Timestamp) -> bool {
+    pub(super) fn is_proven(
+        &self,
+        state: &State,
+        alloc: &Alloc,
+        cause: RolloutReason,
+        now: Timestamp,
+    ) -> bool {
         state.proven_at(alloc, self.policy(cause).min_healthy_time).is_some_and(|at| at <= now)
     }
 
-    fn is_paused(&self, cause: Cause) -> bool {
-        cause == Cause::Deployment && self.deployment.is_paused()
+    fn is_paused(&self, cause: RolloutReason) -> bool {
+        cause == RolloutReason::Deployment && self.deployment.is_paused()
     }
 
     fn order_for(&self, old: &Alloc) -> Order {
@@ -436,17 +452,17 @@ impl<'a> GroupView<'a> {
     }
 
     /// Returns how many slots a rollout replaces at a time. Each missing copy takes the place of one.
-    fn max_parallel(&self, cause: Cause) -> usize {
-        let missing = if cause == Cause::Drain { 0 } else { self.missing.count };
+    fn max_parallel(&self, cause: RolloutReason) -> usize {
+        let missing = if cause == RolloutReason::Drain { 0 } else { self.missing.count };
         (self.policy(cause).max_parallel as usize).saturating_sub(missing).max(1)
     }
 
     /// Returns the limits of a rollout: `migrate` for a drain, and `update` otherwise.
-    fn policy(&self, cause: Cause) -> Migrate {
+    fn policy(&self, cause: RolloutReason) -> Migrate {
         let update = self.group.update;
         match cause {
-            Cause::Drain => self.group.migrate,
-            Cause::Deployment | Cause::Template => Migrate {
+            RolloutReason::Drain => self.group.migrate,
+            RolloutReason::Deployment | RolloutReason::Template => Migrate {
                 max_parallel: update.max_parallel,
                 min_healthy_time: update.min_healthy_time,
                 healthy_deadline: update.healthy_deadline,

@@ -8,7 +8,7 @@ use proto::units::show_duration;
 
 use super::node_admin::node_not_found;
 use crate::state::events::EventDraft;
-use crate::state::{Cause, Changes, Drain, DrainAction, DrainStep, Outcome, PlanStop, State};
+use crate::state::{Changes, Drain, DrainAction, DrainStep, Outcome, PlanStop, RolloutReason, State};
 
 impl State {
     /// Applies one drain step. Repeating a step changes nothing.
@@ -129,7 +129,7 @@ impl State {
         for alloc in here.into_iter().filter_map(|id| self.allocs.get(id)) {
             let record = self.jobs.get_mut(alloc.job.as_ref());
             if let Some(group) = record.and_then(|record| record.groups.get_mut(alloc.group.as_ref())) {
-                group.halts.retain(|halt| (halt.cause, halt.occupant) != (Cause::Drain, alloc.id));
+                group.halts.retain(|halt| (halt.cause, halt.occupant) != (RolloutReason::Drain, alloc.id));
             }
         }
     }

@@ -12,8 +12,8 @@ use proto::model::{AllocState, Desired, EventKind, Order, Severity, StopReason, 
 use super::capacity::{Footprint, add_usage};
 use crate::state::events::EventDraft;
 use crate::state::{
-    Alloc, Cause, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate,
-    PlanWait, RejectedRun, Rejection, Replacement, Role, Stage, State, VersionRecord, Wait,
+    Alloc, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait,
+    RejectedRun, Rejection, Replacement, Role, RolloutReason, Stage, State, VersionRecord, Wait,
 };
 
 impl State {
@@ -87,7 +87,7 @@ impl State {
         let slots = run.first_index..run.first_index.saturating_add(run.count);
         let filled = record.filled.get(item.group.as_str());
         let receives = |index: u32| record.slot_version(&item.group, index).map(|it| it.version);
-        let is_deployed = item.replacement.is_some_and(|it| it.cause == Cause::Deployment);
+        let is_deployed = item.replacement.is_some_and(|it| it.cause == RolloutReason::Deployment);
         if !is_deployed && !slots.clone().all(|index| receives(index) == Some(version.version)) {
             return Err("slot needs another version");
         }
@@ -173,7 +173,7 @@ impl State {
         if !self.needs_replacement(record, old, replacement.cause) {
             return Err("occupant needs no replacement");
         }
-        if replacement.cause == Cause::Deployment && deployment.is_rejected() {
+        if replacement.cause == RolloutReason::Deployment && deployment.is_rejected() {
             return Err("version has failed");
         }
         if replacement.stage == Stage::Canary && record.canaries(group) == 0 {

@@ -10,7 +10,7 @@ use super::plans::subject_of;
 use super::statuses::{failed_task, last_exit};
 use crate::state::deployment::StageEvent;
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Cause, Changes, Halt, PlanStop, Role, Stage, State};
+use crate::state::{Alloc, Changes, Halt, PlanStop, Role, RolloutReason, Stage, State};
 
 impl State {
     /// Stops the occupant of a replacement's slot. A running replacement takes the slot at once, and one on hold
@@ -32,7 +32,7 @@ impl State {
             self.take_slot(&new);
             changes.nodes.alloc(new.node, new.id);
         }
-        if replacement.cause == Cause::Deployment {
+        if replacement.cause == RolloutReason::Deployment {
             self.open_slot(&new);
         }
         if let Some(old) = old {
@@ -101,10 +101,10 @@ impl State {
         let Some(alloc) = self.allocs.get(id).filter(|alloc| alloc.is_active()).cloned() else { return };
         let Some(record) = self.jobs.get(&alloc.job) else { return };
         let Some(spec) = record.current().job.groups.get(&*alloc.group) else { return };
-        let cause = alloc.replacement().map_or(Cause::Deployment, |replacement| replacement.cause);
+        let cause = alloc.replacement().map_or(RolloutReason::Deployment, |replacement| replacement.cause);
         let deadline = match cause {
-            Cause::Drain => spec.migrate.healthy_deadline,
-            Cause::Deployment | Cause::Template => spec.update.healthy_deadline,
+            RolloutReason::Drain => spec.migrate.healthy_deadline,
+            RolloutReason::Deployment | RolloutReason::Template => spec.update.healthy_deadline,
         };
         let checks = alloc.tasks.iter().filter_map(|task| task.health.as_ref());
         let check = checks.filter(|check| !check.is_passing()).map(|check| check.message.clone());
@@ -120,7 +120,8 @@ impl State {
         );
         let failure =
             RolloutFailure { message, tail: exit.map(|exit| exit.tail.clone()).unwrap_or_default() };
-        if cause == Cause::Deployment && alloc.has_started() && record.current().is_judged_by(&alloc) {
+        if cause == RolloutReason::Deployment && alloc.has_started() && record.current().is_judged_by(&alloc)
+        {
             self.fail_deployment(&alloc.job, failure, changes);
         } else if !alloc.is_occupant() {
             self.halt_rollout(&alloc, failure, changes);
@@ -149,13 +150,15 @@ impl State {
         };
         let (cause, deployment) = (replacement.cause, &record.current().deployment);
         // The failure of a deployment is reported already.
-        if cause == Cause::Deployment && (!record.current().is_run_by(failed) || deployment.is_rejected()) {
+        if cause == RolloutReason::Deployment
+            && (!record.current().is_run_by(failed) || deployment.is_rejected())
+        {
             return;
         }
         let earlier = self.halts(record, &failed.group).find(|halt| halt.cause == cause);
         let (retries, since) = earlier.map_or((0, now), |halt| (halt.attempts, halt.since));
         let is_exhausted =
-            cause == Cause::Drain && spec.reschedule.attempts.is_some_and(|limit| retries >= limit);
+            cause == RolloutReason::Drain && spec.reschedule.attempts.is_some_and(|limit| retries >= limit);
         let retry_at = (!is_exhausted).then(|| now.plus(spec.reschedule.delay_after(retries)));
         let text =
             format!("the replacement failed, and the old allocation keeps running: {}", failure.message);

@@ -219,7 +219,7 @@ pub(super) fn check_task(state: &State, target: &Target, task: &str) -> Result<(
 #[cfg(test)]
 mod tests {
     use proto::model::AllocState;
-    use server_core::state::{Cause, Plan, PlanItem, PlanRun, Replacement};
+    use server_core::state::{Plan, PlanItem, PlanRun, Replacement, RolloutReason};
 
     use super::*;
     use crate::testing::{World, batch, job};
@@ -320,7 +320,7 @@ mod tests {
             group: "web".into(),
             fallback: None,
             replacement: Some(Replacement {
-                cause: Cause::Deployment,
+                cause: RolloutReason::Deployment,
                 stage: server_core::state::Stage::Beside,
             }),
             runs: vec![PlanRun { node, generation, first_index: 0, count: 1, reason: Default::default() }],

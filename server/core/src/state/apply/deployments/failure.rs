@@ -14,7 +14,7 @@ use crate::state::deployment::{OnFailure, Transition, crash_tolerance, steps};
 use crate::state::events::EventDraft;
 use crate::state::secrets::without_pins;
 use crate::state::volume_bindings::has_run;
-use crate::state::{Alloc, Cause, Changes, JobRecord, PlanStop, State};
+use crate::state::{Alloc, Changes, JobRecord, PlanStop, RolloutReason, State};
 
 impl State {
     /// Updates the deployment after a status report. A new crash of the new version fails it, unless
@@ -149,7 +149,8 @@ impl State {
         let event = EventDraft::info(EventKind::DeploymentFailed, Subject::job(key), text);
         self.record(changes, event.severity(Severity::Critical).tail(failure.tail.clone()));
 
-        let is_deployed = |alloc: &Alloc| alloc.replacement().is_some_and(|it| it.cause == Cause::Deployment);
+        let is_deployed =
+            |alloc: &Alloc| alloc.replacement().is_some_and(|it| it.cause == RolloutReason::Deployment);
         let replacements = record.replacements.values().flat_map(imbl::OrdMap::values).copied();
         let abandoned: Vec<AllocId> =
             replacements.filter(|id| self.allocs.get(*id).is_some_and(is_deployed)).collect();
@@ -160,7 +161,10 @@ impl State {
         changes.jobs.insert(key.clone());
         let Some(failed) = self.jobs.get_mut(key) else { return };
         failed.failed_version = Some(current.version);
-        failed.groups.values_mut().for_each(|group| group.halts.retain(|it| it.cause != Cause::Deployment));
+        failed
+            .groups
+            .values_mut()
+            .for_each(|group| group.halts.retain(|it| it.cause != RolloutReason::Deployment));
         failed.deployment_mut().has_written_data = has_written_data;
         // The rollback continues the periods of downtime that the transition ends.
         let failed = failed.clone();

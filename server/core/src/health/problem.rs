@@ -8,7 +8,7 @@ use proto::view::Health;
 use crate::state::Alloc;
 
 /// One problem of a job.
-pub(crate) struct Cause {
+pub(crate) struct JobProblem {
     pub health: Health,
     pub since: Option<Timestamp>,
     pub text: String,
@@ -28,7 +28,7 @@ pub(crate) struct Cause {
     pub exited: Option<AllocId>,
 }
 
-impl Cause {
+impl JobProblem {
     /// Creates a cause without a next step.
     pub(super) fn new(health: Health, since: Option<Timestamp>, text: String) -> Self {
         Self {
