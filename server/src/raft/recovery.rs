@@ -41,13 +41,13 @@ impl StoppedLog {
         let last = match (state.last, &state.purged) {
             (Some(index), _) => {
                 let record = store.read(index..index + 1, usize::MAX)?.pop();
-                record.map(codec::decode_entry::<M>).transpose()?.map(|entry| entry.log_id)
+                record.map(|record| codec::decode::<Entry<M>>(&record)).transpose()?.map(|entry| entry.log_id)
             }
-            (None, Some((_, mark))) => codec::decode_mark(mark)?,
+            (None, Some((_, mark))) => codec::decode(mark)?,
             (None, None) => None,
         };
         let last = last.ok_or("the log is empty")?;
-        let vote = state.vote.map(|vote| codec::decode_vote(&vote)).transpose()?;
+        let vote = state.vote.map(|vote| codec::decode::<Vote>(&vote)).transpose()?;
         Ok(Self { store, last, term: vote.map_or(0, |vote| vote.leader_id.term).max(last.leader_id.term) })
     }
 
@@ -68,7 +68,7 @@ impl StoppedLog {
         };
         let mut attempts = 0;
         loop {
-            let last_log = codec::encode_mark(Some(self.last));
+            let last_log = codec::encode(&Some(self.last));
             let request = v1::PreVoteRequest { route: Some(link.route()), last_log };
             let contact = match timeout(PROBE_TIMEOUT, link.log.pre_vote(request)).await {
                 Ok(Ok(response)) => match response.into_inner().result() {
@@ -106,9 +106,9 @@ impl StoppedLog {
             Entry::<M> { log_id: log_id(1), payload: EntryPayload::Normal(Batch::new(commands)) },
             Entry::<M> { log_id: log_id(2), payload: EntryPayload::Membership(membership) },
         ];
-        let committed = codec::encode_mark(Some(log_id(2)));
-        self.store.save_vote(&codec::encode_vote(&Vote::new(term, own.id)))?;
-        self.store.append(self.last.index + 1, &entries.each_ref().map(codec::encode_entry::<M>))?;
+        let committed = codec::encode(&Some(log_id(2)));
+        self.store.save_vote(&codec::encode(&Vote::new(term, own.id)))?;
+        self.store.append(self.last.index + 1, &entries.each_ref().map(codec::encode))?;
         self.store.save_committed(&committed)?;
         Ok(self.store.sync()?)
     }

@@ -45,12 +45,9 @@ pub(crate) struct Peer {
 }
 
 /// The payload of a log entry: a list of commands that are opaque to Raft. Cheap to clone.
-///
-/// The serde implementations exist only because openraft requires them. `codec` defines the disk and wire
-/// formats.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Batch {
-    #[serde(with = "as_vecs")]
+    #[serde(with = "proto::encoding::binary_list")]
     pub(crate) commands: Arc<[Bytes]>,
     /// Set when the batch is appended to the log. A failure before that is final. Afterward, the entry may
     /// still be committed even if this server loses leadership and discards it.
@@ -101,21 +98,6 @@ impl<'de, O> Deserialize<'de> for Outcomes<O> {
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotFile {
     pub(crate) path: PathBuf,
-}
-
-mod as_vecs {
-    use super::{Arc, Bytes, Deserialize, Deserializer, Serialize, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(
-        commands: &Arc<[Bytes]>,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        commands.iter().map(Bytes::as_ref).collect::<Vec<&[u8]>>().serialize(serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<[Bytes]>, D::Error> {
-        Ok(Vec::<Vec<u8>>::deserialize(deserializer)?.into_iter().map(Bytes::from).collect())
-    }
 }
 
 // Implemented by hand, because deriving would require the same traits of `M`, which is only a marker.

@@ -12,6 +12,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use proto::ids::random_u64;
 use proto::wire::v1;
+use server_core::membership::election::LogPosition;
 use server_core::membership::election::{
     ElectionState, ElectionStep, PreVoteResult, VoterState, Voters, answer_pre_vote, decide, successor,
 };
@@ -24,7 +25,6 @@ use crate::raft::fsm::Fsm;
 use crate::raft::storage::log::Log;
 use crate::raft::transport::dial::Purpose;
 use crate::raft::transport::links::{Link, Links};
-use crate::raft::transport::wire::log_position;
 use crate::raft::types::{LogId, Membership, Peer, Raft, StorageError};
 
 /// How long a leader waits for its successor: two election attempts and the expiry of a lease.
@@ -314,7 +314,7 @@ impl<M: Fsm> Elections<M> {
             metrics.changed().await.ok()?;
         };
         let mut link = self.links.get(next, &peer).ok()?;
-        let request = v1::TimeoutNowRequest { route: Some(link.route()), vote: codec::encode_vote(&vote) };
+        let request = v1::TimeoutNowRequest { route: Some(link.route()), vote: codec::encode(&vote) };
         tracing::info!(next = peer.name, "transferring leadership");
         self.contact.abstain(self.timings.election_max * ABSTENTION_TIMEOUTS);
         let result = link.log.timeout_now(request).await.ok()?;
@@ -344,7 +344,7 @@ async fn request_pre_vote(
     last_log: Option<LogId>,
     time_limit: Duration,
 ) -> (u64, Option<v1::PreVoteResponse>) {
-    let request = v1::PreVoteRequest { route: Some(link.route()), last_log: codec::encode_mark(last_log) };
+    let request = v1::PreVoteRequest { route: Some(link.route()), last_log: codec::encode(&last_log) };
     let client = if purpose == Purpose::Log { &mut link.log } else { &mut link.snapshots };
     let answer = match timeout(time_limit, client.pre_vote(request)).await {
         Ok(Ok(answer)) => Some(answer.into_inner()),
@@ -364,4 +364,9 @@ fn voters(membership: &Membership) -> Voters {
 /// Returns a random duration between zero and `max`.
 fn jitter(max: Duration) -> Duration {
     max.mul_f64((random_u64() >> 32) as f64 / f64::from(u32::MAX))
+}
+
+/// Converts a log id to the position type that the election rules use.
+fn log_position(id: LogId) -> LogPosition {
+    LogPosition { term: id.leader_id.term, leader: id.leader_id.node_id, index: id.index }
 }

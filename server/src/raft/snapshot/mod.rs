@@ -130,7 +130,7 @@ impl Snapshots {
         frozen: &dyn FsmSnapshot,
     ) -> Result<StoredSnapshot, Error> {
         let path = self.path(meta);
-        let size = snapshot_file::write(&path, &codec::encode_snapshot_meta(meta), |out| frozen.write(out))?;
+        let size = snapshot_file::write(&path, &codec::encode(meta), |out| frozen.write(out))?;
         let stored = StoredSnapshot { meta: meta.clone(), path, size };
         self.add(stored.clone());
         Ok(stored)
@@ -200,7 +200,7 @@ impl Snapshots {
 /// Verifies a snapshot by reading it to the end.
 fn check(path: &Path) -> Result<StoredSnapshot, Error> {
     let mut reader = Reader::open(path)?;
-    let meta = codec::decode_snapshot_meta(reader.meta());
+    let meta = codec::decode::<SnapshotMeta>(reader.meta());
     let meta =
         meta.map_err(|error| Error::Damaged { path: path.to_path_buf(), reason: error.to_string() })?;
     reader.drain()?;

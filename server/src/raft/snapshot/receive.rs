@@ -215,7 +215,7 @@ mod tests {
         }
 
         async fn begin(&self) -> Result<(u64, u64), ReceiveError> {
-            let head = codec::encode_snapshot_meta(&self.meta).into();
+            let head = codec::encode(&self.meta);
             let vote = Vote::new_committed(1, 1);
             self.incoming.begin(head, self.meta.clone(), vote, self.content.len() as u64).await
         }

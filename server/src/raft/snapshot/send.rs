@@ -61,8 +61,8 @@ pub(crate) async fn send(
     let bytes = file.metadata().map_err(read)?.len();
     let announcement = v1::BeginSnapshotRequest {
         route: Some(link.route()),
-        vote: codec::encode_vote(&vote),
-        meta: codec::encode_snapshot_meta(meta).into(),
+        vote: codec::encode(&vote),
+        meta: codec::encode(meta),
         bytes,
     };
     let (mut arrived, mut attempts) = (0, 0);
@@ -102,7 +102,7 @@ async fn attempt(
                 return Ok(Err(Status::deadline_exceeded("timed out starting the snapshot transfer")));
             }
         };
-    let follower_vote = codec::decode_vote(&started.vote)?;
+    let follower_vote: Vote = codec::decode(&started.vote)?;
     if started.already_applied || follower_vote > vote {
         return Ok(Ok(follower_vote));
     }
@@ -110,7 +110,7 @@ async fn attempt(
         (*arrived, *attempts) = (started.offset, 0);
     }
     match stream(link, &started, announcement.bytes, file).await {
-        Ok(installed) => Ok(Ok(codec::decode_vote(&installed.vote)?)),
+        Ok(installed) => Ok(Ok(codec::decode(&installed.vote)?)),
         Err(status) => Ok(Err(status)),
     }
 }

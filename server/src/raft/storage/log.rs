@@ -80,7 +80,7 @@ impl<M: Fsm> Log<M> {
         let records = self.writer.read(range, max_bytes).await.map_err(|error| read_error(&error))?;
         let mut entries = Vec::with_capacity(records.len());
         for record in records {
-            entries.push(codec::decode_entry(record).map_err(|error| read_error(&error))?);
+            entries.push(codec::decode(&record).map_err(|error| read_error(&error))?);
         }
         Ok(entries)
     }
@@ -104,7 +104,7 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig<M>>, StorageError> {
         let state = self.writer.state().await.map_err(|error| read_error(&error))?;
-        let purged = state.purged.map(|(_, mark)| codec::decode_mark(&mark)).transpose();
+        let purged = state.purged.map(|(_, mark)| codec::decode::<Option<LogId>>(&mark)).transpose();
         let last_purged_log_id = purged.map_err(|error| read_error(&error))?.flatten();
         self.bounds().purge_through(last_purged_log_id.map(|id| id.index));
         let last_log_id = match state.last {
@@ -119,7 +119,7 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
-        let vote = codec::encode_vote(vote);
+        let vote = codec::encode(vote);
         let saved = self.writer.complete(|done| Job::SaveVote { vote, done }).await;
         saved.map_err(|error| StorageIOError::write_vote(to_any_error(&error)).into())
     }
@@ -127,12 +127,12 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
         let state =
             self.writer.state().await.map_err(|error| StorageIOError::read_vote(to_any_error(&error)))?;
-        let vote = state.vote.map(|vote| codec::decode_vote(&vote)).transpose();
+        let vote = state.vote.map(|vote| codec::decode(&vote)).transpose();
         vote.map_err(|error| StorageIOError::read_vote(to_any_error(&error)).into())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        if self.writer.set_committed(codec::encode_mark(committed)) {
+        if self.writer.set_committed(codec::encode(&committed)) {
             let writer = self.writer.clone();
             tokio::spawn(async move {
                 sleep(COMMITTED_SAVE_DELAY).await;
@@ -145,7 +145,7 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
         let state = self.writer.state().await.map_err(|error| read_error(&error))?;
-        let mark = state.committed.map(|mark| codec::decode_mark(&mark)).transpose();
+        let mark = state.committed.map(|mark| codec::decode::<Option<LogId>>(&mark)).transpose();
         mark.map(Option::flatten).map_err(|error| read_error(&error))
     }
 
@@ -162,7 +162,7 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
             entries.into_iter().filter(|entry| Some(entry.log_id.index) > purged).collect::<Vec<_>>();
         for entry in &entries {
             first_index.get_or_insert(entry.log_id.index);
-            records.push(codec::encode_entry(entry));
+            records.push(codec::encode(entry));
             if let EntryPayload::Normal(batch) = &entry.payload {
                 batch.mark_appended();
             }
@@ -188,7 +188,7 @@ impl<M: Fsm> RaftLogStorage<TypeConfig<M>> for Log<M> {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let (index, last_purged) = (log_id.index, codec::encode_mark(Some(log_id)));
+        let (index, last_purged) = (log_id.index, codec::encode(&Some(log_id)));
         self.bounds().purge_through(Some(index));
         let purged = self.writer.complete(|done| Job::PurgeThrough { index, last_purged, done }).await;
         purged.map_err(|error| write_error(&error))

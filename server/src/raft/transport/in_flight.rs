@@ -14,8 +14,9 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
+use super::CallError;
 use super::links::Link;
-use super::{CallError, wire};
+use crate::raft::codec;
 use crate::raft::fsm::Fsm;
 use crate::raft::transport::dial::CONNECT_TIMEOUT;
 use crate::raft::types::{LogId, TypeConfig, Vote};
@@ -34,13 +35,13 @@ struct Call {
     vote: Vote,
     previous: Option<LogId>,
     last: LogId,
-    response: AbortOnDropHandle<Result<v1::AppendResponse, Status>>,
+    response: AbortOnDropHandle<Result<v1::RaftResponse, Status>>,
 }
 
 impl Call {
     fn start<M: Fsm>(link: &Link, request: &Request<M>, last: LogId) -> Self {
         let mut client = link.log.clone();
-        let message = wire::encode_append_request(link.route(), request);
+        let message = link.request(request);
         let response = AbortOnDropHandle::new(tokio::spawn(async move {
             let result = timeout(APPEND_TIMEOUT, client.append(message)).await;
             let late = |_| Err(Status::deadline_exceeded("the follower did not respond in time"));
@@ -75,7 +76,7 @@ impl InFlight {
         let delivered = call.last;
         *slot = None;
         let response = response.unwrap_or_else(|_| Err(Status::cancelled("the call was canceled")))?;
-        Ok(match wire::decode_append_response(&response)? {
+        Ok(match codec::decode(&response.body)? {
             // The retry has more entries than the call carried.
             AppendEntriesResponse::Success if delivered < last => {
                 AppendEntriesResponse::PartialSuccess(Some(delivered))
@@ -88,7 +89,6 @@ impl InFlight {
 /// Sends `request` without its entries and ignores the response.
 fn send_heartbeat<M: Fsm>(link: &Link, request: &Request<M>) {
     let mut client = link.snapshots.clone();
-    let message =
-        wire::encode_append_request::<M>(link.route(), &Request { entries: Vec::new(), ..*request });
+    let message = link.request(&Request::<M> { entries: Vec::new(), ..*request });
     tokio::spawn(async move { timeout(CONNECT_TIMEOUT, client.append(message)).await });
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use proto::wire::v1;
 use proto::wire::v1::raft_client::RaftClient;
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -11,6 +12,7 @@ use tonic::{Code, Status};
 
 use super::dial::{BadAddress, Dial, Purpose};
 use super::in_flight::InFlight;
+use crate::raft::codec;
 use crate::raft::transport::RAFT_MESSAGE_BYTES;
 use crate::raft::transport::route::LocalRoute;
 use crate::raft::types::Peer;
@@ -85,8 +87,13 @@ impl Links {
 
 impl Link {
     /// Returns the routing header for messages to this peer.
-    pub(crate) fn route(&self) -> proto::wire::v1::Route {
+    pub(crate) fn route(&self) -> v1::Route {
         self.own.route_to(self.target)
+    }
+
+    /// Addresses one of openraft's requests to the peer.
+    pub(super) fn request(&self, request: &impl serde::Serialize) -> v1::RaftRequest {
+        v1::RaftRequest { route: Some(self.route()), body: codec::encode(request) }
     }
 
     /// Records that the peer acknowledged a request that was sent at `sent_at`.

@@ -8,7 +8,6 @@ mod in_flight;
 pub(super) mod links;
 pub(super) mod route;
 pub(super) mod service;
-pub(super) mod wire;
 
 use std::future::Future;
 use std::time::Duration;
@@ -21,12 +20,14 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, Snapshot};
+use proto::wire::v1;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use self::dial::BadAddress;
 use self::links::{Link, Links};
-use crate::raft::codec::DecodeError;
+use crate::raft::codec::{self, DecodeError};
 use crate::raft::fsm::Fsm;
 use crate::raft::fsm::applier::to_any_error;
 use crate::raft::storage::RECORD_BYTES_MAX;
@@ -79,10 +80,10 @@ impl<M: Fsm> RaftNetwork<TypeConfig<M>> for Connection {
             Some(last) => link.in_flight.send(link, &request, last).await,
             // A request without entries confirms current leadership, so it cannot reuse an earlier call's
             // response.
-            None => match link.log.append(wire::encode_append_request(link.route(), &request)).await {
-                Ok(response) => wire::decode_append_response(response.get_ref()).map_err(CallError::from),
-                Err(status) => Err(status.into()),
-            },
+            None => {
+                let request = link.request(&request);
+                decode_response(link.log.append(request).await)
+            }
         };
         let response = result.map_err(|error| error.into_rpc_error(link))?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -96,9 +97,8 @@ impl<M: Fsm> RaftNetwork<TypeConfig<M>> for Connection {
             return Ok(VoteResponse::new(request.vote, None, false));
         }
         let link = self.link()?;
-        let result = link.log.vote(wire::encode_vote_request(link.route(), &request)).await;
-        let response = result.map_err(|status| CallError::from(status).into_rpc_error(link))?.into_inner();
-        wire::decode_vote_response(&response).map_err(|error| CallError::from(error).into_rpc_error(link))
+        let request = link.request(&request);
+        decode_response(link.log.vote(request).await).map_err(|error| error.into_rpc_error(link))
     }
 
     async fn full_snapshot(
@@ -125,6 +125,12 @@ impl<M: Fsm> RaftNetwork<TypeConfig<M>> for Connection {
     fn backoff(&self) -> Backoff {
         Backoff::new(backoff_delays())
     }
+}
+
+fn decode_response<T: DeserializeOwned>(
+    result: Result<Response<v1::RaftResponse>, Status>,
+) -> Result<T, CallError> {
+    Ok(codec::decode(&result?.get_ref().body)?)
 }
 
 /// Returns the endless sequence of retry delays for an unreachable server.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use openraft::Snapshot;
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use proto::wire::v1;
 use proto::wire::v1::raft_server::RaftServer;
 use tonic::{Request, Response, Status, Streaming};
@@ -18,8 +18,7 @@ use crate::raft::snapshot::Snapshots;
 use crate::raft::snapshot::receive::{Incoming, ReceiveError};
 use crate::raft::transport::RAFT_MESSAGE_BYTES;
 use crate::raft::transport::route::LocalRoute;
-use crate::raft::transport::wire;
-use crate::raft::types::{Raft, SnapshotFile, Vote};
+use crate::raft::types::{Raft, SnapshotFile, SnapshotMeta, TypeConfig, Vote};
 
 /// The Raft gRPC service. It does no authentication, so the caller must restrict it to servers.
 pub struct Service<M: Fsm> {
@@ -100,19 +99,16 @@ impl<M: Fsm> Service<M> {
         let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         let installed = installed.map_err(|fatal| stopping(&fatal))?;
         self.record_leader_contact(&vote);
-        Ok(v1::InstallSnapshotResponse { vote: codec::encode_vote(&installed.vote) })
+        Ok(v1::InstallSnapshotResponse { vote: codec::encode(&installed.vote) })
     }
 }
 
 #[tonic::async_trait]
 impl<M: Fsm> v1::raft_server::Raft for Service<M> {
-    async fn append(
-        &self,
-        request: Request<v1::AppendRequest>,
-    ) -> Result<Response<v1::AppendResponse>, Status> {
+    async fn append(&self, request: Request<v1::RaftRequest>) -> Result<Response<v1::RaftResponse>, Status> {
         let request = request.into_inner();
         self.accept(request.route.as_ref())?;
-        let request = wire::decode_append_request::<M>(request).map_err(|error| decode_status(&error))?;
+        let request: AppendEntriesRequest<TypeConfig<M>> = decode(&request.body)?;
         let vote = request.vote;
         // Record the contact before appending as well, so that a slow local disk does not trigger an
         // election.
@@ -121,18 +117,18 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             self.contact.record_contact();
         }
-        Ok(Response::new(wire::encode_append_response(&response)))
+        Ok(Response::new(v1::RaftResponse { body: codec::encode(&response) }))
     }
 
-    async fn vote(&self, request: Request<v1::VoteRequest>) -> Result<Response<v1::VoteResponse>, Status> {
+    async fn vote(&self, request: Request<v1::RaftRequest>) -> Result<Response<v1::RaftResponse>, Status> {
         let request = request.into_inner();
         let candidate = self.accept(request.route.as_ref())?;
-        let request = wire::decode_vote_request(&request).map_err(|error| decode_status(&error))?;
+        let request = decode(&request.body)?;
         let response = self.raft.vote(request).await.map_err(|error| stopping(&error))?;
         if response.vote_granted {
             self.contact.record_vote(candidate, self.elections.vote_timeout());
         }
-        Ok(Response::new(wire::encode_vote_response(&response)))
+        Ok(Response::new(v1::RaftResponse { body: codec::encode(&response) }))
     }
 
     async fn pre_vote(
@@ -141,7 +137,7 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
     ) -> Result<Response<v1::PreVoteResponse>, Status> {
         let request = request.into_inner();
         let candidate = self.accept(request.route.as_ref())?;
-        let candidate_log = codec::decode_mark(&request.last_log).map_err(|error| decode_status(&error))?;
+        let candidate_log = decode(&request.last_log)?;
         let result = self
             .elections
             .handle_pre_vote(candidate, candidate_log)
@@ -157,13 +153,13 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
     ) -> Result<Response<v1::BeginSnapshotResponse>, Status> {
         let request = request.into_inner();
         self.accept(request.route.as_ref())?;
-        let vote = codec::decode_vote(&request.vote).map_err(|error| decode_status(&error))?;
-        let meta = codec::decode_snapshot_meta(&request.meta).map_err(|error| decode_status(&error))?;
+        let vote: Vote = decode(&request.vote)?;
+        let meta: SnapshotMeta = decode(&request.meta)?;
         let current_vote = self.current_vote();
         let applied = self.raft.data_metrics().borrow().last_applied;
         let already_applied = meta.last_log_id <= applied;
         let mut begun = v1::BeginSnapshotResponse {
-            vote: codec::encode_vote(&current_vote),
+            vote: codec::encode(&current_vote),
             already_applied,
             ..Default::default()
         };
@@ -208,7 +204,7 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
     ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
         let request = request.into_inner();
         let from = self.accept(request.route.as_ref())?;
-        let vote: Vote = codec::decode_vote(&request.vote).map_err(|error| decode_status(&error))?;
+        let vote: Vote = decode(&request.vote)?;
         let campaigning =
             vote == self.current_vote() && vote == Vote::new_committed(vote.leader_id.term, from);
         if campaigning {
@@ -219,8 +215,10 @@ impl<M: Fsm> v1::raft_server::Raft for Service<M> {
     }
 }
 
-fn decode_status(error: &codec::DecodeError) -> Status {
-    Status::failed_precondition(format!("cannot decode the message: {}", to_any_error(error)))
+fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
+    codec::decode(bytes).map_err(|error| {
+        Status::failed_precondition(format!("cannot decode the message: {}", to_any_error(&error)))
+    })
 }
 
 /// openraft returns an error only after it has stopped.

@@ -6,7 +6,7 @@
 //! 12  length      u64   of the content
 //! 20  meta length u32
 //! 24  meta crc32  u32   of bytes 8 to 24 and the metadata
-//! 28  metadata: a protobuf message, opaque here
+//! 28  metadata, opaque here
 //! ..  blocks (`core/blocks.rs`)
 //! ```
 //!

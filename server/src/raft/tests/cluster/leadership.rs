@@ -141,8 +141,8 @@ async fn a_message_for_another_server_or_cluster_is_refused() {
     cluster.servers[&1].cluster.set(0xc1);
     let route = v1::Route { wire: 1, min_wire: 1, cluster: 0xc1, from: 2, to: 1 };
     let mut client = RaftClient::connect(format!("http://{}", cluster.addrs[&1])).await.unwrap();
-    let vote = codec::encode_vote(&openraft::Vote::new(99, 2));
-    let last_log = codec::encode_mark(None);
+    let body = codec::encode(&openraft::raft::VoteRequest::new(openraft::Vote::new(99, 2u64), None));
+    let last_log = codec::encode(&None::<openraft::LogId<u64>>);
     let misdirected = [
         (v1::Route { to: 9, ..route }, "this server is 1, the message is meant for 9"),
         (
@@ -152,8 +152,8 @@ async fn a_message_for_another_server_or_cluster_is_refused() {
         (v1::Route { min_wire: 7, wire: 7, ..route }, "server 2 speaks wire version 7"),
     ];
     for (route, expected) in misdirected {
-        let (vote, last_log) = (vote.clone(), last_log.clone());
-        let rejected = client.vote(v1::VoteRequest { route: Some(route), vote, last_log }).await.unwrap_err();
+        let request = v1::RaftRequest { route: Some(route), body: body.clone() };
+        let rejected = client.vote(request).await.unwrap_err();
         assert_eq!(rejected.code(), tonic::Code::FailedPrecondition);
         assert!(rejected.message().starts_with(expected), "{}", rejected.message());
     }
