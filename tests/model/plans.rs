@@ -27,7 +27,7 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, ExitReason, NodeIdentity, Resources, StopReason};
 use proto::units::{parse_duration, parse_size};
 use server_core::scheduler::Decision;
-use server_core::state::{Alloc, DecidingScore, Kind, RolloutStep, stop_reason_code};
+use server_core::state::{Alloc, DecidingScore, Kind, RolloutStep};
 
 use crate::world::World;
 
@@ -101,8 +101,7 @@ fn play(text: &str, file: &str) -> String {
 fn list(world: &World) -> Vec<String> {
     let format_alloc = |alloc: &Alloc| {
         let node = &world.state.nodes.get(&alloc.node).unwrap().identity.name;
-        let stop_reason =
-            if let Desired::Stop(reason) = alloc.desired { stop_reason_code(reason) } else { "" };
+        let stop_reason = if let Desired::Stop(reason) = alloc.desired { reason.as_str() } else { "" };
         let is_lost = if alloc.lost { ", lost" } else { "" };
         let stop_suffix =
             if stop_reason.is_empty() { String::new() } else { format!(", stopping: {stop_reason}") };
@@ -184,7 +183,7 @@ fn describe(world: &World, decision: &Decision, after: &World) -> Vec<String> {
     let name = |id| world.state.allocs.get(id).map(|alloc| alloc.name()).unwrap_or_default();
     let (reserved_before, reserved) = (reservations(world), reservations(after));
     for stop in &decision.plan.stops {
-        let mut line = format!("stop {}: {}", name(stop.alloc), stop_reason_code(stop.reason));
+        let mut line = format!("stop {}: {}", name(stop.alloc), stop.reason.as_str());
         if stop.reason == StopReason::Preempted {
             let node = world.state.allocs.get(stop.alloc).unwrap().node;
             line.push_str(&format!(", on {node} for {}", reserved[&node]));

@@ -77,7 +77,7 @@ impl RunChecks {
                 self.single.extend(runs);
             }
             if step.applied.changes.jobs.contains(key) {
-                let names = record.runs.iter().flat_map(|run| [run.status.as_str(), &run.reason]);
+                let names = record.runs.iter().flat_map(|run| [run.status.as_str(), run.reason.as_str()]);
                 let new: Vec<&str> = names.filter(|name| !self.seen.contains(*name)).collect();
                 self.seen.extend(new.into_iter().map(str::to_owned));
             }

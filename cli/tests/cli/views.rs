@@ -163,7 +163,7 @@ pub fn event(revision: u64, ordinal: u32, severity: Severity, message: &str) -> 
         kind: EventKind::TaskExited,
         severity,
         subject,
-        reason: "exit".into(),
+        reason: proto::model::Reason::Exit,
         message: message.into(),
         tail: String::new(),
     }

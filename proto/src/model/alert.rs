@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Severity;
+use super::{Reason, Severity};
 use crate::encoding::is_default;
 use crate::time::Timestamp;
 
@@ -169,8 +169,9 @@ pub struct Alert {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub details: Vec<String>,
     /// Machine-readable cause, such as `exit` or `oom`. May be empty.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub reason: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(with = "String")]
+    pub reason: Reason,
     /// The last lines of output of the failed task. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tail: String,

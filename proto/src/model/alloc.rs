@@ -7,7 +7,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::CheckResult;
+use super::{CheckResult, Reason};
 use crate::encoding::millis;
 use crate::ids::AllocId;
 use crate::signals;
@@ -49,6 +49,14 @@ pub enum StopReason {
     Abandoned,
     /// A template changed, and applying the change requires a restart.
     TemplateChanged,
+}
+
+impl StopReason {
+    /// Returns the name used in JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        Reason::from(self).as_str()
+    }
 }
 
 /// The state of an allocation as reported by its agent. States only advance in the order listed.
@@ -151,19 +159,8 @@ impl ExitReason {
 
     /// Returns the name used in JSON and metrics.
     #[must_use]
-    pub const fn as_str(&self) -> &'static str {
-        match self {
-            Self::Exit(_) => "exit",
-            Self::Signal(_) => "signal",
-            Self::Oom => "oom",
-            Self::Stopped => "stopped",
-            Self::Timeout => "timeout",
-            Self::StartFailed { .. } => "start_failed",
-            Self::CheckFailed { .. } => "check_failed",
-            Self::Lease => "lease",
-            Self::Unknown => "unknown",
-            Self::Removed => "removed",
-        }
+    pub fn as_str(&self) -> &'static str {
+        Reason::from(self).as_str()
     }
 }
 

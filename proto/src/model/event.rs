@@ -3,135 +3,113 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Reason;
+use super::named::named_enum;
 use crate::ids::{AllocId, JobKey, NodeId, Revision};
 use crate::time::Timestamp;
 
-macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident = $as_str:literal;)*) => {
-        /// The kind of an event.
-        #[derive(
-            Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
-        )]
-        pub enum EventKind {
-            $($(#[$doc])* #[serde(rename = $as_str)] $name,)*
-        }
-
-        impl EventKind {
-            pub const ALL: &[Self] = &[$(Self::$name,)*];
-
-            /// Returns the name used in JSON and tables.
-            #[must_use]
-            pub const fn as_str(self) -> &'static str {
-                match self { $(Self::$name => $as_str,)* }
-            }
-
-            /// Returns the kind with the given name, if this version knows it.
-            #[must_use]
-            pub fn from_name(as_str: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|kind| kind.as_str() == as_str)
-            }
-        }
-    };
-}
-
-kinds! {
-    /// A job was submitted for the first time, or again after it had been stopped.
-    JobSubmitted = "job_submitted";
-    /// A new version of a job was submitted.
-    JobUpdated = "job_updated";
-    /// An operator stopped a job.
-    JobStopped = "job_stopped";
-    /// A job and its history were removed.
-    JobPurged = "job_purged";
-    /// Every allocation of a batch job is complete.
-    JobCompleted = "job_completed";
-    /// A deployment succeeded, and its version is stable.
-    DeploymentSucceeded = "deployment_succeeded";
-    /// A deployment failed. The message says whether it is rolled back.
-    DeploymentFailed = "deployment_failed";
-    /// A deployment was paused, resumed or promoted.
-    DeploymentChanged = "deployment_changed";
-    /// A replacement failed, and the group's other allocations are not replaced until it is retried.
-    RolloutHalted = "rollout_halted";
-    /// An allocation was placed on a node.
-    AllocPlaced = "alloc_placed";
-    /// The servers requested that an allocation stop.
-    AllocStopRequested = "alloc_stop_requested";
-    /// An allocation completed successfully.
-    AllocComplete = "alloc_complete";
-    /// An allocation failed.
-    AllocFailed = "alloc_failed";
-    /// An allocation stopped at the servers' request.
-    AllocStopped = "alloc_stopped";
-    /// An allocation's node was lost, or no longer reports the allocation.
-    AllocLost = "alloc_lost";
-    /// A lost allocation was found running before it was replaced.
-    AllocFound = "alloc_found";
-    /// An agent is running an allocation that these servers never placed. It keeps running until an operator
-    /// intervenes.
-    AllocUnknown = "alloc_unknown";
-    /// An operator restarted a slot whose allocation was terminal.
-    AllocRestarted = "alloc_restarted";
-    /// A lost allocation kept running, or completed, after it had been replaced.
-    AllocDuplicate = "alloc_duplicate";
-    /// A task attempt started.
-    TaskStarted = "task_started";
-    /// A task exited or was killed.
-    TaskExited = "task_exited";
-    /// A task's health checks started failing.
-    TaskUnhealthy = "task_unhealthy";
-    /// A task's health checks are passing again.
-    TaskHealthy = "task_healthy";
-    /// A monitored external service is down, or a node has a disk or certificate problem.
-    MonitoredDown = "monitored_down";
-    /// A monitored external service or node condition recovered.
-    MonitoredUp = "monitored_up";
-    /// A job cannot be placed.
-    Unplaceable = "unplaceable";
-    /// An operator moved or released the volume binding of a slot.
-    DataMoved = "data_moved";
-    /// A run of a periodic or parameterized job has a result, or was skipped or missed. The reason is its status.
-    RunEnded = "run_ended";
-    /// Many nodes were lost at once, so rescheduling is paused.
-    MassLoss = "mass_loss";
-    /// Rescheduling resumed after a mass loss of nodes.
-    RescheduleResumed = "reschedule_resumed";
-    /// A node registered for the first time.
-    NodeRegistered = "node_registered";
-    /// A node registered again.
-    NodeReturned = "node_returned";
-    /// A node's lease expired.
-    NodeLost = "node_lost";
-    /// An operator cordoned a node. It keeps its allocations but receives no new ones.
-    NodeCordoned = "node_cordoned";
-    /// An operator uncordoned a node.
-    NodeUncordoned = "node_uncordoned";
-    /// A down node was removed from the cluster state.
-    NodePurged = "node_purged";
-    /// An operator started draining a node.
-    NodeDrainStarted = "node_drain_started";
-    /// A node finished draining.
-    NodeDrained = "node_drained";
-    /// An operator canceled the drain of a node.
-    NodeDrainCanceled = "node_drain_canceled";
-    /// A drain reached its deadline, and the remaining allocations are being stopped.
-    NodeDrainDeadline = "node_drain_deadline";
-    /// A server became the leader.
-    LeaderElected = "leader_elected";
-    /// An operator changed a cluster setting.
-    SettingChanged = "setting_changed";
-    /// All servers have been upgraded, and the features of the new cluster version are enabled.
-    ClusterVersionRaised = "cluster_version_raised";
-    /// An operator changed the alert configuration.
-    AlertsChanged = "alerts_changed";
-    /// Notifications cannot be delivered to a channel.
-    ChannelDown = "channel_down";
-    /// A notification channel recovered.
-    ChannelUp = "channel_up";
-    /// The cluster's time was moved to follow the wall clock of the leader.
-    ClockStepped = "clock_stepped";
-    /// An operator restored the cluster state from a snapshot.
-    StateRestored = "state_restored";
+named_enum! {
+    /// The kind of an event.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+    pub enum EventKind {
+        /// A job was submitted for the first time, or again after it had been stopped.
+        JobSubmitted = "job_submitted",
+        /// A new version of a job was submitted.
+        JobUpdated = "job_updated",
+        /// An operator stopped a job.
+        JobStopped = "job_stopped",
+        /// A job and its history were removed.
+        JobPurged = "job_purged",
+        /// Every allocation of a batch job is complete.
+        JobCompleted = "job_completed",
+        /// A deployment succeeded, and its version is stable.
+        DeploymentSucceeded = "deployment_succeeded",
+        /// A deployment failed. The message says whether it is rolled back.
+        DeploymentFailed = "deployment_failed",
+        /// A deployment was paused, resumed or promoted.
+        DeploymentChanged = "deployment_changed",
+        /// A replacement failed, and the group's other allocations are not replaced until it is retried.
+        RolloutHalted = "rollout_halted",
+        /// An allocation was placed on a node.
+        AllocPlaced = "alloc_placed",
+        /// The servers requested that an allocation stop.
+        AllocStopRequested = "alloc_stop_requested",
+        /// An allocation completed successfully.
+        AllocComplete = "alloc_complete",
+        /// An allocation failed.
+        AllocFailed = "alloc_failed",
+        /// An allocation stopped at the servers' request.
+        AllocStopped = "alloc_stopped",
+        /// An allocation's node was lost, or no longer reports the allocation.
+        AllocLost = "alloc_lost",
+        /// A lost allocation was found running before it was replaced.
+        AllocFound = "alloc_found",
+        /// An agent is running an allocation that these servers never placed. It keeps running until an operator
+        /// intervenes.
+        AllocUnknown = "alloc_unknown",
+        /// An operator restarted a slot whose allocation was terminal.
+        AllocRestarted = "alloc_restarted",
+        /// A lost allocation kept running, or completed, after it had been replaced.
+        AllocDuplicate = "alloc_duplicate",
+        /// A task attempt started.
+        TaskStarted = "task_started",
+        /// A task exited or was killed.
+        TaskExited = "task_exited",
+        /// A task's health checks started failing.
+        TaskUnhealthy = "task_unhealthy",
+        /// A task's health checks are passing again.
+        TaskHealthy = "task_healthy",
+        /// A monitored external service is down, or a node has a disk or certificate problem.
+        MonitoredDown = "monitored_down",
+        /// A monitored external service or node condition recovered.
+        MonitoredUp = "monitored_up",
+        /// A job cannot be placed.
+        Unplaceable = "unplaceable",
+        /// An operator moved or released the volume binding of a slot.
+        DataMoved = "data_moved",
+        /// A run of a periodic or parameterized job has a result, or was skipped or missed. The reason is its status.
+        RunEnded = "run_ended",
+        /// Many nodes were lost at once, so rescheduling is paused.
+        MassLoss = "mass_loss",
+        /// Rescheduling resumed after a mass loss of nodes.
+        RescheduleResumed = "reschedule_resumed",
+        /// A node registered for the first time.
+        NodeRegistered = "node_registered",
+        /// A node registered again.
+        NodeReturned = "node_returned",
+        /// A node's lease expired.
+        NodeLost = "node_lost",
+        /// An operator cordoned a node. It keeps its allocations but receives no new ones.
+        NodeCordoned = "node_cordoned",
+        /// An operator uncordoned a node.
+        NodeUncordoned = "node_uncordoned",
+        /// A down node was removed from the cluster state.
+        NodePurged = "node_purged",
+        /// An operator started draining a node.
+        NodeDrainStarted = "node_drain_started",
+        /// A node finished draining.
+        NodeDrained = "node_drained",
+        /// An operator canceled the drain of a node.
+        NodeDrainCanceled = "node_drain_canceled",
+        /// A drain reached its deadline, and the remaining allocations are being stopped.
+        NodeDrainDeadline = "node_drain_deadline",
+        /// A server became the leader.
+        LeaderElected = "leader_elected",
+        /// An operator changed a cluster setting.
+        SettingChanged = "setting_changed",
+        /// All servers have been upgraded, and the features of the new cluster version are enabled.
+        ClusterVersionRaised = "cluster_version_raised",
+        /// An operator changed the alert configuration.
+        AlertsChanged = "alerts_changed",
+        /// Notifications cannot be delivered to a channel.
+        ChannelDown = "channel_down",
+        /// A notification channel recovered.
+        ChannelUp = "channel_up",
+        /// The cluster's time was moved to follow the wall clock of the leader.
+        ClockStepped = "clock_stepped",
+        /// An operator restored the cluster state from a snapshot.
+        StateRestored = "state_restored",
+    }
 }
 
 /// The severity of an event or alert.
@@ -225,7 +203,8 @@ pub struct Event {
     pub severity: Severity,
     pub subject: Subject,
     /// Machine-readable cause, such as `exit`, `oom` or `node_lost`. May be empty.
-    pub reason: String,
+    #[schemars(with = "String")]
+    pub reason: Reason,
     /// Human-readable description.
     pub message: String,
     /// The last lines of output of the failed task. May be empty.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::Reason;
 use crate::ids::{AllocId, JobVersion, NodeId};
 use crate::time::Timestamp;
 
@@ -82,7 +83,8 @@ pub struct Run {
     /// Absent unless the task exited by itself.
     pub exit_code: Option<i32>,
     /// Machine-readable cause of a result other than success, such as `exit`, `timeout`, `node_lost` or `replaced`.
-    pub reason: String,
+    #[schemars(with = "String")]
+    pub reason: Reason,
     /// Human-readable cause. May be empty.
     pub message: String,
     /// The last lines of output of a failed run. At most 1 KiB.

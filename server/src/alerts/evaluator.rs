@@ -8,7 +8,7 @@ use std::time::Duration;
 use jobspec::alertfile::Alerting as File;
 use proto::error::Kind as ErrorKind;
 use proto::ids::JobKey;
-use proto::model::{Alert, AlertKind, Event, EventKind, Severity};
+use proto::model::{Alert, AlertKind, Event, EventKind, Reason, Severity};
 use proto::time::Timestamp;
 use server_core::alerts::Observed;
 use server_core::alerts::conditions::{Condition, Finding, new_alert, subject_of_job};
@@ -210,7 +210,7 @@ impl Evaluator {
                 // Exit code 0 is a failure of a service, but the normal end of a run.
                 let state = self.alerting.store.snapshot();
                 let record = event.subject.job_key().and_then(|key| state.jobs.get(&key));
-                event.reason != "stopped" && record.is_none_or(|it| !it.current().job.has_runs())
+                event.reason != Reason::Stopped && record.is_none_or(|it| !it.current().job.has_runs())
             }
             EventKind::TaskExited | EventKind::RunEnded => event.severity > Severity::Info,
             EventKind::AllocFailed | EventKind::TaskUnhealthy | EventKind::Unplaceable => true,
@@ -258,7 +258,7 @@ fn one_shot_alert(state: &State, event: &Event) -> Option<Alert> {
     alert.node =
         event.subject.node.and_then(|id| state.nodes.get(&id)).map(|node| node.identity.name.clone());
     if event.severity > Severity::Info {
-        alert.reason.clone_from(&event.reason);
+        alert.reason = event.reason;
     }
     Some(alert)
 }

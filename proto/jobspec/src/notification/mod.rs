@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use minijinja::{AutoEscape, Environment, UndefinedBehavior, Value};
-use proto::model::{Action, Alert, AlertKind, Message};
+use proto::model::{Action, Alert, AlertKind, Message, Reason};
 use serde::{Deserialize, Serialize};
 
 use crate::sandbox;
@@ -200,17 +200,17 @@ pub fn context(message: &Message, alert: &Alert) -> NotificationContext {
     let program = alert.task.clone().filter(|_| alert.kind.is_one_shot());
     let label = program.or_else(|| alert.job.clone()).unwrap_or_else(|| name.to_owned());
     let is_resolved = message.action == Action::Resolved;
-    let exited_cleanly = alert.kind == AlertKind::Stopped && alert.reason.is_empty();
+    let exited_cleanly = alert.kind == AlertKind::Stopped && alert.reason == Reason::None;
     let is_failing = !is_resolved && alert.kind != AlertKind::Started && !exited_cleanly;
     // Templates print the label next to the cause, so strip it from the summary.
     let cause =
         alert.summary.strip_prefix(label.as_str()).unwrap_or(&alert.summary).trim_start_matches([':', ' ']);
     let cause =
         cause.split_once(" ended: ").filter(|_| alert.kind == AlertKind::Stopped).map_or(cause, |it| it.1);
-    let ended = match alert.reason.as_str() {
-        "stopped" if is_resolved => Some("is stopped"),
-        "complete" if is_resolved => Some("is complete"),
-        "purged" if is_resolved => Some("is purged"),
+    let ended = match alert.reason {
+        Reason::Stopped if is_resolved => Some("is stopped"),
+        Reason::Complete if is_resolved => Some("is complete"),
+        Reason::Purged if is_resolved => Some("is purged"),
         _ => None,
     };
     NotificationContext::from([
@@ -239,7 +239,7 @@ pub fn context(message: &Message, alert: &Alert) -> NotificationContext {
         ("alloc", text(&alert.alloc)),
         ("task", text(&alert.task)),
         ("node", text(&alert.node)),
-        ("reason", alert.reason.clone()),
+        ("reason", alert.reason.to_string()),
         ("tail", alert.tail.clone()),
         ("next", alert.next.clone()),
         ("url", alert.url.clone()),

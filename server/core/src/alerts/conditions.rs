@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    Alert, AlertKind, JobAlerts, Liveness, MonitoredKind, MonitoredState, RunStatus, Severity,
+    Alert, AlertKind, JobAlerts, Liveness, MonitoredKind, MonitoredState, Reason, RunStatus, Severity,
 };
 use proto::time::Timestamp;
 
@@ -104,9 +104,8 @@ pub enum SubjectStatus {
     Firing(Box<Condition>),
     /// The subject is starting, or is on a lost node.
     Unknown,
-    /// The subject has no problem. Holds `stopped`, `complete` or `purged` if that is final, and an empty
-    /// string if the subject is healthy.
-    Resolved(&'static str),
+    /// The subject has no problem. Holds a [final](Reason::is_final) reason, or `None` if the subject is healthy.
+    Resolved(Reason),
 }
 
 /// Creates an alert with no id and no notifications sent.
@@ -125,7 +124,7 @@ pub fn new_alert(kind: AlertKind, subject: String, since: Timestamp, summary: St
         since,
         summary,
         details: Vec::new(),
-        reason: String::new(),
+        reason: Reason::None,
         tail: String::new(),
         next: String::new(),
         url: String::new(),

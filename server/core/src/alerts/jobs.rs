@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::model::{Alert, AlertKind, DEFAULT_NAMESPACE, Event, EventKind, Health, Liveness, Severity};
+use proto::model::{
+    Alert, AlertKind, DEFAULT_NAMESPACE, Event, EventKind, Health, Liveness, Reason, Severity,
+};
 use proto::names::group_name;
 use proto::time::Timestamp;
 
@@ -35,9 +37,9 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
     }
     match health.health {
         Health::Failing | Health::Waiting | Health::Pending => {}
-        Health::Healthy => return SubjectStatus::Resolved(""),
-        Health::Complete => return SubjectStatus::Resolved("complete"),
-        Health::Stopped => return SubjectStatus::Resolved("stopped"),
+        Health::Healthy => return SubjectStatus::Resolved(Reason::None),
+        Health::Complete => return SubjectStatus::Resolved(Reason::Complete),
+        Health::Stopped => return SubjectStatus::Resolved(Reason::Stopped),
     }
     let found = job_problems(state, record, &counts, now);
     let of_groups = counts.iter().flat_map(|(name, counts)| {
@@ -85,7 +87,7 @@ impl Evaluation<'_> {
             }
         }
         let Some(worst) = causes.iter().max_by_key(|cause| (cause.ended.is_none(), cause.alert.kind)) else {
-            return SubjectStatus::Resolved("");
+            return SubjectStatus::Resolved(Reason::None);
         };
         let (alert, spec) = (worst.alert.clone(), &self.record.current().job);
         // Without a schedule, no later run may come.
@@ -116,7 +118,7 @@ impl Evaluation<'_> {
             task: run.task.clone(),
             node: run.node_name.clone(),
             details: details.into_iter().flatten().collect(),
-            reason: run.reason.clone(),
+            reason: run.reason,
             tail: truncate_tail(&run.tail).to_owned(),
             next: format!("minijob runs {key}"),
             ..new_alert(problem.kind, subject_of_job(key), problem.since.min(self.now), summary)
@@ -180,15 +182,21 @@ impl Evaluation<'_> {
         let is_critical = |cause: &&JobProblem| {
             cause.health == Health::Failing && cause.kind.severity() == Severity::Critical
         };
-        let grace = match (first.health, event.map(|event| (event.kind, &*event.reason))) {
+        let grace = match (first.health, event.map(|event| (event.kind, event.reason))) {
             (Health::Failing, _) if counts.desired > 1 || found.iter().any(is_critical) => Duration::ZERO,
             (Health::Failing, _) => DOWN_GRACE,
             // The job has not run since it was started, and `unplaceable` says why.
             (Health::Waiting, Some((EventKind::JobSubmitted, _))) if counts.current == 0 => return None,
             _ if lost_node.is_some() => Duration::ZERO,
-            (_, Some((_, "preempted" | "missing"))) if is_recent => Duration::ZERO,
+            (_, Some((_, Reason::Preempted | Reason::Missing))) if is_recent => Duration::ZERO,
             (_, Some((EventKind::JobSubmitted | EventKind::AllocRestarted, _)))
-            | (_, Some((_, "replaced" | "restarted" | "refreshed" | "scaled_down"))) => deadline,
+            | (
+                _,
+                Some((
+                    _,
+                    Reason::Replaced | Reason::Restarted | Reason::TemplateChanged | Reason::ScaledDown,
+                )),
+            ) => deadline,
             // A new group, or one that was scaled up from zero.
             (_, None) => deadline,
             _ => DOWN_GRACE,
@@ -222,7 +230,7 @@ impl Evaluation<'_> {
                 EventKind::AllocLost | EventKind::AllocFound | EventKind::AllocRestarted => of_group,
                 EventKind::AllocFailed | EventKind::TaskUnhealthy => of_group,
                 EventKind::AllocStopRequested => {
-                    of_group && !["abandoned", "job_stopped"].contains(&&*event.reason)
+                    of_group && ![Reason::Abandoned, Reason::JobStopped].contains(&event.reason)
                 }
                 _ => false,
             }
@@ -274,7 +282,7 @@ impl Evaluation<'_> {
             cause.exited.and_then(|id| self.state.allocs.get(id)).into_iter().flat_map(|it| it.tasks.iter());
         let task = tasks.find(|task| Some(&task.name) == cause.task.as_ref());
         if let Some(exit) = task.and_then(|task| task.last_exit.as_ref()) {
-            exit.reason.as_str().clone_into(&mut alert.reason);
+            alert.reason = Reason::from(&exit.reason);
             truncate_tail(&exit.tail).clone_into(&mut alert.tail);
         }
         alert

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::JobKey;
+use proto::model::Reason;
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, Finding, SubjectStatus, evaluate_cluster, evaluate_job, subject_of_job};
@@ -28,8 +29,8 @@ pub struct Observed {
 pub struct Resolved {
     /// When the recovery was first observed.
     pub since: Timestamp,
-    /// `stopped`, `complete` or `purged` if the end is final. Empty if the subject runs and could fail again.
-    pub reason: &'static str,
+    /// A [final](Reason::is_final) reason, or `None` if the subject runs and could fail again.
+    pub reason: Reason,
 }
 
 impl Observed {
@@ -51,7 +52,7 @@ impl Observed {
                 .map(|_| key.clone()),
         );
         let status =
-            record.map_or(SubjectStatus::Resolved("purged"), |record| evaluate_job(state, record, now));
+            record.map_or(SubjectStatus::Resolved(Reason::Purged), |record| evaluate_job(state, record, now));
         self.record(subject_of_job(key), status, now);
     }
 
@@ -72,7 +73,11 @@ impl Observed {
         for subject in gone {
             let node = subject.strip_prefix("node ").or_else(|| Some(subject.rsplit_once('@')?.1));
             let is_purged = node.is_some_and(|name| state.nodes.named(name).next().is_none());
-            self.record(subject, SubjectStatus::Resolved(if is_purged { "purged" } else { "" }), now);
+            self.record(
+                subject,
+                SubjectStatus::Resolved(if is_purged { Reason::Purged } else { Reason::None }),
+                now,
+            );
         }
         for (subject, status) in found {
             self.record(subject, status, now);
@@ -81,7 +86,9 @@ impl Observed {
         let open: BTreeSet<&String> = state.alerts.open.values().map(|alert| &alert.subject).collect();
         for subject in &open {
             if !self.firing.contains_key(*subject) && !self.unknown.contains(*subject) {
-                self.resolved.entry((*subject).clone()).or_insert(Resolved { since: now, reason: "" });
+                self.resolved
+                    .entry((*subject).clone())
+                    .or_insert(Resolved { since: now, reason: Reason::None });
             }
         }
         self.resolved.retain(|subject, _| open.contains(subject));

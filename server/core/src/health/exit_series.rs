@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::ids::AllocId;
-use proto::model::{AllocState, EventKind};
+use proto::model::{AllocState, EventKind, Reason};
 use proto::time::Timestamp;
 
 use crate::state::{JobRecord, MIN_HEALTHY_TIME, State};
@@ -100,7 +100,7 @@ pub fn exit_series(
             }
             EventKind::TaskExited if of_task => {
                 let run_time = started.remove(&(id, name)).map(|started| event.time.since(started));
-                if event.reason == "stopped" {
+                if event.reason == Reason::Stopped {
                     continue;
                 }
                 let before = current.take().filter(|before| {

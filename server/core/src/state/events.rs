@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 use proto::ids::{JobKey, NodeId, Revision};
-use proto::model::{Event, EventKind, Severity, Subject};
+use proto::model::{Event, EventKind, Reason, Severity, Subject};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -83,22 +83,22 @@ pub(super) struct EventDraft {
     pub(super) kind: EventKind,
     pub(super) severity: Severity,
     pub(super) subject: Subject,
-    pub(super) reason: &'static str,
+    pub(super) reason: Reason,
     pub(super) message: String,
     pub(super) tail: String,
 }
 
 impl EventDraft {
     pub(super) fn info(kind: EventKind, subject: Subject, message: String) -> Self {
-        Self { kind, severity: Severity::Info, subject, reason: "", message, tail: String::new() }
+        Self { kind, severity: Severity::Info, subject, reason: Reason::None, message, tail: String::new() }
     }
 
     pub(super) fn severity(self, severity: Severity) -> Self {
         Self { severity, ..self }
     }
 
-    pub(super) fn reason(self, reason: &'static str) -> Self {
-        Self { reason, ..self }
+    pub(super) fn reason(self, reason: impl Into<Reason>) -> Self {
+        Self { reason: reason.into(), ..self }
     }
 
     pub(super) fn tail(self, tail: String) -> Self {
@@ -170,7 +170,7 @@ impl State {
             kind: draft.kind,
             severity: draft.severity,
             subject: draft.subject,
-            reason: draft.reason.to_owned(),
+            reason: draft.reason,
             message: draft.message,
             tail: draft.tail,
         });

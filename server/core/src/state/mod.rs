@@ -47,8 +47,6 @@ pub use alerts::{AlertChange, Alerts, Outbox};
 pub use alerts::{MESSAGES_PER_CHANNEL, RATE_LIMIT_MESSAGES};
 pub use apply::MAX_MONITORED_PER_NODE;
 pub use apply::MAX_REVOKED_MEMBERS;
-pub use apply::SPEC_CHANGED;
-pub use apply::stop_reason_code;
 pub use audit::AuditLog;
 pub use changes::{Applied, Changes, Outcome, RejectedRun, Rejection};
 pub use classes::{Class, Classes};

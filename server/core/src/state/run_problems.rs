@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use proto::model::{Alert, AlertKind, Run, RunStatus};
+use proto::model::{Alert, AlertKind, Reason, Run, RunStatus};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +103,7 @@ impl RunProblems {
                     .for_each(|it| it.resolved_at = it.resolved_at.or(Some(now)));
             }
             RunStatus::Failed | RunStatus::Lost => AlertKind::RunFailed,
-            RunStatus::Canceled if run.reason == "replaced" => AlertKind::RunFailed,
+            RunStatus::Canceled if run.reason == Reason::Replaced => AlertKind::RunFailed,
             RunStatus::Missed => AlertKind::RunMissed,
             RunStatus::Skipped => AlertKind::RunSkipped,
             RunStatus::Canceled | RunStatus::Queued | RunStatus::Pending | RunStatus::Running => return,

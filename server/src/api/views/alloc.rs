@@ -6,7 +6,7 @@ use proto::model::{AllocState, Desired, ExitReason, Protocol, TaskExit, TaskPhas
 use proto::view::{AllocRole, AllocView, TaskView};
 use server_core::format::{approx_duration, node_name};
 use server_core::health::{RescheduleInfo, after_failure};
-use server_core::state::{Alloc, Role, State, stop_reason_code};
+use server_core::state::{Alloc, Role, State};
 
 use super::prometheus::bracketed;
 
@@ -22,7 +22,7 @@ pub fn alloc(state: &State, alloc: &Alloc) -> AllocView {
 pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&RescheduleInfo<'_>>) -> AllocView {
     let (desired, stop_reason) = match alloc.desired {
         Desired::Run => ("run", ""),
-        Desired::Stop(reason) => ("stop", stop_reason_code(reason)),
+        Desired::Stop(reason) => ("stop", reason.as_str()),
     };
     let next = after_failure(alloc, reschedule);
     AllocView {

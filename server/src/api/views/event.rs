@@ -1,8 +1,8 @@
 //! Adds node names and version differences to stored events.
 
-use proto::model::Event;
+use proto::model::{Event, Reason};
 use server_core::job_diff::changed_keys;
-use server_core::state::{SPEC_CHANGED, State};
+use server_core::state::State;
 
 /// Returns an event with its node's current name filled in, unless the node has been purged. For a new job
 /// version, appends the changed keys if both it and the previous version are still retained.
@@ -19,7 +19,7 @@ pub fn event(state: &State, event: &Event) -> Event {
 
 /// Returns the job file keys changed by the version that `event` reports.
 fn changed(state: &State, event: &Event) -> Option<String> {
-    let is_version = event.reason == SPEC_CHANGED;
+    let is_version = event.reason == Reason::SpecChanged;
     let record = state.jobs.get(&event.subject.job_key()?).filter(|_| is_version)?;
     let at = record.versions.iter().position(|version| version.revision == event.revision)?;
     let (before, after) = (record.versions.get(at.checked_sub(1)?)?, &record.versions[at]);

@@ -14,7 +14,7 @@ pub use telegram::{buttons, mask_markdown, telegram};
 use std::collections::BTreeMap;
 
 use proto::links;
-use proto::model::{Alert, AlertKind, Message};
+use proto::model::{Alert, AlertKind, Message, Reason};
 
 /// The output of the user's templates for one message. The caller renders them, because that takes a child process.
 #[derive(Clone, Debug, Default)]
@@ -49,7 +49,7 @@ pub fn with_urls(message: &Message, public_url: &str) -> Message {
 
 fn page(alert: &Alert) -> String {
     // A purged job or node has no page.
-    let exists = alert.reason != "purged";
+    let exists = alert.reason != Reason::Purged;
     match (&alert.namespace, &alert.job, &alert.node) {
         (Some(namespace), Some(job), _) if exists => links::job(namespace, job),
         (_, _, Some(node)) if exists => links::node(node),

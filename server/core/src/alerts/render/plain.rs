@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::model::{Action, Alert, AlertKind, Message, Severity};
+use proto::model::{Action, Alert, AlertKind, Message, Reason, Severity};
 use proto::time::Timestamp;
 
 use super::Templated;
@@ -24,15 +24,15 @@ pub fn headline(message: &Message, alert: &Alert) -> String {
         }
         Action::Resolved => {
             let duration = duration(alert.ended.unwrap_or(message.at));
-            match (alert.kind, alert.reason.as_str()) {
+            match (alert.kind, alert.reason) {
                 (AlertKind::MassLoss, _) => {
                     format!("rescheduling resumed {duration} after the loss of many nodes")
                 }
-                (AlertKind::NodeLost, "purged") => {
+                (AlertKind::NodeLost, Reason::Purged) => {
                     format!("{name} was purged after being lost for {duration}")
                 }
                 (AlertKind::NodeLost, _) => format!("{name} is back after {duration}"),
-                (_, how @ ("stopped" | "complete" | "purged")) => {
+                (_, how) if how.is_final() => {
                     format!("{name} is {how} after failing for {duration}")
                 }
                 _ => format!("{name} recovered after {duration}"),

@@ -91,7 +91,7 @@ fn every_format_links_to_the_page_of_the_subject() {
     let node = Alert { job: None, ..job.clone() };
     let other = Alert { node: None, ..node.clone() };
     for (alert, path) in [
-        (Alert { reason: "purged".into(), ..job.clone() }, "/ui/alerts/7"),
+        (Alert { reason: proto::model::Reason::Purged, ..job.clone() }, "/ui/alerts/7"),
         (Alert { id: 0, kind: AlertKind::NoLeader, ..other.clone() }, "/ui/cluster"),
         (Alert { id: 0, kind: AlertKind::Test, ..other.clone() }, "/ui/alerts"),
         (job, "/ui/jobs/default/j7"),

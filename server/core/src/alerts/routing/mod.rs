@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jobspec::alertfile::{Alerting, Channel, Routing};
-use proto::model::{ALERTS_PER_MESSAGE, Action, Alert, AlertKind, Message, Severity};
+use proto::model::{ALERTS_PER_MESSAGE, Action, Alert, AlertKind, Message, Reason, Severity};
 use proto::time::Timestamp;
 
 use super::causes::{self, describe, unnotified};
@@ -74,7 +74,8 @@ pub fn decide(
         let resolved = observed.resolved.get(&alert.subject).copied();
         match observed.unknown.contains(&alert.subject) {
             true => router.handle_unknown(alert),
-            false => router.handle_resolved(alert, resolved.unwrap_or(Resolved { since: now, reason: "" })),
+            false => router
+                .handle_resolved(alert, resolved.unwrap_or(Resolved { since: now, reason: Reason::None })),
         }
     }
     for condition in &observed.one_shots {
@@ -134,7 +135,7 @@ impl Router<'_> {
             .filter_map(|cause| Some((cause, self.route(condition, cause, before)?)))
             .collect();
         if let Some((before, since)) = before.zip(condition.ended()).filter(|_| current.is_empty()) {
-            return self.handle_resolved(before, Resolved { since, reason: "" });
+            return self.handle_resolved(before, Resolved { since, reason: Reason::None });
         }
         if (before.is_none() && current.is_empty()) || self.is_full() {
             return;
@@ -339,11 +340,11 @@ impl Router<'_> {
         // A job that a user stopped or that completed is not flapping.
         let episodes = self.stored.resolved.iter().filter(|ended| {
             ended.subject == before.subject
-                && !["stopped", "complete", "purged"].contains(&&*ended.reason)
+                && !ended.reason.is_final()
                 && ended.ended.is_some_and(|at| self.now.since(at) < FLAP_WINDOW)
         });
         let delay = match episodes.count() {
-            _ if !reason.is_empty() => Duration::ZERO,
+            _ if reason.is_final() => Duration::ZERO,
             0 if before.job.is_none() => NON_JOB_RESOLVE_DELAY,
             0..5 if before.kind.is_run_result() => NON_JOB_RESOLVE_DELAY,
             count => RESOLVE_DELAYS[count.min(RESOLVE_DELAYS.len() - 1)],
@@ -363,10 +364,10 @@ impl Router<'_> {
         }
     }
 
-    fn resolve(&mut self, alert: &mut Alert, since: Timestamp, reason: &str) {
+    fn resolve(&mut self, alert: &mut Alert, since: Timestamp, reason: Reason) {
         alert.ended = Some(since);
-        if !reason.is_empty() {
-            reason.clone_into(&mut alert.reason);
+        if reason.is_final() {
+            alert.reason = reason;
         }
         let channels: BTreeSet<String> = alert.channels.keys().cloned().collect();
         if !channels.is_empty() {

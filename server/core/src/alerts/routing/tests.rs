@@ -40,7 +40,9 @@ impl Fixture {
     fn resolve(&mut self, name: &str) {
         let subject = format!("job default/{name}");
         self.observed.firing.remove(&subject);
-        self.observed.resolved.insert(subject, Resolved { since: self.world.state.now, reason: "" });
+        self.observed
+            .resolved
+            .insert(subject, Resolved { since: self.world.state.now, reason: proto::model::Reason::None });
     }
 
     /// Applies decisions until nothing more is due, and returns the next wake-up time.

@@ -38,7 +38,7 @@ fn summarize(state: &State, decision: &Decision) -> String {
     let mut lines: Vec<String> = decision.placements.iter().map(ToString::to_string).collect();
     for stop in &decision.plan.stops {
         let name = state.allocs.get(stop.alloc).map(|alloc| alloc.name()).unwrap_or_default();
-        lines.push(format!("stop {name}: {}", crate::state::stop_reason_code(stop.reason)));
+        lines.push(format!("stop {name}: {}", stop.reason.as_str()));
     }
     for update in &decision.plan.updates {
         let name = state.allocs.get(update.alloc).map(|alloc| alloc.name()).unwrap_or_default();

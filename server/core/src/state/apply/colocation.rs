@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{EventKind, Job, Liveness, Severity, StopReason, Subject};
+use proto::model::{EventKind, Job, Liveness, Reason, Severity, StopReason, Subject};
 
 use crate::state::events::EventDraft;
 use crate::state::{
@@ -34,7 +34,7 @@ impl State {
         let (from_name, to_name) = (self.node_display_name(from), self.node_display_name(to));
         let text = format!("job `{key}` moves from {from_name} to {to_name}, because {from_name} {why}");
         let event = EventDraft::info(EventKind::JobUpdated, Subject::job(key), text);
-        self.record(changes, event.reason("moved").severity(Severity::Warning));
+        self.record(changes, event.reason(Reason::Moved).severity(Severity::Warning));
 
         let live = before.live.iter().filter_map(|id| self.allocs.get(*id));
         let allocs: Vec<Alloc> = live.filter(|alloc| before.is_colocated(alloc)).cloned().collect();

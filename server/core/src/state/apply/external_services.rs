@@ -2,7 +2,7 @@
 //! recovers.
 
 use proto::ids::{Generation, NodeId};
-use proto::model::{EventKind, MonitoredResource, MonitoredState, Severity, Subject};
+use proto::model::{EventKind, MonitoredResource, MonitoredState, Reason, Severity, Subject};
 
 use crate::state::admission::is_raised_by_servers;
 use crate::state::events::EventDraft;
@@ -53,7 +53,7 @@ impl State {
                 MonitoredState::Down if !was_down => {
                     EventDraft::info(EventKind::MonitoredDown, subject(resource), resource.down_message(host))
                         .severity(Severity::Critical)
-                        .reason("down")
+                        .reason(Reason::Down)
                 }
                 MonitoredState::Running if was_down => EventDraft::info(
                     EventKind::MonitoredUp,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
-use proto::model::{EventKind, Job, Subject};
+use proto::model::{EventKind, Job, Reason, Subject};
 
 use super::deployments::Origin;
 use crate::state::deployment::{Transition, keep_counts};
@@ -14,9 +14,6 @@ use crate::state::passwords::{has_redacted, unredact};
 use crate::state::{
     Changes, Deployment, JobRecord, NodeSlots, Outcome, Rejection, State, VersionRecord, steps,
 };
-
-/// The `reason` of the event for a version that a submit, scale or rollback created.
-pub const SPEC_CHANGED: &str = "spec_changed";
 
 impl State {
     pub(super) fn submit_job(
@@ -129,7 +126,13 @@ impl State {
             next.deployment.skips_steps = skips_steps;
             (next, origin)
         });
-        self.update_job(record, next, if same { "started" } else { SPEC_CHANGED }, &text, changes)
+        self.update_job(
+            record,
+            next,
+            if same { Reason::Started } else { Reason::SpecChanged },
+            &text,
+            changes,
+        )
     }
 
     fn create_job(&mut self, job: Job, actor: String, message: String, changes: &mut Changes) -> Outcome {
@@ -175,7 +178,7 @@ impl State {
         &mut self,
         before: &JobRecord,
         next: Option<(VersionRecord, Origin)>,
-        reason: &'static str,
+        reason: Reason,
         text: &str,
         changes: &mut Changes,
     ) -> Outcome {

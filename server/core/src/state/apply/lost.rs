@@ -3,8 +3,8 @@
 
 use proto::ids::AllocId;
 use proto::model::{
-    AllocState, AllocStatus, CheckStatus, Desired, EventKind, OnLoss, Severity, StopReason, TaskPhase,
-    TaskStatus,
+    AllocState, AllocStatus, CheckStatus, Desired, EventKind, OnLoss, Reason, Severity, StopReason,
+    TaskPhase, TaskStatus,
 };
 
 use super::plans::subject_of;
@@ -181,7 +181,7 @@ impl State {
             alloc.name()
         );
         let draft = EventDraft::info(EventKind::AllocFailed, subject_of(alloc), text);
-        self.record(changes, draft.severity(Severity::Critical).reason("interrupted"));
+        self.record(changes, draft.severity(Severity::Critical).reason(Reason::Interrupted));
     }
 }
 

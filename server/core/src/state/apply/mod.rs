@@ -37,9 +37,7 @@ mod versions;
 mod volume_bindings;
 
 pub use external_services::MAX_MONITORED_PER_NODE;
-pub use jobs::SPEC_CHANGED;
 pub use members::MAX_REVOKED_MEMBERS;
-pub use plans::stop_reason_code;
 
 use proto::ids::{JobKey, Revision};
 use proto::time::Timestamp;

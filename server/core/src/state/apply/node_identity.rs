@@ -6,7 +6,7 @@ use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, NodeId};
 use proto::model::{
     Eligibility, EventKind, Liveness, MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, OnLoss,
-    Severity, Subject,
+    Reason, Severity, Subject,
 };
 use proto::time::Timestamp;
 
@@ -85,7 +85,10 @@ impl State {
             changes.nodes.alloc(id, *alloc);
             let text = format!("{actor} stopped the unknown allocation {alloc} on {name}");
             let subject = Subject { alloc: Some(*alloc), ..Subject::node(id) };
-            self.record(changes, EventDraft::info(EventKind::AllocUnknown, subject, text).reason("stopped"));
+            self.record(
+                changes,
+                EventDraft::info(EventKind::AllocUnknown, subject, text).reason(Reason::Stopped),
+            );
         }
         if let Some(mut record) = self.nodes.get_mut(&id) {
             record.orphans_to_stop.extend(&allocs);
@@ -147,7 +150,7 @@ impl State {
                     .insert(old_id, NodeRecord { identity, monitored: Arc::default(), ..(*old).clone() });
             }
             let draft = EventDraft::info(EventKind::NodeRegistered, Subject::node(id), text);
-            self.record(changes, draft.severity(Severity::Warning).reason("replaced"));
+            self.record(changes, draft.severity(Severity::Warning).reason(Reason::Replaced));
         }
     }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, ClusterEpoch, Generation, NodeId, Revision};
 use proto::model::{
-    AllocState, AllocStatus, Desired, Eligibility, EventKind, Liveness, NodeIdentity, Resources, Severity,
-    StopReason, Subject,
+    AllocState, AllocStatus, Desired, Eligibility, EventKind, Liveness, NodeIdentity, Reason, Resources,
+    Severity, StopReason, Subject,
 };
 
 use super::plans::subject_of;
@@ -209,7 +209,7 @@ impl State {
             let text = format!("{} is missing from its node", before.name());
             let draft = EventDraft::info(EventKind::AllocLost, subject_of(&before), text)
                 .severity(Severity::Critical);
-            self.record(changes, draft.reason("missing"));
+            self.record(changes, draft.reason(Reason::Missing));
         }
         self.finish_alloc(&before, after, changes);
     }
@@ -278,7 +278,7 @@ impl State {
         let text = format!("{} was lost with node {node_name}", before.name());
         let draft =
             EventDraft::info(EventKind::AllocLost, subject_of(&before), text).severity(Severity::Critical);
-        self.record(changes, draft.reason("node_lost"));
+        self.record(changes, draft.reason(Reason::NodeLost));
         self.sync_run(id, changes);
     }
 }

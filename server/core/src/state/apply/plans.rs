@@ -282,8 +282,8 @@ impl State {
         let is_overlap = alloc.run.is_some() && stop.reason == StopReason::Replaced;
         let why = if is_overlap { "replaced by a newer run" } else { stop_reason_text(stop.reason) };
         let text = format!("stopping {}: {why}", alloc.name());
-        let draft = EventDraft::info(EventKind::AllocStopRequested, subject_of(alloc), text)
-            .reason(stop_reason_code(stop.reason));
+        let draft =
+            EventDraft::info(EventKind::AllocStopRequested, subject_of(alloc), text).reason(stop.reason);
         let alloc = alloc.clone();
         self.begin_takeover(&alloc);
         self.track_downtime(&alloc.job, &alloc.group);
@@ -351,23 +351,6 @@ pub(super) fn subject_of(alloc: &Alloc) -> Subject {
         task: None,
         node: Some(alloc.node),
         node_name: None,
-    }
-}
-
-/// Returns the JSON name of a stop reason.
-pub const fn stop_reason_code(reason: StopReason) -> &'static str {
-    match reason {
-        StopReason::JobStopped => "job_stopped",
-        StopReason::ScaledDown => "scaled_down",
-        StopReason::Replaced => "replaced",
-        StopReason::NodeLost => "node_lost",
-        StopReason::OriginalReturned => "original_returned",
-        StopReason::Restarted => "restarted",
-        StopReason::NodeUnsuitable => "node_unsuitable",
-        StopReason::Preempted => "preempted",
-        StopReason::Drained => "drained",
-        StopReason::Abandoned => "abandoned",
-        StopReason::TemplateChanged => "refreshed",
     }
 }
 

@@ -2,7 +2,7 @@
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey};
-use proto::model::{Desired, EventKind, StopReason, Subject};
+use proto::model::{Desired, EventKind, Reason, StopReason, Subject};
 
 use super::plans::subject_of;
 use super::versions::job_stopped;
@@ -119,7 +119,7 @@ impl State {
             let subject = Subject { group: Some(name.clone()), ..Subject::job(key) };
             self.record(
                 changes,
-                EventDraft::info(EventKind::AllocRestarted, subject, text).reason("submitted"),
+                EventDraft::info(EventKind::AllocRestarted, subject, text).reason(Reason::Submitted),
             );
         }
     }

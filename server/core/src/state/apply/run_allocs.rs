@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proto::ids::AllocId;
-use proto::model::{AllocState, Desired, ExitReason, Group, OnExhausted, Run, RunStatus, StopReason};
+use proto::model::{AllocState, Desired, ExitReason, Group, OnExhausted, Reason, Run, RunStatus, StopReason};
 use proto::time::Timestamp;
 
 use super::lost::is_interrupted;
@@ -74,7 +74,7 @@ impl State {
         let Some(open) = runs.open.get_mut(&id) else { return };
         let run = Arc::make_mut(&mut open.run);
         let (status, reason, message) = node_was_lost(run);
-        (run.reason, run.message) = (reason.to_owned(), message);
+        (run.reason, run.message) = (reason, message);
         if is_replaced {
             run.status = RunStatus::Pending;
             return;
@@ -129,7 +129,7 @@ impl OpenRun {
 
 fn sequel(record: &JobRecord, open: &OpenRun, (before, alloc): (&Alloc, &Alloc), now: Timestamp) -> Sequel {
     if alloc.state == AllocState::Complete {
-        return Sequel::End((RunStatus::Succeeded, "", String::new()));
+        return Sequel::End((RunStatus::Succeeded, Reason::None, String::new()));
     }
     let is_canceled = record.stopped || alloc.desired == Desired::Stop(StopReason::JobStopped);
     let canceled = open.replaced_by.map(replaced_by).or_else(|| is_canceled.then(job_was_stopped));
@@ -158,7 +158,7 @@ fn sequel(record: &JobRecord, open: &OpenRun, (before, alloc): (&Alloc, &Alloc),
         (Some(canceled), _) => Sequel::End(canceled),
         (None, Desired::Stop(reason)) => Sequel::End((
             RunStatus::Failed,
-            "interrupted",
+            Reason::Interrupted,
             format!("it was interrupted: {}", stop_reason_text(reason)),
         )),
         (None, Desired::Run) => Sequel::End(failure(alloc)),
@@ -168,16 +168,16 @@ fn sequel(record: &JobRecord, open: &OpenRun, (before, alloc): (&Alloc, &Alloc),
 fn failure(alloc: &Alloc) -> RunResult {
     match failed_task(alloc) {
         Some((task, exit)) if alloc.tasks.len() > 1 => {
-            (RunStatus::Failed, exit.reason.as_str(), format!("task {task}: {}", exit.reason))
+            (RunStatus::Failed, Reason::from(&exit.reason), format!("task {task}: {}", exit.reason))
         }
-        Some((_, exit)) => (RunStatus::Failed, exit.reason.as_str(), exit.reason.to_string()),
-        None => (RunStatus::Failed, "interrupted", "it was stopped on its node".to_owned()),
+        Some((_, exit)) => (RunStatus::Failed, Reason::from(&exit.reason), exit.reason.to_string()),
+        None => (RunStatus::Failed, Reason::Interrupted, "it was stopped on its node".to_owned()),
     }
 }
 
 fn node_was_lost(run: &Run) -> RunResult {
     let node = run.node_name.as_deref().unwrap_or_default();
-    (RunStatus::Lost, "node_lost", format!("node {node} did not report its result"))
+    (RunStatus::Lost, Reason::NodeLost, format!("node {node} did not report its result"))
 }
 
 /// Copies the times, the exit code and the output of a terminal allocation to its run.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jobspec::validate::PARAMETER_BYTES;
 use proto::error::Kind as ErrorKind;
 use proto::ids::JobKey;
-use proto::model::{EventKind, Job, Overlap, Run, RunStatus, Severity, StopReason, Subject};
+use proto::model::{EventKind, Job, Overlap, Reason, Run, RunStatus, Severity, StopReason, Subject};
 use proto::time::Timestamp;
 
 use super::versions::job_not_found;
@@ -63,7 +63,7 @@ impl State {
         match overlap_obstacle(record) {
             Some(obstacle) => {
                 let id = self.add_run(key, run);
-                self.end_run(key, id, (RunStatus::Skipped, "overlap", obstacle), changes);
+                self.end_run(key, id, (RunStatus::Skipped, Reason::Overlap, obstacle), changes);
             }
             None => {
                 // Validation ensures that all parameters of a periodic job have defaults.
@@ -132,7 +132,7 @@ impl State {
         for (key, id) in waiting.map(|(key, id)| (key.clone(), id)).collect::<Vec<_>>() {
             let message =
                 "it was waiting when the restored snapshot was taken, so it may have run since".to_owned();
-            self.end_run(&key, id, (RunStatus::Failed, "restored", message), changes);
+            self.end_run(&key, id, (RunStatus::Failed, Reason::Restored, message), changes);
         }
     }
 
@@ -187,7 +187,7 @@ impl State {
         let cause = if run.message.is_empty() { String::new() } else { format!(": {}", run.message) };
         let text = format!("run {} of job `{key}` {verb}{cause}", run.id);
         let draft = EventDraft::info(EventKind::RunEnded, Subject::job(key), text);
-        self.record(changes, draft.severity(severity).reason(run.status.as_str()));
+        self.record(changes, draft.severity(severity).reason(run.status));
         changes.jobs.insert(key.clone());
     }
 
@@ -235,14 +235,14 @@ impl State {
 }
 
 /// The status, reason and message with which a run ends.
-pub(super) type RunResult = (RunStatus, &'static str, String);
+pub(super) type RunResult = (RunStatus, Reason, String);
 
 pub(super) fn replaced_by(new: u64) -> RunResult {
-    (RunStatus::Canceled, "replaced", format!("it had not ended when run {new} replaced it"))
+    (RunStatus::Canceled, Reason::Replaced, format!("it had not ended when run {new} replaced it"))
 }
 
 pub(super) fn job_was_stopped() -> RunResult {
-    (RunStatus::Canceled, "job_stopped", "the job was stopped".to_owned())
+    (RunStatus::Canceled, Reason::JobStopped, "the job was stopped".to_owned())
 }
 
 impl Runs {
@@ -256,7 +256,7 @@ impl Runs {
         let open = Arc::unwrap_or_clone(self.open.remove(&id)?.run);
         let ended_at = open.ended_at.or(Some(now));
         let is_newest = self.last_result.as_ref().is_none_or(|last| last.id <= id);
-        let run = Arc::new(Run { status, reason: reason.to_owned(), message, ended_at, ..open });
+        let run = Arc::new(Run { status, reason, message, ended_at, ..open });
         if is_newest && matches!(status, RunStatus::Succeeded | RunStatus::Failed | RunStatus::Lost) {
             self.last_result = Some(run.clone());
         }

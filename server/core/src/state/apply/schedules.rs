@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::ids::JobKey;
-use proto::model::{Job, Run, RunStatus};
+use proto::model::{Job, Reason, Run, RunStatus};
 use proto::time::Timestamp;
 
 use crate::state::{Changes, ClockStep, Cursor, JobRecord, Next, Outcome, Runs, ScheduleStep, State};
@@ -47,7 +47,7 @@ impl State {
         };
         for at in times {
             let id = self.add_run(key, Run { scheduled_at: Some(*at), ..Run::default() });
-            let result = (RunStatus::Missed, "missed", cause.to_owned());
+            let result = (RunStatus::Missed, Reason::Missed, cause.to_owned());
             last = self.jobs.get_mut(key).and_then(|record| record.runs.close(id, result, now));
         }
         let Some(mut last) = last.map(Arc::unwrap_or_clone) else { return };

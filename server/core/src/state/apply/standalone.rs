@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use proto::ids::{Generation, JobKey, NodeId};
 use proto::model::{
-    AllocState, AllocStatus, ExitReason, Job, JobType, MonitoredResource, NodeIdentity, Resources, TaskPhase,
-    TaskStatus,
+    AllocState, AllocStatus, ExitReason, Job, JobType, MonitoredResource, NodeIdentity, Reason, Resources,
+    TaskPhase, TaskStatus,
 };
 
 use super::deployments::Origin;
@@ -50,7 +50,7 @@ impl State {
                 Some(record) if !record.stopped && *record.current().job == job => continue,
                 Some(record) => {
                     let next = self.new_version(Some(&record), job, ACTOR.to_owned(), String::new());
-                    self.update_job(&record, Some((next, Origin::Submit)), "", "reloaded", changes)
+                    self.update_job(&record, Some((next, Origin::Submit)), Reason::None, "reloaded", changes)
                 }
                 None => self.submit_job(job, None, ACTOR.to_owned(), String::new(), changes),
             };
@@ -157,7 +157,7 @@ mod tests {
     fn problem(state: &State) -> Result<&'static str, Option<AlertKind>> {
         let record = state.jobs.get(&JobKey::new("default", "web")).expect("the job exists");
         match evaluate_job(state, record, state.now) {
-            SubjectStatus::Resolved(reason) => Ok(reason),
+            SubjectStatus::Resolved(reason) => Ok(reason.as_str()),
             SubjectStatus::Firing(condition) => Err(Some(condition.alert.kind)),
             SubjectStatus::Unknown => Err(None),
         }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, Generation, NodeId};
 use proto::model::{
-    AllocState, AllocStatus, CheckResult, CheckStatus, Desired, EventKind, ExitReason, Group, Severity,
-    Subject, TaskExit, TaskPhase, TaskStatus,
+    AllocState, AllocStatus, CheckResult, CheckStatus, Desired, EventKind, ExitReason, Group, Reason,
+    Severity, Subject, TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
 
@@ -283,9 +283,8 @@ fn task_exit_event(
     let when = if late { format!(" ({}, reported later)", exit.at) } else { String::new() };
     let text = format!("task {} of {} ended: {}{when}{next}", task.name, alloc.name(), exit.reason);
     let subject = Subject { task: Some(task.name.clone()), ..subject_of(alloc) };
-    let draft = EventDraft::info(EventKind::TaskExited, subject, text)
-        .severity(severity)
-        .reason(exit.reason.as_str());
+    let draft =
+        EventDraft::info(EventKind::TaskExited, subject, text).severity(severity).reason(&exit.reason);
     Some(draft.tail(exit.tail.clone()))
 }
 
@@ -303,7 +302,7 @@ fn terminal_event(alloc: &Alloc) -> EventDraft {
         _ => String::new(),
     };
     let text = format!("{} {word}{detail}", alloc.name());
-    let reason = cause.map_or("", |(_, exit)| exit.reason.as_str());
+    let reason = cause.map_or(Reason::None, |(_, exit)| Reason::from(&exit.reason));
     EventDraft::info(kind, subject_of(alloc), text).severity(severity).reason(reason)
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jobspec::validate::{Step, ValidationError, validate_settings};
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
-use proto::model::{DEFAULT_PRIORITY, Job};
+use proto::model::{DEFAULT_PRIORITY, Job, Reason};
 
 use super::deployments::Origin;
 use crate::state::images::{self, Digests};
@@ -83,7 +83,7 @@ impl State {
                     let message = "started with the current secrets".to_owned();
                     return self.put_job(&record, job, Origin::Submit, actor.to_owned(), message, changes);
                 }
-                self.update_job(&record, None, "started", &format!("started again by {actor}"), changes)
+                self.update_job(&record, None, Reason::Started, &format!("started again by {actor}"), changes)
             }
         }
     }
@@ -160,7 +160,7 @@ impl State {
             next.spec_version.iter_mut().filter(|(name, _)| group.as_ref().is_none_or(|it| it == *name));
         restarted.for_each(|(_, spec_version)| *spec_version = version);
         next.at_once = at_once;
-        self.update_job(&record, Some((next, Origin::Submit)), "restarted", &text, changes)
+        self.update_job(&record, Some((next, Origin::Submit)), Reason::Restarted, &text, changes)
     }
 
     /// Pins the job to new image digests and deploys the result. Does nothing if no digest changed.
@@ -187,7 +187,7 @@ impl State {
         self.update_job(
             &record,
             Some((VersionRecord { at_once, ..next }, Origin::Submit)),
-            "images_updated",
+            Reason::ImagesUpdated,
             &text,
             changes,
         )

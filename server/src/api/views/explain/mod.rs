@@ -16,7 +16,7 @@ use proto::time::Timestamp;
 use proto::view::{Explanation, ExplanationLine, Health};
 use server_core::format::{approx_duration, node_name, runner_up_reason};
 use server_core::health::{RescheduleInfo, failing_check, group_counts, job_health, live};
-use server_core::state::{Alloc, JobRecord, State, stop_reason_code};
+use server_core::state::{Alloc, JobRecord, State};
 
 use next::{next_of_alloc, next_of_job};
 
@@ -258,7 +258,7 @@ fn replaced(state: &State, alloc: &Alloc) -> Option<ExplanationLine> {
         }
         (Desired::Stop(StopReason::Drained), _) => format!("was stopped because node {node} was drained"),
         (Desired::Stop(reason), _) => {
-            format!("was stopped on {node}: {}", stop_reason_code(reason).replace('_', " "))
+            format!("was stopped on {node}: {}", reason.as_str().replace('_', " "))
         }
         (_, AllocState::Failed) => format!("failed on {node}{}", cause(before)),
         (_, state) => format!("is {} on {node}", state.as_str()),
@@ -324,8 +324,7 @@ fn status_lines(state: &State, alloc: &Alloc) -> Vec<ExplanationLine> {
     let name = rollout::label(state, alloc);
     let mut lines = Vec::new();
     if let Desired::Stop(reason) = alloc.desired {
-        let text =
-            format!("the servers requested that {name} stop: {}", stop_reason_code(reason).replace('_', " "));
+        let text = format!("the servers requested that {name} stop: {}", reason.as_str().replace('_', " "));
         lines.push(ExplanationLine::new(None, text));
     }
     if let Some(at) = alloc.lost_at {

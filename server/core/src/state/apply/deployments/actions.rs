@@ -2,7 +2,7 @@
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey, JobVersion};
-use proto::model::{DeploymentStatus, EventKind, RolloutFailure, Subject};
+use proto::model::{DeploymentStatus, EventKind, Reason, RolloutFailure, Subject};
 
 use crate::state::apply::versions::job_not_found;
 use crate::state::deployment::{OnFailure, StageEvent, Transition};
@@ -109,9 +109,9 @@ impl State {
         changes: &mut Changes,
     ) -> bool {
         let (key, version) = (&before.key, before.current().version);
-        let (transition, verb) = match action {
-            DeploymentAction::Pause => (Transition::Pause, "paused"),
-            _ => (Transition::Resume, "resumed"),
+        let (transition, reason) = match action {
+            DeploymentAction::Pause => (Transition::Pause, Reason::Paused),
+            _ => (Transition::Resume, Reason::Resumed),
         };
         if !self.transition(key, transition) {
             return false;
@@ -127,10 +127,10 @@ impl State {
             }
             _ => {}
         }
-        let text = format!("the deployment of version {version} of job `{key}` was {verb} by {actor}");
+        let text = format!("the deployment of version {version} of job `{key}` was {reason} by {actor}");
         self.record(
             changes,
-            EventDraft::info(EventKind::DeploymentChanged, Subject::job(key), text).reason(verb),
+            EventDraft::info(EventKind::DeploymentChanged, Subject::job(key), text).reason(reason),
         );
         true
     }
@@ -157,6 +157,6 @@ impl State {
         }
         let text = format!("the deployment of version {version} of job `{key}` was promoted by {actor}");
         let event = EventDraft::info(EventKind::DeploymentChanged, Subject::job(key), text);
-        self.record(changes, event.reason("promoted"));
+        self.record(changes, event.reason(Reason::Promoted));
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use proto::ids::{AllocId, JobKey};
 use proto::model::{
-    AllocState, Desired, EventKind, ExitReason, Group, OnExhausted, RolloutFailure, Severity, StopReason,
-    Subject, TaskExit, TaskPhase, TaskStatus,
+    AllocState, Desired, EventKind, ExitReason, Group, OnExhausted, Reason, RolloutFailure, Severity,
+    StopReason, Subject, TaskExit, TaskPhase, TaskStatus,
 };
 
 use super::Origin;
@@ -232,7 +232,7 @@ impl State {
                 || next.spec_version.get(name) != failed.spec_version.get(name)
         });
         next.deployment.skips_steps = !all_steps.is_empty();
-        self.update_job(record, Some((next, Origin::Rollback)), "rolled_back", &text, changes);
+        self.update_job(record, Some((next, Origin::Rollback)), Reason::RolledBack, &text, changes);
         self.skip_groups(key, &skipped);
     }
 

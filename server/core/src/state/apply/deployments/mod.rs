@@ -8,7 +8,7 @@ mod spec_versions;
 pub(super) use begin::Origin;
 
 use proto::ids::{JobKey, NodeId};
-use proto::model::{DeploymentStatus, EventKind, Liveness, RolloutFailure, Severity, Subject};
+use proto::model::{DeploymentStatus, EventKind, Liveness, Reason, RolloutFailure, Severity, Subject};
 
 use crate::state::deployment::Transition;
 use crate::state::events::EventDraft;
@@ -48,7 +48,7 @@ impl State {
         if self.transition(key, Transition::Block(blocked)) {
             let text = format!("the deployment of job `{key}` is paused: {reason}");
             let event = EventDraft::info(EventKind::DeploymentChanged, Subject::job(key), text);
-            self.record(changes, event.reason("paused").severity(Severity::Warning));
+            self.record(changes, event.reason(Reason::Paused).severity(Severity::Warning));
         }
     }
 
@@ -56,7 +56,7 @@ impl State {
         self.transition(key, Transition::Resume);
         let text = format!("the deployment of job `{key}` continues, because it no longer waits for a node");
         let event = EventDraft::info(EventKind::DeploymentChanged, Subject::job(key), text);
-        self.record(changes, event.reason("resumed"));
+        self.record(changes, event.reason(Reason::Resumed));
     }
 
     /// Explains why a deployment is blocked, as a sentence without a final period.

@@ -429,5 +429,5 @@ fn runs_that_were_waiting_in_the_backup_do_not_run_again() {
     let file = backup_of(&world.state);
     restore(&mut world, &file, 9);
     world.check();
-    assert_eq!(world.state.jobs.get(&key).unwrap().runs.ended[0].reason, "restored");
+    assert_eq!(world.state.jobs.get(&key).unwrap().runs.ended[0].reason, proto::model::Reason::Restored);
 }

@@ -109,5 +109,5 @@ fn service_failed_after_clean_exit_reports_the_exit() {
     let failed = world.state.events_of_job(&key);
     let failed = failed.filter(|event| event.kind == EventKind::AllocFailed).last().expect("it failed");
     assert_eq!(failed.message, "web.0 failed: task web: exit code 0");
-    assert_eq!(failed.reason, ExitReason::Exit(0).as_str());
+    assert_eq!(failed.reason, proto::model::Reason::Exit);
 }
