@@ -4,9 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proto::model::{
-    Alert, AlertKind, DEFAULT_NAMESPACE, Event, EventKind, Health, Liveness, Reason, Severity,
-};
+use proto::model::{Alert, AlertKind, DEFAULT_NAMESPACE, Health, Liveness, Reason, Severity};
 use proto::names::group_name;
 use proto::time::Timestamp;
 
@@ -18,6 +16,7 @@ use crate::health::{
     self, GroupCounts, JobProblem, describe_problem, group_counts, is_past_loss, job_health, job_problems,
     live,
 };
+use crate::state::DisruptionKind::{Missing, NodeLost, Other, Preempted, Requested};
 use crate::state::{Alloc, JobRecord, RunProblem, State, truncate_tail};
 
 /// How long a group may be without a healthy allocation while it is restarted or moved, before that is reported
@@ -173,33 +172,26 @@ impl Evaluation<'_> {
         deadline: Duration,
     ) -> Option<ObservedCause> {
         let first = found.first()?;
-        let event = self.last_disruption(name);
-        let is_recent = event.is_some_and(|event| self.now.since(event.time) < DOWN_GRACE);
-        let lost_node = event.filter(|event| is_recent && event.kind == EventKind::AllocLost);
-        let lost_node = lost_node.and_then(|event| self.state.nodes.get(&event.subject.node?));
-        let lost_node =
-            lost_node.filter(|node| node.liveness == Liveness::Down && first.health != Health::Failing);
+        let disruption = self.record.group(name).and_then(|group| group.disruption);
+        let recent = disruption.filter(|it| self.now.since(it.at) < DOWN_GRACE).map(|it| it.kind);
+        let lost_node = match recent {
+            Some(NodeLost(node) | Missing(node)) if first.health != Health::Failing => {
+                self.state.nodes.get(&node).filter(|node| node.liveness == Liveness::Down)
+            }
+            _ => None,
+        };
         let is_critical = |cause: &&JobProblem| {
             cause.health == Health::Failing && cause.kind.severity() == Severity::Critical
         };
-        let grace = match (first.health, event.map(|event| (event.kind, event.reason))) {
+        let grace = match (first.health, disruption.map(|it| it.kind)) {
             (Health::Failing, _) if counts.desired > 1 || found.iter().any(is_critical) => Duration::ZERO,
             (Health::Failing, _) => DOWN_GRACE,
             // The job has not run since it was started, and `unplaceable` says why.
-            (Health::Waiting, Some((EventKind::JobSubmitted, _))) if counts.current == 0 => return None,
+            (Health::Waiting, None) if counts.current == 0 => return None,
             _ if lost_node.is_some() => Duration::ZERO,
-            (_, Some((_, Reason::Preempted | Reason::Missing))) if is_recent => Duration::ZERO,
-            (_, Some((EventKind::JobSubmitted | EventKind::AllocRestarted, _)))
-            | (
-                _,
-                Some((
-                    _,
-                    Reason::Replaced | Reason::Restarted | Reason::TemplateChanged | Reason::ScaledDown,
-                )),
-            ) => deadline,
-            // A new group, or one that was scaled up from zero.
-            (_, None) => deadline,
-            _ => DOWN_GRACE,
+            (_, Some(Preempted | Missing(_))) if recent.is_some() => Duration::ZERO,
+            (_, Some(Requested) | None) => deadline,
+            (_, Some(NodeLost(_) | Missing(_) | Preempted | Other)) => DOWN_GRACE,
         };
         let cause = self.describe(first);
         let key = &self.record.key;
@@ -219,23 +211,6 @@ impl Evaluation<'_> {
             caused_by,
             ..ObservedCause::new(alert, name)
         })
-    }
-
-    /// Returns the latest event that took an allocation of a group out of service, or that started the job.
-    fn last_disruption(&self, group: &str) -> Option<&Event> {
-        let is_disruption = |event: &&Event| {
-            let of_group = event.subject.group.as_deref() == Some(group);
-            match event.kind {
-                EventKind::JobSubmitted => true,
-                EventKind::AllocLost | EventKind::AllocFound | EventKind::AllocRestarted => of_group,
-                EventKind::AllocFailed | EventKind::TaskUnhealthy => of_group,
-                EventKind::AllocStopRequested => {
-                    of_group && ![Reason::Abandoned, Reason::JobStopped].contains(&event.reason)
-                }
-                _ => false,
-            }
-        };
-        self.record.events.iter().rev().map(|event| &**event).find(is_disruption)
     }
 
     /// Returns the subject of a node loss if the allocations that a group cannot place are all lost ones.

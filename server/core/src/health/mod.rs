@@ -3,7 +3,6 @@
 mod checks;
 mod counts;
 mod deployment;
-mod exit_series;
 mod problem;
 mod reschedule;
 mod runs;
@@ -31,8 +30,7 @@ use proto::view::Health;
 
 use crate::format::node_name;
 use crate::format::one_line;
-use crate::state::{Alloc, FailedSlot, JobRecord, MIN_HEALTHY_TIME, State};
-use exit_series::{ExitSeries, exit_series};
+use crate::state::{Alloc, ExitSeries, FailedSlot, JobRecord, MIN_HEALTHY_TIME, State};
 use unplaced::{pending_causes, waits};
 
 /// Maximum length of the cause that is stored with a health interval.
@@ -264,8 +262,8 @@ fn failed_slot(
     });
     let node = node_name(state, slot.node);
     let task = failure.map(|(task, _)| task.name.as_str());
-    let series = exit_series(state, record, (group, slot.last), task);
-    let (since, exits) = series.map_or((slot.failed_at, 0), |series| (series.since, series.exits.len()));
+    let series = record.exit_series(slot.last, task);
+    let (since, exits) = series.map_or((slot.failed_at, 0), |series| (series.since, series.exits));
     let text = format!("{} failed on {node}{detail}", alloc_name(&record.key.name, group, index));
     let cause = JobProblem::new(Health::Failing, Some(since), text);
     let mut cause = match last.zip(failure) {
@@ -308,14 +306,14 @@ fn crash_loop(
         TaskPhase::Ended => (String::new(), None),
         _ => (attempt, None),
     };
-    let series = exit_series(state, record, (&alloc.group, alloc.id), Some(&task.name));
-    let how = match series.as_ref().and_then(|series| series.describe_count(now)) {
+    let series = record.exit_series(alloc.id, Some(&task.name));
+    let how = match series.and_then(|series| series.describe_count(now)) {
         Some(count) => format!(" is in a crash loop: {count}, last: {}", exit.reason),
         None => format!(": {}", exit.reason),
     };
     let text =
         format!("{} on {}{}{how}", alloc.name(), node_name(state, alloc.node), task_label(alloc, task));
-    let (since, exits) = series.map_or((exit.at, 1), |series| (series.since, series.exits.len()));
+    let (since, exits) = series.map_or((exit.at, 1), |series| (series.since, series.exits));
     let cause =
         JobProblem::new(Health::Failing, Some(since), text).of_exit(alloc, &task.name, &exit.reason, exits);
     let exited = if is_own { Some(alloc.id) } else { alloc.previous };
@@ -330,11 +328,10 @@ fn unrecovered_tasks<'s>(
     alloc: &'s Alloc,
     now: Timestamp,
 ) -> Vec<(&'s TaskStatus, &'s TaskExit)> {
-    let series_of =
-        |task: &TaskStatus| exit_series(state, record, (&alloc.group, alloc.id), Some(&task.name));
-    let is_too_short = |series: &ExitSeries| {
+    let series_of = |task: &TaskStatus| record.exit_series(alloc.id, Some(&task.name));
+    let is_too_short = |task: &TaskStatus, series: &ExitSeries| {
         // The restart of another task resets `running_since`.
-        let since = alloc.running_since.into_iter().chain(series.restarted_at).min();
+        let since = alloc.running_since.into_iter().chain(record.restarted_at(alloc.id, &task.name)).min();
         let ran = since.map_or(Duration::ZERO, |since| now.since(since));
         series.recovery_time().is_some_and(|min_run_time| ran < min_run_time)
     };
@@ -344,13 +341,13 @@ fn unrecovered_tasks<'s>(
         TaskPhase::Ended => !exit.reason.is_success(),
         TaskPhase::Starting | TaskPhase::Running => {
             let series = series_of(task);
-            let reported_at = series.as_ref().and_then(|series| series.exits.last().copied());
+            let reported_at = series.and_then(ExitSeries::last_exit_at);
             // An exit from before the allocation's last stable run does not explain why it is unhealthy now.
             let is_latest = reported_at.unwrap_or(exit.at.plus(MIN_HEALTHY_TIME)) >= alloc.awaited_since;
             // While no leader is reachable, the exit and the restart merge into one report.
             let is_new = reported_at.is_some_and(|at| now.since(at) < MIN_HEALTHY_TIME);
             (task.restart_attempt > 1 && (is_new || (is_latest && !alloc.healthy)))
-                || series.is_some_and(|series| is_too_short(&series))
+                || series.is_some_and(|series| is_too_short(task, series))
         }
         TaskPhase::Waiting | TaskPhase::Stopping => false,
     };
@@ -359,9 +356,10 @@ fn unrecovered_tasks<'s>(
     };
     let own: Vec<_> = exits(alloc).filter(is_down).collect();
     let before = alloc.previous.filter(|_| own.is_empty() && alloc.replacements > 0);
-    let is_looping = |series: ExitSeries| series.exits.len() >= 2 && is_too_short(&series);
+    let is_looping =
+        |task| series_of(task).is_some_and(|series| series.exits >= 2 && is_too_short(task, series));
     let inherited = before.and_then(|id| state.allocs.get(id)).into_iter().flat_map(exits);
-    inherited.filter(|(task, _)| series_of(task).is_some_and(is_looping)).chain(own).collect()
+    inherited.filter(|(task, _)| is_looping(task)).chain(own).collect()
 }
 
 /// Returns a task's last exit if it was unexpected. Even exit code 0 is unexpected from a service's task that

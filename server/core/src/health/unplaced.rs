@@ -6,7 +6,6 @@ use proto::model::AlertKind;
 use proto::time::Timestamp;
 use proto::view::{Health, Waiting};
 
-use super::exit_series::exit_series;
 use super::{GroupCounts, JobProblem, RescheduleInfo, failing_check, is_current, live, waiting};
 use crate::format::node_name;
 use crate::state::{Alloc, JobRecord, State};
@@ -104,7 +103,7 @@ fn outage(state: &State, record: &JobRecord, alloc: &Alloc) -> Option<Timestamp>
     }
     let before = alloc.previous.and_then(|id| state.allocs.get(id));
     let lost_at = before.filter(|before| before.lost).and_then(|before| before.lost_at);
-    let failing = || exit_series(state, record, (&alloc.group, alloc.id), None).map(|series| series.since);
+    let failing = || record.exit_series(alloc.id, None).map(|series| series.since);
     lost_at.or_else(|| (alloc.replacements > 0).then(failing).flatten())
 }
 

@@ -129,14 +129,16 @@ impl State {
         events
     }
 
-    /// Stores an event with its subject, keeping at most `limit` events per job or node.
+    /// Stores an event with its subject.
     ///
     /// Events of a removed job are dropped, so that a new job with the same name does not inherit them. The
     /// purge event itself is stored as a cluster event.
-    pub(super) fn store_event(&mut self, event: Arc<Event>, limit: usize) {
+    fn store_event(&mut self, event: Arc<Event>) {
+        let limit = self.settings.events_per_subject;
         match event.subject.job_key().filter(|_| event.kind != EventKind::JobPurged) {
             Some(key) => {
                 if let Some(record) = self.jobs.get_mut(&key) {
+                    record.track_disruption(&event);
                     record.events.push(event, limit);
                 }
             }
@@ -174,7 +176,7 @@ impl State {
             message: draft.message,
             tail: draft.tail,
         });
-        self.store_event(event.clone(), self.settings.events_per_subject);
+        self.store_event(event.clone());
         changes.events.push(event);
     }
 }

@@ -160,6 +160,10 @@ impl State {
         ensure(violations, deployment.referenced_versions().all(|it| job.version(it).is_some()), || {
             format!("the deployment of job {} needs a version that is no longer stored", job.key)
         });
+        let is_known = |id| job.live.contains(id) || job.terminal.contains(id);
+        ensure(violations, job.exits.keys().all(is_known), || {
+            format!("job {} keeps the exits of a removed allocation", job.key)
+        });
         self.check_system_groups(job, violations);
         self.check_volume_bindings(job, violations);
         self.check_colocation(job, violations);

@@ -15,9 +15,11 @@ mod command;
 mod dedup;
 mod dependents;
 mod deployment;
+mod disruption;
 mod drain;
 mod enrollment;
 mod events;
+mod exit_series;
 pub mod images;
 mod invariants;
 mod job_uids;
@@ -63,10 +65,12 @@ pub use dependents::Dependents;
 pub use deployment::{
     Blocked, Blocker, Deployment, DeploymentAction, GroupDeployment, Phase, Stage, crash_tolerance, steps,
 };
+pub use disruption::{Disruption, DisruptionKind};
 pub use drain::{Drain, DrainAction};
 pub use enrollment::{AgentCredential, Certification, EnrolledAgent, EnrollmentChange, JoinTokenRecord};
 pub(crate) use events::truncate_tail;
 pub use events::{EventLog, RecentEvents};
+pub use exit_series::{ExitHistory, ExitSeries};
 pub use invariants::Violation;
 pub use job_uids::JobUids;
 pub use jobs::Jobs;

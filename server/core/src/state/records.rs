@@ -60,8 +60,11 @@ pub struct JobRecord {
     pub node: Option<NodeId>,
     /// The health history, oldest first. The last entry may briefly lag behind the actual health.
     pub health: Arc<[HealthInterval]>,
-    /// The job's recent events.
+    /// The job's recent events, for display only. No decision may depend on them, because their number is limited.
     pub events: RecentEvents,
+    /// The task exits of the live and the failed allocations that have had any.
+    #[serde(with = "rows")]
+    pub exits: imbl::OrdMap<AllocId, Arc<super::ExitHistory>>,
     /// The completion event of a batch job has been recorded.
     pub completion_recorded: bool,
     /// The last revision at which an allocation stopped serving unexpectedly or the deployment changed. Rollout
@@ -132,6 +135,8 @@ pub struct GroupState {
     pub wait: Option<Wait>,
     /// The rollouts whose last replacement failed, at most one per cause. See [`super::State::halts`].
     pub halts: Vec<Halt>,
+    /// `None` if there has been none since the job was started.
+    pub disruption: Option<super::Disruption>,
 }
 
 impl GroupState {
@@ -160,7 +165,8 @@ impl GroupState {
 
     /// Resets the group for a new spec version. Nodes keep their slots.
     pub(super) fn reset(&mut self) {
-        *self = Self { node_slots: std::mem::take(&mut self.node_slots), ..Self::default() };
+        let node_slots = std::mem::take(&mut self.node_slots);
+        *self = Self { node_slots, disruption: self.disruption, ..Self::default() };
     }
 
     /// Drops slot state after a scale-down, so that stale entries do not count toward `count`. Failed slots
@@ -269,6 +275,7 @@ impl JobRecord {
     pub(super) fn remove_alloc(&mut self, alloc: &Alloc) {
         self.live.remove(&alloc.id);
         self.terminal.remove(&alloc.id);
+        self.exits.remove(&alloc.id);
         set_slot(&mut self.filled, alloc, false);
         set_slot(&mut self.replacements, alloc, false);
         self.lost.remove(&(alloc.group.clone(), alloc.index, alloc.id));

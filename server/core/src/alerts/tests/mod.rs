@@ -322,6 +322,52 @@ fn preemption_and_drain_of_the_last_copy_notify() {
     }
 }
 
+/// Returns the health of `web` and the notifications for each second of a scenario. With `forgets`, the job's
+/// events are erased before every step, as in a busy job.
+fn timeline(forgets: bool, step: fn(&mut Cluster, u64)) -> Vec<String> {
+    let mut cluster = Cluster::new(1, job("web", 1), ONE_CHANNEL);
+    let second = |second| {
+        step(&mut cluster, second);
+        if forgets {
+            cluster.world.state.jobs.get_mut(&key()).expect("the job").events = Default::default();
+        }
+        cluster.wait(1);
+        format!("{second}: {:?} {:?}", cluster.health(), cluster.take())
+    };
+    (0..310).map(second).collect()
+}
+
+#[test]
+fn alert_timing_does_not_depend_on_the_event_history() {
+    fn stop(cluster: &mut Cluster, second: u64, reason: StopReason) {
+        if second == 0 {
+            let stops = vec![PlanStop { alloc: cluster.slot(0), reason }];
+            cluster.world.plan(Plan { stops, ..Plan::default() });
+        }
+    }
+    let scenarios: [(&str, fn(&mut Cluster, u64)); 5] = [
+        ("job_down", |cluster, second| stop(cluster, second, StopReason::Preempted)),
+        ("job_down", |cluster, second| stop(cluster, second, StopReason::Drained)),
+        ("job_down", |cluster, second| stop(cluster, second, StopReason::Restarted)),
+        ("node_lost", |cluster, second| match second {
+            0 => cluster.world.lose(cluster.world.node(0)),
+            _ => cluster.world.settle(),
+        }),
+        ("crash_loop", |cluster, second| match second % 8 {
+            0 if second < 100 => cluster.crash(cluster.slot(0), 1),
+            3 if second < 100 => cluster.restart(cluster.slot(0)),
+            _ => {}
+        }),
+    ];
+    for (kind, step) in scenarios {
+        let expected = timeline(false, step);
+        assert!(expected.iter().any(|line| line.contains(&format!(" a {kind}"))), "{expected:#?}");
+        for (actual, expected) in timeline(true, step).iter().zip(&expected) {
+            assert_eq!(actual, expected);
+        }
+    }
+}
+
 #[test]
 fn allocation_that_never_becomes_healthy_notifies() {
     let mut cluster = Cluster::new(1, job("web", 2), ONE_CHANNEL);

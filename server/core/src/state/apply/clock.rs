@@ -174,7 +174,7 @@ impl State {
 #[rustfmt::skip]
 fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
     let JobRecord {
-        created_at, versions, groups, health, runs,
+        created_at, versions, groups, health, runs, exits,
         key: _, stopped: _, purge: _, created: _, modified: _, live: _, terminal: _, filled: _, replacements: _,
         lost: _, volume_bindings: _, events: _, completion_recorded: _, setback: _, failed_version: _, node: _,
     } = job;
@@ -183,6 +183,10 @@ fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
     groups.values_mut().for_each(|group| visit_group(group, visit));
     Arc::make_mut(health).iter_mut().for_each(|interval| visit(Record, &mut interval.since));
     visit_runs(runs, visit);
+    for (id, mut history) in std::mem::take(exits) {
+        Arc::make_mut(&mut history).for_each_time(&mut |time| visit(Record, time));
+        exits.insert(id, history);
+    }
 }
 
 /// Scheduled times and the cursor are wall-clock times, which `schedules.rs` adapts to a step.
@@ -221,13 +225,14 @@ fn visit_version(record: &mut VersionRecord, visit: Visitor<'_>) {
 }
 
 fn visit_group(group: &mut GroupState, visit: Visitor<'_>) {
-    let GroupState { failed, wait, halts, done: _, restarts: _, node_slots: _ } = group;
+    let GroupState { failed, wait, halts, disruption, done: _, restarts: _, node_slots: _ } = group;
     for (index, mut slot) in std::mem::take(failed) {
         visit(Record, &mut slot.failed_at);
         slot.due.iter_mut().for_each(|time| visit(Timer, time));
         failed.insert(index, slot);
     }
     wait.iter_mut().for_each(|wait| visit(Record, &mut wait.since));
+    disruption.iter_mut().for_each(|disruption| visit(Record, &mut disruption.at));
     for halt in halts {
         visit(Record, &mut halt.since);
         halt.retry_at.iter_mut().for_each(|time| visit(Timer, time));

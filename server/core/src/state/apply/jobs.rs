@@ -155,6 +155,7 @@ impl State {
             volume_bindings: Default::default(),
             health: Default::default(),
             events: Default::default(),
+            exits: Default::default(),
             completion_recorded: false,
             setback: Default::default(),
             failed_version: None,

@@ -67,6 +67,7 @@ impl State {
             found.awaited_since = self.now;
             self.record_setback(&alloc.job);
             self.sync_slot(alloc.id);
+            self.track_return(&alloc);
             let text = format!("{} was found when its node came back", alloc.name());
             self.record(changes, EventDraft::info(EventKind::AllocFound, subject_of(&alloc), text));
             self.find_run(alloc.id, changes);

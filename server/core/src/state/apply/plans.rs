@@ -247,6 +247,7 @@ impl State {
         record.sync_slot(&alloc);
         let text = format!("{} was placed on {}", alloc.name(), identity.name);
         let draft = EventDraft::info(EventKind::AllocPlaced, subject_of(&alloc), text);
+        self.inherit_exits(&alloc);
         self.allocs.insert(id, alloc);
         changes.nodes.alloc(run.node, id);
         self.record(changes, draft);

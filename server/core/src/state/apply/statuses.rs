@@ -155,6 +155,7 @@ impl State {
         self.sync_slot(after.id);
         changes.nodes.alloc(after.node, after.id);
         changes.jobs.insert(after.job.as_ref().clone());
+        self.track_end(&after);
         self.record(changes, terminal_event(&after));
         if after.desired != Desired::Run && before.has_started() {
             self.record_departure(&after);
@@ -196,6 +197,7 @@ impl State {
         for task in after.tasks.iter() {
             let earlier = before.tasks.iter().find(|previous| previous.name == task.name);
             if let Some(draft) = task_exit_event(earlier, task, after, self.now) {
+                self.track_exit(before, &task.name, draft.reason);
                 self.record(changes, draft);
             }
             if let Some(draft) = health_change_event(earlier, task, after) {
@@ -206,6 +208,7 @@ impl State {
                     previous.attempt < task.attempt || previous.phase != TaskPhase::Running
                 })
             {
+                self.track_start(after, &task.name);
                 let text = format!("task {} of {} started (pid {})", task.name, after.name(), task.pid);
                 let subject = Subject { task: Some(task.name.clone()), ..subject_of(after) };
                 self.record(changes, EventDraft::info(EventKind::TaskStarted, subject, text));

@@ -1,0 +1,62 @@
+//! What last took an allocation of a group out of service. It decides how long the group may be down before an
+//! alert reports that.
+
+use proto::ids::NodeId;
+use proto::model::{Event, EventKind, Reason};
+use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::JobRecord;
+
+/// The latest change that took an allocation of a group out of service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Disruption {
+    pub kind: DisruptionKind,
+    pub at: Timestamp,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DisruptionKind {
+    /// A deployment, a restart, a template change or a lower count.
+    Requested,
+    /// The allocation was lost with this node.
+    NodeLost(NodeId),
+    /// This node registered without the allocation.
+    Missing(NodeId),
+    Preempted,
+    /// For example a failure, a failing health check or a drain.
+    Other,
+}
+
+impl DisruptionKind {
+    fn of(event: &Event) -> Option<Self> {
+        Some(match (event.kind, event.reason) {
+            (EventKind::AllocLost, Reason::Missing) => Self::Missing(event.subject.node?),
+            (EventKind::AllocLost, _) => Self::NodeLost(event.subject.node?),
+            (EventKind::AllocRestarted, _) => Self::Requested,
+            (EventKind::AllocStopRequested, reason) => match reason {
+                Reason::Abandoned | Reason::JobStopped => return None,
+                Reason::Replaced | Reason::Restarted | Reason::TemplateChanged | Reason::ScaledDown => {
+                    Self::Requested
+                }
+                Reason::Preempted => Self::Preempted,
+                _ => Self::Other,
+            },
+            (EventKind::AllocFound | EventKind::AllocFailed | EventKind::TaskUnhealthy, _) => Self::Other,
+            _ => return None,
+        })
+    }
+}
+
+impl JobRecord {
+    /// Updates [`super::GroupState::disruption`] for a new event of this job.
+    pub(super) fn track_disruption(&mut self, event: &Event) {
+        if event.kind == EventKind::JobSubmitted {
+            self.groups.values_mut().for_each(|group| group.disruption = None);
+        } else if let Some(kind) = DisruptionKind::of(event)
+            && let Some(group) = event.subject.group.as_ref().and_then(|name| self.groups.get_mut(name))
+        {
+            group.disruption = Some(Disruption { kind, at: event.time });
+        }
+    }
+}
