@@ -6,37 +6,25 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::named::named_enum;
 use crate::ids::JobKey;
 use crate::names::is_name;
 
 /// The name of the token that a cluster starts with.
 pub const ADMIN_TOKEN: &str = "admin";
 
-/// What a token may do. Each role includes the roles before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Role {
-    /// Reads status, events and logs.
-    Viewer,
-    /// Also runs and changes jobs, and sets secrets.
-    Deployer,
-    /// Also uses `exec`, and manages nodes and alerts.
-    Operator,
-    /// Also manages tokens, keys, settings and snapshots, and reads secrets.
-    Admin,
-}
-
-impl Role {
-    pub const ALL: [Self; 4] = [Self::Viewer, Self::Deployer, Self::Operator, Self::Admin];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Deployer => "deployer",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        }
+named_enum! {
+    /// What a token may do. Each role includes the roles before it.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+    pub enum Role {
+        /// Reads status, events and logs.
+        Viewer = "viewer",
+        /// Also runs and changes jobs, and sets secrets.
+        Deployer = "deployer",
+        /// Also uses `exec`, and manages nodes and alerts.
+        Operator = "operator",
+        /// Also manages tokens, keys, settings and snapshots, and reads secrets.
+        Admin = "admin",
     }
 }
 
@@ -44,8 +32,8 @@ impl FromStr for Role {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|role| role.as_str() == text);
-        found.ok_or_else(|| format!("`{text}` is not a role: use viewer, deployer, operator or admin"))
+        Self::from_name(text)
+            .ok_or_else(|| format!("`{text}` is not a role: use viewer, deployer, operator or admin"))
     }
 }
 

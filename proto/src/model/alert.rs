@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::named::named_enum;
 use super::{Reason, Severity};
 use crate::encoding::is_default;
 use crate::time::Timestamp;
@@ -284,36 +285,22 @@ impl Mute {
     }
 }
 
-/// The alert transition that a notification reports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Action {
-    /// The alerts started firing, or have a new cause.
-    Firing,
-    /// The alerts have a new cause that is more serious than the earlier ones.
-    SeverityRaised,
-    /// A reminder that the alerts are still active.
-    Repeat,
-    /// The alerts are still active and have not been acknowledged.
-    Escalated,
-    /// The alerts are resolved.
-    Resolved,
-    /// A test of the channel. There is no real problem.
-    Test,
-}
-
-impl Action {
-    /// Returns the name used in JSON.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Firing => "firing",
-            Self::SeverityRaised => "severity_raised",
-            Self::Repeat => "repeat",
-            Self::Escalated => "escalated",
-            Self::Resolved => "resolved",
-            Self::Test => "test",
-        }
+named_enum! {
+    /// The alert transition that a notification reports.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+    pub enum Action {
+        /// The alerts started firing, or have a new cause.
+        Firing = "firing",
+        /// The alerts have a new cause that is more serious than the earlier ones.
+        SeverityRaised = "severity_raised",
+        /// A reminder that the alerts are still active.
+        Repeat = "repeat",
+        /// The alerts are still active and have not been acknowledged.
+        Escalated = "escalated",
+        /// The alerts are resolved.
+        Resolved = "resolved",
+        /// A test of the channel. There is no real problem.
+        Test = "test",
     }
 }
 

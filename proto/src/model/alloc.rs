@@ -7,6 +7,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::named::named_enum;
 use super::{CheckResult, Reason};
 use crate::encoding::millis;
 use crate::ids::AllocId;
@@ -59,26 +60,27 @@ impl StopReason {
     }
 }
 
-/// The state of an allocation as reported by its agent. States only advance in the order listed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum AllocState {
-    /// Placed, but the agent has not started on it yet.
-    Pending,
-    /// The allocation is on hold and ready to start: its images are pulled and its templates render.
-    Prepared,
-    /// At least one main task has not started yet.
-    Starting,
-    /// All main tasks have started. A task that is waiting to restart counts as running.
-    Running,
-    /// The tasks are being stopped.
-    Stopping,
-    /// Terminal: every main task exited with code 0.
-    Complete,
-    /// Terminal: a main task failed and will not be restarted.
-    Failed,
-    /// Terminal: the servers stopped the allocation.
-    Stopped,
+named_enum! {
+    /// The state of an allocation as reported by its agent. States only advance in the order listed.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+    pub enum AllocState {
+        /// Placed, but the agent has not started on it yet.
+        Pending = "pending",
+        /// The allocation is on hold and ready to start: its images are pulled and its templates render.
+        Prepared = "prepared",
+        /// At least one main task has not started yet.
+        Starting = "starting",
+        /// All main tasks have started. A task that is waiting to restart counts as running.
+        Running = "running",
+        /// The tasks are being stopped.
+        Stopping = "stopping",
+        /// Terminal: every main task exited with code 0.
+        Complete = "complete",
+        /// Terminal: a main task failed and will not be restarted.
+        Failed = "failed",
+        /// Terminal: the servers stopped the allocation.
+        Stopped = "stopped",
+    }
 }
 
 impl AllocState {
@@ -86,21 +88,6 @@ impl AllocState {
     #[must_use]
     pub const fn is_terminal(self) -> bool {
         matches!(self, Self::Complete | Self::Failed | Self::Stopped)
-    }
-
-    /// Returns the name used in JSON, metrics and messages.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Prepared => "prepared",
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Stopping => "stopping",
-            Self::Complete => "complete",
-            Self::Failed => "failed",
-            Self::Stopped => "stopped",
-        }
     }
 
     /// Returns whether `next` may follow this state. States never move backward, and terminal states are

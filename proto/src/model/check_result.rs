@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::named::named_enum;
 use crate::time::Timestamp;
 
 /// The combined result of all health checks of one task attempt, as reported by the agent.
@@ -15,18 +16,19 @@ pub struct CheckResult {
     pub message: String,
 }
 
-/// The combined status of a task's health checks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum CheckStatus {
-    /// At least one check has reached its failure threshold.
-    Failing,
-    /// The attempt has not passed all checks yet.
-    Starting,
-    /// The agent has only just resumed the checks. The previous result for this attempt still applies.
-    Unknown,
-    /// All checks pass.
-    Passing,
+named_enum! {
+    /// The combined status of a task's health checks.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+    pub enum CheckStatus {
+        /// At least one check has reached its failure threshold.
+        Failing = "failing",
+        /// The attempt has not passed all checks yet.
+        Starting = "starting",
+        /// The agent has only just resumed the checks. The previous result for this attempt still applies.
+        Unknown = "unknown",
+        /// All checks pass.
+        Passing = "passing",
+    }
 }
 
 impl CheckResult {
@@ -38,18 +40,5 @@ impl CheckResult {
     #[must_use]
     pub fn is_failing(&self) -> bool {
         self.status == CheckStatus::Failing
-    }
-}
-
-impl CheckStatus {
-    /// Returns the name used in JSON and tables.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Failing => "failing",
-            Self::Starting => "starting",
-            Self::Unknown => "unknown",
-            Self::Passing => "passing",
-        }
     }
 }

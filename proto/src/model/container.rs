@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::named::named_enum;
 use super::{ImageName, Rlimit};
 use crate::encoding::{is_default, optional_millis};
 
@@ -171,32 +172,34 @@ pub struct Container {
     pub logging: Option<Logging>,
 }
 
-/// The image pull policy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Pull {
-    /// Pull only if the node does not have the image.
-    #[default]
-    Missing,
-    /// Pull before the first start of each allocation.
-    Always,
-    /// Never pull. The image must already be on the node.
-    Never,
+named_enum! {
+    /// The image pull policy.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    pub enum Pull {
+        /// Pull only if the node does not have the image.
+        #[default]
+        Missing = "missing",
+        /// Pull before the first start of each allocation.
+        Always = "always",
+        /// Never pull. The image must already be on the node.
+        Never = "never",
+    }
 }
 
-/// The network mode of a container.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Network {
-    /// A private bridge network per allocation, on which its tasks reach each other by name.
-    #[default]
-    Bridge,
-    /// Like `Bridge`, but all containers in this mode share one loopback interface and one address.
-    Shared,
-    /// The node's network.
-    Host,
-    /// Only a private loopback interface.
-    None,
+named_enum! {
+    /// The network mode of a container.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    pub enum Network {
+        /// A private bridge network per allocation, on which its tasks reach each other by name.
+        #[default]
+        Bridge = "bridge",
+        /// Like `Bridge`, but all containers in this mode share one loopback interface and one address.
+        Shared = "shared",
+        /// The node's network.
+        Host = "host",
+        /// Only a private loopback interface.
+        None = "none",
+    }
 }
 
 /// Credentials for an image registry.
@@ -426,36 +429,7 @@ impl Container {
     }
 }
 
-impl Pull {
-    /// All values with their names in job files.
-    pub const WORDS: [(&'static str, Self); 3] =
-        [("missing", Self::Missing), ("always", Self::Always), ("never", Self::Never)];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Missing => "missing",
-            Self::Always => "always",
-            Self::Never => "never",
-        }
-    }
-}
-
 impl Network {
-    /// All values with their names in job files.
-    pub const WORDS: [(&'static str, Self); 4] =
-        [("bridge", Self::Bridge), ("shared", Self::Shared), ("host", Self::Host), ("none", Self::None)];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Bridge => "bridge",
-            Self::Shared => "shared",
-            Self::Host => "host",
-            Self::None => "none",
-        }
-    }
-
     /// Returns whether node ports are forwarded to containers in this mode.
     #[must_use]
     pub const fn publishes(self) -> bool {

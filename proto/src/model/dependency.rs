@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Group;
+use super::named::named_enum;
 use crate::encoding::is_default;
 
 /// A dependency on another group, or on all groups of another job.
@@ -20,31 +21,17 @@ pub struct Dependency {
     pub condition: Condition,
 }
 
-/// The state that every desired allocation of a dependency must reach.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Condition {
-    /// The main tasks have started.
-    #[default]
-    Started,
-    /// The allocation is healthy.
-    Healthy,
-    /// The allocation has completed successfully.
-    Completed,
-}
-
-impl Condition {
-    /// All conditions with their names in job files and messages.
-    pub const WORDS: [(&'static str, Self); 3] =
-        [("started", Self::Started), ("healthy", Self::Healthy), ("completed", Self::Completed)];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Started => "started",
-            Self::Healthy => "healthy",
-            Self::Completed => "completed",
-        }
+named_enum! {
+    /// The state that every desired allocation of a dependency must reach.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    pub enum Condition {
+        /// The main tasks have started.
+        #[default]
+        Started = "started",
+        /// The allocation is healthy.
+        Healthy = "healthy",
+        /// The allocation has completed successfully.
+        Completed = "completed",
     }
 }
 

@@ -112,30 +112,16 @@ named_enum! {
     }
 }
 
-/// The severity of an event or alert.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// For reference only.
-    Info,
-    /// Needs attention.
-    Warning,
-    /// Needs immediate action.
-    Critical,
-}
-
-impl Severity {
-    /// All severities in ascending order.
-    pub const ALL: [Self; 3] = [Self::Info, Self::Warning, Self::Critical];
-
-    /// Returns the name used in JSON and tables.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Info => "info",
-            Self::Warning => "warning",
-            Self::Critical => "critical",
-        }
+named_enum! {
+    /// The severity of an event or alert.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+    pub enum Severity {
+        /// For reference only.
+        Info = "info",
+        /// Needs attention.
+        Warning = "warning",
+        /// Needs immediate action.
+        Critical = "critical",
     }
 }
 

@@ -1,28 +1,27 @@
 //! Job types: service, batch, system and sysbatch.
 
-use std::fmt;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Determines whether a group runs indefinitely or to completion, and whether it runs `count` times or once
-/// on every eligible node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum JobType {
-    /// Runs indefinitely. Tasks are restarted even after exit code 0.
-    Service,
-    /// Runs until it exits with code 0.
-    Batch,
-    /// Runs indefinitely on every eligible node.
-    System,
-    /// Runs on every eligible node until it exits with code 0.
-    SysBatch,
+use super::named::named_enum;
+
+named_enum! {
+    /// Determines whether a group runs indefinitely or to completion, and whether it runs `count` times or once
+    /// on every eligible node.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+    pub enum JobType {
+        /// Runs indefinitely. Tasks are restarted even after exit code 0.
+        Service = "service",
+        /// Runs until it exits with code 0.
+        Batch = "batch",
+        /// Runs indefinitely on every eligible node.
+        System = "system",
+        /// Runs on every eligible node until it exits with code 0.
+        SysBatch = "sysbatch",
+    }
 }
 
 impl JobType {
-    pub const ALL: [Self; 4] = [Self::Service, Self::Batch, Self::System, Self::SysBatch];
-
     /// Returns whether exit code 0 completes the group.
     #[must_use]
     pub const fn is_batch(self) -> bool {
@@ -33,22 +32,5 @@ impl JobType {
     #[must_use]
     pub const fn is_per_node(self) -> bool {
         matches!(self, Self::System | Self::SysBatch)
-    }
-
-    /// Returns the name used in job files and JSON.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Service => "service",
-            Self::Batch => "batch",
-            Self::System => "system",
-            Self::SysBatch => "sysbatch",
-        }
-    }
-}
-
-impl fmt::Display for JobType {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::named::named_enum;
 use crate::ids::AllocId;
 use crate::time::Timestamp;
 
@@ -36,20 +37,21 @@ pub enum BlockedStarts {
     All,
 }
 
-/// The kind of a monitored resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum MonitoredKind {
-    /// A container that minijob did not start.
-    Container,
-    /// A systemd unit.
-    Unit,
-    /// A file system, identified by a path on it. Reported only while it is nearly full or unresponsive.
-    Disk,
-    /// The agent's certificate. Reported only while its renewal is long overdue.
-    Certificate,
-    /// Any other problem that the agent detects, such as an unreachable registry. Reported only while it lasts.
-    Agent,
+named_enum! {
+    /// The kind of a monitored resource.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
+    pub enum MonitoredKind {
+        /// A container that minijob did not start.
+        Container = "container",
+        /// A systemd unit.
+        Unit = "unit",
+        /// A file system, identified by a path on it. Reported only while it is nearly full or unresponsive.
+        Disk = "disk",
+        /// The agent's certificate. Reported only while its renewal is long overdue.
+        Certificate = "certificate",
+        /// Any other problem that the agent detects, such as an unreachable registry. Reported only while it lasts.
+        Agent = "agent",
+    }
 }
 
 impl MonitoredResource {
@@ -107,44 +109,23 @@ impl MonitoredResource {
     }
 }
 
-/// The state of a monitored resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum MonitoredState {
-    /// Running, or completed successfully.
-    Running,
-    /// Starting or stopping.
-    Changing,
-    /// Stopped unexpectedly, or unhealthy.
-    Down,
+named_enum! {
+    /// The state of a monitored resource.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+    pub enum MonitoredState {
+        /// Running, or completed successfully.
+        Running = "running",
+        /// Starting or stopping.
+        Changing = "changing",
+        /// Stopped unexpectedly, or unhealthy.
+        Down = "down",
+    }
 }
 
 impl MonitoredKind {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Container => "container",
-            Self::Unit => "unit",
-            Self::Disk => "disk",
-            Self::Certificate => "certificate",
-            Self::Agent => "agent",
-        }
-    }
-
     /// Returns whether this is a node condition, which is reported only while there is a problem.
     #[must_use]
     pub const fn is_node_condition(self) -> bool {
         matches!(self, Self::Disk | Self::Certificate | Self::Agent)
-    }
-}
-
-impl MonitoredState {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Changing => "changing",
-            Self::Down => "down",
-        }
     }
 }

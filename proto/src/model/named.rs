@@ -1,7 +1,7 @@
 //! Enums whose variants have one name for serde, messages and parsers.
 
-/// Defines an enum from variants of the form `Variant = "name",`, with `ALL`, `as_str`, `from_name` and `Display`.
-/// The enum must derive `Serialize` or `Deserialize`.
+/// Defines an enum from variants of the form `Variant = "name",`, with `ALL`, `WORDS`, `as_str`, `from_name`
+/// and `Display`. The enum must derive `Serialize` or `Deserialize`.
 macro_rules! named_enum {
     (
         $(#[$attribute:meta])*
@@ -14,7 +14,9 @@ macro_rules! named_enum {
 
         impl $type {
             /// All variants, in the order of their declaration.
-            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+            pub const ALL: [Self; [$($name,)*].len()] = [$(Self::$variant,)*];
+            /// All variants with their names, for the parsers of keywords.
+            pub const WORDS: [(&str, Self); Self::ALL.len()] = [$(($name, Self::$variant),)*];
 
             /// Returns the name used in JSON, files and messages.
             #[must_use]
@@ -25,7 +27,7 @@ macro_rules! named_enum {
             /// Returns the variant with the given name, if this version knows it.
             #[must_use]
             pub fn from_name(name: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|variant| variant.as_str() == name)
+                Self::ALL.into_iter().find(|variant| variant.as_str() == name)
             }
         }
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::Group;
+use super::named::named_enum;
 use crate::encoding::is_default;
 
 /// A node port that is reserved for a group. See [`Group::reserved_port`].
@@ -24,15 +25,16 @@ pub struct Port {
     pub address: Option<IpAddr>,
 }
 
-/// The transport protocols of a container's port.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Protocol {
-    #[default]
-    Tcp,
-    Udp,
-    /// TCP and UDP on the same port number.
-    Both,
+named_enum! {
+    /// The transport protocols of a container's port.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    pub enum Protocol {
+        #[default]
+        Tcp = "tcp",
+        Udp = "udp",
+        /// TCP and UDP on the same port number.
+        Both = "both",
+    }
 }
 
 impl Port {
@@ -87,19 +89,6 @@ impl Group {
 }
 
 impl Protocol {
-    /// All values with their names in job files.
-    pub const WORDS: [(&'static str, Self); 3] =
-        [("tcp", Self::Tcp), ("udp", Self::Udp), ("both", Self::Both)];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-            Self::Both => "both",
-        }
-    }
-
     /// Returns the individual protocols by their Docker names.
     #[must_use]
     pub const fn docker_names(self) -> &'static [&'static str] {

@@ -6,48 +6,34 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Reason;
+use super::named::named_enum;
 use crate::ids::{AllocId, JobVersion, NodeId};
 use crate::time::Timestamp;
 
-/// The state of a run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum RunStatus {
-    /// Waiting for an earlier run to end.
-    #[default]
-    Queued,
-    /// Waiting to be placed, to start or to be retried.
-    Pending,
-    Running,
-    Succeeded,
-    Failed,
-    /// The run's node was lost, so the result is unknown. The status can still change if the node returns.
-    Lost,
-    /// The job was stopped, or a newer run replaced this one.
-    Canceled,
-    /// Not started, because an earlier run had not ended.
-    Skipped,
-    /// Not started, because the cluster had no leader at the scheduled time.
-    Missed,
+named_enum! {
+    /// The state of a run.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+    pub enum RunStatus {
+        /// Waiting for an earlier run to end.
+        #[default]
+        Queued = "queued",
+        /// Waiting to be placed, to start or to be retried.
+        Pending = "pending",
+        Running = "running",
+        Succeeded = "succeeded",
+        Failed = "failed",
+        /// The run's node was lost, so the result is unknown. The status can still change if the node returns.
+        Lost = "lost",
+        /// The job was stopped, or a newer run replaced this one.
+        Canceled = "canceled",
+        /// Not started, because an earlier run had not ended.
+        Skipped = "skipped",
+        /// Not started, because the cluster had no leader at the scheduled time.
+        Missed = "missed",
+    }
 }
 
 impl RunStatus {
-    /// Returns the name used in JSON, metrics and tables.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Queued => "queued",
-            Self::Pending => "pending",
-            Self::Running => "running",
-            Self::Succeeded => "succeeded",
-            Self::Failed => "failed",
-            Self::Lost => "lost",
-            Self::Canceled => "canceled",
-            Self::Skipped => "skipped",
-            Self::Missed => "missed",
-        }
-    }
-
     /// Returns whether the run is queued, pending or running.
     #[must_use]
     pub const fn is_in_progress(self) -> bool {

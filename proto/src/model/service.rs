@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::named::named_enum;
 use super::{Group, Lifecycle, Protocol};
 use crate::encoding::{is_default, millis};
 use crate::units::show_duration;
@@ -175,14 +176,15 @@ pub struct HttpProbe {
     pub tls: bool,
 }
 
-/// The status of a check before its first result.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Initial {
-    /// Failing, so that nothing relies on the task before its first successful check.
-    #[default]
-    Critical,
-    Passing,
+named_enum! {
+    /// The status of a check before its first result.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    pub enum Initial {
+        /// Failing, so that nothing relies on the task before its first successful check.
+        #[default]
+        Critical = "critical",
+        Passing = "passing",
+    }
 }
 
 /// The policy for restarting a task whose checks fail.
@@ -265,19 +267,6 @@ impl HttpProbe {
     pub fn get(path: impl Into<String>) -> Self {
         let (headers, body) = (BTreeMap::new(), String::new());
         Self { path: path.into(), method: "GET".into(), headers, body, tls: false }
-    }
-}
-
-impl Initial {
-    /// All values with their names in job files.
-    pub const WORDS: [(&'static str, Self); 2] = [("critical", Self::Critical), ("passing", Self::Passing)];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Critical => "critical",
-            Self::Passing => "passing",
-        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::named::named_enum;
 use super::{Group, Network};
 use crate::encoding::{is_default, millis};
 
@@ -74,27 +75,14 @@ impl Default for Update {
     }
 }
 
-/// The order in which an allocation and its replacement run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Order {
-    /// The replacement starts beside the old allocation, which stops once the replacement is healthy.
-    StartFirst,
-    /// The replacement is prepared while the old allocation runs, and starts once that one has stopped.
-    StopFirst,
-}
-
-impl Order {
-    /// All values with their names in job files.
-    pub const WORDS: [(&'static str, Self); 2] =
-        [("start_first", Self::StartFirst), ("stop_first", Self::StopFirst)];
-
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::StartFirst => "start_first",
-            Self::StopFirst => "stop_first",
-        }
+named_enum! {
+    /// The order in which an allocation and its replacement run.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+    pub enum Order {
+        /// The replacement starts beside the old allocation, which stops once the replacement is healthy.
+        StartFirst = "start_first",
+        /// The replacement is prepared while the old allocation runs, and starts once that one has stopped.
+        StopFirst = "stop_first",
     }
 }
 

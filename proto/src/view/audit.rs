@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::model::named::named_enum;
 use crate::time::Timestamp;
 
 /// The length of the random part of the shortest token.
@@ -35,31 +36,19 @@ pub struct AuditEntry {
     pub count: u64,
 }
 
-/// What came of an audited request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum AuditResult {
-    /// The change was applied.
-    Ok,
-    /// The change was rejected, for example because the job does not exist.
-    Failed,
-    /// The action was allowed. It was recorded before it ran, so its outcome is not known.
-    #[default]
-    Allowed,
-    /// The credentials were missing or invalid, or lacked a right.
-    Denied,
-}
-
-impl AuditResult {
-    /// Returns the name used in JSON.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Failed => "failed",
-            Self::Allowed => "allowed",
-            Self::Denied => "denied",
-        }
+named_enum! {
+    /// What came of an audited request.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+    pub enum AuditResult {
+        /// The change was applied.
+        Ok = "ok",
+        /// The change was rejected, for example because the job does not exist.
+        Failed = "failed",
+        /// The action was allowed. It was recorded before it ran, so its outcome is not known.
+        #[default]
+        Allowed = "allowed",
+        /// The credentials were missing or invalid, or lacked a right.
+        Denied = "denied",
     }
 }
 

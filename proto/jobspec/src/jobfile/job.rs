@@ -154,7 +154,7 @@ fn name(reader: &mut Reader<'_>, table: &Table<'_>) -> String {
 }
 
 fn kind(reader: &mut Reader<'_>, node: &Node) -> Option<JobType> {
-    reader.keyword(node, "type", &JobType::ALL.map(|kind| (kind.as_str(), kind)))
+    reader.keyword(node, "type", &JobType::WORDS)
 }
 
 fn alerts(reader: &mut Reader<'_>, node: &Node) -> JobAlerts {
