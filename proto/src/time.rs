@@ -14,7 +14,7 @@ pub struct Timestamp(pub u64);
 
 /// Milliseconds since the host booted, including suspend (CLOCK_BOOTTIME). Use it for leases, delays and
 /// deadlines.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BootTime(pub u64);
 
 /// Returns the wall time.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use proto::time::BootTime;
+use serde::{Deserialize, Serialize};
 
 /// Whether the servers keep the tasks of an allocation from starting. See [`crate::hold`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,18 +17,22 @@ pub enum Hold {
 
 /// The lifecycle flags of an allocation. Together with the task states, they determine which tasks start and
 /// stop.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 #[allow(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct AllocLifecycle {
+    #[serde(skip)]
     pub hold: Hold,
     /// A preparation pulled the images, so `pull: always` does not contact the registry again.
     pub images_pulled: bool,
     /// The servers or the local operator requested a stop.
     pub stop_requested: bool,
     /// The shutdown delay that came with the stop request. It applies if the group sets none.
+    #[serde(with = "proto::encoding::millis")]
     pub default_shutdown_delay: Duration,
     /// The node is shutting down. Running tasks stop in their usual order and no task starts, including
     /// poststop tasks. This flag is not persisted, so the allocation resumes after the reboot.
+    #[serde(skip)]
     pub node_shutdown: bool,
     /// The node has rebooted, and the tasks have not all returned to the start order yet. No task starts until
     /// they have.

@@ -7,9 +7,10 @@ use proto::ids::JobVersion;
 use proto::model::{Group, JOB_UIDS, JobType};
 use proto::time::{Timestamp, millis};
 use proto::wire::{BadMessage, job, v1};
+use serde::{Deserialize, Serialize};
 
 /// One assigned instance of a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     pub namespace: String,
     pub job: String,
@@ -38,7 +39,7 @@ pub struct Spec {
 }
 
 /// The run that an allocation performs.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunSpec {
     pub id: u64,
     /// The scheduled time, or the time of the request.
@@ -47,15 +48,22 @@ pub struct RunSpec {
 }
 
 /// Prevents two allocations of the same slot from running at the same time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// The allocation must have stopped this long after the last confirmed heartbeat.
+    #[serde(with = "proto::encoding::millis")]
     pub after: Duration,
     /// The fencing token. A later allocation of the same slot has a higher token.
     pub token: u64,
 }
 
 impl Spec {
+    /// Returns whether the group has tasks, and their names are safe to use in paths.
+    #[must_use]
+    pub fn has_valid_tasks(&self) -> bool {
+        !self.group.tasks.is_empty() && self.group.tasks.keys().all(|name| is_path_component(name))
+    }
+
     /// Returns whether both specs belong to the same slot of the same job, ignoring the job version.
     #[must_use]
     pub fn same_slot(&self, other: &Self) -> bool {
@@ -135,7 +143,7 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
         dependencies: spec.dependencies.into_iter().collect(),
         ports: BTreeMap::new(),
     };
-    if spec.group.tasks.is_empty() || !spec.group.tasks.keys().all(|name| is_path_component(name)) {
+    if !spec.has_valid_tasks() {
         return Err(BadMessage { field: "tasks" });
     }
     Ok(spec)

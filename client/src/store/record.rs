@@ -1,19 +1,17 @@
-//! The persistent record of an allocation. Its encoding is magic bytes, format version, checksum and a
-//! protobuf body.
+//! The persistent record of an allocation. Its encoding is magic bytes, format version, checksum and the
+//! record in [`proto::encoding`].
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use client_core::alloc_lifecycle::AllocLifecycle;
-use client_core::restart::RestartTracker;
-use client_core::spec::{self, Spec};
+use client_core::spec::Spec;
 use client_core::starts::Inputs;
-use client_core::task_machine::{Outcome, Phase, TaskState};
-use prost::Message;
+use client_core::task_machine::{Phase, TaskState};
+use proto::encoding::{self, DecodeError};
 use proto::ids::{AllocId, ClusterEpoch};
-use proto::model::{AllocState, AllocStatus};
-use proto::time::{BootTime, Timestamp, millis};
-use proto::wire::{BadMessage, status, v1};
+use proto::model::AllocState;
+use proto::time::{BootTime, Timestamp};
+use serde::{Deserialize, Serialize};
 
 /// The first bytes of every record.
 const MAGIC: &[u8; 4] = b"MJAL";
@@ -23,7 +21,7 @@ const MAGIC: &[u8; 4] = b"MJAL";
 pub(super) const VERSION: u32 = 1;
 
 /// The agent's persistent state for one allocation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub id: AllocId,
     /// The cluster epoch in which the allocation was assigned.
@@ -51,12 +49,11 @@ pub enum RecordError {
     TooNew(u32),
     #[error("checksum mismatch")]
     Checksum,
-    /// The body is not valid protobuf.
     #[error("cannot decode the record")]
-    Decode { source: prost::DecodeError },
-    /// A field is missing or has an invalid value.
-    #[error("the record has an invalid field")]
-    InvalidField { source: BadMessage },
+    Decode { source: DecodeError },
+    /// A task name is not safe to use in a path, or the tasks differ from those of the spec.
+    #[error("the record has invalid tasks")]
+    InvalidTasks,
 }
 
 impl Record {
@@ -107,7 +104,7 @@ impl Record {
     /// Encodes the record in its on-disk format.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let body = to_stored(self).encode_to_vec();
+        let body = encoding::encode(self);
         let mut bytes = MAGIC.to_vec();
         bytes.extend(VERSION.to_be_bytes());
         bytes.extend(crc32fast::hash(&body).to_be_bytes());
@@ -133,200 +130,22 @@ impl Record {
         if version > VERSION {
             return Err(RecordError::TooNew(version));
         }
-        let stored = Stored::decode(body).map_err(|source| RecordError::Decode { source })?;
-        from_stored(stored).map_err(|source| RecordError::InvalidField { source })
+        let mut record: Self = encoding::decode(body).map_err(|source| RecordError::Decode { source })?;
+        if !record.spec.has_valid_tasks() || !record.tasks.keys().eq(record.spec.group.tasks.keys()) {
+            return Err(RecordError::InvalidTasks);
+        }
+        // A new agent process prepares a held allocation again.
+        record.flags.hold = AllocLifecycle::new(record.spec.hold).hold;
+        Ok(record)
     }
-}
-
-/// The protobuf body of a record.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Stored {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-    #[prost(uint64, tag = "2")]
-    cluster_epoch: u64,
-    #[prost(message, optional, tag = "3")]
-    spec: Option<v1::AllocSpec>,
-    #[prost(string, tag = "4")]
-    boot_id: String,
-    /// The allocation state, the ports and the task fields that are also reported to the servers.
-    #[prost(message, optional, tag = "5")]
-    reported: Option<v1::AllocStatus>,
-    #[prost(bool, tag = "6")]
-    stop_requested: bool,
-    #[prost(uint64, optional, tag = "7")]
-    released_at_ms: Option<u64>,
-    #[prost(btree_map = "string, message", tag = "8")]
-    tasks: BTreeMap<String, StoredTask>,
-    #[prost(bool, tag = "9")]
-    timed_out: bool,
-    #[prost(uint64, optional, tag = "10")]
-    main_started_boot_ms: Option<u64>,
-    #[prost(uint64, optional, tag = "11")]
-    poststop_since_boot_ms: Option<u64>,
-    #[prost(bool, tag = "12")]
-    images_pulled: bool,
-    #[prost(uint64, tag = "13")]
-    default_shutdown_delay_ms: u64,
-    #[prost(bool, tag = "20")]
-    rebooted: bool,
-}
-
-/// The task fields that are not reported to the servers.
-#[derive(Clone, PartialEq, prost::Message)]
-struct StoredTask {
-    /// See [`phase_number`].
-    #[prost(uint32, tag = "1")]
-    phase: u32,
-    #[prost(uint64, tag = "2")]
-    backoff_until_boot_ms: u64,
-    #[prost(uint64, optional, tag = "3")]
-    window_start_boot_ms: Option<u64>,
-    #[prost(uint32, tag = "4")]
-    used: u32,
-    #[prost(uint32, tag = "5")]
-    backoff_step: u32,
-    /// The health check failure for which the task is being stopped and restarted.
-    #[prost(string, optional, tag = "6")]
-    check_failure: Option<String>,
-}
-
-const fn phase_number(phase: Phase) -> u32 {
-    match phase {
-        Phase::Waiting => 1,
-        Phase::Starting => 2,
-        Phase::Running => 3,
-        Phase::Backoff(_) => 4,
-        Phase::Stopping => 5,
-        Phase::Ended(Outcome::Complete) => 6,
-        Phase::Ended(Outcome::Failed) => 7,
-        Phase::Ended(Outcome::Stopped) => 8,
-    }
-}
-
-const fn phase_of(number: u32, until: BootTime) -> Option<Phase> {
-    Some(match number {
-        1 => Phase::Waiting,
-        2 => Phase::Starting,
-        3 => Phase::Running,
-        4 => Phase::Backoff(until),
-        5 => Phase::Stopping,
-        6 => Phase::Ended(Outcome::Complete),
-        7 => Phase::Ended(Outcome::Failed),
-        8 => Phase::Ended(Outcome::Stopped),
-        _ => return None,
-    })
-}
-
-fn to_stored(record: &Record) -> Stored {
-    let tasks = record.tasks.iter().map(|(name, task)| reported_status(name, task)).collect();
-    let reported = AllocStatus {
-        ports: record.spec.ports.clone(),
-        ..AllocStatus::new(record.id, 0, record.state, tasks)
-    };
-    let task = |task: &TaskState| StoredTask {
-        phase: phase_number(task.phase),
-        backoff_until_boot_ms: match task.phase {
-            Phase::Backoff(until) => until.0,
-            _ => 0,
-        },
-        window_start_boot_ms: task.restarts.window_start.map(|at| at.0),
-        used: task.restarts.used,
-        backoff_step: task.restarts.backoff_step,
-        check_failure: task.check_failure.clone(),
-    };
-    Stored {
-        id: record.id.0,
-        cluster_epoch: record.cluster_epoch.0,
-        spec: Some(spec::to_wire(&record.spec)),
-        boot_id: record.boot_id.clone(),
-        reported: Some(status::to_wire(&reported)),
-        stop_requested: record.flags.stop_requested,
-        rebooted: record.flags.rebooted,
-        timed_out: record.flags.timed_out,
-        images_pulled: record.flags.images_pulled,
-        default_shutdown_delay_ms: millis(record.flags.default_shutdown_delay),
-        main_started_boot_ms: record.flags.main_started.map(|at| at.0),
-        poststop_since_boot_ms: record.flags.poststop_since.map(|at| at.0),
-        released_at_ms: record.released_at.map(|at| at.0),
-        tasks: record.tasks.iter().map(|(name, state)| (name.clone(), task(state))).collect(),
-    }
-}
-
-/// Converts the reported fields of a task to their wire form. The phase is a placeholder, because
-/// [`StoredTask`] stores a more detailed one.
-fn reported_status(name: &str, task: &TaskState) -> proto::model::TaskStatus {
-    proto::model::TaskStatus {
-        name: name.to_owned(),
-        phase: proto::model::TaskPhase::Waiting,
-        attempt: task.attempt,
-        restart_attempt: 0,
-        max_attempts: None,
-        pid: task.pid,
-        started_at: task.started_at,
-        last_exit: task.last_exit.clone(),
-        health: None,
-        templates_changed: task.templates_changed,
-        kept_volumes: task.kept_volumes.clone(),
-    }
-}
-
-fn from_stored(stored: Stored) -> Result<Record, BadMessage> {
-    let invalid = |field| BadMessage { field };
-    let mut spec = spec::from_wire(stored.spec.ok_or(invalid("spec"))?)?;
-    let reported = status::from_wire(stored.reported.ok_or(invalid("reported"))?)?;
-    spec.ports = reported.ports;
-    let mut tasks = BTreeMap::new();
-    for task in reported.tasks {
-        let local = stored.tasks.get(&task.name).ok_or(invalid("tasks"))?;
-        let phase = phase_of(local.phase, BootTime(local.backoff_until_boot_ms)).ok_or(invalid("phase"))?;
-        let restarts = RestartTracker {
-            window_start: local.window_start_boot_ms.map(BootTime),
-            used: local.used,
-            backoff_step: local.backoff_step,
-        };
-        let state = TaskState {
-            phase,
-            attempt: task.attempt,
-            restarts,
-            pid: task.pid,
-            started_at: task.started_at,
-            last_exit: task.last_exit,
-            health: None,
-            check_failure: local.check_failure.clone(),
-            templates_changed: task.templates_changed,
-            kept_volumes: task.kept_volumes,
-        };
-        tasks.insert(task.name, state);
-    }
-    if !tasks.keys().eq(spec.group.tasks.keys()) {
-        return Err(invalid("tasks"));
-    }
-    let hold = AllocLifecycle::new(spec.hold).hold;
-    Ok(Record {
-        id: AllocId(stored.id),
-        cluster_epoch: ClusterEpoch(stored.cluster_epoch),
-        spec,
-        boot_id: stored.boot_id,
-        state: reported.state,
-        flags: AllocLifecycle {
-            hold,
-            images_pulled: stored.images_pulled,
-            stop_requested: stored.stop_requested,
-            default_shutdown_delay: Duration::from_millis(stored.default_shutdown_delay_ms),
-            node_shutdown: false,
-            rebooted: stored.rebooted,
-            timed_out: stored.timed_out,
-            main_started: stored.main_started_boot_ms.map(BootTime),
-            poststop_since: stored.poststop_since_boot_ms.map(BootTime),
-        },
-        released_at: stored.released_at_ms.map(Timestamp),
-        tasks,
-    })
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::time::Duration;
+
+    use client_core::restart::RestartTracker;
+    use client_core::task_machine::Outcome;
     use client_core::testing::spec;
     use proptest::prelude::*;
     use proto::model::{ExitReason, JobType, TaskExit};
@@ -366,6 +185,15 @@ pub(crate) mod tests {
     fn record_round_trips() {
         let record = busy();
         assert_eq!(Record::decode(&record.encode()).expect("decode"), record);
+    }
+
+    #[test]
+    fn unsafe_task_names_and_missing_tasks_are_rejected() {
+        let escaping =
+            Record::new(AllocId(1), ClusterEpoch(1), spec(JobType::Service, &["../x"]), String::new());
+        for record in [escaping, Record { tasks: BTreeMap::new(), ..busy() }] {
+            assert!(matches!(Record::decode(&record.encode()), Err(RecordError::InvalidTasks)));
+        }
     }
 
     #[test]

@@ -9,9 +9,10 @@ use proto::ids::AllocId;
 use proto::model::policy::{MIN_DELAY, backoff_delay};
 use proto::model::{Interval, OnExhausted, Restart, RestartOn};
 use proto::time::BootTime;
+use serde::{Deserialize, Serialize};
 
 /// The restart history of a task, carried from one attempt to the next.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartTracker {
     /// The start of the current window, which is the time of its first restart. `None` before the first
     /// restart.

@@ -10,11 +10,12 @@ use proto::model::{
     CheckResult, ExitReason, Group, JobType, Lifecycle, Restart, RestartOn, TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::{BootTime, Timestamp};
+use serde::{Deserialize, Serialize};
 
 use crate::restart::{self, RestartDecision, RestartTracker};
 
 /// The lifecycle phase of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// The task is waiting for its turn in the start order.
     Waiting,
@@ -30,7 +31,7 @@ pub enum Phase {
 }
 
 /// The final result of a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The task exited successfully and is not restarted.
     Complete,
@@ -41,7 +42,8 @@ pub enum Outcome {
 }
 
 /// The agent's state for one task.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct TaskState {
     pub phase: Phase,
     /// The number of starts so far, which also identifies the latest attempt to the driver. Zero before the
@@ -56,6 +58,7 @@ pub struct TaskState {
     pub last_exit: Option<TaskExit>,
     /// The health of the current attempt, or `None` if it has no checks. Not persisted; a restarted agent
     /// runs the checks again.
+    #[serde(skip)]
     pub health: Option<CheckResult>,
     /// The health check failure for which the current attempt is being stopped and restarted.
     pub check_failure: Option<String>,
