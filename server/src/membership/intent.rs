@@ -4,11 +4,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use prost::Message as _;
-use proto::wire::v1;
+use proto::encoding::{decode, encode};
 use server_core::membership::bootstrap::RecordIntent;
-
-use super::wire;
 
 /// Name of the intent file in the data directory.
 const FILE: &str = "forming";
@@ -38,14 +35,12 @@ pub(super) fn read(data_dir: &Path) -> Result<Option<RecordIntent>, IntentError>
     if sum != crc32fast::hash(body).to_be_bytes() {
         return Err(unreadable("checksum mismatch".into()));
     }
-    let message = v1::BootstrapIntent::decode(body).map_err(|error| unreadable(error.to_string()))?;
-    let intent = wire::intent_from_wire(message);
-    intent.map(Some).ok_or_else(|| unreadable("written by a newer minijob".into()))
+    decode(body).map(Some).map_err(|_| unreadable("written by a newer minijob".into()))
 }
 
 /// Writes the bootstrap intent atomically. Blocks on disk I/O.
 pub(super) fn write(data_dir: &Path, intent: &RecordIntent) -> io::Result<()> {
-    let body = wire::intent_to_wire(intent).encode_to_vec();
+    let body = encode(intent);
     let sum = crc32fast::hash(&body).to_be_bytes();
     proto::fs::write_atomic(&data_dir.join(FILE), &[MAGIC, &sum, &body].concat(), 0o600)
 }

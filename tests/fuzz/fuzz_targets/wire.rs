@@ -8,7 +8,7 @@ use client_core::assignments::{
     complete_from_wire, increment_from_wire, position_from_wire, position_to_wire,
 };
 use client_core::spec;
-use fuzz::{job as sample, seed, status as report};
+use fuzz::{job as sample, seed, status as report, world};
 use jobspec::jobfile::explain;
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
@@ -87,8 +87,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let resources = v1::Resources { cpu_millis: 1, memory_bytes: 1 };
     let held =
         v1::ReportedAlloc { cluster_epoch: 5, status: Some(statuses[0].clone()), resources: Some(resources) };
-    let identity =
-        v1::Identity { node_id: 1, name: "n".into(), capacity: Some(resources), ..Default::default() };
+    let identity = agent::identity_to_wire(&world().nodes.iter().next().expect("a node").1.identity);
     let position = Some(v1::Position { cluster_epoch: 5, leader_epoch: 1, revision: 9 });
     let register = v1::Register {
         wire: 1,

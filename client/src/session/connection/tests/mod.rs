@@ -97,13 +97,18 @@ async fn fixture() -> Fixture {
     Fixture { server, agent, mock, dir }
 }
 
+fn identity_of(register: &v1::Register) -> proto::model::NodeIdentity {
+    let identity = register.identity.clone().expect("identity is set");
+    proto::wire::agent::identity_from_wire(identity).expect("identity is valid")
+}
+
 #[tokio::test]
 async fn agent_registers_with_token_and_sends_heartbeats() {
     let mut fixture = fixture().await;
     let (mut peer, register) = fixture.server.registered(1, 10).await;
     assert_eq!(peer.token.as_deref(), Some("Bearer s3cret"));
-    let identity = register.identity.expect("identity is set");
-    assert_eq!((identity.name.as_str(), identity.node_id), ("vm7", fixture.agent.identity().id.0));
+    let identity = identity_of(&register);
+    assert_eq!((identity.name.as_str(), identity.id), ("vm7", fixture.agent.identity().id));
     assert_eq!(register.wire, WIRE_VERSION);
     let mut last = 0;
     for _ in 0..3 {
@@ -127,15 +132,13 @@ async fn reload_registers_again_only_if_identity_changed() {
     changed.permissions.volumes.insert("pg".into(), proto::model::Grant::to_all("/srv/pg"));
     fixture.agent.reload(&changed);
     let (_peer, second) = fixture.server.registered(1, 10).await;
-    let (first, second) =
-        (first.identity.expect("identity is set"), second.identity.expect("identity is set"));
-    assert_eq!((&second.name, second.node_id), (&first.name, first.node_id));
+    let (first, second) = (identity_of(&first), identity_of(&second));
+    assert_eq!((&second.name, second.id), (&first.name, first.id));
     assert_eq!(
         (second.attributes["meta.rack"].as_str(), second.attributes["volume.pg"].as_str()),
         ("r1", "1")
     );
-    let (before, after) =
-        (first.capacity.expect("capacity is set"), second.capacity.expect("capacity is set"));
+    let (before, after) = (first.capacity, second.capacity);
     assert_eq!(before.cpu_millis - after.cpu_millis, 300);
     assert_eq!(before.memory_bytes - after.memory_bytes, 1 << 20);
 }

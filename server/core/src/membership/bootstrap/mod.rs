@@ -8,9 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::time::Timestamp;
+use serde::{Deserialize, Serialize};
 
 /// A server's ID, address and name, as advertised to its peers.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Server {
     pub id: u64,
     /// The advertised address: `host:port`.
@@ -19,7 +20,7 @@ pub struct Server {
 }
 
 /// A server's durable, irrevocable decision to create or to join a cluster.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RecordIntent {
     /// Create a cluster of exactly these servers, sorted by ID.
     Form(Vec<Server>),
@@ -28,7 +29,7 @@ pub enum RecordIntent {
 }
 
 /// The status that a server reports to its peers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerInfo {
     pub server: Server,
     /// The server's wire protocol version.
