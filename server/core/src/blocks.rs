@@ -1,12 +1,14 @@
-//! Checksummed block framing. A reader gets exactly the bytes that were written, or an error that names the
-//! damaged block.
+//! The layout of backups and of Raft snapshot files: a header with metadata, and the content in checksummed blocks.
+//! A reader gets exactly the bytes that were written, or an error that names the damaged part.
 //!
 //! ```text
-//! length u32 (0 marks the end) | crc32 u32 of the block number, the length and the data | data
+//! header: magic, 8 bytes | format u32 | length u32 | crc32 u32 of the format, the length and the metadata | metadata
+//! block:  length u32 (0 marks the end) | crc32 u32 of the block number, the length and the data | data
 //! ```
 //!
 //! Numbers are little-endian. The block number in the checksum detects missing, duplicated and reordered
-//! blocks. The end marker is also a block, so truncation is detected.
+//! blocks. The end marker is also a block, so truncation is detected. No part depends on a later one, so a file
+//! can be streamed.
 
 use std::io::{self, Read, Write};
 
@@ -14,6 +16,72 @@ use std::io::{self, Read, Write};
 pub const SNAPSHOT_BLOCK_BYTES: usize = 256 << 10;
 
 const HEADER_BYTES: usize = 8;
+/// Maximum size of the metadata, so that a corrupt length cannot cause a huge allocation.
+const META_BYTES_MAX: usize = 64 << 10;
+
+/// A kind of file.
+#[derive(Clone, Copy, Debug)]
+pub struct FileFormat {
+    pub magic: &'static [u8; 8],
+    /// The version that is written, and the highest that can be read.
+    pub version: u32,
+}
+
+/// The reason why a file's header cannot be read.
+#[derive(Debug)]
+pub enum HeaderError {
+    /// The file does not start with the magic bytes.
+    Foreign,
+    /// The file has this later format version.
+    Newer(u32),
+    /// Reading failed. The kind is `InvalidData` if the header is corrupt.
+    Io(io::Error),
+}
+
+impl FileFormat {
+    /// Writes the header, and returns the writer for the content.
+    ///
+    /// # Errors
+    /// Fails if `out` does, or if the metadata exceeds 64 KiB.
+    pub fn create<W: Write>(self, mut out: W, meta: &[u8]) -> io::Result<Writer<W>> {
+        if meta.len() > META_BYTES_MAX {
+            return Err(io::Error::other("the snapshot metadata is too large"));
+        }
+        let numbers = [self.version, meta.len() as u32, checksum(self.version.into(), meta)];
+        out.write_all(&[self.magic, numbers.map(u32::to_le_bytes).as_flattened(), meta].concat())?;
+        Ok(Writer::new(out))
+    }
+
+    /// Reads the header, and returns the metadata and the reader for the content.
+    ///
+    /// # Errors
+    /// See [`HeaderError`].
+    pub fn open<R: Read>(self, mut from: R) -> Result<(Vec<u8>, Reader<R>), HeaderError> {
+        let corrupt = |problem: &str| HeaderError::Io(io::Error::new(io::ErrorKind::InvalidData, problem));
+        let truncated = || corrupt("the header is truncated");
+        let mut fill = |buffer: &mut [u8]| read_exact(&mut from, buffer).map_err(HeaderError::Io);
+        // Read the magic bytes separately, to distinguish a short unrelated file from a truncated one.
+        let mut magic = [0; 8];
+        if fill(&mut magic)?.is_none() || magic != *self.magic {
+            return Err(HeaderError::Foreign);
+        }
+        let mut numbers = [0; 12];
+        fill(&mut numbers)?.ok_or_else(truncated)?;
+        let [version, length, crc] = [0, 4, 8].map(|at| le_u32(&numbers, at));
+        if version > self.version {
+            return Err(HeaderError::Newer(version));
+        }
+        if length as usize > META_BYTES_MAX {
+            return Err(corrupt("the header length is invalid"));
+        }
+        let mut meta = vec![0; length as usize];
+        fill(&mut meta)?.ok_or_else(truncated)?;
+        if checksum(version.into(), &meta) != crc {
+            return Err(corrupt("the header checksum does not match"));
+        }
+        Ok((meta, Reader::new(from)))
+    }
+}
 
 fn checksum(number: u64, block: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
@@ -32,7 +100,7 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub fn new(out: W) -> Self {
+    fn new(out: W) -> Self {
         Self { out, block: Vec::with_capacity(SNAPSHOT_BLOCK_BYTES), number: 0, length: 0 }
     }
 
@@ -91,7 +159,7 @@ pub struct Reader<R> {
 }
 
 impl<R: Read> Reader<R> {
-    pub fn new(from: R) -> Self {
+    fn new(from: R) -> Self {
         Self { from, block: Vec::new(), block_read: 0, number: 0, read: 0, ended: false }
     }
 
@@ -141,10 +209,7 @@ impl<R: Read> Read for Reader<R> {
 }
 
 /// Fills `buffer`. Returns `None` if the input ends first.
-///
-/// # Errors
-/// Returns any other error from the reader.
-pub fn read_exact(from: &mut impl Read, buffer: &mut [u8]) -> io::Result<Option<()>> {
+fn read_exact(from: &mut impl Read, buffer: &mut [u8]) -> io::Result<Option<()>> {
     match from.read_exact(buffer) {
         Ok(()) => Ok(Some(())),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
@@ -153,7 +218,6 @@ pub fn read_exact(from: &mut impl Read, buffer: &mut [u8]) -> io::Result<Option<
 }
 
 /// Reads a little-endian `u32` at offset `at`. Panics if `bytes` is too short.
-#[must_use]
-pub fn le_u32(bytes: &[u8], at: usize) -> u32 {
+fn le_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }

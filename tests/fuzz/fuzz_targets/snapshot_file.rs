@@ -22,16 +22,15 @@ fn snapshot(bytes: &[u8]) {
     let path = dir.path().join("1.snap");
     std::fs::write(&path, bytes).expect("written");
     let Ok(mut reader) = snapshot_file::Reader::open(&path) else { return };
-    let (meta, length) = (reader.meta().to_vec(), reader.content_bytes());
+    let meta = reader.meta().to_vec();
     let mut content = Vec::new();
     if reader.read_to_end(&mut content).is_err() {
         return;
     }
-    assert_eq!(content.len() as u64, length);
     snapshot_file::write(&path, &meta, |out| out.write_all(&content)).expect("written");
     let mut again = snapshot_file::Reader::open(&path).expect("a written file opens");
     assert_eq!(again.meta(), meta);
-    assert_eq!(again.drain().expect("the file is intact"), length);
+    assert_eq!(again.drain().expect("the file is intact"), content.len() as u64);
 }
 
 fn seeds() -> Vec<Vec<u8>> {

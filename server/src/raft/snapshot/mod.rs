@@ -204,7 +204,7 @@ fn check(path: &Path) -> Result<StoredSnapshot, Error> {
     let meta =
         meta.map_err(|error| Error::Damaged { path: path.to_path_buf(), reason: error.to_string() })?;
     reader.drain()?;
-    let size = std::fs::metadata(path).map_or(reader.content_bytes(), |metadata| metadata.len());
+    let size = std::fs::metadata(path).map_or(0, |metadata| metadata.len());
     Ok(StoredSnapshot { meta, path: path.to_path_buf(), size })
 }
 

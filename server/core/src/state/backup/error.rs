@@ -3,6 +3,7 @@
 use std::io;
 
 use super::FORMAT;
+use crate::blocks::HeaderError;
 use crate::state::RecordError;
 
 /// The reason why a backup cannot be read.
@@ -33,6 +34,16 @@ impl Error {
         match error.kind() {
             io::ErrorKind::InvalidData => Self::Corrupt(error.to_string()),
             _ => Self::Io(error),
+        }
+    }
+}
+
+impl From<HeaderError> for Error {
+    fn from(error: HeaderError) -> Self {
+        match error {
+            HeaderError::Foreign => Self::NotABackup,
+            HeaderError::Newer(found) => Self::Newer { found },
+            HeaderError::Io(error) => Self::from_io(error),
         }
     }
 }

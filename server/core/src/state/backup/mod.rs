@@ -1,40 +1,30 @@
-//! The backup format: the whole state as one byte stream.
+//! The backup format: a file of [`crate::blocks`] whose metadata is a [`Meta`] and whose content is a snapshot.
 //!
-//! ```text
-//! 0   magic       8 bytes "mjKEPT\r\n"
-//! 8   format      u32
-//! 12  meta length u32
-//! 16  meta crc32  u32   of bytes 8 to 16 and the metadata
-//! 20  metadata: see `Meta`
-//! ..  blocks (`blocks.rs`): the output of `write_snapshot`
-//! ```
-//!
-//! Numbers are little-endian. The header does not depend on the bytes after it, so a server can stream a
-//! backup. A backup is not encrypted. It holds neither the cluster key nor a token, but it does hold the
-//! environment variables of jobs.
+//! A backup is not encrypted. It holds neither the cluster key nor a token, but it does hold the environment
+//! variables of jobs.
 
 mod error;
-mod reader;
-mod writer;
 
 /// Timing and retention of scheduled backups.
 pub mod schedule;
 
 pub use error::Error;
-pub use reader::{Backup, read};
-pub use writer::write;
 
+use std::io::{self, Read, Write};
+
+use proto::encoding::{decode, encode};
 use proto::ids::{ClusterEpoch, Revision};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::state::State;
+use crate::blocks::FileFormat;
+use crate::state::{State, read_snapshot, write_snapshot};
 
 /// The format version that is written, and the highest that can be read.
 pub const FORMAT: u32 = 1;
 
 const MAGIC: &[u8; 8] = b"mjKEPT\r\n";
-const HEADER_BYTES: usize = 20;
+const FILE: FileFormat = FileFormat { magic: MAGIC, version: FORMAT };
 
 /// The metadata in the header of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,11 +63,46 @@ impl Meta {
     }
 }
 
-fn checksum(header: &[u8; HEADER_BYTES], meta: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&header[8..16]);
-    hasher.update(meta);
-    hasher.finalize()
+/// A fully read and verified backup.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    pub meta: Meta,
+    /// The size of the serialized state in bytes.
+    pub content_bytes: u64,
+    pub state: State,
+}
+
+/// Writes a complete backup of `state` and returns the writer.
+///
+/// # Errors
+/// Returns any error from `out`.
+pub fn write<W: Write>(state: &State, meta: &Meta, out: W) -> io::Result<W> {
+    // A staged restore upload is not part of a backup.
+    let state = State { staging: None, ..state.clone() };
+    let mut content = FILE.create(out, &encode(meta))?;
+    write_snapshot(&state, &mut content)?;
+    content.finish().map(|(out, _)| out)
+}
+
+/// Reads a backup to its end and verifies that it is complete, unmodified and has no trailing data.
+///
+/// # Errors
+/// Returns an [`Error`] if reading fails, or if the input is not a backup, is too new, is corrupt or cannot
+/// be decoded.
+pub fn read<R: Read>(from: R) -> Result<Backup, Error> {
+    let (meta, mut content) = FILE.open(from)?;
+    let meta: Meta =
+        decode(&meta).map_err(|error| Error::Corrupt(format!("cannot decode the header: {error}")))?;
+    let state = read_snapshot(&mut content)?;
+    // The serialized state is self-delimiting. Read once more to verify the end block that follows it.
+    if content.read(&mut [0]).map_err(Error::from_io)? != 0 {
+        return Err(Error::Corrupt("unexpected data after the state".to_owned()));
+    }
+    if state.revision != meta.revision || state.cluster_epoch.unwrap_or(ClusterEpoch(0)) != meta.cluster_epoch
+    {
+        return Err(Error::Corrupt("the state does not match the header".to_owned()));
+    }
+    Ok(Backup { meta, content_bytes: content.content_bytes(), state })
 }
 
 #[cfg(test)]
