@@ -104,7 +104,7 @@ impl From<Id> for AttemptId {
 
 impl From<protocol::Refused> for Refused {
     fn from(rejected: protocol::Refused) -> Refused {
-        Refused { kind: rejected.kind, message: rejected.message }
+        Refused { kind: rejected.kind(), message: rejected.message }
     }
 }
 

@@ -29,6 +29,7 @@ use docker::exec::{Exec, ExecRequest};
 pub use executor::credentials::UserIds;
 use executor::leftovers::TaskFacts;
 pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
+pub use executor::protocol::RefusalKind;
 pub use exits::ExitStream;
 pub use isolation::{Bind, Isolation};
 use proto::error::{Error, Kind};
@@ -197,8 +198,7 @@ pub struct Unavailable {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refused {
-    /// One of `unknown`, `running`, `invalid`, `full` or `leaving`.
-    pub kind: String,
+    pub kind: RefusalKind,
     pub message: String,
 }
 

@@ -26,6 +26,7 @@ use super::{
     AttemptId, AttemptInfo, AttemptState, BoxFuture, Driver, Reply, StartFailure, StartSpec, Started,
     Unavailable, Usage,
 };
+use crate::drivers::RefusalKind;
 use crate::node::problems::Conditions;
 
 /// How long a request waits for a connection to the executor before it fails.
@@ -149,7 +150,7 @@ impl ProcessDriver {
             ResponseBody::Refused(refused) => Ok(Err(StartFailure {
                 step: "executor".into(),
                 errno: None,
-                job_fault: refused.kind == "invalid",
+                job_fault: refused.kind() == RefusalKind::Invalid,
                 message: format!("executor: {}", refused.message),
             })),
             other => Err(unexpected(&other)),

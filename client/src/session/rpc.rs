@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::task_ops::{TaskOps, error_to_wire, not_running};
 use super::uplink::Uplink;
 use crate::discovery::lookup::LookupError;
+use crate::drivers::RefusalKind;
 use crate::runner::tasks::additions;
 use crate::runner::tasks::perform::attempt_id;
 
@@ -70,7 +71,7 @@ async fn signal(ops: &TaskOps, id: AllocId, request: v1::SendSignal) -> Result<a
         .ok_or_else(|| Error::new(Kind::Invalid, format!("signal {} does not exist", request.signal)))?;
     match ops.driver().signal(attempt, number).await {
         Ok(Ok(())) => Ok(agent_response::Kind::SignalSent(v1::SignalSent {})),
-        Ok(Err(rejection)) if rejection.kind == "unknown" => Err(not_running(&request.task, id)),
+        Ok(Err(rejection)) if rejection.kind == RefusalKind::Unknown => Err(not_running(&request.task, id)),
         Ok(Err(rejection)) => Err(Error::new(Kind::Refused, rejection.message)),
         Err(error) => Err(Error::new(Kind::Unavailable, error.to_string())
             .hint("the signal may have been sent; the agent reconnects to its executor automatically")),

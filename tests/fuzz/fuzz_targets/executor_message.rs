@@ -93,7 +93,10 @@ fn seeds() -> Vec<Vec<u8>> {
         ResponseBody::Done(Done {}),
         ResponseBody::Listing(Listing { items: vec![item], next: 4 }),
         ResponseBody::Exited(ended),
-        ResponseBody::Refused(Refused { kind: "busy".into(), message: "no".into() }),
+        ResponseBody::Refused(Refused {
+            kind: executor::protocol::RefusalKind::Running.into(),
+            message: "no".into(),
+        }),
     ];
     let mut seeds = vec![vec![9], vec![9]];
     for (seq, ask) in (1..).zip(asks) {

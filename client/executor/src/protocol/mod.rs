@@ -435,12 +435,25 @@ pub struct Exited {
     pub external: bool,
 }
 
+/// Why a request was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum RefusalKind {
+    /// The executor cannot serve the request now, for example because it has too many attempts. Also stands for
+    /// the kinds that this version does not know.
+    Unavailable = 0,
+    /// The attempt does not exist.
+    Unknown = 1,
+    /// The attempt is still running.
+    Running = 2,
+    Invalid = 3,
+}
+
 /// The response to a rejected request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Refused {
-    /// A machine-readable code: `unknown`, `running`, `busy`, `full`, `version`, `invalid` or `leaving`.
-    #[prost(string, tag = "1")]
-    pub kind: String,
+    #[prost(enumeration = "RefusalKind", tag = "1")]
+    pub kind: i32,
     /// A human-readable one-line message.
     #[prost(string, tag = "2")]
     pub message: String,

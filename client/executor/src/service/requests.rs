@@ -5,8 +5,8 @@ use std::io;
 use super::Executor;
 use crate::clock;
 use crate::protocol::{
-    Done, Hello, Id, Item, Listing, Refused, Request, RequestBody, Response, ResponseBody, Signal, Start,
-    Stop, VERSION, Welcome,
+    Done, Hello, Id, Item, Listing, RefusalKind, Refused, Request, RequestBody, Response, ResponseBody,
+    Signal, Start, Stop, VERSION, Welcome,
 };
 
 /// Maximum number of running and uncollected attempts: twice the 10,000 allocations of the largest group.
@@ -34,8 +34,8 @@ impl Executor {
                 Some(body) if handshake_done || matches!(body, RequestBody::Shutdown(_)) => {
                     self.handle_request(body)
                 }
-                Some(_) => refuse("invalid", "the first request must be a hello"),
-                None => refuse("invalid", "this executor does not support the request"),
+                Some(_) => refuse(RefusalKind::Invalid, "the first request must be a hello"),
+                None => refuse(RefusalKind::Invalid, "this executor does not support the request"),
             };
             if let Some(connection) = self.connections.get_mut(&connection_id) {
                 connection.push(&Response { seq, body: Some(response) });
@@ -67,11 +67,11 @@ impl Executor {
 
     fn handle_request(&mut self, body: RequestBody) -> ResponseBody {
         match body {
-            RequestBody::Hello(_) => refuse("invalid", "duplicate hello"),
+            RequestBody::Hello(_) => refuse(RefusalKind::Invalid, "duplicate hello"),
             RequestBody::Start(start) => self.handle_start(&start),
             RequestBody::Signal(Signal { id, signal }) => match self.running(&id) {
                 Err(response) => response,
-                Ok(_) if !(1..=64).contains(&signal) => refuse("invalid", "invalid signal number"),
+                Ok(_) if !(1..=64).contains(&signal) => refuse(RefusalKind::Invalid, "invalid signal number"),
                 Ok(slot) => {
                     self.signal_main(slot, signal);
                     ResponseBody::Done(Done {})
@@ -79,7 +79,7 @@ impl Executor {
             },
             RequestBody::Stop(Stop { id, signal, timeout_ms }) => match self.running(&id) {
                 Err(response) => response,
-                Ok(_) if !(0..=64).contains(&signal) => refuse("invalid", "invalid signal number"),
+                Ok(_) if !(0..=64).contains(&signal) => refuse(RefusalKind::Invalid, "invalid signal number"),
                 Ok(slot) => {
                     self.stop(slot, signal, timeout_ms);
                     ResponseBody::Done(Done {})
@@ -89,7 +89,7 @@ impl Executor {
             RequestBody::Collect(collect) => match self.by_id.get(&collect.id) {
                 None => ResponseBody::Done(Done {}),
                 Some(slot) if self.lingering.contains(slot) || !self.has_exited(*slot) => {
-                    refuse("running", "cannot collect an attempt that is still running")
+                    refuse(RefusalKind::Running, "cannot collect an attempt that is still running")
                 }
                 Some(&slot) => {
                     self.collect(slot);
@@ -104,11 +104,11 @@ impl Executor {
                 }
             },
             RequestBody::Stats(stats) => match self.by_id.get(&stats.id) {
-                None => refuse("unknown", "attempt not found in the executor"),
+                None => refuse(RefusalKind::Unknown, "attempt not found in the executor"),
                 Some(&slot) => ResponseBody::Usage(self.measure(slot)),
             },
             RequestBody::Shutdown(_) if !self.attempts.is_empty() => {
-                refuse("busy", "the executor still has attempts")
+                refuse(RefusalKind::Unavailable, "the executor still has attempts")
             }
             RequestBody::Shutdown(_) => {
                 self.idle.request_shutdown();
@@ -126,14 +126,17 @@ impl Executor {
             });
         }
         if self.idle.is_shutting_down() {
-            return refuse("leaving", "the executor is shutting down");
+            return refuse(RefusalKind::Unavailable, "the executor is shutting down");
         }
         if self.attempts.len() >= ATTEMPTS_MAX {
-            return refuse("full", "the executor has reached its attempt limit; collect the exited attempts");
+            return refuse(
+                RefusalKind::Unavailable,
+                "the executor has reached its attempt limit; collect the exited attempts",
+            );
         }
         if self.attempts.len() - self.exits.len() >= self.running_max {
             return refuse(
-                "full",
+                RefusalKind::Unavailable,
                 "the executor has no file descriptors left for another task; raise the open-file limit",
             );
         }
@@ -181,13 +184,13 @@ impl Executor {
     /// attempt succeeds, because nothing is left to do.
     fn running(&self, id: &Id) -> Result<u64, ResponseBody> {
         match self.by_id.get(id) {
-            None => Err(refuse("unknown", "attempt not found in the executor")),
+            None => Err(refuse(RefusalKind::Unknown, "attempt not found in the executor")),
             Some(&slot) if self.has_exited(slot) => Err(ResponseBody::Done(Done {})),
             Some(&slot) => Ok(slot),
         }
     }
 }
 
-fn refuse(kind: &str, message: &str) -> ResponseBody {
+fn refuse(kind: RefusalKind, message: &str) -> ResponseBody {
     ResponseBody::Refused(Refused { kind: kind.into(), message: message.into() })
 }

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use bollard::models::{ContainerInspectResponse, HealthStatusEnum};
 
 use super::{AttemptId, Health, Refused, Reply, Shared, unavailable};
+use crate::drivers::RefusalKind;
 
 impl Shared {
     /// Queries Docker for the result of a container's health check.
     pub(super) async fn query_health(self: Arc<Self>, id: AttemptId) -> Reply<Health> {
         let client = self.daemon.client().await.map_err(unavailable)?;
-        let unknown = || Refused { kind: "unknown".into(), message: format!("no container found for {id}") };
+        let unknown =
+            || Refused { kind: RefusalKind::Unknown, message: format!("no container found for {id}") };
         match self.inspect(&client, &id).await {
             Ok(Some(inspected)) => Ok(Ok(from_inspect(&inspected))),
             Ok(None) => Ok(Err(unknown())),

@@ -65,6 +65,7 @@ use super::{
     AttemptId, AttemptInfo, BoxFuture, Container, Driver, Health, Program, Refused, Reply, StartFailure,
     StartSpec, Started, Unavailable, Usage,
 };
+use crate::drivers::RefusalKind;
 use crate::node::problems::{Conditions, Problem};
 
 /// How long an exited container is kept while its output is being copied.
@@ -380,7 +381,7 @@ impl Shared {
     /// Ignores an `unknown` error for a container that exited before the executor began to supervise it.
     fn ignore_unknown(&self, id: &AttemptId, result: Result<(), Refused>) -> Result<(), Refused> {
         match result {
-            Err(refused) if refused.kind == "unknown" && self.tracked().contains_key(id) => Ok(()),
+            Err(refused) if refused.kind == RefusalKind::Unknown && self.tracked().contains_key(id) => Ok(()),
             result => result,
         }
     }
@@ -432,7 +433,7 @@ impl Shared {
         if let Some(inspected) = self.inspect(&client, &id).await.map_err(unavailable)? {
             if containers::is_running(&inspected) && self.exits.get(&id).is_none() {
                 return Ok(Err(Refused {
-                    kind: "running".into(),
+                    kind: RefusalKind::Running,
                     message: format!("{id} is still running"),
                 }));
             }

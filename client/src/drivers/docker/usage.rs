@@ -7,6 +7,7 @@ use bollard::query_parameters::StatsOptions;
 use futures::StreamExt;
 
 use super::{Shared, unavailable};
+use crate::drivers::RefusalKind;
 use crate::drivers::{AttemptId, Refused, Reply, Usage};
 
 /// Names of the reclaimable page cache counter in cgroup v2 and v1.
@@ -18,7 +19,7 @@ impl Shared {
         let last = self.tracked().get(&id).map(|tracked| (tracked.usage, tracked.docker_id.clone()));
         let Some((last, docker_id)) = last else {
             let message = "unknown container".to_owned();
-            return Ok(Err(Refused { kind: "unknown".into(), message }));
+            return Ok(Err(Refused { kind: RefusalKind::Unknown, message }));
         };
         if self.exits.get(&id).is_some() {
             return Ok(Ok(Usage { processes: 0, ..last }));

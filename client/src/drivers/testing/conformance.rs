@@ -8,6 +8,7 @@ use std::time::Duration;
 use executor::clock;
 use tokio::time::timeout;
 
+use crate::drivers::RefusalKind;
 use crate::drivers::{AttemptId, AttemptState, BoxFuture, Driver, ExitCause, ExitStream, Exited, StartSpec};
 
 /// The behavior of a test task.
@@ -168,7 +169,7 @@ pub async fn running_attempt_cannot_be_collected(subject: &dyn Subject) {
     let started = driver.start(spec.clone()).await.expect("reached").expect("started");
     let refused =
         driver.collect(spec.id.clone()).await.expect("reached").expect_err("the attempt is running");
-    assert_eq!(refused.kind, "running");
+    assert_eq!(refused.kind, RefusalKind::Running);
     let listed = subject.driver().list().await.expect("reached").into_iter().find(|info| info.id == spec.id);
     let listed = listed.expect("a running attempt is listed");
     assert_eq!((listed.pid, listed.state), (started.pid, AttemptState::Running { stopping: false }));
@@ -224,7 +225,7 @@ pub async fn unknown_attempt_is_rejected(subject: &dyn Subject) {
     let signal = driver.signal(id.clone(), libc::SIGHUP).await.expect("reached");
     let fence = driver.set_deadline(id, None).await.expect("reached");
     for reply in [stop, signal, fence] {
-        assert_eq!(reply.expect_err("the attempt is unknown").kind, "unknown");
+        assert_eq!(reply.expect_err("the attempt is unknown").kind, RefusalKind::Unknown);
     }
 }
 
@@ -247,7 +248,7 @@ pub async fn usage_is_reported_until_collected(subject: &dyn Subject) {
     assert!(last.cpu_us >= usage.cpu_us, "{last:?} after {usage:?}");
     driver.collect(spec.id.clone()).await.expect("reached").expect("collected");
     let refused = driver.stats(spec.id).await.expect("reached").expect_err("the attempt is collected");
-    assert_eq!(refused.kind, "unknown");
+    assert_eq!(refused.kind, RefusalKind::Unknown);
 }
 
 /// Builds a spec with a unique attempt ID.

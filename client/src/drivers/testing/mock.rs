@@ -16,6 +16,7 @@ use proto::model::Pull;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use crate::drivers::RefusalKind;
 use crate::drivers::exits::{ExitQueue, ExitStream};
 use crate::drivers::{
     AttemptId, AttemptInfo, AttemptState, BoxFuture, Container, Driver, ExitCause, Exited, Health, Refused,
@@ -255,7 +256,7 @@ impl Mock {
     fn modify(&self, id: &AttemptId, change: impl FnOnce(&mut Attempt)) -> Reply<()> {
         let mut shared = self.lock_if_available()?;
         let Some(attempt) = shared.attempts.get_mut(id) else {
-            return Ok(Err(refused("unknown", format!("unknown attempt {id}"))));
+            return Ok(Err(refused(RefusalKind::Unknown, format!("unknown attempt {id}"))));
         };
         if attempt.exit.is_none() {
             change(attempt);
@@ -317,7 +318,7 @@ impl Driver for Mock {
         Box::pin(async move {
             let mut shared = self.lock_if_available()?;
             if shared.attempts.get(&id).is_some_and(|attempt| attempt.exit.is_none()) {
-                return Ok(Err(refused("running", format!("{id} is still running"))));
+                return Ok(Err(refused(RefusalKind::Running, format!("{id} is still running"))));
             }
             shared.attempts.remove(&id);
             self.exits.remove(&id);
@@ -332,7 +333,7 @@ impl Driver for Mock {
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>> {
         Box::pin(async move {
             let shared = self.lock_if_available()?;
-            let unknown = || refused("unknown", format!("unknown attempt {id}"));
+            let unknown = || refused(RefusalKind::Unknown, format!("unknown attempt {id}"));
             Ok(shared.attempts.get(&id).map(|attempt| attempt.usage).ok_or_else(unknown))
         })
     }
@@ -344,7 +345,7 @@ impl Driver for Mock {
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {
         Box::pin(async move {
             let shared = self.lock_if_available()?;
-            let unknown = || refused("unknown", format!("unknown attempt {id}"));
+            let unknown = || refused(RefusalKind::Unknown, format!("unknown attempt {id}"));
             Ok(shared.attempts.get(&id).map(|attempt| attempt.health.clone()).ok_or_else(unknown))
         })
     }
@@ -383,8 +384,8 @@ fn failure(step: &str, errno: Option<i32>, message: String) -> StartFailure {
     StartFailure { step: step.into(), errno, message, job_fault: errno != Some(libc::EAGAIN) }
 }
 
-fn refused(kind: &str, message: String) -> Refused {
-    Refused { kind: kind.into(), message }
+fn refused(kind: RefusalKind, message: String) -> Refused {
+    Refused { kind, message }
 }
 
 fn parse(script: &str) -> Result<Vec<Statement>, String> {

@@ -21,7 +21,7 @@ use crate::runner::tasks::environment::TaskEnvironment;
 use crate::runner::tasks::files::WriteFileError;
 use crate::runner::tasks::perform::attempt_id;
 use crate::runner::tasks::secrets::TaskSecrets;
-use crate::runner::tasks::templates::{LOOKUP_FAILED, render_all};
+use crate::runner::tasks::templates::{RenderError, render_all};
 
 /// Timeout of the command that notifies a task of a changed file.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -107,8 +107,8 @@ impl TemplateWatcher {
                         }
                     }
                     // The task keeps its last rendered files.
-                    Err(reason) => {
-                        self.report_failure(&reason);
+                    Err(error) => {
+                        self.report_failure(error);
                         tokio::time::sleep(TEMPLATE_RETRY).await;
                     }
                 }
@@ -118,12 +118,12 @@ impl TemplateWatcher {
         .await;
     }
 
-    fn report_failure(&self, reason: &ExitReason) {
-        let message = match reason {
-            ExitReason::StartFailed { message, .. } => self.target.redactor().text(message),
+    fn report_failure(&self, error: RenderError) {
+        let is_lookup = matches!(error, RenderError::Lookup(_));
+        let message = match ExitReason::from(error) {
+            ExitReason::StartFailed { message, .. } => self.target.redactor().text(&message),
             other => other.to_string(),
         };
-        let is_lookup = message.starts_with(LOOKUP_FAILED);
         self.lookup_problem.set(is_lookup.then(|| Problem::new(&message)));
         if !is_lookup {
             self.render_problem.set(Some(stale(&message)));

@@ -23,6 +23,7 @@ use super::secrets::{self, TaskSecrets};
 use super::{artifacts, templates};
 use crate::artifacts::Cache;
 use crate::discovery::lookup::Resolver;
+use crate::drivers::RefusalKind;
 use crate::drivers::{
     AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, ExitCause, Exited, Program, StartSpec,
     Unavailable,
@@ -123,7 +124,7 @@ pub async fn start(
         }
     }
     let rendered = tokio::select! {
-        rendered = templates::render_all(&context, &spec, &id) => rendered,
+        rendered = templates::render_all(&context, &spec, &id) => rendered.map_err(ExitReason::from),
         () = cancel.cancelled() => return find(&context, &id).await,
     };
     let prepared = match rendered {
@@ -212,7 +213,7 @@ async fn find(context: &Context, id: &AttemptId) -> TaskEvent {
 /// the exit arrives through the driver's exit stream.
 pub async fn stop(context: Arc<Context>, id: AttemptId, signal: i32, timeout: Duration) -> Option<TaskEvent> {
     let rejection = retry_until_available(|| context.driver.stop(id.clone(), signal, timeout)).await.err()?;
-    if rejection.kind == "unknown" {
+    if rejection.kind == RefusalKind::Unknown {
         return Some(TaskEvent::Unknown { attempt: id.attempt });
     }
     tracing::error!(attempt = %id, error = %rejection, "driver rejected a stop request");

@@ -30,8 +30,21 @@ const LOOKUP_BYTES: usize = 1024;
 /// Renderings wait here and not on a blocking thread, so slow templates do not delay tasks that have none.
 static RENDERINGS: Semaphore = Semaphore::const_new(jobspec::sandbox::MAX_CHILDREN);
 
-/// The start of the message for a failed Consul lookup.
-pub const LOOKUP_FAILED: &str = "cannot look up";
+/// The reason why templates cannot be rendered.
+pub enum RenderError {
+    /// Consul has not provided the data. Holds the message.
+    Lookup(String),
+    Other(ExitReason),
+}
+
+impl From<RenderError> for ExitReason {
+    fn from(error: RenderError) -> Self {
+        match error {
+            RenderError::Lookup(message) => failed(message),
+            RenderError::Other(reason) => reason,
+        }
+    }
+}
 
 /// The current rendering of a task's templates.
 #[derive(Default)]
@@ -55,7 +68,7 @@ impl RenderedFiles {
     pub fn lookup_error(&self) -> Option<String> {
         self.watched.iter().find_map(|(need, state)| {
             let error = state.borrow().error.clone()?;
-            Some(format!("{LOOKUP_FAILED} {need} in Consul: {error}"))
+            Some(format!("cannot look up {need} in Consul: {error}"))
         })
     }
 
@@ -81,7 +94,7 @@ pub async fn render_all(
     context: &Context,
     spec: &Arc<Spec>,
     id: &AttemptId,
-) -> Result<RenderedFiles, ExitReason> {
+) -> Result<RenderedFiles, RenderError> {
     let mut until = Instant::now() + TEMPLATE_TIMEOUT;
     let mut result = RenderedFiles::default();
     if spec.group.tasks.get(&id.task).is_none_or(|task| task.templates.is_empty()) {
@@ -99,7 +112,8 @@ pub async fn render_all(
             with_node(context, AllocId(id.alloc), spec.namespace.clone(), move |node_settings, dir| {
                 render(&spec, &id, node_settings, dir, &lookups).map_err(|error| error.reason())
             })
-            .await?;
+            .await
+            .map_err(RenderError::Other)?;
         drop(permit);
         if let Some(files) = files {
             result.watched.retain(|need, _| needs.contains(need));
@@ -111,24 +125,27 @@ pub async fn render_all(
             let message = format!(
                 "the templates exceed the limit of {MAX_LOOKUPS} lookups of {LOOKUP_BYTES} bytes each"
             );
-            return Err(ExitReason::StartFailed {
+            return Err(RenderError::Other(ExitReason::StartFailed {
                 step: "templates".into(),
                 errno: 0,
                 message,
                 job_fault: true,
-            });
+            }));
         }
         for need in needs {
             let state = match result.watched.remove(&need) {
                 Some(state) => state,
-                None => context.lookup.subscribe(&need).map_err(|error| failed(error.to_string()))?,
+                None => context
+                    .lookup
+                    .subscribe(&need)
+                    .map_err(|error| RenderError::Other(failed(error.to_string())))?,
             };
             let state = result.watched.entry(need.clone()).or_insert(state);
             let has_value =
                 matches!(timeout_at(until, state.wait_for(|state| state.value.is_some())).await, Ok(Ok(_)));
             if !has_value {
                 let message = state.borrow().error.clone().unwrap_or_else(|| "timed out".to_owned());
-                return Err(failed(format!("{LOOKUP_FAILED} {need} in Consul: {message}")));
+                return Err(RenderError::Lookup(format!("cannot look up {need} in Consul: {message}")));
             }
         }
     }
