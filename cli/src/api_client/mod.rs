@@ -6,6 +6,7 @@ pub mod token;
 
 mod ca;
 
+pub use read::{fetch, send};
 pub use token::in_context;
 
 use std::error::Error as _;
@@ -16,8 +17,6 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use pki::purpose;
 use pki::tls::{Credentials, ExpectedServer, KeyConnector, Keys, with_explanation};
-use proto::api::grpc::Prepared;
-use proto::api::{DurationParam, Operation};
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 use proto::time::boottime;
@@ -32,10 +31,7 @@ use tower::service_fn;
 
 use crate::address::Address;
 use crate::config::contexts;
-use crate::exit::Failure;
 use crate::global::Global;
-use crate::runtime;
-use read::{Document, parse_document};
 use token::Token;
 
 /// A server that is up accepts a connection within one round trip.
@@ -185,30 +181,6 @@ impl Servers {
         Ok(Self { addresses, token, trust, key_connector: None, context, stale, current: Mutex::new(None) })
     }
 
-    /// Sends an operation and returns its response. Retries reuse one request ID, so a write is applied once.
-    ///
-    /// # Errors
-    /// See [`Servers::call`] and [`parse_document`].
-    pub async fn send<O: Operation>(&self, operation: &O) -> Result<O::Response, Error> {
-        Ok(self.fetch(operation).await?.view)
-    }
-
-    /// Like [`Servers::send`], but also returns the JSON of the response.
-    pub async fn fetch<O: Operation>(&self, operation: &O) -> Result<Document<O::Response>, Error> {
-        self.fetch_with_wait(operation, None).await
-    }
-
-    /// Like [`Servers::fetch`], for a read that the server may hold for up to `wait`.
-    async fn fetch_with_wait<O: Operation>(
-        &self,
-        operation: &O,
-        wait: Option<DurationParam>,
-    ) -> Result<Document<O::Response>, Error> {
-        let request = Prepared::new(operation)?;
-        let wait = wait.map_or(Duration::ZERO, |wait| wait.0);
-        parse_document(self.call_with_wait(wait, |client| request.send(client)).await?)
-    }
-
     /// Sends a request to each server in turn until one responds. A write must carry a request ID, because it
     /// is sent again if its outcome is unknown.
     ///
@@ -349,16 +321,6 @@ impl Servers {
     fn lock(&self) -> std::sync::MutexGuard<'_, Option<(usize, Client)>> {
         self.current.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
-}
-
-/// Like [`Servers::send`], for a command that makes one request and has no async runtime.
-pub fn send<O: Operation>(global: &Global, operation: &O) -> Result<O::Response, Failure> {
-    Ok(fetch(global, operation)?.view)
-}
-
-/// Like [`Servers::fetch`], for a command that makes one request and has no async runtime.
-pub fn fetch<O: Operation>(global: &Global, operation: &O) -> Result<Document<O::Response>, Failure> {
-    runtime::single_threaded(async { Ok(Servers::new(global)?.fetch(operation).await?) })
 }
 
 /// Connects over TLS and verifies the server against the CA. TLS errors are converted to readable messages

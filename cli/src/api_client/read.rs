@@ -1,12 +1,12 @@
-//! The reads that several commands share.
+//! Sends operations and reads their responses. Also has the reads that several commands share.
 
 use std::time::Duration;
 
-use proto::api::DurationParam;
 use proto::api::cluster::ListServers;
 use proto::api::grpc::Prepared;
 use proto::api::jobs::{GetAlloc, GetJob, GetRun, JobHistory, ListJobs, ListRuns};
 use proto::api::nodes::ListNodes;
+use proto::api::{DurationParam, Operation};
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, Revision};
 use proto::view::{AllocView, History, JobList, JobStatus, NodeList, RunList, RunView, ServerList};
@@ -14,6 +14,9 @@ use proto::wire::v1;
 use serde::de::DeserializeOwned;
 
 use super::Servers;
+use crate::exit::Failure;
+use crate::global::Global;
+use crate::runtime;
 
 /// Wait time of a blocking read. It is below the usual idle timeouts of proxies.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -25,6 +28,42 @@ pub struct Document<T> {
     pub raw: bytes::Bytes,
     /// The parsed response.
     pub view: T,
+}
+
+impl Servers {
+    /// Sends an operation and returns its response. Retries reuse one request ID, so a write is applied once.
+    ///
+    /// # Errors
+    /// See [`Servers::call`] and [`parse_document`].
+    pub async fn send<O: Operation>(&self, operation: &O) -> Result<O::Response, Error> {
+        Ok(self.fetch(operation).await?.view)
+    }
+
+    /// Like [`Servers::send`], but also returns the JSON of the response.
+    pub async fn fetch<O: Operation>(&self, operation: &O) -> Result<Document<O::Response>, Error> {
+        self.fetch_with_wait(operation, None).await
+    }
+
+    /// Like [`Servers::fetch`], for a read that the server may hold for up to `wait`.
+    async fn fetch_with_wait<O: Operation>(
+        &self,
+        operation: &O,
+        wait: Option<DurationParam>,
+    ) -> Result<Document<O::Response>, Error> {
+        let request = Prepared::new(operation)?;
+        let wait = wait.map_or(Duration::ZERO, |wait| wait.0);
+        parse_document(self.call_with_wait(wait, |client| request.send(client)).await?)
+    }
+}
+
+/// Like [`Servers::send`], for a command that makes one request and has no async runtime.
+pub fn send<O: Operation>(global: &Global, operation: &O) -> Result<O::Response, Failure> {
+    Ok(fetch(global, operation)?.view)
+}
+
+/// Like [`Servers::fetch`], for a command that makes one request and has no async runtime.
+pub fn fetch<O: Operation>(global: &Global, operation: &O) -> Result<Document<O::Response>, Failure> {
+    runtime::single_threaded(async { Ok(Servers::new(global)?.fetch(operation).await?) })
 }
 
 /// Lists jobs. An empty namespace selects all namespaces that the token may read.
