@@ -439,8 +439,7 @@ pub struct Exited {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum RefusalKind {
-    /// The executor cannot serve the request now, for example because it has too many attempts. Also stands for
-    /// the kinds that this version does not know.
+    /// The executor is busy, full or shutting down, or this version does not know the kind.
     Unavailable = 0,
     /// The attempt does not exist.
     Unknown = 1,

@@ -57,9 +57,7 @@ impl Command {
     }
 }
 
-/// What a command does.
-///
-/// The log encoding is derived, so renaming a variant or a field changes the disk format.
+/// What a command does. The log encoding is derived, so renaming a variant or a field changes the disk format.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant)]
 pub enum Kind {
