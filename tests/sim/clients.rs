@@ -223,7 +223,7 @@ fn drain(rng: &mut Rng) -> DrainStep {
 
 /// Returns random settings with short retention, so that garbage collection runs often.
 pub fn random_settings(rng: &mut Rng) -> Settings {
-    Settings {
+    let settings = Settings {
         events_per_subject: rng.within(3, 30) as usize,
         alloc_history_limit: rng.within(1, 10) as usize,
         alloc_gc_threshold: Duration::from_secs(rng.within(5, 60)),
@@ -231,7 +231,9 @@ pub fn random_settings(rng: &mut Rng) -> Settings {
         preemption: rng.chance(500),
         reschedule_pause: Duration::from_secs(rng.within(1, 30)),
         ..Settings::default()
-    }
+    };
+    // The same range suits runs: some lost nodes return in time, and others do not.
+    Settings { lost_run_timeout: settings.reschedule_pause, ..settings }
 }
 
 fn job(rng: &mut Rng, key: JobKey, machines: usize) -> Job {

@@ -9,7 +9,8 @@ use client_core::assignments::{Action, Decision, LocalAlloc, Position};
 use client_core::starts::{Inputs, Starts};
 use client_core::task_machine::{Effect, Outcome, Phase, TaskState};
 use proto::ids::{AllocId, JobKey, RequestId};
-use proto::model::{AlertKind, DeploymentStatus, OnLoss, Overlap};
+use proto::model::{AlertKind, DeploymentStatus, Desired, OnLoss, Overlap, StopReason};
+use proto::time::Timestamp;
 use server_core::alerts::Observed;
 use server_core::fence::Fences;
 use server_core::state::{Applied, Command, Kind, Plan, PlanStep, RolloutStep, Stage, State};
@@ -55,6 +56,10 @@ pub enum Bug {
     RewindsSchedules,
     /// A run whose node is lost is placed again, although the job does not ask for that.
     ReplacesLostRuns,
+    /// A run without a fence is given up as soon as its node is lost.
+    GivesUpRunsAtOnce,
+    /// A run is stopped when its lost node returns.
+    StopsReturningRuns,
     /// Every schedule behaves as with `overlap: allow`.
     AllowsOverlap,
     /// Every schedule behaves as with `overlap: replace`.
@@ -69,7 +74,19 @@ impl Bug {
             taken.request = RequestId(0);
         }
         self.distort_runs(&mut taken.kind);
+        let was_lost = self.lost_run_allocs(state);
         let applied = state.apply(taken);
+        for id in was_lost {
+            match state.allocs.get_mut(id) {
+                Some(alloc) if self == Self::GivesUpRunsAtOnce && alloc.lost => {
+                    alloc.lost_at = Some(Timestamp(1))
+                }
+                Some(alloc) if self == Self::StopsReturningRuns && !alloc.lost => {
+                    alloc.desired = Desired::Stop(StopReason::NodeLost);
+                }
+                _ => {}
+            }
+        }
         if self == Self::RewindsSchedules && matches!(command.kind, Kind::EstablishLeadership { .. }) {
             for key in state.jobs.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
                 state.jobs.get_mut(&key).unwrap().runs.cursor.iter_mut().for_each(|it| it.at = it.since);
@@ -86,6 +103,15 @@ impl Bug {
             forget_failures(state);
         }
         applied
+    }
+
+    /// Returns the lost allocations of runs without a fence, if the bug concerns them.
+    fn lost_run_allocs(self, state: &State) -> Vec<AllocId> {
+        if !matches!(self, Self::GivesUpRunsAtOnce | Self::StopsReturningRuns) {
+            return Vec::new();
+        }
+        let lost = state.allocs.iter().filter(|(_, it)| it.lost && it.run.is_some() && it.fence.is_none());
+        lost.map(|(id, _)| id).collect()
     }
 
     fn distort_runs(self, kind: &mut Kind) {

@@ -155,6 +155,8 @@ const INJECTED_RUN_BUGS: &[(Bug, &str, u64)] = &[
     (Bug::RewindsSchedules, "scheduled_times", 0),
     (Bug::ReplacesLostRuns, "single_start", 0),
     (Bug::AllowsOverlap, "run_limit", 0),
+    (Bug::GivesUpRunsAtOnce, "run_limit", 0),
+    (Bug::StopsReturningRuns, "undisturbed_runs", 23),
     (Bug::ReplacesRuns, "undisturbed_runs", 1),
 ];
 

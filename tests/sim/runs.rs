@@ -3,8 +3,10 @@
 //! - `scheduled_times`: each scheduled time has exactly one record, and none before its time.
 //! - `single_start`: a run starts in one allocation, unless the job asks for retries or replacements, or a user
 //!   restarts it.
-//! - `run_limit`: no more runs are placed at once than the job allows.
+//! - `run_limit`: no more runs are placed at once than the job allows. A run on a lost node counts until its fence or
+//!   `lost_run_timeout` has expired, unless it is placed again or its job was stopped.
 //! - `undisturbed_runs`: only a user, a node, a preemption or `overlap: replace` stops a run. A new version does not.
+//!   Neither does the return of its node, unless the run has a fence or local data, or may be placed again.
 //!
 //! The checks take the job from the submitted command, compute the scheduled times by themselves and never read the
 //! cursor. Unlike the servers, they know when the wall clock is wrong.
@@ -54,6 +56,8 @@ struct JobChecks {
     early: Vec<RangeInclusive<Timestamp>>,
     /// A version of the job has had `overlap: replace`.
     may_replace: bool,
+    /// The lost allocations that count toward the limit, with the steady time of their loss.
+    unreachable: BTreeMap<AllocId, Timestamp>,
 }
 
 impl RunChecks {
@@ -68,6 +72,7 @@ impl RunChecks {
             }
             let checks = self.jobs.get_mut(&record.created).expect("a job begins with a submission");
             checks.check_times(step, record)?;
+            checks.track_losses(step, record);
             checks.check_limit(step, record)?;
             checks.check_stops(step, record)?;
             let group = &checks.job.groups["a"];
@@ -104,10 +109,22 @@ fn submitted<'s>(step: &Step<'s>, key: &JobKey) -> Option<&'s Job> {
     (job.key == *key && revision == step.after.revision).then_some(&**job)
 }
 
+fn runs_at_most_once(record: &JobRecord, alloc: &Alloc) -> bool {
+    record.spec_of(alloc).is_some_and(|spec| spec.on_loss == OnLoss::Wait)
+}
+
 impl JobChecks {
     fn new(job: &Job) -> Self {
         let (recorded, settled) = (BTreeMap::new(), Timestamp(0));
-        Self { job: job.clone(), period_ms: None, recorded, settled, early: Vec::new(), may_replace: false }
+        Self {
+            job: job.clone(),
+            period_ms: None,
+            recorded,
+            settled,
+            early: Vec::new(),
+            may_replace: false,
+            unreachable: BTreeMap::new(),
+        }
     }
 
     fn check_times(&mut self, step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
@@ -154,11 +171,25 @@ impl JobChecks {
         Ok(())
     }
 
+    fn track_losses(&mut self, step: &Step<'_>, record: &JobRecord) {
+        let (state, now) = (step.after, step.after.steady_time());
+        for alloc in record.live.iter().filter_map(|id| state.allocs.get(*id)) {
+            let is_new = alloc.lost && step.before.allocs.get(alloc.id).is_some_and(|it| !it.lost);
+            if is_new && alloc.is_occupant() && runs_at_most_once(record, alloc) {
+                self.unreachable.insert(alloc.id, now);
+            }
+        }
+        self.unreachable.retain(|id, lost_at| {
+            let alloc = state.allocs.get(*id).filter(|it| it.lost && !it.is_terminal() && !record.stopped);
+            alloc.is_some_and(|it| now.since(*lost_at) < it.fence.unwrap_or(state.settings.lost_run_timeout))
+        });
+    }
+
     fn check_limit(&self, step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
         let is_serial = self.job.schedule.as_ref().is_some_and(|it| it.overlap != Overlap::Allow);
         let limit = if is_serial { 1 } else { self.job.max_concurrent_runs.unwrap() as usize };
         // Only a placement is checked, because a new version may lower the limit and a lost node may return.
-        let count = present(step.after, record).count();
+        let count = present(step.after, record).count() + self.unreachable.len();
         let is_placed = present(step.after, record).any(|alloc| alloc.created == step.after.revision);
         ensure("run_limit", count <= limit || !is_placed, || {
             format!("{} has {count} runs at once, but the limit is {limit}", record.key)
@@ -174,9 +205,14 @@ impl JobChecks {
             let Desired::Stop(reason) = alloc.desired else { continue };
             let is_replaced = self.may_replace && alloc.run < Some(record.runs.last_id);
             let is_requested = step.command.kind == Kind::RestartAlloc { alloc: alloc.id };
+            let is_displaced = reason == NodeLost
+                && (alloc.fence.is_some()
+                    || record.is_tied_to_data(alloc)
+                    || !runs_at_most_once(record, alloc));
             let holds = is_replaced
                 || is_requested
-                || [JobStopped, NodeLost, NodeUnsuitable, Preempted, Drained].contains(&reason);
+                || is_displaced
+                || [JobStopped, NodeUnsuitable, Preempted, Drained].contains(&reason);
             ensure("undisturbed_runs", holds, || format!("alloc {} is stopped for {reason:?}", alloc.id.0))?;
         }
         Ok(())

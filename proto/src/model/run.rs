@@ -22,7 +22,8 @@ named_enum! {
         Running = "running",
         Succeeded = "succeeded",
         Failed = "failed",
-        /// The run's node was lost, so the result is unknown. The status can still change if the node returns.
+        /// The run's node was lost and has not returned in time, so the result is unknown. The status can still change
+        /// if the node returns.
         Lost = "lost",
         /// The job was stopped, or a newer run replaced this one.
         Canceled = "canceled",

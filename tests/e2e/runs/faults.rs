@@ -169,7 +169,7 @@ fn fixed_time_runs_once_on_both_daylight_saving_nights() {
 }
 
 #[test]
-fn run_on_a_lost_node_is_not_replaced_and_does_not_block_the_next() {
+fn run_on_a_lost_node_blocks_the_next_until_it_is_given_up_and_is_never_killed() {
     let mut cluster = Cluster::start(1);
     let markers = Markers::new(cluster.dir());
     let (ids, go) = (markers.path("ids"), markers.path("go"));
@@ -189,11 +189,22 @@ fn run_on_a_lost_node_is_not_replaced_and_does_not_block_the_next() {
     until(TIMEOUT, "the task has written its ID", || markers.numbers("ids").pop().ok_or(String::new()));
     process::signal(cluster.agent_pid(0), Signal::SIGSTOP);
     cluster.add_agent();
+    until(TIMEOUT, "the node is lost", || {
+        let why = cluster.run(&["why", "backup"]).stdout;
+        why.contains("run 1 is given up as lost, unless its node returns").then_some(()).ok_or(why)
+    });
+    let refused = cluster.run(&["trigger", "backup"]);
+    assert!(refused.code != 0 && refused.stderr.contains("run 1 may still be running"), "{refused:?}");
+    assert_eq!(cluster.run(&["operator", "settings", "set", "lost_run_timeout=1s"]).code, 0);
     wait(&cluster, 1, "lost");
-    markers.write("go");
     trigger(&cluster);
-    wait(&cluster, 2, "succeeded");
+    wait(&cluster, 2, "running");
     process::signal(cluster.agent_pid(0), Signal::SIGCONT);
+    wait(&cluster, 1, "running");
+    let status = cluster.run(&["status", "backup", "--json"]).json();
+    assert!(status["allocs"].as_array().expect("allocs").iter().all(|it| it["desired"] == "run"), "{status}");
+    markers.write("go");
     wait(&cluster, 1, "succeeded");
+    wait(&cluster, 2, "succeeded");
     assert_eq!(markers.numbers("ids"), [1, 2]);
 }

@@ -140,9 +140,10 @@ async fn wait_until_ended(
             return Ok(view);
         }
         let reason = view.waiting.as_ref().map(|waiting| waiting.message.clone());
-        let state = Some((view.run.status, view.run.alloc, view.retry_at, reason));
+        let state = Some((view.run.status, view.run.alloc, view.retry_at, reason, view.run.message.clone()));
         if state != shown {
-            let is_delayed = view.waiting.is_some() || view.retry_at.is_some();
+            let is_delayed =
+                view.waiting.is_some() || view.retry_at.is_some() || !view.run.message.is_empty();
             progress.line(&Line::new(
                 if is_delayed { Tone::Warn } else { Tone::Plain },
                 summary(job, &view, now()),

@@ -53,6 +53,7 @@ fn collectable(state: &State, job: &JobRecord, now: Timestamp) -> Vec<AllocId> {
             alloc.lost
                 && !alloc.holds_resources
                 && !job.awaits_return(alloc)
+                && job.run_of(alloc).is_none_or(|open| !open.is_unreachable)
                 && old(alloc.lost_at)
                 && expires_at.is_none_or(|expires_at| expires_at <= now)
         })

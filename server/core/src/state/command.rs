@@ -474,6 +474,8 @@ pub enum RolloutStep {
     Succeed,
     /// The deployment has missed its `progress_deadline`, for the given reason.
     Fail(String),
+    /// The node of the run with this ID has not returned in time, so the run no longer counts as in progress.
+    GiveUpRun(u64),
     /// The colocated job stops, and then starts on this node.
     Move(NodeId, super::MoveCause),
 }

@@ -190,6 +190,11 @@ impl State {
         for open in runs.open.values() {
             let alloc = open.run.alloc.and_then(|id| self.allocs.get(id)).filter(|it| !it.is_terminal());
             let is_consistent = match open.run.status {
+                RunStatus::Pending | RunStatus::Running if open.is_unreachable => {
+                    let is_lost_in_slot = alloc.is_some_and(|it| it.lost && Some(it.index) == open.slot);
+                    is_lost_in_slot && self.run_given_up_at(open).is_some() && !job.stopped
+                }
+                _ if open.is_unreachable => false,
                 RunStatus::Queued => open.slot.is_none() && !is_below_limit && !job.stopped,
                 RunStatus::Pending => {
                     open.slot.is_some() && (!job.stopped || alloc.is_some_and(|it| !it.lost))

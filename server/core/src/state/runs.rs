@@ -9,6 +9,7 @@ use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::{Alloc, JobRecord, State};
+use crate::fence::fence_wait;
 
 /// The number of ended runs that a job keeps. It keeps as many records of skipped and missed times.
 pub const RUNS_KEPT: usize = 100;
@@ -48,6 +49,9 @@ pub struct OpenRun {
     pub retry_at: Option<Timestamp>,
     /// The newer run for which this one is being stopped.
     pub replaced_by: Option<u64>,
+    /// The run's node is lost, but the run may still be running. It stays in progress and is not placed again. See
+    /// [`State::run_given_up_at`].
+    pub is_unreachable: bool,
 }
 
 /// The position of a job in its schedule. All times are wall-clock times, which no clock step moves.
@@ -146,6 +150,11 @@ impl Runs {
     pub fn admitted(&self) -> impl Iterator<Item = (u32, &OpenRun)> {
         self.in_progress().filter_map(|open| Some((open.slot?, open)))
     }
+
+    /// Returns the admitted runs whose node is lost and has not been given up.
+    pub fn unreachable(&self) -> impl Iterator<Item = &OpenRun> {
+        self.open.values().filter(|open| open.is_unreachable)
+    }
 }
 
 impl JobRecord {
@@ -167,6 +176,14 @@ impl JobRecord {
 }
 
 impl State {
+    /// Returns when an unreachable run becomes `lost`, unless its node returns: when its fence has expired, or else
+    /// after `lost_run_timeout`. Returns `None` for other runs.
+    #[must_use]
+    pub fn run_given_up_at(&self, open: &OpenRun) -> Option<Timestamp> {
+        let alloc = self.allocs.get(open.run.alloc.filter(|_| open.is_unreachable)?)?;
+        Some(alloc.lost_at?.plus(alloc.fence.map_or(self.settings.lost_run_timeout, fence_wait)))
+    }
+
     /// Returns the node to which the data of a job with runs is bound, and the nodes of the runs that use local data.
     /// All of them are the same node.
     pub fn run_data_nodes<'s>(&'s self, record: &'s JobRecord) -> impl Iterator<Item = NodeId> + 's {

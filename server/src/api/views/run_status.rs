@@ -6,7 +6,7 @@ use jobspec::schedule::describe;
 use proto::model::{Run, RunStatus};
 use proto::view::{ExplanationLine, RunsSummary};
 use server_core::health::{describe_run, next_run_at};
-use server_core::state::JobRecord;
+use server_core::state::{JobRecord, State};
 
 const OPEN_RUNS_SHOWN: usize = 20;
 const ENDED_RUNS_SHOWN: usize = 5;
@@ -47,14 +47,18 @@ pub(super) fn present(record: &JobRecord) -> Vec<ExplanationLine> {
 }
 
 /// Explains when the job runs next.
-pub(super) fn next(record: &JobRecord) -> Vec<ExplanationLine> {
+pub(super) fn next(state: &State, record: &JobRecord) -> Vec<ExplanationLine> {
     let key = &record.key;
     let retries = record.runs.in_progress().filter_map(|open| {
         Some(ExplanationLine::new(Some(open.retry_at?), format!("run {} is retried", open.run.id)))
+    });
+    let losses = record.runs.unreachable().map(|open| {
+        let text = format!("run {} is given up as lost, unless its node returns", open.run.id);
+        ExplanationLine::new(state.run_given_up_at(open), text)
     });
     let text = match record.current().job.schedule {
         Some(_) => format!("the next scheduled run; `minijob trigger {key}` starts a run now"),
         None => format!("the job runs on request: `minijob dispatch {key}`"),
     };
-    retries.chain([ExplanationLine::new(next_run_at(record), text)]).collect()
+    retries.chain(losses).chain([ExplanationLine::new(next_run_at(record), text)]).collect()
 }

@@ -200,6 +200,10 @@ fn lost_and_unplaceable_runs_are_notified() {
     cluster.trigger();
     cluster.world.settle_healthy();
     cluster.world.lose(cluster.world.node(0));
+    cluster.wait(100);
+    assert_eq!(cluster.take(), [""; 0], "the node may return");
+    cluster.world.advance(600_000);
+    cluster.world.settle();
     cluster.trigger();
     cluster.wait(61);
     assert_eq!(cluster.take(), ["firing a run_failed", "firing a unplaceable"]);

@@ -11,7 +11,7 @@ use super::group::GroupView;
 use super::{GroupDiff, SlotRequest};
 use crate::fence::Fences;
 use crate::scheduler::dependencies;
-use crate::state::{Alloc, OpenRun, State};
+use crate::state::{Alloc, OpenRun, RolloutStep, State};
 
 impl GroupView<'_> {
     /// Computes the placements of the job's runs. The view must contain the allocations of all groups, because a new
@@ -23,8 +23,15 @@ impl GroupView<'_> {
         let strays = self.active.iter().filter(|alloc| alloc.run.is_none()).map(|alloc| alloc.id).collect();
         self.stop_all(&strays, StopReason::Replaced, &mut diff);
 
-        let filled: BTreeSet<u32> =
+        let mut filled: BTreeSet<u32> =
             self.active.iter().chain(&self.stopping).map(|alloc| alloc.index).collect();
+        for open in self.record.runs.unreachable() {
+            filled.extend(open.slot);
+            match state.run_given_up_at(open) {
+                Some(due) if due > now => diff.wake_by(due),
+                _ => diff.steps.push(RolloutStep::GiveUpRun(open.run.id)),
+            }
+        }
         let mut available = (self.record.current().job.run_limit() as usize).saturating_sub(filled.len());
         let mut waiting = BTreeSet::new();
         let is_awaited = |alloc: &&&Alloc| {
@@ -40,7 +47,10 @@ impl GroupView<'_> {
             loss_wait = obstacle.message;
         }
 
-        let data_node = self.group.has_local_data().then(|| state.run_data_nodes(self.record).next());
+        // An unreachable run may have started and created the data without reporting it.
+        let unreachable_nodes = self.record.runs.unreachable().filter_map(|open| open.run.node);
+        let mut data_nodes = state.run_data_nodes(self.record).chain(unreachable_nodes);
+        let data_node = self.group.has_local_data().then(|| data_nodes.next());
         if data_node == Some(None) {
             // The first run decides where the data is.
             available = available.min(1);

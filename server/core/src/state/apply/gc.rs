@@ -73,7 +73,7 @@ impl State {
     /// Removes an allocation from the state and notifies its agent, which can then delete it too.
     fn remove_alloc(&mut self, id: AllocId, changes: &mut Changes) {
         let Some(alloc) = self.allocs.remove(id) else { return };
-        self.forget_lost_run(&alloc);
+        self.forget_lost_run(&alloc, changes);
         if let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) {
             record.remove_alloc(&alloc);
         }

@@ -143,7 +143,7 @@ impl State {
             }
             Kind::AllocStatus { node, generation, statuses } => self.alloc_status(node, generation, statuses, changes),
             Kind::PutHealth { healthy } => self.put_health(&healthy, changes),
-            Kind::PutSettings(settings) => self.put_settings(settings),
+            Kind::PutSettings(settings) => self.put_settings(settings, changes),
             Kind::SetSettings(list) => self.set_settings(&list, &actor, changes),
             Kind::Gc(gc) => self.collect_garbage(&gc, changes),
             Kind::PutAuthority(authority) => self.put_authority(authority),

@@ -141,13 +141,15 @@ impl State {
     ) -> Result<(), &'static str> {
         let is_waiting = |index: u32| {
             let open = record.runs.admitted().find(|(slot, _)| *slot == index);
-            open.is_some_and(|(_, open)| open.retry_at.is_none_or(|due| due <= self.now))
-                && record.filled.values().all(|slots| !slots.contains_key(&index))
+            open.is_some_and(|(_, open)| {
+                !open.is_unreachable && open.retry_at.is_none_or(|due| due <= self.now)
+            }) && record.filled.values().all(|slots| !slots.contains_key(&index))
         };
         if !(placement.first_index..).take(placement.count as usize).all(is_waiting) {
             return Err("slot has no waiting run");
         }
-        if record.occupant_count() + placement.count as usize > record.current().job.run_limit() as usize {
+        let placed = record.occupant_count() + record.runs.unreachable().count();
+        if placed + placement.count as usize > record.current().job.run_limit() as usize {
             return Err("group is full");
         }
         if group.has_local_data() && self.run_data_nodes(record).any(|node| node != placement.node) {

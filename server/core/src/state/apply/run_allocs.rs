@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::ids::AllocId;
+use proto::ids::{AllocId, JobKey};
 use proto::model::{AllocState, Desired, ExitReason, Group, OnExhausted, Reason, Run, RunStatus, StopReason};
 use proto::time::Timestamp;
 
@@ -37,6 +37,7 @@ impl State {
             alloc.run.filter(|_| alloc.is_occupant()).and_then(|run| self.open_run_mut(&alloc.job, run));
         let Some(open) = open else { return };
         open.retry_at = None;
+        open.is_unreachable = false;
         let run = Arc::make_mut(&mut open.run);
         let status = if alloc.has_started() { RunStatus::Running } else { RunStatus::Pending };
         (run.status, run.started_at, run.ended_at) = (status, run.started_at.or(started_at), None);
@@ -49,51 +50,81 @@ impl State {
         }
     }
 
-    /// Lets the run of an allocation whose node has returned continue, unless other runs have taken its place.
+    /// Lets the run of an allocation whose node has returned continue, even beside later runs. It is stopped only if it
+    /// was placed again, if its data is now on another node, or if its fence forbids the overlap.
     pub(super) fn find_run(&mut self, id: AllocId, changes: &mut Changes) {
         self.sync_run(id, changes);
         let Some(alloc) = self.allocs.get(id).filter(|it| it.run.is_some()) else { return };
         let Some(record) = self.jobs.get(&alloc.job) else { return };
         let may_continue = record.run_of(alloc).is_some_and(|open| open.replaced_by.is_none())
-            && record.occupant_count() <= record.current().job.run_limit() as usize
+            && (alloc.fence.is_none()
+                || record.occupant_count() <= record.current().job.run_limit() as usize)
             && self.run_data_nodes(record).all(|node| node == alloc.node || !record.is_tied_to_data(alloc));
         if !may_continue {
             self.mark_stopping(&PlanStop { alloc: id, reason: StopReason::NodeLost }, changes);
         }
     }
 
-    /// A lost run stays open, because its node may return with the result. It no longer delays other runs.
+    /// Handles the loss of a run's node. The run waits for the node, unless its job is stopped or has
+    /// `disconnect.replace`.
     fn lose_run(&mut self, alloc: &Alloc, changes: &mut Changes) {
         let Some(record) = self.jobs.get(&alloc.job) else { return };
         let Some(open) = record.run_of(alloc).filter(|open| open.run.status.is_in_progress()) else { return };
-        let is_replaced = !record.stopped
-            && open.replaced_by.is_none()
-            && record.spec_of(alloc).is_some_and(|spec| !spec.runs_at_most_once());
-        let (id, now) = (open.run.id, self.now);
-        let Some(runs) = self.jobs.get_mut(&alloc.job).map(|record| &mut record.runs) else { return };
-        let Some(open) = runs.open.get_mut(&id) else { return };
-        let run = Arc::make_mut(&mut open.run);
-        let (status, reason, message) = node_was_lost(run);
-        (run.reason, run.message) = (reason, message);
-        if is_replaced {
-            run.status = RunStatus::Pending;
-            return;
+        let id = open.run.id;
+        let may_repeat = record.spec_of(alloc).is_some_and(|spec| !spec.runs_at_most_once());
+        if record.stopped || (may_repeat && open.replaced_by.is_some()) {
+            self.give_up_run(&alloc.job, id, changes);
+            return self.admit_runs(&alloc.job, changes);
         }
-        (run.status, run.ended_at) = (status, Some(now));
-        let run = open.run.clone();
-        runs.last_result = Some(run.clone());
-        self.record_run_event(&alloc.job, &run, changes);
-        self.admit_runs(&alloc.job, changes);
+        let Some(open) = self.open_run_mut(&alloc.job, id) else { return };
+        let run = Arc::make_mut(&mut open.run);
+        let (_, reason, message) = node_was_lost(run);
+        run.reason = reason;
+        if may_repeat {
+            (run.status, run.message) = (RunStatus::Pending, message);
+        } else {
+            run.message = format!("node {} is not responding", run.node_name.as_deref().unwrap_or_default());
+            open.is_unreachable = true;
+        }
     }
 
-    /// Ends a lost run whose allocation is being removed from the state.
-    pub(super) fn forget_lost_run(&mut self, alloc: &Alloc) {
-        let Some(record) = self.jobs.get_mut(&alloc.job) else { return };
-        let Some(open) = record.run_of(alloc).filter(|open| open.run.status == RunStatus::Lost) else {
-            return;
-        };
+    /// Gives up an unreachable run, unless its node has returned or the timeout was raised since the leader's decision.
+    pub(super) fn give_up_overdue_run(&mut self, key: &JobKey, id: u64, changes: &mut Changes) {
+        let open = self.jobs.get(key).and_then(|record| record.runs.open.get(&id));
+        if open.and_then(|open| self.run_given_up_at(open)).is_some_and(|at| at <= self.now) {
+            self.give_up_run(key, id, changes);
+            self.admit_runs(key, changes);
+        }
+    }
+
+    /// Marks a run as lost, so that it no longer delays other runs. It stays open, because its node may return with the
+    /// result. The caller admits the next run.
+    pub(super) fn give_up_run(&mut self, key: &JobKey, id: u64, changes: &mut Changes) {
+        let Some(runs) = self.jobs.get_mut(key).map(|record| &mut record.runs) else { return };
+        let Some(open) = runs.open.get_mut(&id) else { return };
+        open.is_unreachable = false;
+        let run = Arc::make_mut(&mut open.run);
+        let (status, reason, message) = node_was_lost(run);
+        (run.status, run.reason, run.message) = (status, reason, message);
+        run.ended_at = Some(self.now);
+        let run = open.run.clone();
+        runs.last_result = Some(run.clone());
+        self.record_run_event(key, &run, changes);
+    }
+
+    /// Ends a lost or unreachable run whose allocation is being removed from the state.
+    pub(super) fn forget_lost_run(&mut self, alloc: &Alloc, changes: &mut Changes) {
+        let Some(open) = self.jobs.get(&alloc.job).and_then(|record| record.run_of(alloc)) else { return };
         let (id, result) = (open.run.id, node_was_lost(&open.run));
-        record.runs.close(id, result, self.now);
+        if open.is_unreachable {
+            self.give_up_run(&alloc.job, id, changes);
+            self.admit_runs(&alloc.job, changes);
+        } else if open.run.status != RunStatus::Lost {
+            return;
+        }
+        if let Some(record) = self.jobs.get_mut(&alloc.job) {
+            record.runs.close(id, result, self.now);
+        }
     }
 
     /// Ends the run of a terminal allocation, or lets it be placed again. `before` is the allocation's previous record.
@@ -103,6 +134,7 @@ impl State {
         let (id, now) = (open.run.id, self.now);
         let sequel = sequel(record, open, (before, alloc), now);
         let Some(open) = self.open_run_mut(&alloc.job, id) else { return };
+        open.is_unreachable = false;
         let run = Arc::make_mut(&mut open.run);
         copy_exit(alloc, run, now);
         match sequel {

@@ -79,10 +79,10 @@ impl State {
         record.runs.last_id += 1;
         let id = record.runs.last_id;
         let run = Arc::new(Run { id, status: RunStatus::Queued, created_at: self.now, ..run });
-        record
-            .runs
-            .open
-            .insert(id, OpenRun { run, slot: None, retries: 0, retry_at: None, replaced_by: None });
+        record.runs.open.insert(
+            id,
+            OpenRun { run, slot: None, retries: 0, retry_at: None, replaced_by: None, is_unreachable: false },
+        );
         id
     }
 
@@ -91,8 +91,8 @@ impl State {
         let Some(record) = self.jobs.get(key) else { return id };
         if record.current().job.schedule.as_ref().is_some_and(|schedule| schedule.overlap == Overlap::Replace)
         {
-            let older: Vec<u64> =
-                record.runs.in_progress().map(|it| it.run.id).filter(|it| *it != id).collect();
+            // This includes the lost runs, which must stop if their node returns.
+            let older: Vec<u64> = record.runs.open.keys().copied().filter(|it| *it != id).collect();
             older.into_iter().for_each(|old| self.replace_run(key, old, id, changes));
         }
         self.admit_runs(key, changes);
@@ -109,8 +109,8 @@ impl State {
         }
     }
 
-    /// Cancels the runs of a stopped job that have no allocation. The others end when theirs has exited.
-    /// Forgets the job's problems, so that the next start begins without an alert.
+    /// Cancels the runs of a stopped job that have no allocation, and gives up the unreachable ones. The others end when
+    /// their allocation has exited. Forgets the job's problems, so that the next start begins without an alert.
     pub(super) fn cancel_waiting_runs(&mut self, key: &JobKey, changes: &mut Changes) {
         if let Some(record) = self.jobs.get_mut(key) {
             record.runs.problems = Default::default();
@@ -119,6 +119,10 @@ impl State {
         let waiting = runs.map(|it| it.run.id).filter(|id| self.live_alloc_of_run(key, *id).is_none());
         for id in waiting.collect::<Vec<_>>() {
             self.end_run(key, id, job_was_stopped(), changes);
+        }
+        let unreachable = self.jobs.get(key).into_iter().flat_map(|record| record.runs.unreachable());
+        for id in unreachable.map(|it| it.run.id).collect::<Vec<_>>() {
+            self.give_up_run(key, id, changes);
         }
     }
 
@@ -157,9 +161,11 @@ impl State {
         self.jobs.get_mut(key)?.runs.open.get_mut(&id)
     }
 
+    /// Returns the allocation from which a run expects its result, or `None` if the run waits to be placed.
     fn live_alloc_of_run(&self, key: &JobKey, id: u64) -> Option<proto::ids::AllocId> {
-        let alloc = self.allocs.get(self.jobs.get(key)?.runs.open.get(&id)?.run.alloc?)?;
-        (!alloc.is_terminal() && !alloc.lost).then_some(alloc.id)
+        let open = self.jobs.get(key)?.runs.open.get(&id)?;
+        let alloc = self.allocs.get(open.run.alloc?).filter(|alloc| !alloc.is_terminal())?;
+        (!alloc.lost || open.is_unreachable || open.run.status == RunStatus::Lost).then_some(alloc.id)
     }
 
     /// Ends an open run and records its event. The caller admits the next run.
@@ -288,8 +294,18 @@ fn overlap_obstacle(record: &JobRecord) -> Option<String> {
         None => limit + MAX_QUEUED,
     };
     let count = record.runs.in_progress().count();
-    let oldest = &record.runs.in_progress().next().filter(|_| count >= capacity)?.run;
-    let state = if oldest.status == RunStatus::Running { "is still running" } else { "has not started yet" };
+    let open = record.runs.in_progress().next().filter(|_| count >= capacity)?;
+    let oldest = &open.run;
+    let state = if open.is_unreachable {
+        format!(
+            "may still be running on unreachable node {}",
+            oldest.node_name.as_deref().unwrap_or_default()
+        )
+    } else if oldest.status == RunStatus::Running {
+        "is still running".to_owned()
+    } else {
+        "has not started yet".to_owned()
+    };
     Some(match overlap {
         None => format!("its queue of {MAX_QUEUED} runs is full"),
         Some(Overlap::Queue) => format!("run {} {state}, and another run is already queued", oldest.id),
@@ -313,7 +329,13 @@ fn check_request(record: &JobRecord, idempotency_key: Option<&str>) -> Result<()
         return Err(Rejection::new(ErrorKind::Invalid, message));
     }
     overlap_obstacle(record).map_or(Ok(()), |obstacle| {
-        let hint = format!("try again when `minijob runs {key}` shows that a run has ended");
+        let hint = if record.runs.unreachable().next().is_some() {
+            format!(
+                "`minijob why {key}` shows when the run is given up; `minijob stop {key}` gives it up now"
+            )
+        } else {
+            format!("try again when `minijob runs {key}` shows that a run has ended")
+        };
         refuse(format!("cannot start a run of job `{key}`: {obstacle}"), hint)
     })
 }

@@ -8,7 +8,11 @@ use crate::state::{Changes, Outcome, Setting, SettingChange, Settings, State};
 
 impl State {
     /// Replaces all settings.
-    pub(super) fn put_settings(&mut self, settings: Settings) -> Outcome {
+    pub(super) fn put_settings(&mut self, settings: Settings, changes: &mut Changes) -> Outcome {
+        if settings.lost_run_timeout != self.settings.lost_run_timeout {
+            let affected = self.jobs.iter().filter(|(_, job)| job.runs.unreachable().next().is_some());
+            changes.jobs.extend(affected.map(|(key, _)| key.clone()));
+        }
         self.settings = settings;
         // Loading a snapshot trims events to the new limit. Trim them now so that all servers have the same
         // state.
@@ -28,7 +32,7 @@ impl State {
             Err(rejection) => return Outcome::Rejected(rejection),
         };
         let before = self.settings.clone();
-        self.put_settings(after);
+        self.put_settings(after, changes);
         if before.preemption != self.settings.preemption {
             // Blocked jobs may now be placed by preemption.
             changes.jobs.extend(self.blocked_jobs());

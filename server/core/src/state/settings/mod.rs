@@ -19,6 +19,8 @@ const DEAD_SERVER_TIMEOUT: Duration = Duration::from_secs(72 * 3600);
 /// Allowed range of the dead-server timeout. The minimum outlasts a reboot.
 const DEAD_SERVER_TIMEOUTS: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(365 * 24 * 3600));
+/// Allowed range of the time for which a run on a lost node counts as in progress.
+const LOST_RUN_TIMEOUT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30 * 24 * 3600));
 /// Allowed range of the agents' heartbeat interval. At the minimum, 1,000 nodes send 10,000 heartbeats a
 /// second.
 const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
@@ -66,6 +68,9 @@ pub struct Settings {
     /// How long rescheduling stays paused before it resumes node by node.
     #[serde(with = "millis")]
     pub reschedule_pause: Duration,
+    /// How long a run without a fence counts as in progress after its node was lost.
+    #[serde(with = "millis")]
+    pub lost_run_timeout: Duration,
     /// How long a server may be unreachable before it is removed from the cluster, provided that enough other
     /// servers remain.
     #[serde(with = "millis")]
@@ -87,6 +92,7 @@ impl Default for Settings {
             preemption: false,
             mass_loss_threshold: 34,
             reschedule_pause: Duration::from_secs(60),
+            lost_run_timeout: Duration::from_secs(600),
             dead_server_timeout: DEAD_SERVER_TIMEOUT,
             public_url: String::new(),
         }
@@ -105,6 +111,7 @@ pub enum Setting {
     Preemption,
     MassLossThreshold,
     ReschedulePause,
+    LostRunTimeout,
     DeadServerTimeout,
     PublicUrl,
 }
@@ -138,7 +145,7 @@ pub enum SettingRange {
 
 impl Setting {
     /// All settings, in documentation order.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Heartbeat,
         Self::NodeTimeout,
         Self::EventsPerSubject,
@@ -148,6 +155,7 @@ impl Setting {
         Self::Preemption,
         Self::MassLossThreshold,
         Self::ReschedulePause,
+        Self::LostRunTimeout,
         Self::DeadServerTimeout,
         Self::PublicUrl,
     ];
@@ -171,6 +179,7 @@ impl Setting {
             Self::Preemption => "preemption",
             Self::MassLossThreshold => "mass_loss_threshold",
             Self::ReschedulePause => "reschedule_pause",
+            Self::LostRunTimeout => "lost_run_timeout",
             Self::DeadServerTimeout => "dead_server_timeout",
             Self::PublicUrl => "public_url",
         }
@@ -197,6 +206,9 @@ impl Setting {
             Self::ReschedulePause => {
                 "how long rescheduling pauses after a mass loss before it resumes node by node"
             }
+            Self::LostRunTimeout => {
+                "how long a run on a lost node counts as in progress and blocks later runs"
+            }
             Self::DeadServerTimeout => {
                 "time after which an unreachable server is removed, if all other servers are up and at least three are voters"
             }
@@ -217,6 +229,7 @@ impl Setting {
             Self::Preemption => SettingRange::Switch,
             Self::MassLossThreshold => SettingRange::Count(1, 100),
             Self::ReschedulePause => SettingRange::Time(RESCHEDULE_PAUSE.0, RESCHEDULE_PAUSE.1),
+            Self::LostRunTimeout => SettingRange::Time(LOST_RUN_TIMEOUT.0, LOST_RUN_TIMEOUT.1),
             Self::DeadServerTimeout => SettingRange::Time(DEAD_SERVER_TIMEOUTS.0, DEAD_SERVER_TIMEOUTS.1),
             Self::PublicUrl => SettingRange::Url,
         }
@@ -246,6 +259,7 @@ impl Setting {
             Self::Preemption => SettingValue::Switch(settings.preemption),
             Self::MassLossThreshold => SettingValue::Count(settings.mass_loss_threshold as u64),
             Self::ReschedulePause => SettingValue::Time(settings.reschedule_pause),
+            Self::LostRunTimeout => SettingValue::Time(settings.lost_run_timeout),
             Self::DeadServerTimeout => SettingValue::Time(settings.dead_server_timeout),
             Self::PublicUrl => SettingValue::Url(settings.public_url.clone()),
         }
@@ -281,6 +295,9 @@ impl Setting {
             }
             (Self::ReschedulePause, SettingValue::Time(reschedule_pause)) => {
                 Settings { reschedule_pause, ..settings }
+            }
+            (Self::LostRunTimeout, SettingValue::Time(lost_run_timeout)) => {
+                Settings { lost_run_timeout, ..settings }
             }
             (Self::DeadServerTimeout, SettingValue::Time(dead_server_timeout)) => {
                 Settings { dead_server_timeout, ..settings }

@@ -95,7 +95,7 @@ fn existing_heartbeat_conflict_does_not_block_other_changes() {
 fn defaults_and_ranges_are_formatted_for_users() {
     let shown: Vec<String> =
         Setting::ALL.iter().map(|setting| setting.get(&Settings::default()).to_string()).collect();
-    assert_eq!(shown, ["1s", "4s", "200", "100", "1d", "10", "false", "34", "1m", "3d", "none"]);
+    assert_eq!(shown, ["1s", "4s", "200", "100", "1d", "10", "false", "34", "1m", "10m", "3d", "none"]);
     let rules: Vec<String> = Setting::ALL.iter().map(|setting| setting.rule()).collect();
     assert_eq!(
         rules,
@@ -109,6 +109,7 @@ fn defaults_and_ranges_are_formatted_for_users() {
             "true or false",
             "1 to 100",
             "1s to 1d",
+            "1s to 30d",
             "1m to 365d",
             "http://HOST[:PORT] or https://HOST[:PORT]"
         ]

@@ -40,7 +40,7 @@ pub(super) fn next_of_job(state: &State, record: &JobRecord) -> Vec<ExplanationL
     next.extend(live(state, record).flat_map(upcoming_attempts));
     next.truncate(MAX_ALLOCS_EXPLAINED);
     if record.current().job.has_runs() {
-        next.extend(super::super::run_status::next(record));
+        next.extend(super::super::run_status::next(state, record));
     }
     let last = record.live.iter().chain(
         record.groups.values().flat_map(|group_state| group_state.failed.values().map(|slot| &slot.last)),

@@ -31,6 +31,7 @@ impl State {
             RolloutStep::HandOver(replacement) => self.hand_over(replacement, changes),
             RolloutStep::TimeOut(alloc) => self.time_out(alloc, changes),
             RolloutStep::Move(node, cause) => self.move_job(&step.job, node, cause, changes),
+            RolloutStep::GiveUpRun(run) => self.give_up_overdue_run(&step.job, run, changes),
             RolloutStep::Succeed => self.succeed(&step.job, changes),
             RolloutStep::Block(blocked) => self.block(&step.job, blocked, changes),
             RolloutStep::Unblock if is_blocked => self.unblock(&step.job, changes),

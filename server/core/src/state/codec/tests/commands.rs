@@ -298,6 +298,7 @@ fn settings() -> impl Strategy<Value = Settings> {
                 preemption,
                 mass_loss_threshold,
                 reschedule_pause,
+                lost_run_timeout: timeout,
                 dead_server_timeout: timeout,
                 public_url: format!("https://example.com:{mass_loss_threshold}"),
             }

@@ -13,6 +13,8 @@ use crate::controllers::{Controller, ScheduleController};
 use crate::state::{Kind, Outcome, Runs};
 use crate::testing::{World, batch, job};
 
+mod lost;
+
 /// The time at which each test starts, in minutes since 1970.
 const START: u64 = 30_000_000;
 
@@ -169,31 +171,6 @@ fn stop_cancels_runs_and_start_does_not_catch_up() {
     world.apply(Kind::StartJob { key: key() });
     pass(&mut world, 60);
     assert_eq!(records(&world), "1:canceled 2:canceled 13:pending");
-}
-
-#[test]
-fn lost_run_is_not_repeated_and_gets_its_result_when_its_node_returns() {
-    for (wait, state, expected) in [
-        (0, AllocState::Running, "1:running"),
-        (60, AllocState::Complete, "1:succeeded 2:pending"),
-        (60, AllocState::Running, "1:running 2:pending"),
-    ] {
-        let mut world = start(periodic(Overlap::Skip, IfMissed::RunOnce));
-        pass(&mut world, 60);
-        let first = world.live("cron")[0];
-        report(&mut world, first, AllocState::Running);
-        let node = world.alloc(first).node;
-        world.lose(node);
-        pass(&mut world, 0);
-        assert_eq!((records(&world), world.live("cron")), ("1:lost".into(), vec![first]));
-        pass(&mut world, wait);
-        let epoch = world.state.cluster_epoch.expect("a leader is established");
-        world.register(world.index_of(node), vec![(epoch, status(first, state))]);
-        pass(&mut world, 0);
-        assert_eq!(records(&world), expected);
-        // The old run continues only if no other has taken its place.
-        assert_eq!(world.alloc(first).desired == Desired::Run, wait == 0);
-    }
 }
 
 #[test]
