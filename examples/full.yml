@@ -61,7 +61,8 @@ groups:
       # Canaries need `order: start_first`, which a fenced group such as this one cannot use.
       canary: 0
       auto_promote: false
-      on_crash: fail
+      on_crash: restart
+      crash_deadline: 1m
     migrate:
       max_parallel: 1
       min_healthy_time: 5s

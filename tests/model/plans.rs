@@ -193,6 +193,7 @@ fn describe(world: &World, decision: &Decision, after: &World) -> Vec<String> {
     lines.extend(decision.plan.steps.iter().map(|step| match &step.step {
         RolloutStep::HandOver(id) => format!("hand {} over to its replacement", name(*id)),
         RolloutStep::TimeOut(id) => format!("{} has timed out", name(*id)),
+        RolloutStep::CrashLoop(alloc) => format!("fail the crash loop of {alloc}"),
         RolloutStep::GiveUpRun(run) => format!("give up run {run} of {}", step.job),
         RolloutStep::Move(node, _) => format!("move {} to {node}", step.job),
         RolloutStep::Promote => format!("promote version {} of {}", step.version, step.job),

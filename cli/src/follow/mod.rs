@@ -49,6 +49,15 @@ pub struct Follower {
     /// When each started allocation with `on_crash: restart` must be healthy, if no deployment has a deadline for
     /// it. These are times of the local clock.
     deadlines: BTreeMap<AllocId, Timestamp>,
+    /// When each of those allocations misses its `crash_deadline`, while it is in a crash loop.
+    crash_deadlines: BTreeMap<AllocId, CrashDeadline>,
+}
+
+/// One deadline on two clocks, which need not agree.
+#[derive(Clone, Copy, Debug)]
+struct CrashDeadline {
+    cluster: Timestamp,
+    local: Timestamp,
 }
 
 /// The result of processing one status.
@@ -71,6 +80,7 @@ impl Follower {
             failure_unconfirmed: false,
             follows_deployment: false,
             deadlines: BTreeMap::new(),
+            crash_deadlines: BTreeMap::new(),
         }
     }
 
@@ -150,6 +160,7 @@ impl Follower {
         let is_open = matches!(state, FollowState::InProgress | FollowState::Finished(Outcome::Healthy));
         if !is_open || status.summary.version != self.goal.version || status.summary.kind.is_batch() {
             self.deadlines.clear();
+            self.crash_deadlines.clear();
             return state;
         }
         let has_failed = |alloc: &&AllocView| {
@@ -164,14 +175,18 @@ impl Follower {
             !is_deployed && alloc.state == AllocState::Running && alloc.desired == "run" && !alloc.lost
         };
         let known = std::mem::take(&mut self.deadlines);
+        let known_crashes = std::mem::take(&mut self.crash_deadlines);
         for alloc in status.allocs.iter().filter(is_timed) {
             let Some(group) = status.groups.get(&alloc.group) else { continue };
             let Some(tolerance) = group.crash_tolerance_ms.map(Duration::from_millis) else { continue };
             let deadline = known.get(&alloc.id).copied().unwrap_or(now.plus(tolerance));
-            if let Some(failure) = outcome::overdue(alloc, group.step).filter(|_| deadline <= now) {
+            let crash_deadline = crash_deadline(alloc, known_crashes.get(&alloc.id).copied(), now);
+            let is_due = deadline <= now || crash_deadline.is_some_and(|it| it.local <= now);
+            if let Some(failure) = outcome::overdue(alloc, group.step).filter(|_| is_due) {
                 return FollowState::Finished(Outcome::Failed(Box::new(failure)));
             }
             self.deadlines.insert(alloc.id, deadline);
+            self.crash_deadlines.extend(crash_deadline.map(|it| (alloc.id, it)));
         }
         let is_unfinished = |group: &GroupStatus| group.step && group.complete + group.failed < group.desired;
         // With `--wait`, a first version that may crash must also last for `min_healthy_time`.
@@ -213,10 +228,12 @@ impl Follower {
         self.follows_deployment && self.last.as_ref().is_some_and(is_deploying)
     }
 
-    /// Returns the next `healthy_deadline` that the follower watches itself. It needs a status at that time.
+    /// Returns the next `healthy_deadline` or `crash_deadline` that the follower watches itself. It needs a status at
+    /// that time.
     #[must_use]
     pub fn next_deadline(&self, now: Timestamp) -> Option<Timestamp> {
-        self.deadlines.values().copied().filter(|at| *at > now).min()
+        let crash_deadlines = self.crash_deadlines.values().map(|it| it.local);
+        self.deadlines.values().copied().chain(crash_deadlines).filter(|at| *at > now).min()
     }
 
     /// Returns a line for each group that had no healthy allocation for a time during the followed deployment.
@@ -243,6 +260,19 @@ impl Follower {
     pub fn last(&self) -> Option<&JobStatus> {
         self.last.as_ref()
     }
+}
+
+/// Converts the `crash_deadline` of an allocation to the local clock, unless it is already `known`. The servers report it
+/// right after a crash, so the time of the last exit stands for the cluster's current time.
+fn crash_deadline(alloc: &AllocView, known: Option<CrashDeadline>, now: Timestamp) -> Option<CrashDeadline> {
+    let cluster = alloc.crash_deadline_at?;
+    let crashed_at = alloc.tasks.iter().filter_map(|task| Some(task.last_exit.as_ref()?.at)).max()?;
+    let local = now.plus(cluster.since(crashed_at));
+    Some(
+        known
+            .filter(|it| it.cluster == cluster && it.local < local)
+            .unwrap_or(CrashDeadline { cluster, local }),
+    )
 }
 
 fn is_deploying(status: &JobStatus) -> bool {

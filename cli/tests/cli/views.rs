@@ -99,6 +99,7 @@ pub fn alloc(job: &str, index: u32, state: AllocState) -> AllocView {
         role: AllocRole::Occupant,
         canary: false,
         held: false,
+        crash_deadline_at: None,
         node: NodeId(1),
         node_name: "n1".into(),
         desired: "run".into(),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::named::named_enum;
 use super::{Group, Network};
-use crate::encoding::{is_default, millis};
+use crate::encoding::{is_default, millis, optional_millis};
 
 /// Controls how a new version replaces the allocations of a group. The settings have the same meanings as in
 /// Nomad's `update` block.
@@ -40,6 +40,10 @@ pub struct Update {
     pub auto_promote: bool,
     #[serde(default, skip_serializing_if = "is_default")]
     pub on_crash: OnCrash,
+    /// With [`OnCrash::Restart`]: how long a new allocation may keep crashing while its dependencies are healthy.
+    /// `None` means `healthy_deadline`.
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
+    pub crash_deadline: Option<Duration>,
 }
 
 /// What a deployment does when a task of the new version exits.
@@ -49,8 +53,8 @@ pub enum OnCrash {
     /// The deployment fails at once.
     #[default]
     Fail,
-    /// The task follows its restart policy. The deployment fails if the policy gives up, or if the allocation
-    /// is not healthy within `healthy_deadline`.
+    /// The task follows its restart policy. The deployment fails if the policy gives up, if the task still
+    /// crashes after `crash_deadline`, or if the allocation is not healthy within `healthy_deadline`.
     Restart,
 }
 
@@ -71,6 +75,7 @@ impl Default for Update {
             canary: 0,
             auto_promote: false,
             on_crash: OnCrash::Fail,
+            crash_deadline: None,
         }
     }
 }

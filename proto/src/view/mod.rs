@@ -281,6 +281,10 @@ pub struct AllocView {
     /// When the allocation became terminal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ended_at: Option<Timestamp>,
+    /// When the allocation misses `update.crash_deadline`. Present only while a task that has crashed repeatedly
+    /// waits for its restart, and the group's dependencies are healthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crash_deadline_at: Option<Timestamp>,
     /// The CPU and memory that the allocation reserves on its node.
     #[serde(default)]
     pub reserved: Resources,

@@ -63,6 +63,19 @@ fn ended_services_and_steps_start_again_and_services_are_addressed_by_name() {
 }
 
 #[test]
+fn first_version_that_keeps_crashing_fails_at_its_crash_deadline() {
+    let cluster = &one_node(&[]);
+    let job = crashing(1).with(json!({
+        "restart": {"attempts": -1, "delay": "500ms", "backoff": "constant"},
+        "update": {"on_crash": "restart", "crash_deadline": "2s", "healthy_deadline": "5m", "progress_deadline": "5m"},
+    }));
+    let began = std::time::Instant::now();
+    let output = run(cluster, &job);
+    assert!(output.code == 1 && output.stdout.contains("no database"), "{output:?}");
+    assert!((2..60).contains(&began.elapsed().as_secs()), "{output:?}");
+}
+
+#[test]
 fn first_version_may_crash_until_its_deadline() {
     let cluster = &one_node(&[]);
     let job = crashing(1).with(json!({

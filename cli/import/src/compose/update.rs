@@ -8,9 +8,17 @@ use super::keys;
 use super::project::Project;
 use super::value::{Node, Span};
 
+/// A `healthcheck` can extend `healthy_deadline` to many minutes, which a service that crashes does not need.
+const CRASH_DEADLINE: Duration = Duration::from_secs(60);
+
 /// Returns the policy that is closest to `docker compose up`.
 fn defaults() -> Update {
-    Update { order: Some(Order::StopFirst), on_crash: OnCrash::Restart, ..Update::default() }
+    Update {
+        order: Some(Order::StopFirst),
+        on_crash: OnCrash::Restart,
+        crash_deadline: Some(CRASH_DEADLINE),
+        ..Update::default()
+    }
 }
 
 /// Reads `update_config`, and returns it with its position.
@@ -114,6 +122,7 @@ mod tests {
         assert!(slow.update.max_parallel >= slow.count);
         let patient = task(&service("healthcheck: {start_period: 10m, interval: 1m, retries: 20}")).0;
         assert!(patient.update.healthy_deadline > Duration::from_secs(30 * 60), "{:?}", patient.update);
+        assert_eq!(patient.update.crash_deadline, Some(Duration::from_secs(60)));
         let invalid = error_text(&service("deploy: {update_config: {order: first}}"));
         assert!(invalid.contains("expected `start-first` or `stop-first`"), "{invalid}");
     }

@@ -102,6 +102,7 @@ fn alloc(index: u32, state: AllocState) -> AllocView {
         healthy: false,
         lost: false,
         draining: false,
+        crash_deadline_at: None,
         created_at: Timestamp(0),
         ended_at: state.is_terminal().then_some(Timestamp(5)),
         ports: BTreeMap::new(),

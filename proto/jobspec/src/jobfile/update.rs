@@ -26,7 +26,9 @@ keys!(UPDATE_KEYS: Level::Update => Update {
         "Number of new allocations that run beside the old ones until the deployment is promoted (default: 0)";
     auto_promote: boolean(), "Promote the deployment as soon as all canaries are healthy";
     on_crash: keyword(&OnCrash::WORDS),
-        "Whether a crash of the new version fails the deployment at once, or follows the restart policy until `healthy_deadline` (default: `fail`)";
+        "Whether a crash of the new version fails the deployment at once, or follows the restart policy until `crash_deadline` (default: `fail`)";
+    crash_deadline: duration().optional(),
+        "With `on_crash: restart`, how long a new allocation may keep crashing while its dependencies are healthy (default: `healthy_deadline`)";
 });
 
 keys!(MIGRATE_KEYS: Level::Migrate => Migrate {
@@ -45,6 +47,10 @@ pub(super) fn policies(reader: &mut Reader<'_>, table: &Table<'_>, of_job: Updat
     }
     if let Some(node) = applicable(reader, table, "update", group.kind) {
         group.update = UPDATE_KEYS.decode_node(reader, node, "update", group.update);
+        // A group that turns `on_crash: restart` off has no way to unset the job's `crash_deadline`.
+        if of_job.on_crash == OnCrash::Restart && group.update.on_crash == OnCrash::Fail {
+            group.update.crash_deadline.take_if(|deadline| Some(*deadline) == of_job.crash_deadline);
+        }
     }
     if let Some(node) = applicable(reader, table, "migrate", group.kind) {
         group.migrate = MIGRATE_KEYS.decode_node(reader, node, "migrate", group.migrate);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::model::{Group, JobType, Migrate, Order, Update};
+use proto::model::{Group, JobType, Migrate, OnCrash, Order, Update};
 use proto::units::show_duration;
 
 use super::report::{Path, Report};
@@ -70,6 +70,7 @@ fn check_update(report: &mut Report, at: Path<'_>, group: &Group, is_colocated: 
             .add(at.key("healthy_deadline"), message)
             .hint(format!("set `progress_deadline` to at least {healthy}"));
     }
+    check_crash_deadline(report, at.key("crash_deadline"), update);
     if update.order == Some(Order::StartFirst)
         && let Some((obstacle, remedy)) = overlap_obstacle(group, is_colocated)
     {
@@ -83,6 +84,20 @@ fn check_update(report: &mut Report, at: Path<'_>, group: &Group, is_colocated: 
         report
             .add(at.key("auto_promote"), "`auto_promote` is `true`, but the group has no `canary`")
             .hint(hint);
+    }
+}
+
+fn check_crash_deadline(report: &mut Report, at: Path<'_>, update: &Update) {
+    let Some(deadline) = update.crash_deadline else { return };
+    if update.on_crash == OnCrash::Fail {
+        let message = "`crash_deadline` has no effect, because the first crash fails the deployment";
+        report.add(at, message).hint("add `on_crash: restart`, or remove `crash_deadline`").at_key();
+    } else if deadline > update.healthy_deadline {
+        let (crash, healthy) = (show_duration(deadline), show_duration(update.healthy_deadline));
+        let message = format!(
+            "`crash_deadline` is {crash}, but `healthy_deadline` fails the deployment after {healthy}"
+        );
+        report.add(at, message).hint(format!("set `healthy_deadline` to at least {crash}"));
     }
 }
 

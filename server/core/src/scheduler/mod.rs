@@ -3,6 +3,7 @@
 
 mod capacity;
 mod colocation;
+mod crash_loop;
 mod decision;
 mod dependencies;
 mod dry_run;
@@ -21,6 +22,7 @@ mod score;
 mod simulate_loss;
 mod system;
 
+pub use crash_loop::crash_deadline_at;
 pub use decision::{Decision, NodeScore, PlacementInfo};
 pub use dependencies::{has_unmet_dependency, with_progress};
 pub use dry_run::{DryRun, GroupDryRun, check_canaries, dry_run};

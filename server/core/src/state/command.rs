@@ -467,6 +467,8 @@ pub enum RolloutStep {
     HandOver(AllocId),
     /// This allocation has missed its `healthy_deadline`.
     TimeOut(AllocId),
+    /// This allocation has missed its `crash_deadline`.
+    CrashLoop(AllocId),
     Promote,
     Block(super::Blocked),
     /// The deployment is no longer blocked.

@@ -63,7 +63,8 @@ pub use command::{
 pub use dedup::DedupCache;
 pub use dependents::Dependents;
 pub use deployment::{
-    Blocked, Blocker, Deployment, DeploymentAction, GroupDeployment, Phase, Stage, crash_tolerance, steps,
+    Blocked, Blocker, Deployment, DeploymentAction, GroupDeployment, Phase, Stage, crash_deadline,
+    crash_tolerance, steps,
 };
 pub use disruption::{Disruption, DisruptionKind};
 pub use drain::{Drain, DrainAction};

@@ -404,6 +404,10 @@ pub struct Alloc {
     /// The time from which `healthy_deadline` counts: when the allocation was allowed to start, or when it last
     /// stopped being healthy.
     pub awaited_since: Timestamp,
+    /// When a task was first reported to wait for its restart after a crash. `crash_deadline` never counts from an
+    /// earlier time, so a slow image pull does not shorten it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub first_crash_at: Option<Timestamp>,
     /// Whether the allocation counts toward its node's usage. True until it is reported terminal or its node
     /// is lost.
     pub holds_resources: bool,

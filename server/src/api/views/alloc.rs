@@ -6,6 +6,7 @@ use proto::model::{AllocState, Desired, ExitReason, Protocol, TaskExit, TaskPhas
 use proto::view::{AllocRole, AllocView, TaskView};
 use server_core::format::{approx_duration, node_name};
 use server_core::health::{RescheduleInfo, after_failure};
+use server_core::scheduler::crash_deadline_at;
 use server_core::state::{Alloc, Role, State};
 
 use super::prometheus::bracketed;
@@ -50,6 +51,7 @@ pub(super) fn alloc_of(state: &State, alloc: &Alloc, reschedule: Option<&Resched
         draining: alloc.is_active() && state.nodes.is_draining(alloc.node),
         created_at: alloc.created_at,
         ended_at: alloc.ended_at,
+        crash_deadline_at: crash_deadline_at(state, alloc),
         reserved: alloc.resources,
         ports: alloc.ports.iter().cloned().collect(),
         addresses: addresses(state, alloc).unwrap_or_default(),

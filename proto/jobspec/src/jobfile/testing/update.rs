@@ -28,6 +28,7 @@ fn update() -> impl Strategy<Value = Update> {
             canary,
             auto_promote,
             on_crash: OnCrash::WORDS[canary as usize % 2].1,
+            crash_deadline: (canary == 1 && auto_promote).then_some(timing.healthy_deadline),
         },
     )
 }

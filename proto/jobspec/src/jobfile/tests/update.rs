@@ -20,7 +20,8 @@ fn short_form_sets_every_key() {
     let job =
         job("name: a\ncommand: b\nports: {http: {}}\nservices: [{tags: [live], canary_tags: [next]}]\n\
          update: {order: start_first, max_parallel: 2, min_healthy_time: 0s, healthy_deadline: 1s,\n  \
-         progress_deadline: 2s, auto_revert: false, canary: 1, auto_promote: true, on_crash: restart}\n");
+         progress_deadline: 2s, auto_revert: false, canary: 1, auto_promote: true, on_crash: restart,\n  \
+         crash_deadline: 1s}\n");
     let expected = Update {
         order: Some(Order::StartFirst),
         max_parallel: 2,
@@ -31,10 +32,19 @@ fn short_form_sets_every_key() {
         canary: 1,
         auto_promote: true,
         on_crash: proto::model::OnCrash::Restart,
+        crash_deadline: Some(Duration::from_secs(1)),
     };
     assert_eq!(job.groups["a"].update, expected);
     assert_eq!(job.groups["a"].services[0].canary_tags, ["next"]);
     assert!(brief(&job).contains("\nupdate:\n  order: start_first\n"), "{}", brief(&job));
+}
+
+#[test]
+fn group_that_fails_on_a_crash_inherits_no_crash_deadline() {
+    let job = job("name: a\nupdate: {on_crash: restart, crash_deadline: 1m}\ngroups:\n  \
+         b: {command: b, update: {max_parallel: 2}}\n  c: {command: c, update: {on_crash: fail}}\n");
+    let deadlines = ["b", "c"].map(|name| job.groups[name].update.crash_deadline);
+    assert_eq!(deadlines, [Some(Duration::from_secs(60)), None]);
 }
 
 #[test]

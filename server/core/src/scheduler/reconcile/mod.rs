@@ -7,6 +7,7 @@
 
 mod colocation;
 mod count;
+mod crash_loop;
 mod group;
 mod lost;
 mod missing;
@@ -152,6 +153,7 @@ pub(super) fn reconcile(
         }
     };
     let mut diffs: Vec<GroupDiff> = groups.into_iter().map(&mut diff_group).collect();
+    crash_loop::watch(state, record, &mut diffs, now);
     outcome::decide(state, record, &mut diffs, now);
     if job.colocate {
         colocation::restrict(state, record, &mut diffs, cache);

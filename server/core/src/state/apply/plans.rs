@@ -230,6 +230,7 @@ impl State {
             running_since: None,
             passing_since: None,
             awaited_since: now,
+            first_crash_at: None,
             holds_resources: true,
             resources,
             ports: footprint.ports.clone(),

@@ -75,6 +75,9 @@ impl State {
         alloc.reported = stamp;
         alloc.state = status.state;
         alloc.tasks = Arc::from(status.tasks);
+        if alloc.first_crash_at.is_none() && alloc.crashes().next().is_some() {
+            alloc.first_crash_at = Some(now);
+        }
         let runs = all_tasks_running(alloc) && !alloc.lost;
         let is_passing =
             runs && alloc.tasks.iter().all(|task| task.health.as_ref().is_none_or(CheckResult::is_passing));

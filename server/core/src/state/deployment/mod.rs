@@ -391,11 +391,21 @@ pub fn steps_of<'j>(job: &'j Job, group: &'j str) -> BTreeSet<&'j str> {
 /// for `on_crash: fail`. A step has no `update` settings, and uses those of the groups that wait for it.
 #[must_use]
 pub fn crash_tolerance(job: &Job, name: &str) -> Option<Duration> {
+    longest_tolerance(job, name, |update| update.healthy_deadline)
+}
+
+/// Like [`crash_tolerance`], but for the crashes that happen while the group's dependencies are healthy.
+#[must_use]
+pub fn crash_deadline(job: &Job, name: &str) -> Option<Duration> {
+    longest_tolerance(job, name, |update| update.crash_deadline.unwrap_or(update.healthy_deadline))
+}
+
+fn longest_tolerance(job: &Job, name: &str, limit: fn(&Update) -> Duration) -> Option<Duration> {
     let is_batch = job.groups.get(name)?.kind.is_batch();
     let tolerant = job.groups.iter().filter(|(_, group)| group.update.on_crash == OnCrash::Restart);
     let deciding =
         tolerant.filter(|(other, _)| *other == name || (is_batch && steps_of(job, other).contains(name)));
-    deciding.map(|(_, group)| group.update.healthy_deadline).max()
+    deciding.map(|(_, group)| limit(&group.update)).max()
 }
 
 /// Returns the steps of all service and system groups of the job.

@@ -1,6 +1,7 @@
 //! Deployment tests. Simulated agents run each allocation according to the name of its program.
 
 mod counts;
+mod crash_loops;
 mod failures;
 mod kept_volumes;
 mod orders;

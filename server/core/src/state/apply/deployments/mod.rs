@@ -2,6 +2,7 @@
 
 mod actions;
 mod begin;
+mod crash_loop;
 mod failure;
 mod spec_versions;
 
@@ -36,7 +37,8 @@ impl State {
             RolloutStep::Block(blocked) => self.block(&step.job, blocked, changes),
             RolloutStep::Unblock if is_blocked => self.unblock(&step.job, changes),
             RolloutStep::Unblock => {}
-            RolloutStep::Promote | RolloutStep::Fail(_) if !is_timed => {}
+            RolloutStep::Promote | RolloutStep::Fail(_) | RolloutStep::CrashLoop(_) if !is_timed => {}
+            RolloutStep::CrashLoop(alloc) => self.fail_crash_loop(alloc, changes),
             RolloutStep::Promote => self.promote(&step.job, "`auto_promote`", changes),
             RolloutStep::Fail(message) => {
                 self.fail_deployment(&step.job, RolloutFailure { message, tail: String::new() }, changes);
