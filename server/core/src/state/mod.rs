@@ -30,6 +30,7 @@ mod node_slots;
 mod node_table;
 mod nodes;
 pub mod passwords;
+mod plan;
 mod ports;
 mod records;
 mod reschedule_pause;
@@ -56,10 +57,7 @@ pub use cluster_version::{MAX_CLUSTER_VERSION, next_cluster_version};
 pub use codec::{RecordError, decode_command, encode_command, read_snapshot, write_snapshot};
 pub use colocation::{MoveCause, reruns_after_move};
 pub use command::COMMAND_BYTES_MAX;
-pub use command::{
-    Command, DecidingScore, DrainStep, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun,
-    PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep, RunnerUp,
-};
+pub use command::{Command, DrainStep, Gc, Kind, LivenessChange};
 pub use dedup::DedupCache;
 pub use dependents::Dependents;
 pub use deployment::{
@@ -80,6 +78,10 @@ pub use node_slots::NodeSlots;
 pub use node_table::{FittingNode, Load, NodeTable, ResourceRequest, Row, RowIndex, Score};
 pub use nodes::ALLOCS_PER_NODE;
 pub use nodes::Nodes;
+pub use plan::{
+    DecidingScore, PlaceReason, Plan, PlanItem, PlanRun, PlanStep, PlanStop, PlanUpdate, PlanWait,
+    RolloutStep, RunnerUp,
+};
 pub use ports::Ports;
 pub use records::MIN_HEALTHY_TIME;
 pub use records::{Alloc, FailedSlot, GroupState, JobRecord, NodeRecord, Restarting, VersionRecord, Wait};

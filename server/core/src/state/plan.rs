@@ -1,0 +1,176 @@
+//! The scheduler's plan, which the command `ApplyPlan` carries.
+
+use proto::ids::{AllocId, Generation, JobKey, JobVersion, LeaderEpoch, NodeId, Revision};
+use proto::model::StopReason;
+use serde::{Deserialize, Serialize};
+
+use super::Replacement;
+
+/// A set of scheduler decisions. The whole plan is rejected only if it is from another leader epoch or out of
+/// order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// The leader epoch in which the plan was made.
+    pub leader_epoch: LeaderEpoch,
+    /// A sequence number that increases within the leader epoch.
+    pub seq: u64,
+    /// Placements.
+    pub items: Vec<PlanItem>,
+    /// Allocations to stop.
+    pub stops: Vec<PlanStop>,
+    /// Steps of rollouts and deployments.
+    pub steps: Vec<PlanStep>,
+    /// Allocations to update in place.
+    pub updates: Vec<PlanUpdate>,
+    /// Groups that became blocked or unblocked.
+    pub waits: Vec<PlanWait>,
+}
+
+impl Plan {
+    /// Returns whether the plan contains no changes.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+            && self.stops.is_empty()
+            && self.steps.is_empty()
+            && self.updates.is_empty()
+            && self.waits.is_empty()
+    }
+}
+
+/// The placements for one group of one job version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanItem {
+    pub job: JobKey,
+    /// The job version that was scheduled. All placements are rejected if the job has a newer version.
+    pub version: JobVersion,
+    pub group: String,
+    /// The older version to place instead, while the deployment of `version` is unfinished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<JobVersion>,
+    /// Set if the placements are replacements for the occupants of their slots. Each run then has one slot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replacement: Option<Replacement>,
+    /// The placements, as runs of consecutive slots.
+    pub runs: Vec<PlanRun>,
+}
+
+/// A placement of `count` consecutive slots on one node. It is applied or rejected as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanRun {
+    pub node: NodeId,
+    /// The node generation that the scheduler saw.
+    pub generation: Generation,
+    /// The first slot.
+    pub first_index: u32,
+    /// The number of slots.
+    pub count: u32,
+    /// Why the node was chosen.
+    pub reason: PlaceReason,
+}
+
+/// Explains to users why a node was chosen. All fields are zero if no reason was recorded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlaceReason {
+    /// The number of nodes considered.
+    pub nodes: u32,
+    /// The number of feasible nodes.
+    pub feasible: u32,
+    /// The number of the group's allocations that were already on the node.
+    pub anti_affinity: u32,
+    /// A user restarted the allocation, so its previous node was preferred.
+    pub preferred: bool,
+    /// The previous allocation failed on this node, but no other node fits.
+    pub same_node: bool,
+    /// The slot's volumes are bound to this node.
+    pub has_data: bool,
+    /// The second-best node, if there was one and it was recorded.
+    pub runner_up: Option<RunnerUp>,
+}
+
+/// The second-best node for a placement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunnerUp {
+    pub node: NodeId,
+    /// The score on which this node lost.
+    pub deciding_score: DecidingScore,
+}
+
+/// The first score on which the chosen node beat the runner-up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DecidingScore {
+    /// The group has recently failed to start on the other node.
+    StartFailure,
+    /// The node matches the job's affinities better.
+    Affinity,
+    /// The node's spread value is further below its target.
+    Spread,
+    /// The node's failure domain has fewer allocations of the group.
+    Domain,
+    /// The node has fewer allocations of the group.
+    AntiAffinity,
+    /// The node has a better bin-packing score.
+    BinPack,
+    /// All scores were equal, and the node has the lower id.
+    Id,
+}
+
+/// A request to stop an allocation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanStop {
+    pub alloc: AllocId,
+    pub reason: StopReason,
+}
+
+/// A step of a job's rollout or deployment. It is dropped if the job has had a setback or a new version since.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanStep {
+    pub job: JobKey,
+    /// The job version that was evaluated.
+    pub version: JobVersion,
+    /// The revision of the state that was evaluated.
+    pub seen: Revision,
+    pub step: RolloutStep,
+}
+
+/// What a [`PlanStep`] does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutStep {
+    /// This replacement is ready, so the occupant of its slot stops.
+    HandOver(AllocId),
+    /// This allocation has missed its `healthy_deadline`.
+    TimeOut(AllocId),
+    /// This allocation has missed its `crash_deadline`.
+    CrashLoop(AllocId),
+    Promote,
+    Block(super::Blocked),
+    /// The deployment is no longer blocked.
+    Unblock,
+    Succeed,
+    /// The deployment has missed its `progress_deadline`, for the given reason.
+    Fail(String),
+    /// The node of the run with this ID has not returned in time, so the run no longer counts as in progress.
+    GiveUpRun(u64),
+    /// The colocated job stops, and then starts on this node.
+    Move(NodeId, super::MoveCause),
+}
+
+/// An in-place update: the allocation moves to a newer job version without a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanUpdate {
+    pub alloc: AllocId,
+    pub version: JobVersion,
+}
+
+/// Reports that a group cannot be placed, once per cause. An empty `message` clears the report.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlanWait {
+    pub job: JobKey,
+    /// The job version that was evaluated.
+    pub version: JobVersion,
+    pub group: String,
+    /// The number of unplaced allocations.
+    pub count: u32,
+    /// The human-readable cause.
+    pub message: String,
+}
