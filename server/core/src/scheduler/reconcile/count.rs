@@ -41,7 +41,7 @@ impl GroupView<'_> {
         let kept = self.active.iter().filter(|alloc| !self.surplus.contains(&alloc.index)).count();
         self.report_progress(
             state,
-            self.required(RolloutReason::Deployment).saturating_sub(kept),
+            self.required(RolloutReason::Deployment).min(self.final_target()).saturating_sub(kept),
             &mut diff,
             now,
         );
@@ -104,19 +104,19 @@ impl GroupView<'_> {
         self.stop_all(&victims, StopReason::ScaledDown, diff);
     }
 
-    /// Returns the slots beyond a lower count that does not apply yet. Slots that have the new version or a low index
-    /// are kept.
+    /// Returns the target once a lower count applies.
+    fn final_target(&self) -> usize {
+        (self.group.count as usize).saturating_sub(self.group_state.done.len())
+    }
+
+    /// Returns the highest slots, which a lower count removes once it applies.
     fn find_surplus(&self) -> BTreeSet<u32> {
-        let kept = (self.group.count as usize).saturating_sub(self.group_state.done.len());
-        if kept >= self.target {
+        if self.final_target() >= self.target {
             return BTreeSet::new();
         }
-        let all = self.active.iter().chain(&self.stopping).chain(&self.replacements);
-        let updated: BTreeSet<u32> =
-            all.filter(|alloc| self.is_current(alloc)).map(|alloc| alloc.index).collect();
-        let mut slots: Vec<u32> = self.active.iter().chain(&self.stopping).map(|alloc| alloc.index).collect();
-        slots.sort_by_key(|index| (!updated.contains(index), *index));
-        slots.into_iter().skip(kept).collect()
+        let slots: BTreeSet<u32> =
+            self.active.iter().chain(&self.stopping).map(|alloc| alloc.index).collect();
+        slots.into_iter().skip(self.final_target()).collect()
     }
 
     /// Ties each slot with bound volumes to its node, even after a failure there. These slots are placed

@@ -96,9 +96,7 @@ impl<'a> GroupView<'a> {
     /// Returns the number of slots in which a rollout for `cause` expects a healthy occupant. Only a drain waits for
     /// missing copies, because it has a deadline of its own.
     pub(super) fn required(&self, cause: RolloutReason) -> usize {
-        let reachable = self.target - if cause == RolloutReason::Drain { 0 } else { self.missing.count };
-        let held = self.record.count(self.name) - self.group.count;
-        reachable.min(self.target.saturating_sub(held as usize))
+        self.target - if cause == RolloutReason::Drain { 0 } else { self.missing.count }
     }
 
     /// Returns false for a system allocation on an unschedulable node. It is kept, because no replacement could

@@ -131,6 +131,10 @@ impl<'a> GroupView<'a> {
         if cause == RolloutReason::Deployment && self.deployment.has_failed() && old.healthy {
             return Verdict::Abandon;
         }
+        // The replacement began in an earlier deployment, and must not take over before the promotion.
+        if cause == RolloutReason::Deployment && stage != Stage::Canary && self.deployment.has_canaries() {
+            return Verdict::Abandon;
+        }
         let is_ready = match stage {
             Stage::Canary => false,
             Stage::Beside if !old.is_passing() && self.is_expendable(old, cause) => new.healthy,
@@ -143,9 +147,7 @@ impl<'a> GroupView<'a> {
             Order::StartFirst => cause != RolloutReason::Deployment || others + 1 >= self.required(cause),
             Order::StopFirst => others + self.max_parallel(cause) >= self.required(cause),
         };
-        // The replacement may have begun in an earlier deployment, which had no canaries.
-        let awaits_promotion = cause == RolloutReason::Deployment && self.deployment.has_canaries();
-        if !is_ready || !keeps_minimum || awaits_promotion || self.is_paused(cause) {
+        if !is_ready || !keeps_minimum || self.is_paused(cause) {
             return Verdict::Wait;
         }
         self.precaution(old, stage)
@@ -296,8 +298,9 @@ impl<'a> GroupView<'a> {
         if needs(RolloutReason::Drain) && !self.group.kind.is_per_node() && !has_data() {
             return Some(RolloutReason::Drain);
         }
-        let may_deploy =
-            may_deploy && !self.surplus.contains(&old.index) && self.deployment.replaces(old.healthy);
+        // A broken surplus allocation is replaced too, because the healthy minimum includes its slot.
+        let is_spared = self.surplus.contains(&old.index) && (old.is_passing() || self.group.count == 0);
+        let may_deploy = may_deploy && !is_spared && self.deployment.replaces(old.healthy);
         let cause = match () {
             () if may_deploy && needs(RolloutReason::Deployment) => RolloutReason::Deployment,
             () if needs(RolloutReason::Template) => RolloutReason::Template,
@@ -423,9 +426,7 @@ impl<'a> GroupView<'a> {
         let is_old = needs(RolloutReason::Deployment)
             || (cause != RolloutReason::Deployment
                 && (needs(RolloutReason::Drain) || needs(RolloutReason::Template)));
-        alloc.healthy
-            && !self.surplus.contains(&alloc.index)
-            && (is_old || self.is_proven(state, alloc, cause, now))
+        alloc.healthy && (is_old || self.is_proven(state, alloc, cause, now))
     }
 
     pub(super) fn is_proven(

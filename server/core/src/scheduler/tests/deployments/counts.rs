@@ -94,3 +94,13 @@ fn slot_that_is_already_updated_needs_no_canary() {
     cluster.run(30);
     assert_eq!((cluster.programs().as_str(), cluster.status(3)), ("new", DeploymentStatus::Successful));
 }
+
+#[test]
+fn surplus_copies_count_toward_the_healthy_minimum() {
+    let mut cluster = Cluster::new(3, static_port(web("old", 3)));
+    cluster.sick = cluster.ids()[1..].to_vec();
+    cluster.run(1);
+    cluster.put(static_port(web("new", 1)));
+    cluster.run(60);
+    assert_eq!((cluster.programs().as_str(), cluster.fewest), ("new", 1));
+}
