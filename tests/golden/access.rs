@@ -21,7 +21,7 @@ pub(crate) fn add(history: &mut History) {
     let id = |name: &str| JobKey::new("default", name);
     let set_secret = |name: &str, value: u8| {
         let value = SealedValue { key_id: 5, digest: [value; 32], sealed: vec![value].into() };
-        Kind::PutSecret { id: id(name), value, no_rollback: false }
+        Kind::PutSecrets { values: vec![(id(name), value)], no_rollback: false }
     };
     let mut user = job("user", 0);
     for task in user.groups.values_mut().flat_map(|group| group.tasks.values_mut()) {

@@ -1,5 +1,7 @@
 //! The operations on secrets.
 
+use std::collections::BTreeMap;
+
 use crate::view::{SecretList, SecretValueView, SecretWrite, WriteResult};
 
 operations! {
@@ -16,6 +18,17 @@ operations! {
             /// The new value. Exactly one of `value` and `value_base64` is required.
             value: Option<String>,
             value_base64: Option<String>,
+            /// Destroys the older values, and does not roll back a job whose deployment fails.
+            #[serde(default)] no_rollback: bool,
+        }
+    }
+
+    /// Set several secrets in one step, and deploy each job that uses them once
+    SetSecrets -> Vec<SecretWrite>, Needs(Submit), LeaderWrite, post "/v1/secrets" {
+        query { namespace: String }
+        body + request_id {
+            /// The new values by name, in Base64.
+            #[serde(default)] values_base64: BTreeMap<String, String>,
             /// Destroys the older values, and does not roll back a job whose deployment fails.
             #[serde(default)] no_rollback: bool,
         }
@@ -44,11 +57,11 @@ operations! {
     }
 }
 
-impl SetSecret {
-    /// Returns the request for a value that need not be text.
+impl SetSecrets {
+    /// Returns the request for values that are not encoded yet.
     #[must_use]
-    pub fn from_bytes(namespace: String, name: String, value: &[u8], no_rollback: bool) -> Self {
-        let value_base64 = Some(data_encoding::BASE64.encode(value));
-        Self { name, namespace, value: None, value_base64, no_rollback }
+    pub fn from_bytes(namespace: String, values: &BTreeMap<String, Vec<u8>>, no_rollback: bool) -> Self {
+        let encoded = values.iter().map(|(name, value)| (name.clone(), data_encoding::BASE64.encode(value)));
+        Self { namespace, values_base64: encoded.collect(), no_rollback }
     }
 }

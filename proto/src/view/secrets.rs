@@ -40,7 +40,7 @@ pub struct SecretView {
 pub struct SecretWrite {
     pub namespace: String,
     pub name: String,
-    /// False if the secret already had this value and no deployment began.
+    /// False if all secrets of the request already had their values and no deployment began.
     pub changed: bool,
     /// The current version of the secret.
     pub version: u64,

@@ -12,6 +12,10 @@ fn failed_version_keeps_the_scaled_count() {
     succeed(cluster, &["scale", "web", "3"]);
     wait_serving(cluster, &["one"; 3]);
     let before = wait_stable(cluster);
+    std::fs::write(cluster.dir().join("web.yml"), web("one", 1).with(json!({"count": null})).to_string())
+        .expect("writable");
+    succeed(cluster, &["plan", "--exit-code", "web.yml"]);
+    assert!(!succeed(cluster, &["plan", "web.yml"]).stdout.contains("count"));
     for bad in [crashing(1).with(json!({"count": null})), crashing(1)] {
         assert_rolled_back(cluster, &bad);
         assert_untouched(cluster, &before);

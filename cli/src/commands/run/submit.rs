@@ -76,6 +76,7 @@ pub async fn submit(
             String::new()
         };
         print_submission(&submission, &note, progress);
+        kept_at_zero(job, &submission).iter().for_each(|line| progress.line(line));
         submitted.push(submission);
     }
     Ok(submitted)
@@ -148,6 +149,22 @@ fn print_submission(submission: &Submitted, note: &str, progress: &mut Progress)
     if let Some(placement) = &written.placement {
         job_placement_lines(key, placement).iter().for_each(|line| progress.line(line));
     }
+}
+
+/// Warns about each group that stays scaled to 0, because the file sets no `count`.
+fn kept_at_zero(job: &Job, submission: &Submitted) -> Vec<Line> {
+    let placed = submission.written.placement.iter().flat_map(|placement| &placement.groups);
+    let kept =
+        placed.filter(|(name, it)| it.desired == 0 && job.groups.get(*name).is_some_and(|it| it.keeps_count));
+    let line = |name: &String| {
+        let key = &submission.key;
+        let group = proto::names::group_name(&key.to_string(), name);
+        Line::new(
+            Tone::Warn,
+            format!("{group}: stays scaled to 0; start it with `minijob scale {key}/{name} 1`"),
+        )
+    };
+    kept.map(|(name, _)| line(name)).collect()
 }
 
 /// Lists the images that could not be pinned to a digest, with the reason for the first one.

@@ -36,7 +36,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum SecretCommand {
-    /// Set a secret and deploy the jobs that use it
+    /// Set secrets and deploy the jobs that use them
     Set(set::Args),
     /// List secrets and the jobs that use them
     List,

@@ -1,10 +1,11 @@
-//! `minijob secret set`: stores a value and follows the deployments of the jobs that use it.
+//! `minijob secret set`: stores values and follows the deployments of the jobs that use them.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use proto::api::secrets::SetSecret;
+use proto::api::secrets::SetSecrets;
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::view::{SECRET_BYTES, WriteResult};
@@ -22,6 +23,7 @@ Examples:
   minijob secret set db-password                 Type the value
   printf %s \"$TOKEN\" | minijob secret set token  Read it from standard input
   minijob secret set tls-key --from-file tls.key
+  minijob secret set crt=@tls.crt key=@tls.key   Set two files in one step
   minijob secret set --no-rollback db-password   Replace a leaked value
 
 Each running service that uses the secret is deployed. If a deployment fails,
@@ -31,8 +33,9 @@ same value again retries such jobs. Batch jobs get the value at their next start
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Secret name
-    pub secret: String,
+    /// Secret name, or NAME=@FILE to read the value from a file
+    #[arg(required = true, value_name = "SECRET")]
+    pub secrets: Vec<String>,
     /// Read the value from this file instead of standard input
     #[arg(long, value_name = "FILE")]
     pub from_file: Option<PathBuf>,
@@ -44,46 +47,90 @@ pub struct Args {
 }
 
 pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let (id, stderr) = (global.key(&args.secret), Stderr::new(global));
-    let value = match &args.from_file {
+    let stderr = Stderr::new(global);
+    let sources = sources(args, global)?;
+    let namespace = sources.keys().next().map(|id| id.namespace.clone()).unwrap_or_default();
+    let mut values = BTreeMap::new();
+    for (id, file) in sources {
+        values.insert(id.name.clone(), read_value(&id, file, stderr)?);
+    }
+    let results = servers.send(&SetSecrets::from_bytes(namespace, &values, args.no_rollback)).await?;
+    let mut out = Out::new(global);
+    let (mut deployments, mut skipped) = (BTreeMap::new(), BTreeMap::new());
+    for set in &results {
+        let key = |name: &String| JobKey::new(&set.namespace, name);
+        if out.json {
+            out.write_json(set)?;
+        } else {
+            let unchanged = if set.changed { "" } else { "nothing changed, " };
+            let deploying = match set.deployments.len() {
+                0 => String::new(),
+                jobs => format!("; deploying {}", count(jobs, "job")),
+            };
+            out.line(&format!("secret {}: {unchanged}version {}{deploying}", key(&set.name), set.version))?;
+        }
+        deployments.extend(set.deployments.iter().map(|(job, version)| (key(job), (*version, set.revision))));
+        skipped.extend(set.skipped.iter().map(|(job, reason)| (key(job), reason)));
+    }
+    for (job, reason) in &skipped {
+        stderr.error(&Error::new(Kind::Refused, format!("{job}: still uses an older value: {reason}")));
+    }
+    let submitted = deployments.into_iter().map(|(key, (version, revision))| {
+        let written = WriteResult { changed: true, version, revision, ..WriteResult::default() };
+        Submitted { key, written }
+    });
+    let exit = args.follow.follow_all(servers, &submitted.collect::<Vec<_>>(), global).await?;
+    Ok(if exit == Exit::SUCCESS && !skipped.is_empty() { Exit::FAILED } else { exit })
+}
+
+/// Returns the file of each secret, or `None` if its value comes from standard input.
+fn sources<'a>(args: &'a Args, global: &Global) -> Result<BTreeMap<JobKey, Option<&'a Path>>, Error> {
+    let invalid = |message: &str, hint: &str| Err(Error::new(Kind::Invalid, message).hint(hint));
+    let each_file = "name a file for each secret, as in `minijob secret set crt=@tls.crt key=@tls.key`";
+    if args.from_file.is_some() && (args.secrets.len() > 1 || args.secrets.iter().any(|it| it.contains('=')))
+    {
+        return invalid("--from-file sets the value of a single secret that has no other file", each_file);
+    }
+    let mut sources = BTreeMap::new();
+    for argument in &args.secrets {
+        let (name, file) = match argument.split_once('=').map(|(name, rest)| (name, rest.strip_prefix('@'))) {
+            None => (argument.as_str(), args.from_file.as_deref()),
+            Some((name, Some(file))) => (name, Some(Path::new(file))),
+            Some((name, None)) => {
+                let message = format!(
+                    "the value of `{name}` cannot be an argument, because other users can see arguments"
+                );
+                return invalid(
+                    &message,
+                    &format!("type it after `minijob secret set {name}`, or write `{name}=@FILE`"),
+                );
+            }
+        };
+        if sources.insert(global.key(name), file).is_some() {
+            return invalid(&format!("secret `{name}` is named twice"), "name each secret once");
+        }
+    }
+    if sources.keys().zip(sources.keys().skip(1)).any(|(one, next)| one.namespace != next.namespace) {
+        return invalid("the secrets are in different namespaces", "run one command for each namespace");
+    }
+    if sources.values().filter(|file| file.is_none()).count() > 1 && !io::stdin().is_terminal() {
+        return invalid("standard input can hold the value of only one secret", each_file);
+    }
+    Ok(sources)
+}
+
+fn read_value(id: &JobKey, file: Option<&Path>, stderr: Stderr) -> Result<Vec<u8>, Error> {
+    let value = match file {
         Some(path) => File::open(path).and_then(read_limited),
-        None if io::stdin().is_terminal() => prompt(&id, stderr),
+        None if io::stdin().is_terminal() => prompt(id, stderr),
         None => read_limited(io::stdin()),
     };
-    let source = args.from_file.as_ref().map_or("standard input".into(), |path| path.to_string_lossy());
+    let source = file.map_or("standard input".into(), Path::to_string_lossy);
     let value = value.map_err(|cause| {
         Error::new(Kind::Invalid, format!("cannot read the value from {source}: {cause}"))
     })?;
     warning(&value).into_iter().for_each(|text| stderr.notice(text));
-    let request = SetSecret::from_bytes(id.namespace, id.name, &value, args.no_rollback);
-    let document = servers.fetch(&request).await?;
-    let (set, mut out) = (document.view, Out::new(global));
-    let key = |name: &String| JobKey::new(&set.namespace, name);
-    if out.json {
-        out.write_raw_json(&document.raw)?;
-    } else {
-        let unchanged = if set.changed { "" } else { "nothing changed, " };
-        let deploying = match set.deployments.len() {
-            0 => String::new(),
-            jobs => format!("; deploying {}", count(jobs, "job")),
-        };
-        out.line(&format!("secret {}: {unchanged}version {}{deploying}", key(&set.name), set.version))?;
-    }
-    for (job, reason) in &set.skipped {
-        stderr
-            .error(&Error::new(Kind::Refused, format!("{}: still uses an older value: {reason}", key(job))));
-    }
-    let submitted = set.deployments.iter().map(|(job, version)| {
-        let written = WriteResult {
-            changed: true,
-            version: *version,
-            revision: set.revision,
-            ..WriteResult::default()
-        };
-        Submitted { key: key(job), written }
-    });
-    let exit = args.follow.follow_all(servers, &submitted.collect::<Vec<_>>(), global).await?;
-    Ok(if exit == Exit::SUCCESS && !set.skipped.is_empty() { Exit::FAILED } else { exit })
+    Ok(value)
 }
 
 /// Reads one byte more than the servers accept, so that they refuse a longer value.

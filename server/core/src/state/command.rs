@@ -225,8 +225,9 @@ pub enum Kind {
     RevokeToken { name: String },
     /// Stores the key that encrypts secrets, if the current one has the ID `replaces`.
     PutDataKey { key: DataKey, replaces: Option<u64> },
-    /// Sets a secret and deploys the jobs that use it. `no_rollback` destroys its older values.
-    PutSecret { id: SecretId, value: SealedValue, no_rollback: bool },
+    /// Sets all of the secrets or none, and deploys each job that uses them once. `no_rollback` destroys their older
+    /// values.
+    PutSecrets { values: Vec<(SecretId, SealedValue)>, no_rollback: bool },
     /// Removes a secret that is not in use.
     RemoveSecret { id: SecretId },
     /// Stages one chunk of a backup for a restore. A duplicate chunk is ignored.
@@ -276,9 +277,10 @@ impl Kind {
                 let (key, at_once, digests) = (key.clone(), *at_once, Digests::new());
                 Cow::Owned(Self::RenewImages { key, at_once, digests })
             }
-            Self::PutSecret { id, value, no_rollback } => {
-                let value = SealedValue { sealed: Bytes::new(), ..value.clone() };
-                Cow::Owned(Self::PutSecret { id: id.clone(), value, no_rollback: *no_rollback })
+            Self::PutSecrets { values, no_rollback } => {
+                let mut values = values.clone();
+                values.iter_mut().for_each(|(_, value)| value.sealed = Bytes::new());
+                Cow::Owned(Self::PutSecrets { values, no_rollback: *no_rollback })
             }
             Self::Restore { .. } => {
                 let mut restore = self.clone();

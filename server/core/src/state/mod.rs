@@ -62,7 +62,7 @@ pub use dedup::DedupCache;
 pub use dependents::Dependents;
 pub use deployment::{
     Blocked, Blocker, Deployment, DeploymentAction, GroupDeployment, Phase, Stage, crash_deadline,
-    crash_tolerance, steps,
+    crash_tolerance, keep_counts, steps,
 };
 pub use disruption::{Disruption, DisruptionKind};
 pub use drain::{Drain, DrainAction};

@@ -6,17 +6,19 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use proto::api::Capability;
-use proto::api::secrets::{GetSecret, ListSecrets, RemoveSecret, SecretHistory, SetSecret};
+use proto::api::secrets::{GetSecret, ListSecrets, RemoveSecret, SecretHistory, SetSecret, SetSecrets};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::model::Job;
 use proto::names;
 use proto::view::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite, WriteResult};
-use server_core::state::secrets::{SecretId, SecretRecord, SecretVersion, service_pins};
+use server_core::state::secrets::{SealedValue, SecretId, SecretRecord, SecretVersion, service_pins};
 use server_core::state::{JobRecord, Kind, State};
 
 use super::{Call, Caller, Handler};
 use crate::cluster::Cluster;
 use crate::secrets::label;
+
+const SECRETS_PER_REQUEST: usize = 100;
 
 /// Sets a secret and deploys the jobs that use it. Setting the current value only retries the jobs that are
 /// behind.
@@ -28,47 +30,80 @@ impl Handler for SetSecret {
     async fn handle(self, call: Call<'_>) -> Result<SecretWrite, Error> {
         let value = decode_value(self.value, self.value_base64)?;
         let id = writable(call.caller, SecretId::new(self.namespace, self.name))?;
-        if let Some(bad) = [&id.namespace, &id.name].into_iter().find(|it| !names::is_name(it)) {
-            let bad: String = bad.chars().take(100).collect();
-            return Err(Error::new(ErrorKind::Invalid, format!("`{bad}` is not a valid name"))
-                .hint(names::rule_hint(names::RULE, &bad)));
-        }
-        match value.len() {
-            0 => return Err(Error::new(ErrorKind::Invalid, format!("the value of secret `{id}` is empty"))),
-            1..=SECRET_BYTES => {}
-            _ => {
-                return Err(Error::new(
-                    ErrorKind::TooLarge,
-                    format!("the value of secret `{id}` exceeds {SECRET_BYTES} bytes"),
-                ));
-            }
-        }
-        crate::alerts::secrets::check_value(&call.cluster.snapshot(), &id, &value)?;
-        let value = call.context.secret_store.seal(call.cluster, &label(&id), &value).await?;
-        let kind = Kind::PutSecret { id: id.clone(), value, no_rollback: self.no_rollback };
-        let WriteResult { changed, version, revision, .. } = call.write(kind).await?;
-        let (state, mut deployments, mut skipped) =
-            (call.cluster.snapshot(), BTreeMap::new(), BTreeMap::new());
-        for (record, _) in state.secret_users(&id) {
-            let (job, current) = (record.key.name.clone(), record.current());
-            let is_deploying = current.deployment.status().is_active()
-                && !current.deployment.is_paused()
-                && service_pins(&current.job).get(id.name.as_str()).is_none_or(|pin| *pin >= version.0);
-            match record.versions.iter().find(|it| it.revision == revision) {
-                Some(created) => drop(deployments.insert(job, created.version)),
-                None if !state.is_behind(&record, &id.name, version.0) => {}
-                None if is_deploying => drop(deployments.insert(job, current.version)),
-                None => {
-                    let reason = state.secret_deployment_blocker(&record);
-                    let unknown =
-                        format!("some allocations were not replaced; see `minijob status {}`", record.key);
-                    skipped.insert(job, reason.unwrap_or(unknown));
-                }
-            }
-        }
-        let SecretId { namespace, name } = id;
-        Ok(SecretWrite { namespace, name, changed, version: version.0, revision, deployments, skipped })
+        let values = vec![(id.clone(), seal(&call, &id, &value).await?)];
+        let written = call.write(Kind::PutSecrets { values, no_rollback: self.no_rollback }).await?;
+        Ok(describe_write(&call.cluster.snapshot(), id, written.version.0, &written))
     }
+}
+
+/// Sets all of the secrets or none. The results are in the order of the names.
+///
+/// # Errors
+/// Those of [`SetSecret`], `invalid` without a secret, or `too_large` if the values exceed the size of a command.
+impl Handler for SetSecrets {
+    async fn handle(self, call: Call<'_>) -> Result<Vec<SecretWrite>, Error> {
+        let namespace = writable(call.caller, SecretId::new(self.namespace, ""))?.namespace;
+        if !(1..=SECRETS_PER_REQUEST).contains(&self.values_base64.len()) {
+            let message = format!("a request must set 1 to {SECRETS_PER_REQUEST} secrets");
+            return Err(Error::new(ErrorKind::Invalid, message));
+        }
+        let (mut ids, mut values) = (Vec::new(), Vec::new());
+        for (name, encoded) in self.values_base64 {
+            let id = SecretId::new(&namespace, name);
+            values.push((id.clone(), seal(&call, &id, &decode_value(None, Some(encoded))?).await?));
+            ids.push(id);
+        }
+        let written = call.write(Kind::PutSecrets { values, no_rollback: self.no_rollback }).await?;
+        let state = call.cluster.snapshot();
+        let describe = |id: SecretId| {
+            let version = state.secrets.all.get(&id).map_or(0, |secret| secret.latest());
+            describe_write(&state, id, version, &written)
+        };
+        Ok(ids.into_iter().map(describe).collect())
+    }
+}
+
+/// Checks the name and the value of a secret, and encrypts the value.
+async fn seal(call: &Call<'_>, id: &SecretId, value: &[u8]) -> Result<SealedValue, Error> {
+    if let Some(bad) = [&id.namespace, &id.name].into_iter().find(|it| !names::is_name(it)) {
+        let bad: String = bad.chars().take(100).collect();
+        return Err(Error::new(ErrorKind::Invalid, format!("`{bad}` is not a valid name"))
+            .hint(names::rule_hint(names::RULE, &bad)));
+    }
+    if value.is_empty() {
+        return Err(Error::new(ErrorKind::Invalid, format!("the value of secret `{id}` is empty")));
+    }
+    if value.len() > SECRET_BYTES {
+        let message = format!("the value of secret `{id}` exceeds {SECRET_BYTES} bytes");
+        return Err(Error::new(ErrorKind::TooLarge, message));
+    }
+    crate::alerts::secrets::check_value(&call.cluster.snapshot(), id, value)?;
+    call.context.secret_store.seal(call.cluster, &label(id), value).await
+}
+
+/// Lists the jobs that deploy `version` of a secret after a write, and those that stay behind.
+fn describe_write(state: &State, id: SecretId, version: u64, written: &WriteResult) -> SecretWrite {
+    let WriteResult { changed, revision, .. } = *written;
+    let (mut deployments, mut skipped) = (BTreeMap::new(), BTreeMap::new());
+    for (record, _) in state.secret_users(&id) {
+        let (job, current) = (record.key.name.clone(), record.current());
+        let is_deploying = current.deployment.status().is_active()
+            && !current.deployment.is_paused()
+            && service_pins(&current.job).get(id.name.as_str()).is_none_or(|pin| *pin >= version);
+        match record.versions.iter().find(|it| it.revision == revision) {
+            Some(created) => drop(deployments.insert(job, created.version)),
+            None if !state.is_behind(&record, &id.name, version) => {}
+            None if is_deploying => drop(deployments.insert(job, current.version)),
+            None => {
+                let reason = state.secret_deployment_blocker(&record);
+                let unknown =
+                    format!("some allocations were not replaced; see `minijob status {}`", record.key);
+                skipped.insert(job, reason.unwrap_or(unknown));
+            }
+        }
+    }
+    let SecretId { namespace, name } = id;
+    SecretWrite { namespace, name, changed, version, revision, deployments, skipped }
 }
 
 /// Returns the bytes of a new value. They are empty if neither form is given.

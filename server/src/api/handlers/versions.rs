@@ -159,8 +159,10 @@ impl Handler for PlanJob {
         let reader = caller.clone();
         run_blocking(caller, move || {
             // Restore hidden passwords as a real submission would, so that they do not appear as changes.
-            let current = state.jobs.get(&job.key).map(|record| record.current().job.clone());
+            let key = job.key.clone();
+            let current = state.jobs.get(&key).map(|record| record.current().job.clone());
             let mut job = unredact(job, current.as_deref())?;
+            server_core::state::keep_counts(&mut job, state.jobs.get(&key).map(|record| &**record));
             state.secrets.pin(&mut job)?;
             let mut outcome = dry_run(&state, job.clone(), now)?;
             let hidden: u32 = outcome

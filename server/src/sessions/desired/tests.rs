@@ -74,7 +74,12 @@ fn batch_allocation_is_sent_again_when_its_secret_changes() {
     });
     let set = |world: &mut World, value: u8| {
         let value = SealedValue { key_id: 1, digest: [value; 32], sealed: vec![value].into() };
-        world.apply(Kind::PutSecret { id: SecretId::new("default", "db"), value, no_rollback: false }).changes
+        world
+            .apply(Kind::PutSecrets {
+                values: vec![(SecretId::new("default", "db"), value)],
+                no_rollback: false,
+            })
+            .changes
     };
     set(&mut world, 1);
     let mut job = batch("report", 1);

@@ -121,8 +121,10 @@ impl State {
                 ("member reinstate", self.revoked.get(id).map(|it| format!("{} {}", it.role, it.name))?)
             }
             Kind::Enrollment(change) => enrollment_change(change),
-            Kind::PutSecret { id, no_rollback: false, .. } => ("secret set", name(id)),
-            Kind::PutSecret { id, .. } => ("secret set", format!("{} without rollback", name(id))),
+            Kind::PutSecrets { values, no_rollback } => {
+                let names: Vec<String> = values.iter().map(|(id, _)| name(id)).collect();
+                ("secret set", format!("{}{}", names.join(", "), if *no_rollback { " without rollback" } else { "" }))
+            }
             Kind::RemoveSecret { id } => ("secret rm", name(id)),
             Kind::Restore { .. } => ("snapshot restore", String::new()),
             Kind::Recover { survivor, .. } => ("raft recover", survivor.clone()),

@@ -154,7 +154,7 @@ impl State {
             Kind::ResumeRescheduling => self.resume_rescheduling(&actor, changes),
             Kind::PutOperatorToken(token) => self.put_operator_token(token),
             Kind::PutDataKey { key, replaces } => self.put_data_key(key, replaces),
-            Kind::PutSecret { id, value, no_rollback } => self.put_secret(&id, value, no_rollback, &actor, changes),
+            Kind::PutSecrets { values, no_rollback } => self.put_secrets(values, no_rollback, &actor, changes),
             Kind::RemoveSecret { id } => self.remove_secret(&id),
             Kind::CreateToken { hash, spec } => self.create_token(hash, spec, actor),
             Kind::RevokeToken { name } => self.revoke_token(&name),

@@ -1,6 +1,6 @@
 //! Sets and removes secrets, and deploys the jobs that use them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
@@ -29,20 +29,56 @@ impl State {
         Outcome::Done
     }
 
-    /// Stores a value unless it is the current one, and deploys the jobs that are behind.
-    pub(super) fn put_secret(
+    /// Stores the values that are not the current ones, and deploys the jobs that are behind. The outcome has the
+    /// version of the last secret.
+    pub(super) fn put_secrets(
         &mut self,
-        id: &SecretId,
-        value: SealedValue,
+        values: Vec<(SecretId, SealedValue)>,
         no_rollback: bool,
         actor: &str,
         changes: &mut Changes,
     ) -> Outcome {
-        if self.secrets.key.as_ref().is_none_or(|key| key.id != value.key_id) {
-            return Outcome::Rejected(key_changed());
+        let before = self.secrets.all.clone();
+        let ids: Vec<SecretId> = values.iter().map(|(id, _)| id.clone()).collect();
+        for (id, value) in values {
+            if let Err(rejection) = self.store_secret(id, value, no_rollback, actor) {
+                self.secrets.all = before;
+                return Outcome::Rejected(rejection);
+            }
         }
-        let (before, users) = (self.secrets.all.get(id).cloned().unwrap_or_default(), self.secret_users(id));
-        let mut secret = before.as_ref().clone();
+        let (mut changed, mut users) = (false, BTreeMap::new());
+        for id in &ids {
+            let is_new = self.secrets.all.get(id) != before.get(id);
+            changed |= is_new;
+            if is_new && self.alerts_use_secret(id) {
+                self.alerts.config_revision = self.current_revision();
+            }
+            for (record, _) in self.secret_users(id) {
+                // Batch allocations and those whose value was destroyed get the new value for their next start.
+                let live = record.live.iter().filter(|_| is_new).filter_map(|id| self.allocs.get(*id));
+                live.for_each(|alloc| changes.nodes.alloc(alloc.node, alloc.id));
+                users.insert(record.key.clone(), record);
+            }
+        }
+        let origin = if no_rollback { Origin::RevokedSecret } else { Origin::Submit };
+        for record in users.values() {
+            changed |= self.deploy_secrets(record, &ids, origin, actor, changes);
+        }
+        let latest = ids.last().and_then(|id| self.secrets.all.get(id)).map_or(0, |secret| secret.latest());
+        Outcome::Written { changed, version: JobVersion(latest), revision: self.current_revision() }
+    }
+
+    fn store_secret(
+        &mut self,
+        id: SecretId,
+        value: SealedValue,
+        no_rollback: bool,
+        actor: &str,
+    ) -> Result<(), Rejection> {
+        if self.secrets.key.as_ref().is_none_or(|key| key.id != value.key_id) {
+            return Err(key_changed());
+        }
+        let mut secret = Arc::unwrap_or_clone(self.secrets.all.get(&id).cloned().unwrap_or_default());
         if secret.digest.replace(value.digest) != Some(value.digest) {
             let (version, sealed) = (secret.latest() + 1, Some(value.sealed));
             secret.versions.push(SecretVersion { version, at: self.now, actor: actor.to_owned(), sealed });
@@ -50,47 +86,39 @@ impl State {
         if no_rollback {
             secret.versions.iter_mut().rev().skip(1).for_each(|older| older.sealed = None);
         }
-        prune(&mut secret, users.iter().flat_map(|(_, pins)| pins).copied());
-        if let Some(rejection) = self.reject_if_over_quota(id, &secret) {
-            return Outcome::Rejected(rejection);
+        prune(&mut secret, self.secret_users(&id).into_iter().flat_map(|(_, pins)| pins));
+        if let Some(rejection) = self.reject_if_over_quota(&id, &secret) {
+            return Err(rejection);
         }
-        let (latest, mut changed) = (secret.latest(), secret != *before);
-        if changed {
-            self.secrets.all.insert(id.clone(), Arc::new(secret));
-            // Batch allocations and those whose value was destroyed get the new value for their next start.
-            let live =
-                users.iter().flat_map(|(record, _)| &record.live).filter_map(|id| self.allocs.get(*id));
-            live.for_each(|alloc| changes.nodes.alloc(alloc.node, alloc.id));
-            if self.alerts_use_secret(id) {
-                self.alerts.config_revision = self.current_revision();
-            }
-        }
-        let origin = if no_rollback { Origin::RevokedSecret } else { Origin::Submit };
-        for (record, _) in users {
-            changed |= self.deploy_secret(&record, (&id.name, latest), origin, actor, changes);
-        }
-        Outcome::Written { changed, version: JobVersion(latest), revision: self.current_revision() }
+        self.secrets.all.insert(id, Arc::new(secret));
+        Ok(())
     }
 
-    /// Pins a job that uses a secret to the current versions of all its secrets. Returns whether a deployment began.
-    fn deploy_secret(
+    /// Pins a job whose services use one of the secrets `ids` to the current versions of all its secrets. Returns
+    /// whether a deployment began.
+    fn deploy_secrets(
         &mut self,
         record: &JobRecord,
-        (name, version): (&str, u64),
+        ids: &[SecretId],
         origin: Origin,
         actor: &str,
         changes: &mut Changes,
     ) -> bool {
-        let Some(pinned) = service_pins(&record.current().job).get(name).copied() else { return false };
-        if record.stopped || self.secret_deployment_blocker(record).is_some() {
+        let old_pins = service_pins(&record.current().job);
+        let is_set = |name: &str| ids.iter().any(|id| id.name == name);
+        if !old_pins.keys().any(|name| is_set(name))
+            || record.stopped
+            || self.secret_deployment_blocker(record).is_some()
+        {
             return false;
         }
         let mut job = record.current().job.as_ref().clone();
         job.groups.values_mut().for_each(|group| self.secrets.refresh(&record.key.namespace, group));
-        let message = match pinned == version {
-            true => format!("secret {name}: version {version} retried"),
-            false => format!("secret {name}: version {pinned} -> {version}"),
+        let describe = |(name, new): (&str, u64)| match old_pins.get(name) {
+            Some(old) if *old != new => Some(format!("secret {name}: version {old} -> {new}")),
+            _ => is_set(name).then(|| format!("secret {name}: version {new} retried")),
         };
+        let message = service_pins(&job).into_iter().filter_map(describe).collect::<Vec<_>>().join(", ");
         let outcome = self.put_job(record, job, origin, actor.to_owned(), message, changes);
         matches!(outcome, Outcome::Written { changed: true, .. })
     }

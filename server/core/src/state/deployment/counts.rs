@@ -63,7 +63,7 @@ impl JobRecord {
 }
 
 /// Gives the groups whose job file sets no `count` the count that they have in `record`.
-pub(in crate::state) fn keep_counts(job: &mut Job, record: Option<&JobRecord>) {
+pub fn keep_counts(job: &mut Job, record: Option<&JobRecord>) {
     let mut kept = Counts::new();
     for (name, group) in &mut job.groups {
         let has_same_kind = |record: &&JobRecord| {

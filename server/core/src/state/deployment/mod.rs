@@ -5,7 +5,8 @@
 mod counts;
 mod machine;
 
-pub(super) use counts::{is_same_spec, keep_counts, set_counts};
+pub use counts::keep_counts;
+pub(super) use counts::{is_same_spec, set_counts};
 pub use machine::{Blocked, Blocker, OnFailure, Phase, Stage, StageEvent, Transition};
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -63,7 +63,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         POST/jobs/_/deployment/pause POST/jobs/_/deployment/resume POST/jobs/_/deployment/fail \
         StartRun POST/jobs/_/runs GET/ui/jobs/_/_/edit POST/ui/plan",
     ),
-    (Deployer, NAMESPACE, "SetSecret RemoveSecret POST/secrets/_ DELETE/secrets/_"),
+    (Deployer, NAMESPACE, "SetSecret SetSecrets RemoveSecret POST/secrets POST/secrets/_ DELETE/secrets/_"),
     (Operator, JOB, "Exec MuteAlerts POST/mutes"),
     (
         Operator,

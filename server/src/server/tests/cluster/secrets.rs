@@ -1,6 +1,6 @@
 //! Secrets in a cluster of several servers.
 
-use proto::api::secrets::SetSecret;
+use proto::api::secrets::SetSecrets;
 use server_core::state::secrets::{LATEST, SecretId};
 
 use super::*;
@@ -18,9 +18,10 @@ async fn secret_survives_a_retry_and_a_key_rotation() {
         sleep(Duration::from_millis(20)).await;
     }
     let (id, value) = (SecretId::new("default", "db"), bytes::Bytes::from_static(b"\0\xff canary"));
-    let set = Prepared::new(&SetSecret::from_bytes(String::new(), id.name.clone(), &value, false)).unwrap();
+    let values = [(id.name.clone(), value.to_vec())].into();
+    let set = Prepared::new(&SetSecrets::from_bytes(String::new(), &values, false)).unwrap();
     for number in 0..3 {
-        let written = cluster.control(number).await.send_prepared(&set).await.unwrap();
+        let written = cluster.control(number).await.send_prepared(&set).await.unwrap().remove(0);
         assert_eq!((written.changed, written.version), (true, 1), "a retry returns the first outcome");
     }
 

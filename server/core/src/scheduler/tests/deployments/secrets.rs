@@ -20,7 +20,10 @@ fn set_named(world: &mut World, name: &str, value: u8, no_rollback: bool) -> boo
     let key = DataKey { id: 1, wrapped_by: 2, wrapped: "key".into() };
     world.apply(Kind::PutDataKey { key, replaces: None });
     let value = SealedValue { key_id: 1, digest: [value; 32], sealed: vec![value].into() };
-    match world.apply(Kind::PutSecret { id: SecretId::new("default", name), value, no_rollback }).outcome {
+    match world
+        .apply(Kind::PutSecrets { values: vec![(SecretId::new("default", name), value)], no_rollback })
+        .outcome
+    {
         Outcome::Written { changed, .. } => changed,
         other => panic!("{other:?}"),
     }
@@ -170,7 +173,7 @@ fn each_namespace_has_a_quota_of_secrets_and_bytes() {
             let value = SealedValue { key_id: 1, digest: [1; 32], sealed: vec![1; bytes].into() };
             let id = SecretId::new(namespace, format!("s{number}"));
             !matches!(
-                world.apply(Kind::PutSecret { id, value, no_rollback: false }).outcome,
+                world.apply(Kind::PutSecrets { values: vec![(id, value)], no_rollback: false }).outcome,
                 Outcome::Rejected(_)
             )
         };

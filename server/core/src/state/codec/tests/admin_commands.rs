@@ -56,7 +56,10 @@ pub(super) fn kind() -> impl Strategy<Value = Kind> {
                     replaces: None,
                 },
                 1 => Kind::RemoveSecret { id },
-                _ => Kind::PutSecret { id, value: SealedValue { key_id: 1, digest, sealed }, no_rollback },
+                _ => Kind::PutSecrets {
+                    values: vec![(id, SealedValue { key_id: 1, digest, sealed })],
+                    no_rollback,
+                },
             }
         }),
         (1u64..9)
