@@ -139,7 +139,7 @@ impl<'a> GroupView<'a> {
         let at_once = self.group.kind.is_batch() || (self.record.current().at_once && is_live);
         let has_nothing_to_lose = !self.deployment.is_gated() && !self.deployment.is_successful();
         let is_direct = |alloc: &&&Alloc| {
-            self.can_replace(state, alloc) && (at_once || (has_nothing_to_lose && !alloc.healthy))
+            self.can_replace(state, alloc) && (at_once || (has_nothing_to_lose && !alloc.is_passing()))
         };
         let victims = outdated.filter(is_direct).map(|alloc| alloc.id).collect();
         self.stop_all(&victims, StopReason::Replaced, diff);
