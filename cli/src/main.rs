@@ -1,44 +1,5 @@
-//! The `minijob` binary: the CLI, and the daemons `server`, `agent` and `dev`.
+//! The `minijob` binary.
 
-mod address;
-mod api_client;
-mod args;
-mod commands;
-mod completion;
-mod config;
-mod daemon;
-mod exit;
-mod files;
-mod follow;
-mod global;
-mod habits;
-mod help;
-mod host;
-mod install;
-mod output;
-mod runtime;
-mod usage;
-
-use std::process::ExitCode;
-
-// No async runtime here: `dev` and `agent` fork the executor before any thread exists, and `version` needs no runtime.
-fn main() -> ExitCode {
-    if let Some(code) = client::artifacts::serve_if_requested() {
-        return code;
-    }
-    completion::complete_if_requested();
-    let cli = match args::parse() {
-        Ok(cli) => cli,
-        Err(code) => return code,
-    };
-    match commands::dispatch(cli.command, &cli.global) {
-        Ok(exit) => ExitCode::from(exit.0),
-        Err(failure) => {
-            let (error, code) = failure.error_and_exit_code();
-            if let Some(error) = error {
-                output::Stderr::new(&cli.global).error(&error);
-            }
-            ExitCode::from(code)
-        }
-    }
+fn main() -> std::process::ExitCode {
+    minijob::main()
 }

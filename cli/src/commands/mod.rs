@@ -55,6 +55,7 @@ mod target;
 mod write_result;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+pub use run::{FollowResult, Report};
 
 use crate::exit::{Exit, Failure};
 use crate::global::Global;

@@ -21,6 +21,7 @@ use proto::error::{Error, Kind};
 use proto::model::Job;
 
 pub use following::FollowArgs;
+pub use report::{FollowResult, Report};
 pub use submit::{OnExisting, Submitted, submit};
 pub use watch::{FollowOptions, Timeout, watch};
 
