@@ -19,7 +19,7 @@ fn summarize(world: &World, decision: &Decision) -> Summary {
     for item in &decision.plan.items {
         assert_eq!(item.replacement, None, "the model expects no rollout");
         let version = item.fallback.unwrap_or(item.version);
-        for run in &item.runs {
+        for run in &item.ranges {
             let slots = (run.first_index..run.first_index + run.count)
                 .map(|at| (item.job.clone(), item.group.clone(), at));
             placements.extend(slots.map(|slot| Placement { slot, node: run.node, version }));

@@ -97,10 +97,10 @@ proptest! {
                 let is_paused = cause == RolloutReason::Deployment && record.current().deployment.is_paused();
                 let spec = &record.current().job.groups[&*new.group];
                 let time = if cause == RolloutReason::Drain { spec.migrate.min_healthy_time } else { spec.update.min_healthy_time };
-                let is_proven = new.passing_since.is_some_and(|since| since.plus(time) <= state.now);
+                let is_available = new.passing_since.is_some_and(|since| since.plus(time) <= state.now);
                 let is_ready = match new.is_held() {
                     true => new.state == AllocState::Prepared,
-                    false => new.healthy && (is_proven || !old.healthy),
+                    false => new.healthy && (is_available || !old.healthy),
                 };
                 // A scale-down or a restart may stop the occupant in the same decision.
                 let stops = decision.plan.stops.iter().any(|stop| stop.alloc == old.id);

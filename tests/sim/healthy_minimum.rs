@@ -65,9 +65,9 @@ impl HealthyMinimum {
         let minimum = full.saturating_sub(unplaced(step.before, group, old)).max(floor);
         let counts = |alloc: &&Alloc| {
             let is_new = current.spec_version.get(&*alloc.group) == Some(&alloc.spec_version);
-            let is_proven =
+            let is_available =
                 |since: &Timestamp| since.plus(group.update.min_healthy_time) <= step.after.steady_time();
-            is_serving(alloc) && (!is_new || self.passing.get(&alloc.id).is_some_and(is_proven))
+            is_serving(alloc) && (!is_new || self.passing.get(&alloc.id).is_some_and(is_available))
         };
         let left: Vec<u64> = peers(step.after, old).filter(counts).map(|alloc| alloc.id.0).collect();
         // One plan can use both orders. Its stop-first stops are checked against their own minimum.
@@ -102,7 +102,7 @@ fn check_success(step: &Step<'_>, record: &JobRecord) -> Result<(), Violation> {
         let mut allocs = present(step.after, record).filter(|alloc| *alloc.group == **name);
         ensure(
             INVARIANT,
-            is_idle || allocs.any(|alloc| is_serving(alloc) && current.is_run_by(alloc)),
+            is_idle || allocs.any(|alloc| is_serving(alloc) && current.has_spec_of(alloc)),
             || format!("version {} of {} is stable, but {name} does not run it", current.version, record.key),
         )?;
     }

@@ -185,7 +185,7 @@ fn unsettled_alloc(
     let may_stay = shortfall.is_explained() || is_closed || waits_for_user || has_failed;
     let is_ready = if alloc.is_held() { alloc.state == AllocState::Prepared } else { alloc.healthy };
     let problem = match alloc.replacement() {
-        _ if group.kind.is_batch() && current.is_run_by(alloc) => "has not finished",
+        _ if group.kind.is_batch() && current.has_spec_of(alloc) => "has not finished",
         _ if !is_ready => "is not healthy",
         Some(replacement) if replacement.stage == Stage::Canary && !waits_for_user => "is a leftover canary",
         Some(_) if !waits_for_user && !shortfall.blocks_handover() => "is a leftover replacement",

@@ -13,7 +13,7 @@ use proto::model::{
 };
 use proto::time::Timestamp;
 use server_core::state::{
-    Command, Kind, LivenessChange, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanWait, State,
+    Command, Kind, LivenessChange, Outcome, PlaceReason, Plan, PlanItem, PlanWait, SlotRange, State,
 };
 
 /// The start time of every `World`: 2023-11-14T22:13:20Z.
@@ -122,12 +122,12 @@ impl World {
         let version = self.state.jobs.get(&job).expect("the job").current().version;
         let (nodes, generation) = (self.state.nodes.len() as u32, self.generation(node));
         let reason = PlaceReason { nodes, feasible: nodes, ..PlaceReason::default() };
-        let run = PlanRun { node: NodeId(node), generation, first_index: index, count: 1, reason };
+        let run = SlotRange { node: NodeId(node), generation, first_index: index, count: 1, reason };
         let item = PlanItem {
             job,
             version,
             group: name.to_owned(),
-            runs: vec![run],
+            ranges: vec![run],
             fallback: None,
             replacement: None,
         };

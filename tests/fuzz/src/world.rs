@@ -10,8 +10,8 @@ use proto::model::{
 use proto::time::Timestamp;
 use server_core::scheduler::schedule;
 use server_core::state::{
-    Command, DeploymentAction, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanRun, PlanStep,
-    PlanStop, PlanUpdate, PlanWait, RolloutStep, Settings, State,
+    Command, DeploymentAction, Gc, Kind, LivenessChange, PlaceReason, Plan, PlanItem, PlanStep, PlanStop,
+    PlanUpdate, PlanWait, RolloutStep, Settings, SlotRange, State,
 };
 
 const INCARNATION: ClusterEpoch = ClusterEpoch(5);
@@ -127,12 +127,12 @@ pub fn commands() -> Vec<Command> {
     let held =
         |id, state| vec![(INCARNATION, status(id, 9, state), Resources { cpu_millis: 1, memory_bytes: 1 })];
     let version = state.jobs.get(&web).map_or(JobVersion(1), |job| job.current().version);
-    let run = PlanRun { node, generation, first_index: 0, count: 2, reason: PlaceReason::default() };
+    let run = SlotRange { node, generation, first_index: 0, count: 2, reason: PlaceReason::default() };
     let item = PlanItem {
         job: JobKey::new("default", "more"),
         version: JobVersion(1),
         group: "more".into(),
-        runs: vec![run],
+        ranges: vec![run],
         fallback: None,
         replacement: None,
     };

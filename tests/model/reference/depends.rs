@@ -33,7 +33,7 @@ fn meets_condition(state: &State, record: &JobRecord, group: &str, dependency: &
     let done: BTreeSet<u32> =
         record.group(group).map(|memory| memory.done.iter().copied().collect()).unwrap_or_default();
     let occupants = present(state, record, group).filter(|alloc| alloc.is_active() && alloc.is_occupant());
-    let current = occupants.filter(|alloc| record.current().is_run_by(alloc));
+    let current = occupants.filter(|alloc| record.current().has_spec_of(alloc));
     let ready = current.filter(|alloc| match dependency.condition {
         Condition::Started => alloc.state == AllocState::Running,
         Condition::Healthy => {

@@ -69,7 +69,7 @@ pub fn covers(state: &State) -> bool {
         let current = record.current();
         let is_settled = |alloc: &Alloc| {
             let is_batch = current.job.groups.get(&*alloc.group).is_some_and(|spec| spec.kind.is_batch());
-            is_batch || (current.is_run_by(alloc) && !state.nodes.is_draining(alloc.node))
+            is_batch || (current.has_spec_of(alloc) && !state.nodes.is_draining(alloc.node))
         };
         let mut active =
             record.live.iter().map(|id| state.allocs.get(*id).unwrap()).filter(|it| it.is_active());

@@ -69,7 +69,7 @@ impl<'s> GroupAllocs<'s> {
     ) -> bool {
         let current = record.current();
         let (spec, deployment) = (&current.job.groups[group], &current.deployment);
-        let outdated = self.active.iter().filter(|alloc| !current.is_run_by(alloc)).count();
+        let outdated = self.active.iter().filter(|alloc| !current.has_spec_of(alloc)).count();
         let is_complete = self.active.len() >= target && outdated == 0;
         let is_rollback = deployment.rollback_of.is_some() && !deployment.is_successful();
         if !is_complete && !is_rollback && !depends::are_met(state, record, group) {
@@ -79,7 +79,7 @@ impl<'s> GroupAllocs<'s> {
         let can_replace = |alloc: &Alloc| {
             !spec.kind.is_per_node() || state.nodes.get(&alloc.node).is_some_and(|node| node.is_schedulable())
         };
-        self.stop(|alloc| !current.is_run_by(alloc) && can_replace(alloc), diff);
+        self.stop(|alloc| !current.has_spec_of(alloc) && can_replace(alloc), diff);
         true
     }
 }
@@ -143,7 +143,7 @@ impl GroupDiff {
 /// most allocations on one node, then highest index.
 fn scale_down_victim(state: &State, record: &JobRecord, active: &[&Alloc]) -> AllocId {
     let current = record.current();
-    let is_outdated = |alloc: &Alloc| !current.is_run_by(alloc);
+    let is_outdated = |alloc: &Alloc| !current.has_spec_of(alloc);
     let is_leaving = |alloc: &Alloc| is_outdated(alloc) || state.nodes.is_draining(alloc.node);
     let is_good = |alloc: &Alloc| alloc.healthy && !is_leaving(alloc);
     let colocated =

@@ -83,7 +83,7 @@ impl<'s> Rules<'s> {
         let all = state.allocs.iter().map(|(_, alloc)| alloc);
         let here: Vec<&Alloc> = all
             .filter(|it| it.node == node && it.job == self.record.key && *it.group == self.name)
-            .filter(|it| version.is_run_by(it))
+            .filter(|it| version.has_spec_of(it))
             .collect();
         let is_recent = |alloc: &Alloc| alloc.ended_at.is_some_and(|at| state.now.since(at).as_secs() < 3600);
         let failed = here.iter().filter(|it| it.failed_to_start() && is_recent(it)).map(|it| it.id).max()?;

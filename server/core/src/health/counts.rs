@@ -96,5 +96,5 @@ pub fn live<'r>(state: &'r State, record: &'r JobRecord) -> impl Iterator<Item =
 
 /// Returns whether an allocation has its group's current spec version.
 pub fn is_current(record: &JobRecord, alloc: &Alloc) -> bool {
-    record.current().is_run_by(alloc)
+    record.current().has_spec_of(alloc)
 }

@@ -201,7 +201,8 @@ fn failures(state: &State, record: &JobRecord, now: Timestamp) -> Vec<JobProblem
     });
     // The failure of a version that is being rolled back has been reported with its deployment.
     let is_rolling_back = version.deployment.rollback_of.is_some() && version.deployment.status().is_active();
-    let is_relevant = |alloc: &&Alloc| alloc.is_occupant() && (!is_rolling_back || version.is_run_by(alloc));
+    let is_relevant =
+        |alloc: &&Alloc| alloc.is_occupant() && (!is_rolling_back || version.has_spec_of(alloc));
     let active = || live(state, record).filter(|alloc| alloc.is_active()).filter(is_relevant);
     // An unreachable Docker daemon explains failing checks, and failing checks explain restarts.
     let down = |alloc: &Alloc| match docker_unreachable(state, record, alloc) {

@@ -184,7 +184,7 @@ impl Progress {
         };
         let filled = record.filled.get(name).into_iter().flat_map(|slots| slots.iter());
         let counts = |alloc: &&Alloc| {
-            alloc.is_active() && (accepts_outdated || current.is_run_by(alloc)) && is_ready(alloc)
+            alloc.is_active() && (accepts_outdated || current.has_spec_of(alloc)) && is_ready(alloc)
         };
         let memory = record.group(name);
         let DesiredSlots { slots, done } = desired_slots(state, record, name);

@@ -240,7 +240,7 @@ fn rollout_plan(state: &State, item: &PlanItem) -> Option<RolloutPlan> {
     let order = item.replacement.filter(|it| it.cause == RolloutReason::Deployment)?.stage.order();
     let record = state.jobs.get(&item.job)?;
     let spec = record.current().job.groups.get(&item.group)?;
-    let old = state.allocs.get(record.occupant_of(&item.group, item.runs.first()?.first_index)?)?;
+    let old = state.allocs.get(record.occupant_of(&item.group, item.ranges.first()?.first_index)?)?;
     let old_spec = record.spec_of(old)?;
     let default_delay = Some(old_spec.default_shutdown_delay()).filter(|_| order == Order::StartFirst);
     let delay = old_spec.shutdown_delay.or(default_delay).unwrap_or_default();
@@ -310,7 +310,7 @@ pub(super) fn simulate_starts(state: &mut State, key: &JobKey, first_new: AllocI
         Some(spec) if spec.kind.is_batch() => AllocState::Complete,
         _ => AllocState::Running,
     };
-    let is_new = |alloc: &&Alloc| alloc.id >= first_new || (current.is_run_by(alloc) && !alloc.healthy);
+    let is_new = |alloc: &&Alloc| alloc.id >= first_new || (current.has_spec_of(alloc) && !alloc.healthy);
     let new = allocs(state, key).filter(|it| it.is_active()).filter(is_new).map(|it| (it, next_state(it)));
     let changed: Vec<_> = new.filter(|(it, next)| it.state < *next).map(|(it, next)| (it.id, next)).collect();
     changed.iter().for_each(|(id, next)| report(state, *id, *next, state.now));

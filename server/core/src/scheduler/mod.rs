@@ -14,9 +14,9 @@ pub mod plan_split;
 mod precedence;
 mod preemption;
 mod queue;
+mod ranges;
 mod reconcile;
 mod reservation;
-mod runs;
 mod scheduler_state;
 mod score;
 mod simulate_loss;
@@ -47,8 +47,8 @@ use filter::Request;
 use filter::cache::FeasibilityCache;
 use place::{PlacementResult, Placer};
 use preemption::Preemptions;
+use ranges::ranges_of;
 use reconcile::{GroupDiff, SlotRequest, reconcile};
-use runs::runs_of;
 
 /// Schedules `jobs` in the given order without any state from earlier runs. See [`schedule_with`].
 #[must_use]
@@ -141,9 +141,9 @@ fn add_preemptions(state: &State, stops: Vec<PlanStop>, decision: &mut Decision)
         let is_its_group = |job: &JobKey, group: &str| *job == *victim.job && *group == *victim.group;
         decision.plan.items.retain_mut(|item| {
             if item.replacement.is_some() && is_its_group(&item.job, &item.group) {
-                item.runs.retain(|run| run.first_index != victim.index);
+                item.ranges.retain(|range| range.first_index != victim.index);
             }
-            !item.runs.is_empty()
+            !item.ranges.is_empty()
         });
         decision.placements.retain(|it| !is_its_group(&it.job, &it.group) || it.index != victim.index);
     }
@@ -243,7 +243,7 @@ fn place_group<'s>(
                 group: diff.group.clone(),
                 fallback,
                 replacement,
-                runs: runs_of(state, placed),
+                ranges: ranges_of(state, placed),
             }
         }));
         if !unplaced.is_empty() {

@@ -68,7 +68,7 @@ impl<'s> Placer<'_, 's> {
         let is_shrinking = record.count(&group) > self.request.spec().count
             && self.request.version.version == record.current().version;
         let remains = |alloc: &&Alloc| match alloc.role {
-            Role::Occupant if is_shrinking && !record.current().is_run_by(alloc) => false,
+            Role::Occupant if is_shrinking && !record.current().has_spec_of(alloc) => false,
             Role::Occupant => {
                 !replaced.contains(&alloc.id) && record.replacement_of(&group, alloc.index).is_none()
             }

@@ -1,12 +1,12 @@
 //! Splits a plan that is too large for one command into several that are applied in order.
 
-use crate::state::{Plan, PlanItem, PlanRun, PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep};
+use crate::state::{Plan, PlanItem, PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep, SlotRange};
 
 // Upper bounds of the encoded size of each plan element, including its field names.
 const RUN_BYTES: usize = 224;
 const STOP_BYTES: usize = 56;
 const UPDATE_BYTES: usize = 40;
-/// The size of an item, a step or a wait without its strings and runs.
+/// The size of an item, a step or a wait without its strings and ranges.
 const HEAD_BYTES: usize = 192;
 
 /// Splits a plan into parts that encode to at most `max_bytes` each. Stops come first, before any placement.
@@ -61,22 +61,22 @@ impl Parts {
 
     fn add_item(&mut self, item: &PlanItem) {
         let head = HEAD_BYTES + item.job.namespace.len() + item.job.name.len() + item.group.len();
-        let empty = || PlanItem { runs: Vec::new(), ..item.clone() };
+        let empty = || PlanItem { ranges: Vec::new(), ..item.clone() };
         self.reserve(head + RUN_BYTES);
         self.bytes -= RUN_BYTES;
         self.open.items.push(empty());
-        for run in &item.runs {
+        for range in &item.ranges {
             if self.reserve(RUN_BYTES) {
                 self.bytes += head;
                 self.open.items.push(empty());
             }
-            self.add_run(*run);
+            self.add_range(*range);
         }
     }
 
-    fn add_run(&mut self, run: PlanRun) {
+    fn add_range(&mut self, range: SlotRange) {
         if let Some(item) = self.open.items.last_mut() {
-            item.runs.push(run);
+            item.ranges.push(range);
         }
     }
 
@@ -117,7 +117,7 @@ mod tests {
     const MAX_BYTES: usize = 4096;
 
     fn plan() -> Plan {
-        let run = |at: u32| PlanRun {
+        let range = |at: u32| SlotRange {
             node: NodeId(u64::MAX - u64::from(at)),
             generation: Generation(u64::MAX),
             first_index: u32::MAX - at,
@@ -139,7 +139,7 @@ mod tests {
             job: JobKey::new("default", name),
             version: JobVersion(u64::MAX),
             group: "g".repeat(63),
-            runs: (0..1000).map(run).collect(),
+            ranges: (0..1000).map(range).collect(),
             fallback: None,
             replacement: None,
         };
@@ -174,13 +174,13 @@ mod tests {
             );
             let bytes = encode_command(&command).len();
             assert!(bytes <= MAX_BYTES + 128, "a part has {bytes} bytes");
-            assert!(part.items.iter().all(|item| !item.runs.is_empty()), "no item without runs");
+            assert!(part.items.iter().all(|item| !item.ranges.is_empty()), "no item without ranges");
             joined.stops.extend(part.stops);
             joined.updates.extend(part.updates);
             joined.waits.extend(part.waits);
             for item in part.items {
                 match joined.items.last_mut() {
-                    Some(last) if last.job == item.job => last.runs.extend(item.runs),
+                    Some(last) if last.job == item.job => last.ranges.extend(item.ranges),
                     _ => joined.items.push(item),
                 }
             }

@@ -56,11 +56,11 @@ pub enum Admission {
     Accept,
     /// Probe again, until this node responds or its lease expires.
     Wait(NodeId),
-    /// `is_proven` means that the agent of `node` is running too.
+    /// `is_confirmed` means that the agent of `node` is running too.
     Refuse {
         node: NodeId,
         duplicate: Duplicate,
-        is_proven: bool,
+        is_confirmed: bool,
     },
 }
 
@@ -82,7 +82,7 @@ pub fn decide(
     for record in contested(state, identity) {
         let (node, is_up) = (record.identity.id, record.liveness == Liveness::Up);
         let presence = if is_up { presence(node) } else { Presence::Absent };
-        let is_proven = presence == Presence::Responding;
+        let is_confirmed = presence == Presence::Responding;
         let is_recent = is_up || state.age_of(record.since, now) < TAKEOVER_GRACE;
         let (duplicate, is_refused, must_wait) = if node == identity.id {
             let is_other_host = record.identity.machine_id != identity.machine_id;
@@ -95,8 +95,8 @@ pub fn decide(
         } else {
             (Duplicate::Name, is_recent && claim.refused == Some(Duplicate::Name), is_up)
         };
-        if is_proven || is_refused {
-            return Admission::Refuse { node, duplicate, is_proven };
+        if is_confirmed || is_refused {
+            return Admission::Refuse { node, duplicate, is_confirmed };
         }
         if must_wait {
             return Admission::Wait(node);
@@ -176,7 +176,7 @@ mod tests {
     fn same_node_id_is_refused_only_if_the_connected_agent_responds() {
         let mut world = World::new(1);
         let (node, clone) = (world.node(0), node_identity(0));
-        let refuse = |is_proven| Admission::Refuse { node, duplicate: Duplicate::NodeId, is_proven };
+        let refuse = |is_confirmed| Admission::Refuse { node, duplicate: Duplicate::NodeId, is_confirmed };
         let (copy, refused) = (
             Claim { is_copy: true, refused: None },
             Claim { is_copy: false, refused: Some(Duplicate::NodeId) },
@@ -198,7 +198,7 @@ mod tests {
     fn name_passes_on_once_its_node_is_down() {
         let mut world = World::new(1);
         let (node, twin) = (world.node(0), NodeIdentity { id: NodeId(77), ..node_identity(0) });
-        let refuse = |is_proven| Admission::Refuse { node, duplicate: Duplicate::Name, is_proven };
+        let refuse = |is_confirmed| Admission::Refuse { node, duplicate: Duplicate::Name, is_confirmed };
         let refused = Claim { is_copy: false, refused: Some(Duplicate::Name) };
         assert_eq!(outcomes(&world, &twin, Claim::default()), [Wait(node), Wait(node), refuse(true)]);
         world.lose(node);

@@ -8,7 +8,7 @@ use proto::ids::{Generation, JobKey, JobVersion, NodeId, Revision};
 use proto::model::Event;
 use serde::{Deserialize, Serialize};
 
-use super::{PlanRun, Touches};
+use super::{SlotRange, Touches};
 
 /// The result of [`super::State::apply`].
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ pub enum Outcome {
     Planned {
         /// Placements that are no longer valid. Not stored, because plans have no request id.
         #[serde(skip)]
-        rejected: Vec<RejectedRun>,
+        rejected: Vec<RejectedRange>,
     },
     /// A node was registered.
     Registered {
@@ -85,10 +85,10 @@ impl From<Rejection> for Error {
 /// A placement that was rejected when its plan was applied. The job stays dirty, so the scheduler tries
 /// again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RejectedRun {
+pub struct RejectedRange {
     pub job: JobKey,
     pub group: String,
-    pub run: PlanRun,
+    pub range: SlotRange,
     pub messages: &'static str,
 }
 

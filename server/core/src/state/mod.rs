@@ -51,7 +51,7 @@ pub use alerts::{MESSAGES_PER_CHANNEL, RATE_LIMIT_MESSAGES};
 pub use apply::MAX_MONITORED_PER_NODE;
 pub use apply::MAX_REVOKED_MEMBERS;
 pub use audit::AuditLog;
-pub use changes::{Applied, Changes, Outcome, RejectedRun, Rejection};
+pub use changes::{Applied, Changes, Outcome, RejectedRange, Rejection};
 pub use classes::{Class, Classes};
 pub use cluster_version::{MAX_CLUSTER_VERSION, next_cluster_version};
 pub use codec::{RecordError, decode_command, encode_command, read_snapshot, write_snapshot};
@@ -79,8 +79,8 @@ pub use node_table::{FittingNode, Load, NodeTable, ResourceRequest, Row, RowInde
 pub use nodes::ALLOCS_PER_NODE;
 pub use nodes::Nodes;
 pub use plan::{
-    DecidingScore, PlaceReason, Plan, PlanItem, PlanRun, PlanStep, PlanStop, PlanUpdate, PlanWait,
-    RolloutStep, RunnerUp,
+    DecidingScore, PlaceReason, Plan, PlanItem, PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep,
+    RunnerUp, SlotRange,
 };
 pub use ports::Ports;
 pub use records::MIN_HEALTHY_TIME;

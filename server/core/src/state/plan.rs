@@ -1,4 +1,4 @@
-//! The scheduler's plan, which the command `ApplyPlan` carries.
+//! The scheduler's decisions, as the `ApplyPlan` command carries them.
 
 use proto::ids::{AllocId, Generation, JobKey, JobVersion, LeaderEpoch, NodeId, Revision};
 use proto::model::StopReason;
@@ -48,16 +48,16 @@ pub struct PlanItem {
     /// The older version to place instead, while the deployment of `version` is unfinished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<JobVersion>,
-    /// Set if the placements are replacements for the occupants of their slots. Each run then has one slot.
+    /// Set if the placements are replacements for the occupants of their slots. Each range then has one slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replacement: Option<Replacement>,
-    /// The placements, as runs of consecutive slots.
-    pub runs: Vec<PlanRun>,
+    /// The placements, as ranges of consecutive slots.
+    pub ranges: Vec<SlotRange>,
 }
 
 /// A placement of `count` consecutive slots on one node. It is applied or rejected as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlanRun {
+pub struct SlotRange {
     pub node: NodeId,
     /// The node generation that the scheduler saw.
     pub generation: Generation,
@@ -122,7 +122,8 @@ pub struct PlanStop {
     pub reason: StopReason,
 }
 
-/// A step of a job's rollout or deployment. It is dropped if the job has had a setback or a new version since.
+/// A step of a job's rollout or deployment. It is dropped if the job has a new version, or if `seen` is before
+/// [`super::JobRecord::steps_valid_from`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanStep {
     pub job: JobKey,

@@ -69,7 +69,7 @@ pub struct JobRecord {
     pub completion_recorded: bool,
     /// The last revision at which an allocation stopped serving unexpectedly or the deployment changed. Rollout
     /// decisions from an older state are dropped.
-    pub setback: Revision,
+    pub steps_valid_from: Revision,
     /// The version whose failed deployment still needs the operator's attention.
     pub failed_version: Option<JobVersion>,
     pub runs: super::Runs,

@@ -95,7 +95,7 @@ impl State {
     pub fn needs_replacement(&self, record: &JobRecord, alloc: &Alloc, cause: RolloutReason) -> bool {
         match cause {
             RolloutReason::Drain => self.nodes.is_draining(alloc.node),
-            RolloutReason::Deployment => !record.current().is_run_by(alloc),
+            RolloutReason::Deployment => !record.current().has_spec_of(alloc),
             RolloutReason::Template => alloc.tasks.iter().any(|task| task.templates_changed),
         }
     }

@@ -136,7 +136,7 @@ impl State {
         let current = record.current();
         let is_settled = |alloc: &&Alloc| {
             current.deployment.is_successful()
-                && current.is_run_by(alloc)
+                && current.has_spec_of(alloc)
                 && alloc.has_started()
                 && alloc.tasks.iter().all(has_run)
         };

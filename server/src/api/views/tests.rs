@@ -85,7 +85,7 @@ fn healthy_job_serializes_to_expected_json() {
         "deployment": {
             "namespace": "default", "job": "web", "version": 1, "status": "running", "health_gated": false,
             "message": "deploying v1: 0 of 1 updated", "started_at": "2023-11-14T22:13:20.000Z", "awaiting_promotion": false,
-            "groups": {"web": {"desired": 1, "updated": 0, "canaries": 0, "healthy_canaries": 0, "downtime_ms": 0, "down": false}}
+            "groups": {"web": {"desired": 1, "updated": 0, "canaries": 0, "healthy_canaries": 0, "missing": 0, "downtime_ms": 0, "down": false}}
         }
     }"#;
     let expected = expected.replace("ALLOC", &id.to_string()).replace("NODE", &NodeId(1).to_string());

@@ -77,8 +77,8 @@ pub(super) async fn admit(hub: &Hub, applicant: &Applicant<'_>, out: &Outgoing) 
                 let hint = "this agent registers when the lease of that node has expired";
                 return Err(Error::new(ErrorKind::Unavailable, message).hint(hint).into());
             }
-            Admission::Refuse { node, duplicate, is_proven } => {
-                let refused = refusal(&state, applicant, node, duplicate, is_proven);
+            Admission::Refuse { node, duplicate, is_confirmed } => {
+                let refused = refusal(&state, applicant, node, duplicate, is_confirmed);
                 hub.duplicates().report(hub.cluster(), node, &refused.message).await;
                 out.try_send(Ok(v1::ServerMessage { kind: Some(server_message::Kind::Refused(refused)) }))
                     .ok();
@@ -105,12 +105,12 @@ fn refusal(
     applicant: &Applicant<'_>,
     node: NodeId,
     duplicate: Duplicate,
-    is_proven: bool,
+    is_confirmed: bool,
 ) -> v1::Refused {
-    let is_clone = duplicate == Duplicate::NodeId && is_proven;
+    let is_clone = duplicate == Duplicate::NodeId && is_confirmed;
     let stops = stops_for_refused(state, applicant.identity.id, applicant.reported, is_clone);
     let stored = match duplicate {
-        _ if !is_proven => v1::Duplicate::Unspecified,
+        _ if !is_confirmed => v1::Duplicate::Unspecified,
         Duplicate::NodeId => v1::Duplicate::NodeId,
         Duplicate::Name => v1::Duplicate::Name,
     };

@@ -345,7 +345,8 @@ fn alert_timing_does_not_depend_on_the_event_history() {
             cluster.world.plan(Plan { stops, ..Plan::default() });
         }
     }
-    let scenarios: [(&str, fn(&mut Cluster, u64)); 5] = [
+    type Step = fn(&mut Cluster, u64);
+    let scenarios: [(&str, Step); 5] = [
         ("job_down", |cluster, second| stop(cluster, second, StopReason::Preempted)),
         ("job_down", |cluster, second| stop(cluster, second, StopReason::Drained)),
         ("job_down", |cluster, second| stop(cluster, second, StopReason::Restarted)),

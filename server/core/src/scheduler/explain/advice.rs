@@ -59,7 +59,7 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
 fn swap_advice(state: &State, record: &JobRecord, request: &Request) -> Option<String> {
     let is_stuck = |alloc: &&Alloc| {
         let waits = record.group(&alloc.group).is_some_and(|group| group.wait.is_some());
-        waits && alloc.is_active() && *alloc.group != *request.group && !record.current().is_run_by(alloc)
+        waits && alloc.is_active() && *alloc.group != *request.group && !record.current().has_spec_of(alloc)
     };
     let holds_port = |alloc: &&Alloc| {
         let mut held = record.spec_of(alloc).into_iter().flat_map(Group::reserved_ports);

@@ -137,7 +137,7 @@ fn is_stuck(state: &State, record: &JobRecord, diff: &GroupDiff) -> bool {
         alloc.cannot_start()
             && alloc.desired == Desired::Run
             && diff.stop.iter().all(|stop| stop.alloc != alloc.id)
-            && current.is_run_by(alloc)
+            && current.has_spec_of(alloc)
             && record.node == Some(alloc.node)
     };
     // A version that has never worked may fail everywhere. It tries each node once, unless that would interrupt

@@ -14,7 +14,7 @@ pub(super) fn watch(state: &State, record: &JobRecord, diffs: &mut [GroupDiff], 
     }
     let mut has_failed = false;
     for diff in diffs.iter_mut() {
-        let new = state.active_allocs(record, &diff.group).filter(|alloc| current.is_judged_by(alloc));
+        let new = state.active_allocs(record, &diff.group).filter(|alloc| current.is_gated_by(alloc));
         match new.filter_map(|alloc| Some((crash_deadline_at(state, alloc)?, alloc.id))).min() {
             Some((deadline, _)) if deadline > now => diff.wake_by(deadline),
             Some((_, alloc)) => {

@@ -61,10 +61,11 @@ impl GroupView<'_> {
             self.active.iter().filter(|alloc| self.is_current(alloc) || self.can_replace(state, alloc))
         {
             is_updated &= self.surplus.contains(&alloc.index)
-                || (self.is_current(alloc) && self.is_proven(state, alloc, RolloutReason::Deployment, now));
-            if self.record.current().is_judged_by(alloc) {
+                || (self.is_current(alloc)
+                    && self.is_available(state, alloc, RolloutReason::Deployment, now));
+            if self.record.current().is_gated_by(alloc) {
                 self.watch_deadline(state, alloc, RolloutReason::Deployment, diff, now);
-            } else if let Some(at) = state.proven_at(alloc, self.group.update.min_healthy_time) {
+            } else if let Some(at) = state.available_at(alloc, self.group.update.min_healthy_time) {
                 (at > now).then(|| diff.wake_by(at));
             }
         }
@@ -101,7 +102,7 @@ impl GroupView<'_> {
     ) -> Progress {
         let min_healthy_time = self.group.update.min_healthy_time;
         let is_starting = |alloc: &&Alloc| {
-            let is_trial = state.proven_at(alloc, min_healthy_time).is_some_and(|at| at > now);
+            let is_trial = state.available_at(alloc, min_healthy_time).is_some_and(|at| at > now);
             self.is_current(alloc) && (!alloc.healthy || is_trial)
         };
         let replacing = self.replacements.iter().filter(|new| !new.is_canary() || is_starting(new)).count();

@@ -39,11 +39,11 @@ impl<'a> GroupView<'a> {
         }
         let mut counted =
             self.active.iter().filter(|it| self.counts(state, it, RolloutReason::Deployment, now)).count();
-        // A handover may be waiting for another occupant to prove itself.
+        // A handover may be waiting for another occupant to become available.
         let min_healthy_time = self.group.update.min_healthy_time;
         let current = self.active.iter().filter(|alloc| self.is_current(alloc));
-        let proven_at = current.filter_map(|alloc| state.proven_at(alloc, min_healthy_time));
-        proven_at.filter(|at| *at > now).for_each(|at| diff.wake_by(at));
+        let available_at = current.filter_map(|alloc| state.available_at(alloc, min_healthy_time));
+        available_at.filter(|at| *at > now).for_each(|at| diff.wake_by(at));
         let occupants = self.active.iter().chain(&self.stopping);
         let occupants: BTreeMap<u32, &'a Alloc> = occupants.map(|alloc| (alloc.index, *alloc)).collect();
         let active: BTreeSet<AllocId> = self.active.iter().map(|alloc| alloc.id).collect();
@@ -137,8 +137,8 @@ impl<'a> GroupView<'a> {
         }
         let is_ready = match stage {
             Stage::Canary => false,
-            Stage::Beside if !old.is_passing() && self.is_expendable(old, cause) => new.healthy,
-            Stage::Beside => self.is_proven(state, new, cause, now),
+            Stage::Beside if !old.is_passing() && self.was_unhealthy_at_start(old, cause) => new.healthy,
+            Stage::Beside => self.is_available(state, new, cause, now),
             Stage::Held | Stage::TakingOver => new.state == AllocState::Prepared,
         };
         let others = counted - usize::from(self.counts(state, old, RolloutReason::Deployment, now));
@@ -181,7 +181,7 @@ impl<'a> GroupView<'a> {
         if is_full || stopping.is_some_and(is_removed) {
             return Verdict::Abandon;
         }
-        let has_won = self.is_proven(state, new, cause, now) && !self.is_paused(cause);
+        let has_won = self.is_available(state, new, cause, now) && !self.is_paused(cause);
         if stage == Stage::Beside && (has_won || self.record.matches_slot(new)) {
             Verdict::HandOver
         } else {
@@ -199,7 +199,7 @@ impl<'a> GroupView<'a> {
         now: Timestamp,
     ) {
         let policy = self.policy(cause);
-        if let Some(at) = state.proven_at(alloc, policy.min_healthy_time).filter(|at| *at > now) {
+        if let Some(at) = state.available_at(alloc, policy.min_healthy_time).filter(|at| *at > now) {
             diff.wake_by(at);
         }
         let has_passed = alloc.passing_since.is_some_and(|since| since.plus(policy.min_healthy_time) <= now);
@@ -241,7 +241,7 @@ impl<'a> GroupView<'a> {
                 |old: &Alloc| state.nodes.get(&old.node)?.drain.as_ref().map(|it| it.started_at);
             occupants.sort_by_key(|old| (old.healthy, drain_began(old), old.index));
             let (mut busy, mut replacing) = self.busy_slots(state, cause, requests.diff, now);
-            let has_unproven = self.has_unproven(state, now);
+            let awaits_new = self.awaits_new(state, now);
             for old in occupants {
                 let order = self.order_for(old);
                 let is_limited = old.is_passing() || cause == RolloutReason::Drain;
@@ -249,7 +249,7 @@ impl<'a> GroupView<'a> {
                 let is_allowed = if is_limited {
                     (if is_swap { replacing } else { busy }) < self.max_parallel(cause)
                 } else {
-                    self.is_expendable(old, cause) || !has_unproven
+                    self.was_unhealthy_at_start(old, cause) || !awaits_new
                 };
                 let replacement = Replacement { cause, stage: Stage::first(order) };
                 if is_allowed && self.request_replacement(state, old, replacement, &mut requests, now) {
@@ -391,7 +391,7 @@ impl<'a> GroupView<'a> {
             if self.counts(state, alloc, cause, now) {
                 settled += 1;
             } else if let Some(at) =
-                state.proven_at(alloc, self.policy(cause).min_healthy_time).filter(|at| *at > now)
+                state.available_at(alloc, self.policy(cause).min_healthy_time).filter(|at| *at > now)
             {
                 diff.wake_by(at);
             }
@@ -403,17 +403,17 @@ impl<'a> GroupView<'a> {
         (busy, same.count() + self.leaving.len())
     }
 
-    /// Returns whether an allocation of the new version is still on trial.
-    fn has_unproven(&self, state: &State, now: Timestamp) -> bool {
+    /// Returns whether an allocation of the new version is not available yet.
+    fn awaits_new(&self, state: &State, now: Timestamp) -> bool {
         let mut all = self.active.iter().chain(&self.replacements);
         all.any(|alloc| {
-            self.is_current(alloc) && !self.is_proven(state, alloc, RolloutReason::Deployment, now)
+            self.is_current(alloc) && !self.is_available(state, alloc, RolloutReason::Deployment, now)
         })
     }
 
     /// Returns whether an unhealthy occupant may be replaced without regard to the new version's record. That
     /// holds unless it was healthy when the deployment began.
-    fn is_expendable(&self, old: &Alloc, cause: RolloutReason) -> bool {
+    fn was_unhealthy_at_start(&self, old: &Alloc, cause: RolloutReason) -> bool {
         let progress = self.deployment.groups.get(self.name).filter(|_| self.deployment.keeps_fallback());
         cause != RolloutReason::Deployment
             || progress.is_none_or(|progress| progress.refill_of(old.index).is_none())
@@ -422,21 +422,21 @@ impl<'a> GroupView<'a> {
     /// Returns whether an occupant counts toward the healthy minimum.
     fn counts(&self, state: &State, alloc: &Alloc, cause: RolloutReason, now: Timestamp) -> bool {
         let needs = |cause| state.needs_replacement(self.record, alloc, cause);
-        // For a deployment, an allocation of the new version always has to prove itself.
+        // For a deployment, an allocation of the new version counts only when it is available.
         let is_old = needs(RolloutReason::Deployment)
             || (cause != RolloutReason::Deployment
                 && (needs(RolloutReason::Drain) || needs(RolloutReason::Template)));
-        alloc.healthy && (is_old || self.is_proven(state, alloc, cause, now))
+        alloc.healthy && (is_old || self.is_available(state, alloc, cause, now))
     }
 
-    pub(super) fn is_proven(
+    pub(super) fn is_available(
         &self,
         state: &State,
         alloc: &Alloc,
         cause: RolloutReason,
         now: Timestamp,
     ) -> bool {
-        state.proven_at(alloc, self.policy(cause).min_healthy_time).is_some_and(|at| at <= now)
+        state.available_at(alloc, self.policy(cause).min_healthy_time).is_some_and(|at| at <= now)
     }
 
     fn is_paused(&self, cause: RolloutReason) -> bool {

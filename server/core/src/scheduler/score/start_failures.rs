@@ -25,7 +25,7 @@ impl StartFailures {
     pub(in crate::scheduler) fn of(state: &State, request: &Request) -> Self {
         let Some(record) = state.jobs.get(&request.job) else { return Self::default() };
         let alloc = |id: &AllocId| {
-            state.allocs.get(*id).filter(|it| *it.group == request.group && request.version.is_run_by(it))
+            state.allocs.get(*id).filter(|it| *it.group == request.group && request.version.has_spec_of(it))
         };
         let is_recent =
             |alloc: &&Alloc| alloc.ended_at.is_some_and(|at| state.age_of(at, state.now) < MEMORY);

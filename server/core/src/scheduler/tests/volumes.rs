@@ -451,5 +451,5 @@ fn refused_clone_never_takes_over_a_node_with_volumes() {
     let (clone, duplicate) = (node_identity(world.index_of(node)), Duplicate::NodeId);
     let claim = Claim { is_copy: false, refused: Some(duplicate) };
     let decision = admission::decide(&world.state, &clone, claim, world.state.now, |_| Presence::Absent);
-    assert_eq!(decision, Admission::Refuse { node, duplicate, is_proven: false });
+    assert_eq!(decision, Admission::Refuse { node, duplicate, is_confirmed: false });
 }

@@ -46,7 +46,7 @@ impl State {
             prepare_slots(record, &allocs, cause);
         }
         self.record_progress(key);
-        self.record_setback(key);
+        self.invalidate_steps(key);
         changes.freed_nodes.insert(from);
     }
 

@@ -157,7 +157,7 @@ impl State {
             events: Default::default(),
             exits: Default::default(),
             completion_recorded: false,
-            setback: Default::default(),
+            steps_valid_from: Default::default(),
             failed_version: None,
             runs: Default::default(),
             node: None,
@@ -194,7 +194,7 @@ impl State {
         let in_use = self.versions_in_use(before);
         if let Some(record) = self.jobs.get_mut(&key) {
             (record.stopped, record.purge, record.completion_recorded) = (false, false, false);
-            (record.modified, record.setback) = (at, at);
+            (record.modified, record.steps_valid_from) = (at, at);
             match next {
                 Some(next) => {
                     self.dependents.replace(Some(&previous.job), Some(&next.job));

@@ -65,7 +65,7 @@ impl State {
             (found.lost, found.lost_at) = (false, None);
             // The time without its node does not count toward `healthy_deadline`.
             found.awaited_since = self.now;
-            self.record_setback(&alloc.job);
+            self.invalidate_steps(&alloc.job);
             self.sync_slot(alloc.id);
             self.track_return(&alloc);
             let text = format!("{} was found when its node came back", alloc.name());
@@ -103,7 +103,7 @@ impl State {
             alloc.is_occupant()
                 && alloc.desired == Desired::Run
                 && alloc.fence.is_none()
-                && current.is_run_by(alloc)
+                && current.has_spec_of(alloc)
         };
         let is_kept = current.job.groups.get(group)?.on_loss == OnLoss::KeepOriginal
             && !current.deployment.keeps_fallback()
@@ -166,7 +166,7 @@ impl State {
         let is_once = |record: &&std::sync::Arc<JobRecord>| {
             // A new version is different work, which may start once the old allocation is gone.
             record.is_irreplaceable(alloc)
-                && record.current().is_run_by(alloc)
+                && record.current().has_spec_of(alloc)
                 && record.current().job.groups[&*alloc.group].runs_at_most_once()
         };
         if !is_interrupted(before, alloc) || self.jobs.get(&alloc.job).filter(is_once).is_none() {

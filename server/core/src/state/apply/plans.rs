@@ -1,6 +1,6 @@
 //! Applies a scheduler plan.
 //!
-//! The state may have changed since the scheduler read it. Each run of placements is checked again and can be
+//! The state may have changed since the scheduler read it. Each range of placements is checked again and can be
 //! rejected without affecting the rest of the plan.
 
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use proto::model::{AllocState, Desired, EventKind, Order, Severity, StopReason, 
 use super::capacity::{Footprint, add_usage};
 use crate::state::events::EventDraft;
 use crate::state::{
-    Alloc, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait,
-    RejectedRun, Rejection, Replacement, Role, RolloutReason, Stage, State, VersionRecord, Wait,
+    Alloc, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanStop, PlanUpdate, PlanWait,
+    RejectedRange, Rejection, Replacement, Role, RolloutReason, SlotRange, Stage, State, VersionRecord, Wait,
 };
 
 impl State {
@@ -35,13 +35,13 @@ impl State {
         }
         let mut rejected = Vec::new();
         for item in &plan.items {
-            for run in &item.runs {
-                if let Err(messages) = self.apply_run(item, run, changes) {
+            for range in &item.ranges {
+                if let Err(messages) = self.apply_range(item, range, changes) {
                     changes.jobs.insert(item.job.clone());
-                    rejected.push(RejectedRun {
+                    rejected.push(RejectedRange {
                         job: item.job.clone(),
                         group: item.group.clone(),
-                        run: *run,
+                        range: *range,
                         messages,
                     });
                 }
@@ -53,11 +53,11 @@ impl State {
         Outcome::Planned { rejected }
     }
 
-    /// Validates and places one run. On failure, returns the reason and changes nothing.
-    pub(super) fn apply_run(
+    /// Validates and places one range. On failure, returns the reason and changes nothing.
+    pub(super) fn apply_range(
         &mut self,
         item: &PlanItem,
-        run: &PlanRun,
+        range: &SlotRange,
         changes: &mut Changes,
     ) -> Result<(), &'static str> {
         let record = self.jobs.get(&item.job).ok_or("job not found")?;
@@ -73,18 +73,18 @@ impl State {
         let version =
             record.version(item.fallback.unwrap_or(item.version)).ok_or("version not found")?.clone();
         let group = version.job.groups.get(&item.group).ok_or("group not found")?;
-        let node = self.nodes.get(&run.node).ok_or("node not found")?;
-        if node.generation != run.generation {
+        let node = self.nodes.get(&range.node).ok_or("node not found")?;
+        if node.generation != range.generation {
             return Err("generation changed");
         }
         if !node.is_schedulable() || node.start_blocker(group).is_some() {
             return Err("node is not schedulable");
         }
-        let is_split = record.node.is_some_and(|own| own != run.node) || self.is_moving(record);
+        let is_split = record.node.is_some_and(|own| own != range.node) || self.is_moving(record);
         if is_split && !group.kind.is_per_node() {
             return Err("job is colocated on another node");
         }
-        let slots = run.first_index..run.first_index.saturating_add(run.count);
+        let slots = range.first_index..range.first_index.saturating_add(range.count);
         let filled = record.filled.get(item.group.as_str());
         let receives = |index: u32| record.slot_version(&item.group, index).map(|it| it.version);
         let is_deployed = item.replacement.is_some_and(|it| it.cause == RolloutReason::Deployment);
@@ -94,9 +94,9 @@ impl State {
         let group_state = record.group(&item.group);
         let mut shared = None;
         if let Some(replacement) = item.replacement {
-            let old = self.check_replacement(record, &item.group, run, replacement)?;
-            shared =
-                Some(old).filter(|old| replacement.stage.order() == Order::StopFirst && old.node == run.node);
+            let old = self.check_replacement(record, &item.group, range, replacement)?;
+            shared = Some(old)
+                .filter(|old| replacement.stage.order() == Order::StopFirst && old.node == range.node);
         } else if slots.clone().any(|index| filled.is_some_and(|slots| slots.contains_key(&index))) {
             return Err("slot is filled");
         } else if !slots.clone().all(|index| group_state.is_none_or(|group| group.can_place(index, self.now)))
@@ -105,29 +105,30 @@ impl State {
         }
         let bound_node =
             |index: u32| record.volume_bindings.node_for(group, &item.group, record.data_slot(index));
-        if slots.clone().filter_map(bound_node).any(|node| node != run.node) {
+        if slots.clone().filter_map(bound_node).any(|node| node != range.node) {
             return Err("volumes are bound to another node");
         }
         let footprint = Footprint::new(self, group, shared);
-        if let Some(resource) = self.exhausted_resource(run.node, &footprint, run.count) {
+        if let Some(resource) = self.exhausted_resource(range.node, &footprint, range.count) {
             return Err(resource);
         }
         let filled = filled.map_or(0, imbl::OrdMap::len);
         if group.kind.is_per_node() {
-            let accepts = group_state.is_none_or(|group| group.node_slots.accepts(run.node, run.first_index));
-            if run.count != 1 || !accepts {
+            let accepts =
+                group_state.is_none_or(|group| group.node_slots.accepts(range.node, range.first_index));
+            if range.count != 1 || !accepts {
                 return Err("slot belongs to another node");
             }
         } else if version.job.has_runs() {
-            self.check_run_slots(record, group, run)?;
+            self.check_run_slots(record, group, range)?;
         } else if item.replacement.is_none()
-            && filled + run.count as usize > record.count(&item.group) as usize
+            && filled + range.count as usize > record.count(&item.group) as usize
         {
             // An allocation that was lost when the plan was made has returned in a different slot.
             return Err("group is full");
         }
         for index in slots {
-            self.place(item, &version, run, (index, &footprint), changes);
+            self.place(item, &version, range, (index, &footprint), changes);
         }
         Ok(())
     }
@@ -137,7 +138,7 @@ impl State {
         &self,
         record: &JobRecord,
         group: &proto::model::Group,
-        placement: &PlanRun,
+        placement: &SlotRange,
     ) -> Result<(), &'static str> {
         let is_waiting = |index: u32| {
             let open = record.runs.admitted().find(|(slot, _)| *slot == index);
@@ -158,18 +159,18 @@ impl State {
         Ok(())
     }
 
-    /// Checks that the slot of `run` can take a replacement, and returns its occupant.
+    /// Checks that the slot of `range` can take a replacement, and returns its occupant.
     fn check_replacement(
         &self,
         record: &JobRecord,
         group: &str,
-        run: &PlanRun,
+        range: &SlotRange,
         replacement: Replacement,
     ) -> Result<&Alloc, &'static str> {
-        let old = record.occupant_of(group, run.first_index).and_then(|id| self.allocs.get(id));
-        let old = old.filter(|old| old.is_active() && run.count == 1).ok_or("slot has no occupant")?;
+        let old = record.occupant_of(group, range.first_index).and_then(|id| self.allocs.get(id));
+        let old = old.filter(|old| old.is_active() && range.count == 1).ok_or("slot has no occupant")?;
         let deployment = &record.current().deployment;
-        if record.replacement_of(group, run.first_index).is_some() {
+        if record.replacement_of(group, range.first_index).is_some() {
             return Err("slot already has a replacement");
         }
         if !self.needs_replacement(record, old, replacement.cause) {
@@ -188,12 +189,12 @@ impl State {
         &mut self,
         item: &PlanItem,
         version: &VersionRecord,
-        run: &PlanRun,
+        range: &SlotRange,
         (index, footprint): (u32, &Footprint),
         changes: &mut Changes,
     ) {
         let Some(group) = version.job.groups.get(&item.group) else { return };
-        let Some(mut node) = self.nodes.get_mut(&run.node) else { return };
+        let Some(mut node) = self.nodes.get_mut(&range.node) else { return };
         let id = AllocId(self.next_id);
         self.next_id += 1;
         node.allocs.insert(id);
@@ -207,9 +208,9 @@ impl State {
         record.live.insert(id);
         record.completion_recorded = false;
         if group.kind.is_per_node() {
-            record.groups.entry(item.group.clone()).or_default().node_slots.assign(run.node, index);
+            record.groups.entry(item.group.clone()).or_default().node_slots.assign(range.node, index);
         } else if record.current().job.colocate {
-            record.node = Some(run.node);
+            record.node = Some(range.node);
         }
         let alloc = Alloc {
             id,
@@ -218,7 +219,7 @@ impl State {
             spec_version: version.spec_version.get(&item.group).copied().unwrap_or(version.version),
             group: record.group_name(&item.group),
             index,
-            node: run.node,
+            node: range.node,
             role: item.replacement.map_or(Role::Occupant, Role::Replacement),
             desired: Desired::Run,
             state: AllocState::Pending,
@@ -235,8 +236,8 @@ impl State {
             resources,
             ports: footprint.ports.clone(),
             reason: PlaceReason {
-                anti_affinity: run.reason.anti_affinity.saturating_add(index - run.first_index),
-                ..run.reason
+                anti_affinity: range.reason.anti_affinity.saturating_add(index - range.first_index),
+                ..range.reason
             },
             created_at: now,
             created: at,
@@ -252,7 +253,7 @@ impl State {
         let draft = EventDraft::info(EventKind::AllocPlaced, subject_of(&alloc), text);
         self.inherit_exits(&alloc);
         self.allocs.insert(id, alloc);
-        changes.nodes.alloc(run.node, id);
+        changes.nodes.alloc(range.node, id);
         self.record(changes, draft);
         self.sync_run(id, changes);
     }

@@ -120,8 +120,7 @@ impl State {
         );
         let failure =
             RolloutFailure { message, tail: exit.map(|exit| exit.tail.clone()).unwrap_or_default() };
-        if cause == RolloutReason::Deployment && alloc.has_started() && record.current().is_judged_by(&alloc)
-        {
+        if cause == RolloutReason::Deployment && alloc.has_started() && record.current().is_gated_by(&alloc) {
             self.fail_deployment(&alloc.job, failure, changes);
         } else if !alloc.is_occupant() {
             self.halt_rollout(&alloc, failure, changes);
@@ -151,7 +150,7 @@ impl State {
         let (cause, deployment) = (replacement.cause, &record.current().deployment);
         // The failure of a deployment is reported already.
         if cause == RolloutReason::Deployment
-            && (!record.current().is_run_by(failed) || deployment.is_rejected())
+            && (!record.current().has_spec_of(failed) || deployment.is_rejected())
         {
             return;
         }

@@ -112,7 +112,7 @@ impl State {
             if reopens_done {
                 group.done.clear();
             }
-            self.record_setback(key);
+            self.invalidate_steps(key);
             changes.jobs.insert(key.clone());
             let shown = proto::names::group_name(&key.name, name);
             let text = format!("starting {shown} again because the job was submitted");

@@ -54,7 +54,7 @@ impl State {
         if record.stopped
             || alloc.lost
             || version.job.has_runs()
-            || !(version.is_run_by(alloc) || record.matches_slot(alloc))
+            || !(version.has_spec_of(alloc) || record.matches_slot(alloc))
         {
             return;
         }

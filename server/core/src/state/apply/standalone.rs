@@ -12,7 +12,7 @@ use proto::model::{
 };
 
 use super::deployments::Origin;
-use crate::state::{Changes, Deployment, PlanItem, PlanRun, State};
+use crate::state::{Changes, Deployment, PlanItem, SlotRange, State};
 
 const NODE: NodeId = NodeId(1);
 const ACTOR: &str = "supervise";
@@ -76,12 +76,18 @@ impl State {
                 slots.failed.remove(&index);
             }
             let (version, group) = (record.current().version, group.to_owned());
-            let item = PlanItem { job, version, group, fallback: None, replacement: None, runs: Vec::new() };
-            let run =
-                PlanRun { node: NODE, generation, first_index: index, count: 1, reason: Default::default() };
+            let item =
+                PlanItem { job, version, group, fallback: None, replacement: None, ranges: Vec::new() };
+            let run = SlotRange {
+                node: NODE,
+                generation,
+                first_index: index,
+                count: 1,
+                reason: Default::default(),
+            };
             self.next_id = status.id.0;
             // This fails for an allocation of a previous supervisor that the jobs no longer define.
-            self.apply_run(&item, &run, changes).ok();
+            self.apply_range(&item, &run, changes).ok();
         }
         // The failure of a critical task makes the supervisor stop the rest of its allocation.
         let has_failed = |task: &TaskStatus| {

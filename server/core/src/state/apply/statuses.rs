@@ -101,7 +101,7 @@ impl State {
             }
             self.track_downtime(&after.job, &after.group);
         }
-        self.judge_report(&before, &after, changes);
+        self.check_report(&before, &after, changes);
         if after.is_terminal() {
             self.finish_alloc(&before, after, changes);
         } else {
@@ -362,7 +362,7 @@ impl State {
             let replacement =
                 self.jobs.get(&alloc.job).and_then(|it| it.replacement_of(&alloc.group, alloc.index));
             if alloc.is_occupant() && replacement.is_some() {
-                self.record_setback(&alloc.job);
+                self.invalidate_steps(&alloc.job);
             }
         }
         Outcome::Done

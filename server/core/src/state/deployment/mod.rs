@@ -195,7 +195,7 @@ impl VersionRecord {
 
     /// Returns whether `alloc` runs this version's specification of its group.
     #[must_use]
-    pub fn is_run_by(&self, alloc: &Alloc) -> bool {
+    pub fn has_spec_of(&self, alloc: &Alloc) -> bool {
         self.spec_version.get(&*alloc.group) == Some(&alloc.spec_version)
     }
 
@@ -208,10 +208,10 @@ impl VersionRecord {
 
     /// Returns whether a failure of `alloc` fails this version's deployment.
     #[must_use]
-    pub fn is_judged_by(&self, alloc: &Alloc) -> bool {
+    pub fn is_gated_by(&self, alloc: &Alloc) -> bool {
         let deployment = &self.deployment;
         let is_new = deployment.groups.get(&*alloc.group).is_some_and(|group| alloc.created >= group.since);
-        is_new && deployment.can_fail() && self.is_run_by(alloc)
+        is_new && deployment.can_fail() && self.has_spec_of(alloc)
     }
 }
 
@@ -234,7 +234,7 @@ impl JobRecord {
     /// Returns whether `alloc` has the specification that its slot would receive if it were empty.
     #[must_use]
     pub fn matches_slot(&self, alloc: &Alloc) -> bool {
-        self.slot_version(&alloc.group, alloc.index).is_some_and(|version| version.is_run_by(alloc))
+        self.slot_version(&alloc.group, alloc.index).is_some_and(|version| version.has_spec_of(alloc))
     }
 
     /// Returns the specification that an allocation runs, if its version is still retained.
@@ -286,27 +286,29 @@ impl State {
         live.filter(move |alloc| alloc.is_active() && *alloc.group == *group)
     }
 
-    /// Returns when a healthy allocation has been healthy for `min_healthy_time`.
+    /// Returns when a healthy allocation becomes available, which is after `min_healthy_time`.
     ///
     /// Returns `None` until its agent has registered with the current leader, because the allocation may have
     /// failed while the cluster had no leader.
     #[must_use]
-    pub fn proven_at(&self, alloc: &Alloc, min_healthy_time: Duration) -> Option<Timestamp> {
+    pub fn available_at(&self, alloc: &Alloc, min_healthy_time: Duration) -> Option<Timestamp> {
         let since = alloc.passing_since.filter(|_| alloc.healthy)?;
         let registered = self.nodes.get(&alloc.node)?.registered;
         let is_recent = self.leader_epoch.is_some_and(|leader| registered.0 >= leader.epoch.0);
         is_recent.then(|| since.plus(min_healthy_time))
     }
 
-    /// Returns the number of a group's occupants and canaries that run the current version and are proven. A slot
+    /// Returns the number of a group's occupants and canaries that run the current version and are available. A slot
     /// that has completed counts as an occupant.
     #[must_use]
     pub fn updated_counts(&self, record: &JobRecord, group: &str, now: Timestamp) -> (u32, u32) {
         let current = record.current();
         let Some(spec) = current.job.groups.get(group) else { return (0, 0) };
-        let is_proven =
-            |alloc: &Alloc| self.proven_at(alloc, spec.update.min_healthy_time).is_some_and(|at| at <= now);
-        let updated = self.active_allocs(record, group).filter(|it| current.is_run_by(it) && is_proven(it));
+        let is_available = |alloc: &Alloc| {
+            self.available_at(alloc, spec.update.min_healthy_time).is_some_and(|at| at <= now)
+        };
+        let updated =
+            self.active_allocs(record, group).filter(|it| current.has_spec_of(it) && is_available(it));
         let done = record.group(group).map_or(0, |it| u32::try_from(it.done.len()).unwrap_or(u32::MAX));
         updated.fold((done, 0), |(occupants, canaries), alloc| {
             (occupants + u32::from(alloc.is_occupant()), canaries + u32::from(alloc.is_canary()))
@@ -330,7 +332,7 @@ impl State {
             let is_new = |alloc: &Alloc| {
                 is_tolerant
                     && alloc.healthy
-                    && current.is_run_by(alloc)
+                    && current.has_spec_of(alloc)
                     && alloc.tasks.iter().all(|it| it.attempt <= 1)
             };
             let mut allocs = live().filter(|alloc| *alloc.group == **name);
@@ -343,7 +345,7 @@ impl State {
             && deployment.groups.keys().all(is_updated)
     }
 
-    /// Returns whether the current deployment has canaries and all of them are proven.
+    /// Returns whether the current deployment has canaries and all of them are available.
     #[must_use]
     pub fn awaits_promotion(&self, record: &JobRecord, now: Timestamp) -> bool {
         let deployment = &record.current().deployment;

@@ -219,7 +219,7 @@ pub(super) fn check_task(state: &State, target: &Target, task: &str) -> Result<(
 #[cfg(test)]
 mod tests {
     use proto::model::AllocState;
-    use server_core::state::{Plan, PlanItem, PlanRun, Replacement, RolloutReason};
+    use server_core::state::{Plan, PlanItem, Replacement, RolloutReason, SlotRange};
 
     use super::*;
     use crate::testing::{World, batch, job};
@@ -323,7 +323,13 @@ mod tests {
                 cause: RolloutReason::Deployment,
                 stage: server_core::state::Stage::Beside,
             }),
-            runs: vec![PlanRun { node, generation, first_index: 0, count: 1, reason: Default::default() }],
+            ranges: vec![SlotRange {
+                node,
+                generation,
+                first_index: 0,
+                count: 1,
+                reason: Default::default(),
+            }],
         };
         world.plan(Plan { items: vec![item], ..Plan::default() });
         world.healthy(new);

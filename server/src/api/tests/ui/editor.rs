@@ -34,7 +34,7 @@ fn field(html: &str, name: &str) -> Option<String> {
 async fn editor_never_overwrites_a_version_that_the_user_has_not_seen() {
     let rig = Rig::leading().await;
     submit(&rig, json!({ "job_file": WEB })).await;
-    submit(&rig, json!({ "job_file": format!("{WEB}count: 2\n") })).await;
+    submit(&rig, json!({ "job_file": format!("{WEB}priority: 60\n") })).await;
     let renamed = WEB.replace("name: web", "name: api");
     for (file, base, text, expected_version) in [
         (WEB, Some(2), "Update web to version 3", Some("2")),
@@ -67,7 +67,7 @@ async fn definition_round_trips_and_passwords_stay_hidden() {
     let text = between(&editor, "autocomplete=\"off\">", "</textarea>").expect("a file");
     assert!(!editor.contains("hunter") && !editor.contains("data-live"), "{editor}");
     assert!(plan(&rig, &text, Some(2)).await.contains("Nothing would change"), "{text}");
-    let changed = plan(&rig, &format!("{text}count: 2\n"), Some(2)).await;
+    let changed = plan(&rig, &text.replace("count: 1", "count: 2"), Some(2)).await;
     assert_eq!(field(&changed, "origin").as_deref(), Some("host:/srv"));
 
     let viewer = rig.post("/v1/tokens", &json!({ "name": "ann", "role": "viewer" })).await.json();

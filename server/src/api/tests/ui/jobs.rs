@@ -60,7 +60,7 @@ async fn buttons_of_a_service_are_accepted_by_the_api() {
         assert_eq!(press(&rig, &page, label, input).await, 200, "{label}");
         if label == "Roll back" {
             let job = rig.request("GET /v1/jobs/web?namespace=shop").await.json();
-            assert_eq!(job["groups"]["web"]["count"], 2, "a rollback keeps the current count");
+            assert_eq!(job["groups"]["web"]["count"], 1, "a rollback restores the previous count");
         }
     }
     assert_eq!(press(&rig, &deploying, "Roll back", json!({})).await, 409, "the button was for version 2");

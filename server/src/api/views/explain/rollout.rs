@@ -40,7 +40,7 @@ pub(super) fn output_version(state: &State, record: &JobRecord, event: &Event) -
     // An in-place update raises the version of an allocation, so look for the version at the time of the event.
     let version = state.allocs.get(id).and_then(|alloc| {
         let mut earlier = record.versions.iter().rev().filter(|it| it.revision <= event.revision);
-        let at_event = earlier.find(|it| it.version <= alloc.version && it.is_run_by(alloc));
+        let at_event = earlier.find(|it| it.version <= alloc.version && it.has_spec_of(alloc));
         at_event.map(|it| it.version).or((alloc.version == alloc.spec_version).then_some(alloc.version))
     });
     match version {

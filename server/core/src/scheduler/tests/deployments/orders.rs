@@ -142,7 +142,7 @@ fn unhealthy_allocations_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn allocation_that_has_only_just_recovered_delays_a_handover_until_it_is_proven() {
+fn allocation_that_has_only_just_recovered_delays_a_handover_until_it_is_available() {
     let job = with(web("good", 2), |group| group.update.order = Some(Order::StopFirst));
     let mut cluster = Cluster::new(2, job);
     let ids = cluster.ids();
@@ -156,6 +156,9 @@ fn allocation_that_has_only_just_recovered_delays_a_handover_until_it_is_proven(
     cluster.run(3);
     assert_eq!(cluster.ids(), ids);
     let state = &cluster.world.state;
-    let proven_at = cluster.world.alloc(ids[1]).passing_since.unwrap().plus(Duration::from_secs(10));
-    assert_eq!(crate::scheduler::schedule(state, &[key()], state.now).wake_at.get(&key()), Some(&proven_at));
+    let available_at = cluster.world.alloc(ids[1]).passing_since.unwrap().plus(Duration::from_secs(10));
+    assert_eq!(
+        crate::scheduler::schedule(state, &[key()], state.now).wake_at.get(&key()),
+        Some(&available_at)
+    );
 }

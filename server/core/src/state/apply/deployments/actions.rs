@@ -44,7 +44,7 @@ impl State {
                 }
             }
         }
-        self.record_setback(key);
+        self.invalidate_steps(key);
         changes.jobs.insert(key.clone());
         // After a rollback the job has a newer version, but the command concerns this one.
         Outcome::Written {

@@ -54,7 +54,7 @@ impl State {
         };
         let canaries_of = |name, spec: &Group| {
             let occupants = occupants_of(name);
-            let outdated = occupants.iter().filter(|alloc| alloc.healthy && !next.is_run_by(alloc)).count();
+            let outdated = occupants.iter().filter(|alloc| alloc.healthy && !next.has_spec_of(alloc)).count();
             // A submission with impossible canaries is refused, but a revert or a new image can still ask for them.
             let is_possible = fallback_of(name, spec).is_some()
                 && !record.volume_bindings.has_kept(spec, name)
@@ -71,7 +71,7 @@ impl State {
             let is_stable_spec = base.spec_version.get(name) == next.spec_version.get(name);
             // After a failure, the group may have no allocation left to replace.
             let is_down = previous.deployment.groups.get(name).is_some_and(|it| it.down_since.is_some());
-            if is_stable_spec && !is_down && occupants.iter().all(|alloc| next.is_run_by(alloc)) {
+            if is_stable_spec && !is_down && occupants.iter().all(|alloc| next.has_spec_of(alloc)) {
                 continue;
             }
             let healthy = occupants.iter().filter(|alloc| alloc.healthy).count();
@@ -85,7 +85,7 @@ impl State {
                 // A slot whose data a newer version has opened must not go back to the fallback.
                 let keeps_own = deployment.has_written_data && record.writes_to_volume(spec, name);
                 group.protect(spec, old.version, &occupants, has_canaries, keeps_own);
-                let updated = occupants.iter().filter(|alloc| next.is_run_by(alloc));
+                let updated = occupants.iter().filter(|alloc| next.has_spec_of(alloc));
                 group.slots.extend(updated.map(|alloc| (alloc.index, None)));
             }
             deployment.groups.insert(name.clone(), group);

@@ -19,7 +19,7 @@ use crate::state::{Alloc, Changes, JobRecord, PlanStop, RolloutReason, State};
 impl State {
     /// Updates the deployment after a status report. A new crash of the new version fails it, unless
     /// `on_crash` leaves the crash to the restart policy.
-    pub(in crate::state::apply) fn judge_report(
+    pub(in crate::state::apply) fn check_report(
         &mut self,
         before: &Alloc,
         after: &Alloc,
@@ -30,7 +30,7 @@ impl State {
         if deployment.is_successful() {
             return;
         }
-        let is_judged = record.current().is_judged_by(after) && after.desired == Desired::Run && !after.lost;
+        let is_gating = record.current().is_gated_by(after) && after.desired == Desired::Run && !after.lost;
         let is_batch = record.spec_of(after).is_some_and(|spec| spec.kind.is_batch());
         // The scheduler watches the deadline of a service. A step may run for any time, but not crash forever.
         let began = after.created_at.max(deployment.resumed_at);
@@ -47,7 +47,7 @@ impl State {
                 .into_iter()
                 .for_each(|it| it.deployment_mut().has_written_data = true);
         }
-        if !is_judged {
+        if !is_gating {
             return;
         }
         let is_new = |task: &&TaskStatus| {
@@ -86,18 +86,19 @@ impl State {
     }
 
     /// Returns whether even a successful exit of `alloc` is a failure now, because it replaces a working service
-    /// and has not proven itself. A program that prints its usage or daemonizes would otherwise end the service.
+    /// and is not available yet. A program that prints its usage or daemonizes would otherwise end the service.
     pub(in crate::state::apply) fn must_keep_running(&self, alloc: &Alloc) -> bool {
         let Some(current) = self.jobs.get(&alloc.job).map(|record| record.current()) else { return false };
         let Some(spec) = current.job.groups.get(&*alloc.group) else { return false };
         let was_serving =
             current.deployment.groups.get(&*alloc.group).is_some_and(|it| it.healthy_at_start > 0);
-        let is_proven = self.proven_at(alloc, spec.update.min_healthy_time).is_some_and(|at| at <= self.now);
+        let is_available =
+            self.available_at(alloc, spec.update.min_healthy_time).is_some_and(|at| at <= self.now);
         was_serving
             && alloc.previous.is_some()
             && alloc.is_active()
-            && current.is_judged_by(alloc)
-            && !is_proven
+            && current.is_gated_by(alloc)
+            && !is_available
     }
 
     /// Describes the exit of a task.
@@ -157,7 +158,7 @@ impl State {
         for alloc in abandoned {
             self.request_stop(&PlanStop { alloc, reason: StopReason::Abandoned }, changes);
         }
-        self.record_setback(key);
+        self.invalidate_steps(key);
         changes.jobs.insert(key.clone());
         let Some(failed) = self.jobs.get_mut(key) else { return };
         failed.failed_version = Some(current.version);

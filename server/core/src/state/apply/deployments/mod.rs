@@ -21,7 +21,7 @@ impl State {
     /// Applies a rollout decision of the scheduler, unless the job has changed in a way that invalidates it.
     pub(super) fn apply_step(&mut self, step: PlanStep, changes: &mut Changes) {
         let Some(record) = self.jobs.get(&step.job) else { return };
-        let is_current = record.current().version == step.version && record.setback <= step.seen;
+        let is_current = record.current().version == step.version && record.steps_valid_from <= step.seen;
         let deployment = &record.current().deployment;
         let (is_timed, is_blocked) = (deployment.is_timed(), deployment.is_blocked());
         changes.jobs.insert(step.job.clone());
@@ -150,10 +150,10 @@ impl State {
     }
 
     /// Invalidates the rollout decisions that the scheduler made before the current command.
-    pub(super) fn record_setback(&mut self, key: &JobKey) {
+    pub(super) fn invalidate_steps(&mut self, key: &JobKey) {
         let at = self.current_revision();
         if let Some(record) = self.jobs.get_mut(key) {
-            record.setback = at;
+            record.steps_valid_from = at;
         }
     }
 
@@ -192,7 +192,7 @@ impl State {
         let (now, Some(record)) = (self.now, self.jobs.get(&before.job)) else { return };
         let spec = record.current().job.groups.get(&*before.group);
         let passed = before.passing_since.map(|since| now.since(since));
-        // An allocation that had proven itself gets a new deadline to recover. One that only flaps does not.
+        // An allocation that was available gets a new deadline to recover. One that only flaps does not.
         if spec.zip(passed).is_some_and(|(spec, passed)| passed >= spec.update.min_healthy_time) {
             if let Some(alloc) = self.allocs.get_mut(before.id) {
                 alloc.awaited_since = now;
@@ -201,7 +201,7 @@ impl State {
                 self.record_progress(&before.job);
             }
         }
-        self.record_setback(&before.job);
+        self.invalidate_steps(&before.job);
     }
 
     /// Starts or ends a period of downtime in the deployment. Call it when an allocation of the group starts or

@@ -24,7 +24,7 @@ use proto::time::Timestamp;
 
 use crate::scheduler::schedule;
 use crate::state::{
-    Applied, Command, Kind, LivenessChange, Outcome, PlaceReason, Plan, PlanItem, PlanRun, Settings, State,
+    Applied, Command, Kind, LivenessChange, Outcome, PlaceReason, Plan, PlanItem, Settings, SlotRange, State,
     read_snapshot, write_snapshot,
 };
 use crate::testing::{CLUSTER_EPOCH, World, job, node_identity};

@@ -8,12 +8,13 @@ fn plan_is_rejected_run_by_run() {
     world.put(job("web", 4));
     let [a, b] = [world.node(0), world.node(1)];
     let reason = PlaceReason::default();
-    let run = |node, generation, first_index, count| PlanRun { node, generation, first_index, count, reason };
+    let run =
+        |node, generation, first_index, count| SlotRange { node, generation, first_index, count, reason };
     let item = PlanItem {
         job: JobKey::new("default", "web"),
         version: JobVersion(1),
         group: "web".into(),
-        runs: vec![
+        ranges: vec![
             run(a, Generation(1), 0, 1),
             run(b, Generation(9), 1, 1),
             run(a, Generation(1), 0, 1),
@@ -93,7 +94,7 @@ fn plan_does_not_overfill_group_after_lost_alloc_returns() {
         job: JobKey::new("default", "web"),
         version: JobVersion(1),
         group: "web".into(),
-        runs: vec![PlanRun {
+        ranges: vec![SlotRange {
             node: world.node((number + 1) % 3),
             generation: Generation(1),
             first_index: 7,

@@ -14,8 +14,8 @@ use proto::model::{
 use super::*;
 use crate::state::{
     COMMAND_BYTES_MAX, DecidingScore, DrainStep, Gc, LivenessChange, MAX_CLUSTER_VERSION, Outcome,
-    PlaceReason, Plan, PlanItem, PlanRun, PlanStop, PlanUpdate, PlanWait, RunnerUp, Setting, SettingChange,
-    SettingValue,
+    PlaceReason, Plan, PlanItem, PlanStop, PlanUpdate, PlanWait, RunnerUp, Setting, SettingChange,
+    SettingValue, SlotRange,
 };
 
 pub(super) fn millis() -> impl Strategy<Value = Duration> {
@@ -170,7 +170,7 @@ fn reason() -> impl Strategy<Value = ExitReason> {
     ]
 }
 
-fn plan_run() -> impl Strategy<Value = PlanRun> {
+fn plan_run() -> impl Strategy<Value = SlotRange> {
     let scores = [
         DecidingScore::Affinity,
         DecidingScore::Spread,
@@ -196,7 +196,7 @@ fn plan_run() -> impl Strategy<Value = PlanRun> {
         },
     );
     (1u64.., any::<u64>(), any::<u32>(), any::<u32>(), reason).prop_map(
-        |(node, generation, first_index, count, reason)| PlanRun {
+        |(node, generation, first_index, count, reason)| SlotRange {
             node: NodeId(node),
             generation: Generation(generation),
             first_index,
@@ -209,7 +209,14 @@ fn plan_run() -> impl Strategy<Value = PlanRun> {
 fn plan() -> impl Strategy<Value = Plan> {
     let item =
         (key(), any::<u64>(), "[a-z]{1,5}", vec(plan_run(), 0..3)).prop_map(|(job, version, group, runs)| {
-            PlanItem { job, version: JobVersion(version), group, runs, fallback: None, replacement: None }
+            PlanItem {
+                job,
+                version: JobVersion(version),
+                group,
+                ranges: runs,
+                fallback: None,
+                replacement: None,
+            }
         });
     let reasons = [
         StopReason::JobStopped,
