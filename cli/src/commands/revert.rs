@@ -16,8 +16,8 @@ Examples:
   minijob history web   List the available versions
   minijob revert web 3  Submit version 3 again as a new version
 
-Without VERSION, the job keeps its current counts. Reverting a stopped job also
-starts it.";
+Without VERSION, the job keeps its counts, except those that an unfinished
+deployment has changed. Reverting a stopped job also starts it.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -114,7 +114,7 @@ impl JobHeader {
     fn roll_back(&self) -> Option<Action> {
         let version = self.job.rollback_target?;
         let consequence = format!(
-            "Version {version} is deployed again as a new version, with the current counts. Data in volumes is not restored."
+            "Version {version} is deployed again as a new version. Counts stay as they were before an unfinished deployment. Data in volumes is not restored."
         );
         let question = format!("Roll {} back to v{version}?", self.name());
         let action = Action::post("Roll back", self.endpoint("/revert")).confirm(question, consequence);

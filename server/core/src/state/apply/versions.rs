@@ -172,9 +172,10 @@ impl State {
         actor: String,
         changes: &mut Changes,
     ) -> Outcome {
-        let record = match self.require_running_job(key, "update") {
-            Ok(record) => record,
-            Err(rejection) => return Outcome::Rejected(rejection),
+        let record = match self.jobs.get(key) {
+            None => return Outcome::Rejected(job_not_found(key)),
+            Some(record) if record.stopped => return Outcome::Rejected(job_stopped(key, "update")),
+            Some(record) => record.clone(),
         };
         let mut job = record.current().job.as_ref().clone();
         images::pin(&mut job, digests);
@@ -195,7 +196,7 @@ impl State {
 
     fn require_running_job(&self, key: &JobKey, verb: &str) -> Result<Arc<JobRecord>, Rejection> {
         let record = self.jobs.get(key).ok_or_else(|| job_not_found(key))?;
-        if record.current().job.has_runs() && verb != "update" {
+        if record.current().job.has_runs() {
             return Err(job_has_runs(key, verb));
         }
         if record.stopped { Err(job_stopped(key, verb)) } else { Ok(record.clone()) }
