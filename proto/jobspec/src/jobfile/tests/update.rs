@@ -42,7 +42,8 @@ fn short_form_sets_every_key() {
 #[test]
 fn group_that_fails_on_a_crash_inherits_no_crash_deadline() {
     let job = job("name: a\nupdate: {on_crash: restart, crash_deadline: 1m}\ngroups:\n  \
-         b: {command: b, update: {max_parallel: 2}}\n  c: {command: c, update: {on_crash: fail}}\n");
+         b: {tasks: {t: {command: b}}, update: {max_parallel: 2}}\n  \
+         c: {tasks: {t: {command: c}}, update: {on_crash: fail}}\n");
     let deadlines = ["b", "c"].map(|name| job.groups[name].update.crash_deadline);
     assert_eq!(deadlines, [Some(Duration::from_secs(60)), None]);
 }
