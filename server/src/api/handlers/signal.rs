@@ -81,9 +81,7 @@ pub(super) fn running_task(state: &State, caller: &Caller, query: &TaskQuery) ->
     let refused = |message: String| Error::new(Kind::Refused, message);
     if alloc.is_terminal() {
         let error = refused(format!("allocation {id} ({name}) has ended and has no running tasks"));
-        return Err(
-            error.hint(format!("run `minijob status {}` to see the running allocations", alloc.job.name))
-        );
+        return Err(error.hint(format!("run `minijob status {}` to see the running allocations", alloc.job)));
     }
     let task = task_of(state, alloc, &query.task)?;
     let node = node_name(state, alloc.node);

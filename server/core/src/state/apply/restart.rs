@@ -66,10 +66,9 @@ impl State {
                 record.count(&alloc.group),
                 alloc.group
             ));
-            return Err(error.hint(format!(
-                "change the count with `minijob scale {}/{} N`",
-                alloc.job.name, alloc.group
-            )));
+            return Err(
+                error.hint(format!("change the count with `minijob scale {}/{} N`", alloc.job, alloc.group))
+            );
         }
         Ok(())
     }

@@ -210,7 +210,7 @@ pub(super) fn job_has_runs(key: &JobKey, verb: &str) -> Rejection {
 
 pub(super) fn job_stopped(key: &JobKey, verb: &str) -> Rejection {
     let message = format!("job `{key}` is stopped, so there is nothing to {verb}");
-    Rejection::new(ErrorKind::Refused, message).hint(format!("start it with `minijob start {}`", key.name))
+    Rejection::new(ErrorKind::Refused, message).hint(format!("start it with `minijob start {key}`"))
 }
 
 pub(super) fn job_not_found(key: &JobKey) -> Rejection {
@@ -225,7 +225,7 @@ fn version_not_found(record: &JobRecord, version: Option<JobVersion>) -> Rejecti
         None => format!("job `{key}` has no stable version that differs from the current one"),
     };
     Rejection::new(ErrorKind::NotFound, format!("{problem}; available versions: {}", retained.join(", ")))
-        .hint(format!("list the versions with `minijob history {}`", key.name))
+        .hint(format!("list the versions with `minijob history {key}`"))
 }
 
 /// Resolves the group of a restart. The restart is refused if its new version would retry a failed version of

@@ -45,7 +45,7 @@ pub fn version(record: &JobRecord, requested: Option<JobVersion>) -> Result<&Arc
         let retained: Vec<String> = record.versions.iter().map(|kept| kept.version.to_string()).collect();
         let (key, retained) = (&record.key, retained.join(", "));
         let message = format!("version {requested} of job `{key}` not found; available versions: {retained}");
-        let hint = format!("run `minijob history {}` to see what each version changed", key.name);
+        let hint = format!("run `minijob history {key}` to see what each version changed");
         Error::new(Kind::NotFound, message).hint(hint)
     })
 }
@@ -237,7 +237,7 @@ fn only_one<'s>(state: &'s State, key: &JobKey) -> Result<&'s Alloc, Error> {
         ([one], _) | ([], [one]) => Ok(one),
         ([], []) => {
             let error = Error::new(Kind::NotFound, format!("job `{key}` has no allocation"));
-            Err(error.hint(format!("run `minijob status {}` to see why", key.name)))
+            Err(error.hint(format!("run `minijob status {key}` to see why")))
         }
         ([], several) | (several, _) => Err(ambiguous_job(state, key, several)),
     }

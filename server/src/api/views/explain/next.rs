@@ -54,7 +54,7 @@ pub(super) fn next_of_alloc(state: &State, alloc: &Alloc) -> Vec<ExplanationLine
     let name = alloc.name();
     let record = state.jobs.get(alloc.job.as_ref());
     if let Some(record) = record.filter(|record| record.stopped) {
-        let start = format!("its job is stopped; start it with `minijob start {}`", record.key.name);
+        let start = format!("its job is stopped; start it with `minijob start {}`", record.key);
         return vec![ExplanationLine::new(None, start)];
     }
     let present = record.and_then(|record| record.filled.get(&alloc.group)?.get(&alloc.index).copied());
