@@ -69,6 +69,9 @@ pub struct GroupDeploymentView {
     /// succeed without them.
     #[serde(default)]
     pub missing: u32,
+    /// Number of allocations of a system group that keep running an older version, because their node is cordoned.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub skipped: u32,
     /// How long the group has had no healthy allocation during the deployment. For an automatic rollback,
     /// this includes the failed deployment.
     pub downtime_ms: u64,

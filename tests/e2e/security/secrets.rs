@@ -62,6 +62,17 @@ fn secrets_that_work_only_together_are_set_in_one_step_or_one_after_the_other() 
 }
 
 #[test]
+fn set_fails_while_a_system_job_keeps_the_old_value_on_a_cordoned_node() {
+    let cluster = Cluster::start_with_long_timeout(2);
+    expect(&set(&cluster, "db", "first"), 0, "version 1");
+    let job = "name: web\ntype: system\ncommand: /bin/sleep\nargs: ['1000']\n\
+               secrets: [{name: db, env: DB}]\nupdate: {min_healthy_time: 100ms}\n";
+    expect(&cluster.submit_with(job, &[]), 0, "healthy");
+    assert_eq!(cluster.run(&["node", "cordon", "n1"]).code, 0);
+    expect(&set(&cluster, "db", "second"), 1, "older version while node n1 is cordoned");
+}
+
+#[test]
 fn set_fails_while_canaries_wait_for_a_promotion() {
     let cluster = Cluster::start_with_long_timeout(1);
     expect(&set(&cluster, "db", "first"), 0, "version 1");

@@ -51,7 +51,7 @@ impl FollowArgs {
         self.follow(servers, &[submission], self.options(), &mut progress, Stderr::new(global)).await
     }
 
-    /// Follows several deployments unless `--detach` is set. One that waits for a promotion is a failure.
+    /// Follows several deployments unless `--detach` is set. One that leaves outdated copies running is a failure.
     ///
     /// # Errors
     /// See [`watch`].
@@ -82,8 +82,9 @@ impl FollowArgs {
             _ = tokio::signal::ctrl_c() => return report::interrupted(submitted, progress),
         };
         let exit = report::finish(&reports, options.pass_exit_code, progress, stderr)?;
-        let unpromoted = reports.iter().filter(|_| options.needs_all_copies).filter_map(Report::unpromoted);
-        let errors: Vec<_> = unpromoted.collect();
+        let outdated =
+            reports.iter().filter(|_| options.needs_all_copies).filter_map(Report::outdated_copies);
+        let errors: Vec<_> = outdated.collect();
         errors.iter().for_each(|error| stderr.error(error));
         Ok(if errors.is_empty() { exit } else { Exit::FAILED })
     }

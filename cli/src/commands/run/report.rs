@@ -150,12 +150,19 @@ impl Report {
         }
     }
 
-    /// Returns an error if only the canaries run the new version.
-    pub(super) fn unpromoted(&self) -> Option<Error> {
+    /// Returns an error if the job has succeeded, but some copies still run an older version.
+    pub(super) fn outdated_copies(&self) -> Option<Error> {
         let (key, version) = (&self.key, self.written.version);
-        (self.result == FollowResult::Finished(Outcome::AwaitingPromotion)).then(|| {
-            Error::new(Kind::Refused, format!("{key}: only the canaries run v{version}"))
-                .hint(format!("run `minijob deployment promote {key}` to replace the other copies"))
+        if self.result == FollowResult::Finished(Outcome::AwaitingPromotion) {
+            let hint = format!("run `minijob deployment promote {key}` to replace the other copies");
+            return Some(
+                Error::new(Kind::Refused, format!("{key}: only the canaries run v{version}")).hint(hint),
+            );
+        }
+        let mut groups = self.last.iter().flat_map(|status| status.deployment.groups.values());
+        (self.is_success() && groups.any(|group| group.skipped > 0)).then(|| {
+            Error::new(Kind::Refused, format!("{key}: the copies on cordoned nodes do not run v{version}"))
+                .hint(format!("run `minijob deployment status {key}` to see the nodes, and uncordon them"))
         })
     }
 

@@ -96,6 +96,11 @@ fn group_view(
         } else {
             0
         },
+        skipped: if is_current {
+            u32::try_from(skipped_nodes(state, record, name).count()).unwrap_or(u32::MAX)
+        } else {
+            0
+        },
         downtime_ms: millis(progress.downtime + ongoing),
         down: is_current && !record.stopped && progress.down_since.is_some(),
     }
@@ -113,6 +118,40 @@ fn unavailable_node(state: &State, record: &JobRecord, group: &str) -> Option<No
     let lost = lost.filter_map(|(_, _, id)| Some(state.allocs.get(*id)?.node));
     let others = state.nodes.iter().filter(|(_, node)| !node.is_schedulable()).map(|(id, _)| *id);
     lost.chain(others).next()
+}
+
+/// Returns the unschedulable nodes on which a system group runs an older version. A rollout skips them.
+fn skipped_nodes<'s>(
+    state: &'s State,
+    record: &'s JobRecord,
+    group: &'s str,
+) -> impl Iterator<Item = NodeId> + 's {
+    let current = record.current();
+    let is_system = current.job.groups.get(group).is_some_and(|spec| spec.kind.is_per_node());
+    let allocs = is_system.then(|| state.active_allocs(record, group)).into_iter().flatten();
+    let nodes = allocs.filter(|alloc| !current.has_spec_of(alloc)).map(|alloc| alloc.node);
+    nodes.filter(|id| state.nodes.get(id).is_some_and(|node| !node.is_schedulable()))
+}
+
+/// Describes the copies that a successful deployment has not reached.
+fn left_behind(state: &State, record: &JobRecord, view: &DeploymentView) -> Vec<String> {
+    let (mut notes, version) = (Vec::new(), view.version);
+    for (name, group) in &view.groups {
+        let shown = proto::names::group_name(&record.key.name, name);
+        if let Some(node) = unavailable_node(state, record, name) {
+            notes.push(format!(
+                "{} of {} copies of {shown} cannot run while {}, and will get v{version} when the node is available.",
+                group.missing,
+                group.desired,
+                state.describe_outage(node),
+            ));
+        }
+        notes.extend(skipped_nodes(state, record, name).map(|node| {
+            let outage = state.describe_outage(node);
+            format!("A copy of {shown} keeps running an older version while {outage}, and will get v{version} afterward.")
+        }));
+    }
+    notes
 }
 
 /// `next` is the status of the following version, if there is one.
@@ -184,18 +223,8 @@ fn notes(state: &State, record: &JobRecord, version: &VersionRecord, view: &Depl
     let halts = view.groups.keys().flat_map(|name| state.halts(record, name));
     let halts = halts.filter(|halt| halt.cause == RolloutReason::Deployment && view.status.is_active());
     notes.extend(halts.map(|halt| format!("Retrying after a failed attempt: {}.", halt.failure.message)));
-    for (name, group) in
-        view.groups.iter().filter(|(_, group)| group.missing > 0 && deployment.is_successful())
-    {
-        let Some(node) = unavailable_node(state, record, name) else { continue };
-        notes.push(format!(
-            "{} of {} copies of {} cannot run while {}, and will get v{} when the node is available.",
-            group.missing,
-            group.desired,
-            proto::names::group_name(&key.name, name),
-            state.describe_outage(node),
-            version.version,
-        ));
+    if deployment.is_successful() {
+        notes.extend(left_behind(state, record, view));
     }
     let resume = format!("`minijob deployment resume {key}`");
     let fallback = deployment.fallback.and_then(|version| record.version(version));
@@ -208,9 +237,9 @@ fn notes(state: &State, record: &JobRecord, version: &VersionRecord, view: &Depl
         Phase::PausedByFailure(_) => Some(format!("{correct}. To try again, run {resume}.")),
         Phase::Paused => Some(format!("Continue with {resume}.")),
         Phase::Blocked(blocked) if blocked.blocker.is_precaution() => {
-            Some(format!("It continues by itself when the missing copy is back. To continue without it, run {resume}."))
+            Some(format!("The deployment is paused, and continues by itself when the missing copy is back. To continue without it, run {resume}."))
         }
-        Phase::Blocked(_) => Some("It continues by itself when a node can take the copy.".to_owned()),
+        Phase::Blocked(_) => Some("The deployment is paused, and continues by itself when a node can take the copy.".to_owned()),
         Phase::Halted(_) => Some(format!("{correct}.")),
         Phase::Recovering(_) => Some(format!("Fix the cause, then run `minijob restart {key}`.")),
         _ if view.awaiting_promotion => Some(format!(

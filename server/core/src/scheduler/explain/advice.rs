@@ -50,6 +50,7 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
     let capacity = ProposedCapacity::new(state);
     let node = staying.filter(|_| is_colocated).map(|alloc| alloc.node);
     swap_advice(state, record, &request)
+        .or_else(|| update_advice(state, record, group))
         .or_else(|| move_advice(state, record, &request, &capacity, node?))
         .or_else(|| volumes::advice(state, record, &request, &capacity))
         .unwrap_or_else(|| Advisor::new(state, record, &request, &capacity).advice())
@@ -71,6 +72,14 @@ fn swap_advice(state: &State, record: &JobRecord, request: &Request) -> Option<S
         "group `{}` holds the port and is also waiting; swap ports in two steps: move one group to a free port, then submit the final ports",
         holder.group
     ))
+}
+
+/// Recognizes an outdated allocation that cannot be replaced on its node, because the node is cordoned.
+fn update_advice(state: &State, record: &JobRecord, group: &str) -> Option<String> {
+    let outdated = state.active_allocs(record, group).filter(|alloc| !record.current().has_spec_of(alloc));
+    let node =
+        outdated.filter_map(|alloc| state.nodes.get(&alloc.node)).find(|node| !node.is_schedulable())?;
+    Some(format!("to update the copy on {0}, run `minijob node uncordon {0}`", node.identity.name))
 }
 
 /// Suggests moving a colocated job off `node`, if the job can move and the node only lacks capacity or a port.
@@ -320,6 +329,10 @@ impl<'a> Advisor<'a> {
 
     /// Suggests scaling the group down to the number of allocations that are already placed.
     fn scale_down_hint(&self) -> Option<String> {
+        // During a rollout, the allocations that fit include replacements.
+        if self.record.replacements.contains_key(self.request.group.as_str()) {
+            return None;
+        }
         let placed = group_allocs(self.state, self.record, &self.request.group)
             .filter(|alloc| alloc.is_active())
             .count();

@@ -115,6 +115,8 @@ fn copy_on_a_cordoned_or_draining_node_pauses_the_deployment_after_the_others() 
             (cluster.programs().as_str(), cluster.status(2)),
             ("old new new", DeploymentStatus::Paused)
         );
+        let advice = crate::scheduler::advice(&cluster.world.state, cluster.record(), "web");
+        assert!(advice.contains(&format!("minijob node uncordon n{number}")), "{advice}");
         cluster.world.cancel_drain(number);
         cluster.world.apply(Kind::NodeEligibility { node, eligibility: Eligibility::Eligible });
         cluster.run(20);
