@@ -68,3 +68,12 @@ fn promises_hold_for_every_seed() {
         SITUATIONS.iter().map(|(name, _)| name).filter(|it| !reached.contains(*it)).collect();
     assert!(missed.is_empty(), "no seed reaches these situations: {missed:#?}");
 }
+
+/// Each of these seeds once showed a fault of the product that the first seeds do not reach.
+#[test]
+fn promises_hold_for_seeds_that_found_faults() {
+    for seed in [259, 460, 742, 1384, 2124, 2235, 2551] {
+        let findings = world::run(&generate::script(seed), Bug::None, false);
+        assert!(findings.violations.is_empty(), "seed {seed}: {:?}", findings.violations);
+    }
+}

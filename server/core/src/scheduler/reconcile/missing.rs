@@ -77,6 +77,8 @@ impl GroupView<'_> {
         let mut old_slots = (previous_count as usize).saturating_sub(present + empty.blocked as usize);
         let fallback = self.deployment.fallback.filter(|_| self.deployment.keeps_fallback());
         let fallback = fallback.and_then(|version| self.record.version(version));
+        // A replaced copy whose node has returned is about to free its resources and ports.
+        let is_clearing = self.lost.iter().any(|alloc| alloc.holds_resources);
         let mut known = BTreeMap::new();
         let mut fit = |version: &Arc<VersionRecord>, slot: &SlotRequest| {
             let only = self.only_node(state, version, slot);
@@ -90,6 +92,7 @@ impl GroupView<'_> {
             old_slots = old_slots.saturating_sub(1);
             match fit(version, slot) {
                 Fit::OnUnavailable(node) if is_old || is_gated => missing.node = missing.node.or(Some(node)),
+                Fit::Nowhere if is_clearing => continue,
                 // If only the new version does not fit, the deployment must fail.
                 Fit::Nowhere if is_old && fallback.is_none_or(|old| fit(old, slot) == Fit::Nowhere) => {}
                 Fit::Now | Fit::OnUnavailable(_) | Fit::Nowhere => continue,

@@ -159,8 +159,11 @@ fn next_step(
     }
     let awaits_promotion = state.awaits_promotion(record, now);
     let is_busy = diffs.iter().any(|diff| matches!(diff.progress, Progress::Busy | Progress::StepRunning));
+    // A handover may meet the dependency that another group waits for.
+    let hands_over =
+        diffs.iter().flat_map(|diff| &diff.steps).any(|it| matches!(it, RolloutStep::HandOver(_)));
     let blocked = diffs.iter().find_map(|diff| match &diff.progress {
-        Progress::Blocked(blocked) if !is_busy && !awaits_promotion => Some(blocked.clone()),
+        Progress::Blocked(blocked) if !is_busy && !hands_over && !awaits_promotion => Some(blocked.clone()),
         _ => None,
     });
     match (&current.deployment.phase, blocked) {
