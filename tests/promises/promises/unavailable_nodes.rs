@@ -26,7 +26,11 @@ pub fn check(world: &World, event: &Event<'_>) -> Result<(), String> {
         FollowResult::Finished(Outcome::Halted(_)) | FollowResult::TimedOut => {
             let is_users_choice = current.is_paused_by_user || current.is_failed_by_user;
             let kept = current.groups[WEB].earlier_counts.iter().copied().fold(count, u32::max);
-            let has_reason = (world.shape.layout == Layout::Volume && healthy < kept)
+            // The command updates nothing, and only asks for additional copies that need the node.
+            let only_adds_copies = !shown.health_gated
+                && current.groups[WEB].earlier_counts.iter().all(|earlier| *earlier < count);
+            let has_reason = only_adds_copies
+                || (world.shape.layout == Layout::Volume && healthy < kept)
                 || world.nodes.iter().any(|node| node.is_cordoned)
                 || healthy <= 1;
             let is_node_down = world.nodes.iter().any(|node| node.link == Link::Down);
