@@ -122,7 +122,10 @@ pub(super) fn evaluate(
 fn lacks_only_nodes(status: &JobStatus) -> bool {
     status.deployment.status == DeploymentStatus::Successful
         && status.groups.iter().all(|(name, group)| {
-            let missing = status.deployment.groups.get(name).map_or(0, |it| it.missing);
+            // The deployment does not describe the groups that it has left unchanged.
+            let has_lost = status.allocs.iter().any(|alloc| alloc.lost && alloc.group == *name);
+            let unplaced = group.waiting.as_ref().filter(|_| has_lost).map_or(0, |waiting| waiting.count);
+            let missing = status.deployment.groups.get(name).map_or(unplaced, |it| it.missing);
             (missing == 0 || group.healthy > 0) && group.healthy + group.complete + missing >= group.desired
         })
 }

@@ -79,6 +79,9 @@ impl GroupView<'_> {
         let fallback = fallback.and_then(|version| self.record.version(version));
         // A replaced copy whose node has returned is about to free its resources and ports.
         let is_clearing = self.lost.iter().any(|alloc| alloc.holds_resources);
+        // A replacement beside its occupant may hold the capacity that an empty slot needs, until it takes over.
+        let is_doubled =
+            self.replacements.iter().any(|new| new.replacement().is_some_and(|it| it.stage == Stage::Beside));
         let mut known = BTreeMap::new();
         let mut fit = |version: &Arc<VersionRecord>, slot: &SlotRequest| {
             let only = self.only_node(state, version, slot);
@@ -93,6 +96,7 @@ impl GroupView<'_> {
             match fit(version, slot) {
                 Fit::OnUnavailable(node) if is_old || is_gated => missing.node = missing.node.or(Some(node)),
                 Fit::Nowhere if is_clearing => continue,
+                Fit::Nowhere if is_doubled && self.leaving.is_empty() => {}
                 // If only the new version does not fit, the deployment must fail.
                 Fit::Nowhere if is_old && fallback.is_none_or(|old| fit(old, slot) == Fit::Nowhere) => {}
                 Fit::Now | Fit::OnUnavailable(_) | Fit::Nowhere => continue,
