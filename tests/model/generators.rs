@@ -1,7 +1,7 @@
 //! Generators of random nodes and jobs.
 //!
 //! Node capacities are powers of two, so utilization is exact in both integer and floating-point arithmetic.
-//! Bin-packing scores of the scheduler and the reference model can therefore be compared exactly.
+//! Load and bin-packing scores of the scheduler and the reference model can therefore be compared exactly.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -21,6 +21,7 @@ pub struct History {
     jobs: Vec<JobParams>,
     /// Whether preemption is enabled at the start.
     preemption: bool,
+    packs: bool,
     steps: Vec<Step>,
 }
 
@@ -127,13 +128,14 @@ fn histories_from(
     steps: impl Strategy<Value = Step>,
     length: Range<usize>,
 ) -> impl Strategy<Value = History> {
-    let parts = (nodes(count), vec(jobs, JOBS), proptest::bool::weighted(0.8), vec(steps, length));
-    parts.prop_map(|(nodes, mut jobs, preemption, steps)| {
+    let parts =
+        (nodes(count), vec(jobs, JOBS), proptest::bool::weighted(0.8), any::<bool>(), vec(steps, length));
+    parts.prop_map(|(nodes, mut jobs, preemption, packs, steps)| {
         // Other jobs depend on the first job, so it must not be a system job.
         if jobs[0].kind.is_per_node() {
             jobs[0].kind = JobType::Service;
         }
-        History { nodes, jobs, preemption, steps }
+        History { nodes, jobs, preemption, packs, steps }
     })
 }
 
@@ -182,6 +184,7 @@ impl History {
             world.register(node.identity(number as u64), vec![]);
         }
         world.allow_preemption(self.preemption);
+        world.set_placement(server_core::state::Strategy::ALL[usize::from(self.packs)]);
         for step in &self.steps {
             self.apply_step(step, &mut world);
             world.update_reservations();

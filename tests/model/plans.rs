@@ -19,6 +19,7 @@
 //! - `lose NODE`, `recover NODE`, `cordon NODE`, `uncordon NODE`, `drain NODE`: change a node's state.
 //! - `advance 5s`: advance the clock.
 //! - `preemption on`, `preemption off`: change the setting.
+//! - `placement spread`, `placement pack`: change the setting.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,7 +28,7 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, ExitReason, NodeIdentity, Resources, StopReason};
 use proto::units::{parse_duration, parse_size};
 use server_core::scheduler::Decision;
-use server_core::state::{Alloc, DecidingScore, Kind, RolloutStep};
+use server_core::state::{Alloc, DecidingScore, Kind, RolloutStep, Strategy};
 
 use crate::world::World;
 
@@ -133,6 +134,7 @@ fn run_command(world: &mut World, line: &str) -> Option<()> {
         "uncordon" => world.cordon(node(world, rest)?, false),
         "drain" => world.drain(node(world, rest)?, None),
         "preemption" => world.allow_preemption(rest == "on"),
+        "placement" => world.set_placement(Strategy::ALL.into_iter().find(|it| it.name() == rest)?),
         "advance" => world.advance(parse_duration(rest).ok()?.as_millis() as u64),
         _ => return None,
     }
@@ -250,6 +252,7 @@ const fn score_name(score: DecidingScore) -> &'static str {
         DecidingScore::StartFailure => "start failures",
         DecidingScore::Domain => "failure domain",
         DecidingScore::AntiAffinity => "anti-affinity",
+        DecidingScore::Load => "load",
         DecidingScore::BinPack => "bin packing",
         DecidingScore::Id => "its lower ID",
     }

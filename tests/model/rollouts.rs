@@ -179,7 +179,7 @@ proptest! {
 fn random_histories_exercise_rollouts() {
     let mut runner = TestRunner::deterministic();
     let mut seen: BTreeMap<&str, usize> = BTreeMap::new();
-    for _ in 0..80 {
+    for _ in 0..160 {
         let history = rollout_histories().new_tree(&mut runner).unwrap().current();
         let play = history.play(|before, decision, _| {
             let (items, handovers) = (&decision.plan.items, handovers(before, decision));

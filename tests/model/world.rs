@@ -12,7 +12,7 @@ use proto::time::Timestamp;
 use server_core::controllers::{AllocHealthController, Controller, DrainController};
 use server_core::scheduler::{Decision, SchedulerState, schedule_with};
 use server_core::state::{
-    Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, Settings, State,
+    Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, Settings, State, Strategy,
 };
 
 const INCARNATION: ClusterEpoch = ClusterEpoch(5);
@@ -122,6 +122,10 @@ impl World {
     pub fn allow_preemption(&mut self, preemption: bool) {
         let settings = Settings { preemption, ..self.state.settings.clone() };
         self.apply(Kind::PutSettings(settings));
+    }
+
+    pub fn set_placement(&mut self, placement: Strategy) {
+        self.apply(Kind::PutSettings(Settings { placement, ..self.state.settings.clone() }));
     }
 
     /// Schedules all jobs in queue order without applying or remembering the decision.

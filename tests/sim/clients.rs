@@ -9,7 +9,7 @@ use proto::model::{
     Backoff, Condition, Dependency, Eligibility, Group, Interval, Job, JobType, Lifecycle, Migrate,
     OnExhausted, OnLoss, Port, Reschedule, Resources, Restart, RestartOn, Task,
 };
-use server_core::state::{Alloc, Command, DeploymentAction, DrainStep, Kind, Outcome, Settings};
+use server_core::state::{Alloc, Command, DeploymentAction, DrainStep, Kind, Outcome, Settings, Strategy};
 use support::rng::Rng;
 
 use crate::event::Event;
@@ -233,7 +233,8 @@ pub fn random_settings(rng: &mut Rng) -> Settings {
         ..Settings::default()
     };
     // The same range suits runs: some lost nodes return in time, and others do not.
-    Settings { lost_run_timeout: settings.reschedule_pause, ..settings }
+    let lost_run_timeout = settings.reschedule_pause;
+    Settings { lost_run_timeout, placement: Strategy::ALL[settings.events_per_subject % 2], ..settings }
 }
 
 fn job(rng: &mut Rng, key: JobKey, machines: usize) -> Job {

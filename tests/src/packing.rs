@@ -3,6 +3,7 @@
 
 use proto::ids::JobKey;
 use proto::model::{Job, Resources, Spread};
+use server_core::state::{Kind, Settings, Strategy};
 
 use crate::kernel::{Kernel, machine, service};
 use crate::sampled::Sampled;
@@ -95,7 +96,10 @@ impl Packing {
     pub fn new(algorithm: Algorithm, mix: Mix, machines: usize, seed: u64) -> Self {
         let fleet = match algorithm {
             Algorithm::Production => {
-                Fleet::Production(Box::new(Kernel::with_nodes((0..machines).map(in_racks))))
+                let mut kernel = Kernel::with_nodes((0..machines).map(in_racks));
+                kernel
+                    .apply(Kind::PutSettings(Settings { placement: Strategy::Pack, ..Settings::default() }));
+                Fleet::Production(Box::new(kernel))
             }
             Algorithm::Sampling(sample_size) => {
                 Fleet::Sampled(Sampled::new(MACHINE, machines, sample_size, seed))

@@ -31,6 +31,7 @@ pub const fn runner_up_reason(score: DecidingScore) -> &'static str {
         DecidingScore::Spread => "worse spread score",
         DecidingScore::Domain => "more allocations of the group in its failure domain",
         DecidingScore::AntiAffinity => "more allocations of the group on the node",
+        DecidingScore::Load => "higher load",
         DecidingScore::BinPack => "worse bin-packing score",
         DecidingScore::Id => "equal score, higher node id",
     }

@@ -12,7 +12,9 @@ use proto::time::Timestamp;
 
 use crate::controllers::{AllocHealthController, Controller, DrainController};
 use crate::scheduler::schedule;
-use crate::state::{Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, State};
+use crate::state::{
+    Alloc, Applied, Command, DrainStep, Kind, LivenessChange, Outcome, Plan, Settings, State, Strategy,
+};
 
 pub const CLUSTER_EPOCH: ClusterEpoch = ClusterEpoch(5);
 
@@ -79,6 +81,13 @@ impl World {
         for number in 0..nodes {
             world.apply(Kind::RegisterNode { identity: node_identity(number), reported: vec![], seen: None });
         }
+        world
+    }
+
+    /// Returns a cluster with `placement=pack`, in which different jobs share the first node.
+    pub fn packing(nodes: u64) -> Self {
+        let mut world = Self::new(nodes);
+        world.apply(Kind::PutSettings(Settings { placement: Strategy::Pack, ..Settings::default() }));
         world
     }
 

@@ -11,7 +11,7 @@ use server_core::state::{ALLOCS_PER_NODE, Alloc, State};
 pub struct NodeCapacity {
     pub cpu: (u64, u64),
     pub memory: (u64, u64),
-    allocs: usize,
+    pub allocs: usize,
     static_ports: BTreeSet<u16>,
 }
 

@@ -169,7 +169,8 @@ impl Planner<'_> {
         let mut remaining: Vec<NodeId> = remaining.map(|alloc| alloc.node).collect();
         let fitting =
             |it: &Self| rules.fitting_nodes(state, &it.capacity, &it.reservations, &it.taken(record, group));
-        let ranking = Ranking::of(state, &rules, &self.capacity, &fitting(self));
+        let leaving = present(state, record, group).filter(|alloc| alloc.role == Role::Leaving);
+        let ranking = Ranking::of(state, &rules, &self.capacity, &fitting(self), leaving.cloned().collect());
         let mut unplaced = Vec::new();
         for request in requests {
             let Some(node) = ranking.choose(state, request, &fitting(self), &remaining, &self.capacity)

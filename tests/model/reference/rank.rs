@@ -1,6 +1,6 @@
 //! Node ranking. Nodes on which the group failed to start rank last. The other criteria in order are
 //! weighted affinities and spreads, fewest allocations of the group
-//! in the failure domain, fewest on the node, bin packing, and lowest node ID.
+//! in the failure domain, fewest on the node, load or bin packing, and lowest node ID.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobspec::expr::{Expr, NodeAttributes, Path};
 use proto::ids::{AllocId, NodeId};
 use proto::model::{Eligibility, Group, Liveness};
-use server_core::state::{NodeRecord, State};
+use server_core::state::{Alloc, NodeRecord, State, Strategy};
 
 use super::capacity::{ClusterCapacity, NodeCapacity};
 use super::reconcile::SlotRequest;
@@ -29,6 +29,8 @@ pub struct Ranking {
     by_domain: bool,
     /// The relative CPU and memory load; see [`shares`].
     shares: (i128, i128),
+    /// The allocations of the group that do not count toward the load.
+    leaving: Vec<Alloc>,
     /// The nodes on which the group failed to start, ordered by the number of the last choice that selected them and
     /// then by their latest allocation.
     failed: RefCell<BTreeMap<NodeId, (usize, AllocId)>>,
@@ -44,7 +46,13 @@ struct SpreadRule {
 
 impl Ranking {
     /// `fitting` lists the nodes that fit the group's first allocation.
-    pub fn of(state: &State, rules: &Rules, capacities: &ClusterCapacity, fitting: &[NodeId]) -> Self {
+    pub fn of(
+        state: &State,
+        rules: &Rules,
+        capacities: &ClusterCapacity,
+        fitting: &[NodeId],
+        leaving: Vec<Alloc>,
+    ) -> Self {
         let shares = shares(state, rules, capacities);
         let group = rules.group.clone();
         let affinity =
@@ -66,6 +74,7 @@ impl Ranking {
             by_domain: group.placement.spread.is_empty() && group.count > 1 && has_domains,
             group,
             shares,
+            leaving,
         }
     }
 
@@ -118,7 +127,25 @@ impl Ranking {
             taken.iter().filter(is_there).count()
         });
         let failed = self.failed.borrow().get(&node).copied();
-        (failed, spread - SCALE * affinity, in_domain, on_node, self.waste(node, capacities), node)
+        let usage = match state.settings.placement {
+            Strategy::Spread => self.load(node, capacities),
+            Strategy::Pack => self.waste(node, capacities),
+        };
+        (failed, spread - SCALE * affinity, in_domain, on_node, usage, node)
+    }
+
+    /// Returns the reserved fractions of CPU and memory before the placement, in units of 2^-20. Each allocation adds
+    /// 64 millicores and 64 MiB, and the node itself adds one of each. A node with leaving allocations wins a tie.
+    fn load(&self, node: NodeId, capacities: &ClusterCapacity) -> u64 {
+        let NodeCapacity { cpu, memory, allocs, .. } = *capacities.node(node);
+        let load = |cpu_millis: u64, memory_bytes: u64, overhead: u64| {
+            ((cpu_millis + overhead) << 20) / cpu.0 + ((memory_bytes + (overhead << 20)) << 20) / memory.0
+        };
+        let leaving = self.leaving.iter().filter(|alloc| alloc.node == node);
+        let leaving: u64 =
+            leaving.map(|it| load(it.resources.cpu_millis, it.resources.memory_bytes, 64)).sum();
+        let all = load(cpu.1.min(cpu.0), memory.1.min(memory.0), 64 * allocs as u64 + 1);
+        all.saturating_sub(if leaving > 0 { leaving + 4 } else { 0 })
     }
 
     /// Returns the spread penalty of a node. It grows with the value's allocations and equals the weight at

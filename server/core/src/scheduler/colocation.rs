@@ -13,6 +13,7 @@ use super::filter::Request;
 use super::filter::cache::FeasibilityCache;
 use super::reconcile::{GroupDiff, SlotRequest};
 use super::score::Candidates;
+use super::score::load::DepartingLoad;
 use super::score::start_failures::StartFailures;
 use crate::state::{JobRecord, MoveCause, RolloutStep, State, VersionRecord, reruns_after_move};
 
@@ -48,7 +49,8 @@ pub(super) fn find_node(
         rest.zip(capacity.table.index_of(*node)).is_some_and(|(rest, row)| rest.fits(state, row, capacity))
     };
     let best = || {
-        let mut candidates = Candidates::collect(state, &whole, capacity, std::iter::empty(), 1);
+        let mut candidates =
+            Candidates::collect(state, &whole, capacity, std::iter::empty(), DepartingLoad::default(), 1);
         Some(candidates.take_best(&mut whole.clone(), &mut capacity.clone(), &slot)?.choice.node)
     };
     let Some(node) = record.node.filter(|node| cause == MoveCause::Start && still_fits(node)).or_else(best)

@@ -10,6 +10,7 @@ use super::explain::{self, volumes};
 use super::filter::cache::FeasibilityCache;
 use super::filter::{Request, group_allocs};
 use super::reconcile::SlotRequest;
+use super::score::load::DepartingLoad;
 use super::score::{Candidates, Choice, Selection};
 use crate::state::{Alloc, JobRecord, PlaceReason, Replacement, Role, RolloutReason, Stage, State};
 
@@ -76,7 +77,10 @@ impl<'s> Placer<'_, 's> {
             Role::Leaving => false,
         };
         let others = group_allocs(state, record, &group).filter(remains);
-        let mut candidates = Candidates::collect(state, &self.request, self.capacity, others, slots.len());
+        let departing =
+            DepartingLoad::of(state, group_allocs(state, record, &group).filter(|it| !remains(it)));
+        let mut candidates =
+            Candidates::collect(state, &self.request, self.capacity, others, departing, slots.len());
         slots.retain(|slot| {
             let scores = match self.result.details.len() < scores {
                 true => candidates.scores(&self.request, self.capacity, slot),

@@ -75,7 +75,7 @@ pub use job_uids::JobUids;
 pub use jobs::Jobs;
 pub use members::{Authority, OperatorToken, Revocation};
 pub use node_slots::NodeSlots;
-pub use node_table::{FittingNode, Load, NodeTable, ResourceRequest, Row, RowIndex, Score};
+pub use node_table::{FittingNode, Load, NodeTable, ResourceRequest, Row, RowIndex, Score, Utilization};
 pub use nodes::ALLOCS_PER_NODE;
 pub use nodes::Nodes;
 pub use plan::{
@@ -89,7 +89,7 @@ pub use reschedule_pause::ReschedulePause;
 pub use role::{Halt, Replacement, Role, RolloutReason};
 pub use run_problems::{RunProblem, RunProblems};
 pub use runs::{ClockStep, Cursor, Next, OpenRun, RUNS_KEPT, Runs, ScheduleStep};
-pub use settings::{Setting, SettingChange, SettingRange, SettingValue, Settings};
+pub use settings::{Setting, SettingChange, SettingRange, SettingValue, Settings, Strategy};
 pub use staging::RESTORE_BYTES_MAX;
 pub use staging::Staging;
 pub use table::{Pages, Table};

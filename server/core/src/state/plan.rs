@@ -109,6 +109,8 @@ pub enum DecidingScore {
     Domain,
     /// The node has fewer allocations of the group.
     AntiAffinity,
+    /// The node is less loaded.
+    Load,
     /// The node has a better bin-packing score.
     BinPack,
     /// All scores were equal, and the node has the lower id.

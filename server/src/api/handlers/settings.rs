@@ -9,7 +9,7 @@ use proto::names::{did_you_mean, nearest};
 use proto::time::millis;
 use proto::units::parse_duration;
 use proto::view::{SettingList, SettingView, WriteResult};
-use server_core::state::{Kind, Setting, SettingChange, SettingRange, SettingValue, Settings};
+use server_core::state::{Kind, Setting, SettingChange, SettingRange, SettingValue, Settings, Strategy};
 
 use super::{Call, Handler};
 
@@ -57,7 +57,10 @@ fn view(setting: Setting, settings: &Settings) -> SettingView {
         value: value.to_string(),
         value_ms: match value {
             SettingValue::Time(time) => Some(millis(time)),
-            SettingValue::Count(_) | SettingValue::Switch(_) | SettingValue::Url(_) => None,
+            SettingValue::Count(_)
+            | SettingValue::Switch(_)
+            | SettingValue::Strategy(_)
+            | SettingValue::Url(_) => None,
         },
         default: setting.get(&Settings::default()).to_string(),
         allowed: setting.rule(),
@@ -101,6 +104,12 @@ fn parse_value(setting: Setting, text: &str) -> Result<SettingValue, Error> {
             .parse()
             .map(SettingValue::Switch)
             .map_err(|_| format!("`{}` is neither true nor false", escape_for_message(text))),
+        SettingRange::Strategy => {
+            let strategy = Strategy::ALL.into_iter().find(|it| it.name() == text);
+            strategy
+                .map(SettingValue::Strategy)
+                .ok_or_else(|| format!("`{}` is unknown", escape_for_message(text)))
+        }
         SettingRange::Url => SettingValue::parse_url(text).map_err(str::to_owned),
     };
     parsed.map_err(|reason| {
@@ -159,6 +168,7 @@ mod tests {
         assert_eq!(hint, "expected 1s to 10m, and at least 3 heartbeats, or `default`");
         assert_eq!(refusal(&[("job_history_limit", "-1")]).1, "job_history_limit: `-1` is not a number");
         assert_eq!(refusal(&[("preemption", "yes")]).1, "preemption: `yes` is neither true nor false");
+        assert_eq!(refusal(&[("placement", "binpack")]).2, "expected spread or pack, or `default`");
         assert!(refusal(&[("public_url", "http://a/ui")]).1.contains("cannot have a path"));
         assert_eq!(refusal(&[]).2, LIST_HINT);
     }

@@ -4,7 +4,7 @@
 //! therefore costs many times more than free capacity. A node counts as balanced when its ratio of used CPU
 //! to used memory equals that of the whole cluster. The penalty is small while the node is mostly empty.
 
-use crate::state::{Load, Score};
+use crate::state::Load;
 
 /// The cost of stranded capacity relative to free capacity.
 const STRANDED_PENALTY: f32 = 32.0;
@@ -69,12 +69,9 @@ impl Slope {
     }
 }
 
-impl Score for BinPack {
-    fn score(&self, cpu: f32, memory: f32) -> u32 {
-        self.lower_bound((cpu, cpu), (memory, memory))
-    }
-
-    fn lower_bound(&self, cpu: (f32, f32), memory: (f32, f32)) -> u32 {
+impl BinPack {
+    /// Returns a lower bound on the score over the given `(min, max)` ranges of the utilization after a placement.
+    pub(crate) fn lower_bound(&self, cpu: (f32, f32), memory: (f32, f32)) -> u32 {
         let at_most_all = |(min, max): (f32, f32)| (min.min(1.0), max.min(1.0));
         let (cpu, memory) = (at_most_all(cpu), at_most_all(memory));
         let waste = self.cpu_heavy.lower_bound(cpu, memory).max(self.memory_heavy.lower_bound(cpu, memory));
@@ -89,6 +86,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    impl BinPack {
+        fn score(&self, cpu: f32, memory: f32) -> u32 {
+            self.lower_bound((cpu, cpu), (memory, memory))
+        }
+    }
 
     fn load(cpu: u128, memory: u128) -> Load {
         Load { cpu_used: cpu, cpu_total: 1000, memory_used: memory, memory_total: 1000 }

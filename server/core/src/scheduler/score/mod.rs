@@ -1,10 +1,12 @@
 //! Ranks feasible nodes: by recent start failures, then by affinity and spread, then by the fewest allocations of
-//! the group in the failure domain and on the node, then by bin packing, then by the lowest id.
+//! the group in the failure domain and on the node, then by load or bin packing, then by the lowest id.
 
 pub(super) mod binpack;
 pub(super) mod domain;
+pub(super) mod load;
 pub(super) mod spread;
 pub(super) mod start_failures;
+mod strategy;
 pub(super) mod top_k;
 
 use std::cmp::{Ordering, Reverse};
@@ -16,10 +18,11 @@ use super::decision::NodeScore;
 use super::filter::Request;
 use super::reconcile::SlotRequest;
 use crate::state::{Alloc, DecidingScore, RowIndex, RunnerUp, State};
-use binpack::BinPack;
 use domain::{Domain, Domains};
+use load::DepartingLoad;
 use spread::Spreads;
 use start_failures::StartFailures;
+use strategy::UsageScore;
 
 /// The feasible nodes for a group, grouped by spread values.
 pub(super) struct Candidates<'s> {
@@ -28,7 +31,7 @@ pub(super) struct Candidates<'s> {
     spreads: Spreads,
     /// The number of the group's existing allocations, by row index. Empty if there are none.
     alloc_counts: Vec<u32>,
-    binpack: BinPack,
+    usage: UsageScore,
     start_failures: StartFailures,
     feasible: usize,
 }
@@ -41,7 +44,8 @@ pub(super) struct Choice {
     /// The negated affinity score, without the spread cost.
     affinity_cost: i64,
     pub(super) anti_affinity: u32,
-    binpack: u32,
+    /// See [`UsageScore`].
+    usage: u32,
     pub(super) node: NodeId,
     row_index: RowIndex,
 }
@@ -77,6 +81,7 @@ impl<'s> Candidates<'s> {
         request: &Request,
         capacity: &ProposedCapacity<'_>,
         others: impl Iterator<Item = &'a Alloc> + Clone,
+        departing: DepartingLoad,
         slot_count: usize,
     ) -> Self {
         let mut spreads = request.spreads(state, others.clone());
@@ -86,15 +91,14 @@ impl<'s> Candidates<'s> {
         let limit = if request.constraints.is_exclusive() { usize::MAX } else { slot_count + 2 };
         let (class_filter, has_no_spread) = (request.class_filter(state, capacity), spreads.is_empty());
         let mut domains = Domains::new(&spreads, limit);
-        let binpack = BinPack::new(
-            class_filter
-                .as_ref()
-                .map_or_else(|| capacity.table.load(), |class_filter| class_filter.load(&capacity.table)),
-        );
+        let usage = UsageScore::new(state, departing, || {
+            class_filter.as_ref().map_or_else(|| capacity.table.load(), |it| it.load(&capacity.table))
+        });
         let start_failures = StartFailures::of(state, request);
         let mut allowed = 0;
         let (simple, has_affinities) = (class_filter.is_none(), request.constraints.has_affinities());
-        let fitting = capacity.table.each_fitting(request.need, &binpack, |fit| {
+        let may_skip = simple && !has_affinities && has_no_spread && !usage.has_adjustments();
+        let fitting = capacity.table.each_fitting(request.need, &usage, |fit| {
             if class_filter
                 .as_ref()
                 .is_some_and(|class_filter| !class_filter.allows(request, state, &fit, capacity))
@@ -112,23 +116,22 @@ impl<'s> Candidates<'s> {
                 penalty: start_failures.penalty(fit.node),
                 affinity_cost,
                 anti_affinity,
-                binpack: fit.score,
+                usage: usage.adjust(fit.node, fit.score),
                 node: fit.node,
                 row_index: fit.row_index,
             };
             let best = domains.domain_for(state, fit.class, fit.node);
             best.push(choice);
-            // Nodes can be skipped only if bin packing alone decides. Otherwise any node may win, and
+            // Nodes can be skipped only if the score in the table alone decides. Otherwise any node may win, and
             // feasible nodes must be counted one by one.
-            let threshold = best.worst().filter(|worst| {
-                simple && !has_affinities && has_no_spread && (worst.penalty, worst.anti_affinity) == (0, 0)
-            })?;
-            Some((threshold.binpack, threshold.node))
+            let threshold =
+                best.worst().filter(|worst| may_skip && (worst.penalty, worst.anti_affinity) == (0, 0))?;
+            Some((threshold.usage, threshold.node))
         });
         let domains: Vec<Domain> = domains.into_heaps().collect();
         domains.iter().for_each(|domain| spreads.add_feasible(&domain.values));
         let feasible = if simple { fitting } else { allowed };
-        Self { state, domains, spreads, alloc_counts, binpack, start_failures, feasible }
+        Self { state, domains, spreads, alloc_counts, usage, start_failures, feasible }
     }
 
     /// Returns the number of nodes that were feasible for the first placement.
@@ -159,11 +162,12 @@ impl<'s> Candidates<'s> {
         self.spreads.take(&values);
         let penalty = self.start_failures.record_attempt(best.node);
         if request.fits(self.state, best.row_index, capacity) {
-            let binpack = capacity.table.score(best.row_index, request.need, &self.binpack);
+            let usage =
+                self.usage.adjust(best.node, capacity.table.score(best.row_index, request.need, &self.usage));
             self.domains[domain].heap.push(Reverse(Choice {
                 penalty,
                 anti_affinity: best.anti_affinity + 1,
-                binpack,
+                usage,
                 ..best
             }));
         }
@@ -197,8 +201,9 @@ impl<'s> Candidates<'s> {
         all.sort_unstable_by_key(|item| (Some(item.choice.node) != slot_request.prefer, *item));
         all.truncate(REPORTED_SCORES);
         let best = all.first().copied();
-        let better = |item: &Ranked| best.filter(|best| best != item);
-        all.iter().map(|item| item.scored(better(item).as_ref(), request, capacity)).collect()
+        let lost_on =
+            |item: &Ranked| Some(best.filter(|best| best != item)?.deciding_score(item, &self.usage));
+        all.iter().map(|item| item.scored(lost_on(item), request, capacity)).collect()
     }
 
     fn domain_cost(&self, domain: &Domain) -> DomainCost {
@@ -229,9 +234,9 @@ impl<'s> Candidates<'s> {
         let number = self.domains.iter().position(|domain| domain.values == values)?;
         let affinity_cost = -WEIGHT * request.constraints.affinity(self.state, class, node);
         let anti_affinity = self.alloc_counts.get(row_index.index()).copied().unwrap_or(0);
-        let binpack = capacity.table.score(row_index, request.need, &self.binpack);
+        let usage = self.usage.adjust(node, capacity.table.score(row_index, request.need, &self.usage));
         let penalty = self.start_failures.penalty(node);
-        Some((number, Choice { penalty, affinity_cost, anti_affinity, binpack, node, row_index }))
+        Some((number, Choice { penalty, affinity_cost, anti_affinity, usage, node, row_index }))
     }
 
     /// Takes the best node across all domains, using `avoid` only if no other node is left.
@@ -272,8 +277,10 @@ impl<'s> Candidates<'s> {
         // rechecked.
         let second =
             next.into_iter().chain(next_in_domain).min().filter(|_| !request.constraints.is_exclusive());
-        let runner_up = second
-            .map(|next| RunnerUp { node: next.choice.node, deciding_score: ranked.deciding_score(&next) });
+        let runner_up = second.map(|next| RunnerUp {
+            node: next.choice.node,
+            deciding_score: ranked.deciding_score(&next, &self.usage),
+        });
         if let Some((number, avoided)) = avoided_choice {
             self.domains[number].heap.push(Reverse(avoided));
         }
@@ -310,15 +317,15 @@ impl DomainCost {
 
 impl Ord for Ranked {
     fn cmp(&self, other: &Self) -> Ordering {
-        let Choice { penalty, anti_affinity, binpack, node, .. } = self.choice;
+        let Choice { penalty, anti_affinity, usage, node, .. } = self.choice;
         let others = &other.choice;
-        let rank = (penalty, self.cost, self.in_domain, anti_affinity, binpack, node);
+        let rank = (penalty, self.cost, self.in_domain, anti_affinity, usage, node);
         rank.cmp(&(
             others.penalty,
             other.cost,
             other.in_domain,
             others.anti_affinity,
-            others.binpack,
+            others.usage,
             others.node,
         ))
     }
@@ -332,7 +339,7 @@ impl PartialOrd for Ranked {
 
 impl Ranked {
     /// Returns the first score on which this candidate beats `other`.
-    fn deciding_score(&self, other: &Self) -> DecidingScore {
+    fn deciding_score(&self, other: &Self, usage: &UsageScore) -> DecidingScore {
         let (own, others) = (&self.choice, &other.choice);
         // Without a failure domain, the domain count equals the node count.
         let of_nodes = self.in_domain == own.anti_affinity && other.in_domain == others.anti_affinity;
@@ -345,14 +352,18 @@ impl Ranked {
             () if self.in_domain != other.in_domain && of_nodes => DecidingScore::AntiAffinity,
             () if self.in_domain != other.in_domain => DecidingScore::Domain,
             () if own.anti_affinity != others.anti_affinity => DecidingScore::AntiAffinity,
-            () if own.binpack != others.binpack => DecidingScore::BinPack,
+            () if own.usage != others.usage => usage.kind(),
             () => DecidingScore::Id,
         }
     }
 
-    /// Converts the candidate to its reported scores. `best` is the winner, or `None` if this candidate is
-    /// the winner.
-    fn scored(&self, best: Option<&Self>, request: &Request, capacity: &ProposedCapacity<'_>) -> NodeScore {
+    /// Converts the candidate to its reported scores. `lost_on` is `None` for the winner.
+    fn scored(
+        &self,
+        lost_on: Option<DecidingScore>,
+        request: &Request,
+        capacity: &ProposedCapacity<'_>,
+    ) -> NodeScore {
         let row = capacity.table.row(self.choice.row_index);
         NodeScore {
             node: self.choice.node,
@@ -362,7 +373,7 @@ impl Ranked {
             anti_affinity: self.choice.anti_affinity,
             cpu_permille: row.cpu_millis.used_permille(request.need.cpu_millis),
             memory_permille: row.memory_bytes.used_permille(request.need.memory_bytes),
-            lost_on: best.map(|best| best.deciding_score(self)),
+            lost_on,
         }
     }
 }
@@ -370,7 +381,7 @@ impl Ranked {
 impl Choice {
     /// Returns the choice for a slot that has a fixed node.
     pub(super) const fn only(node: NodeId, row_index: RowIndex) -> Self {
-        Self { penalty: 0, affinity_cost: 0, anti_affinity: 0, binpack: 0, node, row_index }
+        Self { penalty: 0, affinity_cost: 0, anti_affinity: 0, usage: 0, node, row_index }
     }
 
     /// Returns the node's current CPU and memory utilization in thousandths.

@@ -144,11 +144,14 @@ fn runner_up_is_recorded_with_the_deciding_score() {
     let affinities = vec![Affinity { when: "node.name == 'n2'".into(), weight: 10 }];
     let with_affinity = with_placement(job("web", 1), Placement { affinities, ..Placement::default() });
     assert_eq!(with(3, with_affinity), Some((0, DecidingScore::Affinity)));
-    let mut filled = World::new(2);
-    filled.put(job("a", 1));
-    filled.settle();
-    filled.put(job("web", 1));
-    assert_eq!(runner_up(&filled), Some((1, DecidingScore::BinPack)));
+    for (mut filled, expected) in
+        [(World::new(2), (0, DecidingScore::Load)), (World::packing(2), (1, DecidingScore::BinPack))]
+    {
+        filled.put(job("a", 1));
+        filled.settle();
+        filled.put(job("web", 1));
+        assert_eq!(runner_up(&filled), Some(expected));
+    }
     let mut more = World::new(2);
     more.put(job("web", 1));
     more.settle();

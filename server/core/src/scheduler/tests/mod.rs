@@ -9,6 +9,7 @@ mod domains;
 mod drain;
 mod fairness;
 mod fences;
+mod load;
 mod loss;
 mod mass_loss;
 mod placement;
@@ -128,8 +129,8 @@ fn group_spreads_over_nodes_before_sharing_one() {
 }
 
 #[test]
-fn different_jobs_are_bin_packed() {
-    let mut world = World::new(3);
+fn different_jobs_are_bin_packed_on_request() {
+    let mut world = World::packing(3);
     for name in ["a", "b", "c"] {
         world.put(with_resources(job(name, 1), 1000, 2 << 30));
     }

@@ -101,7 +101,9 @@ proptest! {
 
     #[test]
     fn placements_match_the_naive_ranking(scenario in scenarios()) {
-        let world = build(&scenario);
+        let mut world = build(&scenario);
+        let placement = crate::state::Strategy::Pack;
+        world.apply(Kind::PutSettings(crate::state::Settings { placement, ..Default::default() }));
         let mut naive = Naive::new(&world.state);
         for placed in decide(&world.state).placements {
             let ranks = naive.ranks(&placed.job, &placed.group);

@@ -131,7 +131,6 @@ impl Bounds {
     /// Returns a lower bound on the score key of every node in the page. Each floating-point step is
     /// monotonic, so the bound holds despite rounding.
     pub(super) fn best(&self, need: ResourceRequest, score: &impl Score) -> ScoreKey {
-        let (min, max) = (self.emptiest.after(need), self.fullest.after(need));
-        (score.lower_bound((min.0, max.0), (min.1, max.1)), self.first)
+        (score.lower_bound(self.emptiest, self.fullest, need), self.first)
     }
 }

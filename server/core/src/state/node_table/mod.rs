@@ -19,7 +19,7 @@ use proto::ids::NodeId;
 
 use super::Class;
 pub use load::Load;
-pub use page::{Amount, Row};
+pub use page::{Amount, Row, Utilization};
 use page::{PAGE_ROWS, Page};
 pub use score::Score;
 
@@ -61,7 +61,7 @@ pub struct FittingNode {
     pub row_index: RowIndex,
     pub node: NodeId,
     pub class: Class,
-    /// The node's score after the placement.
+    /// The node's score for the placement.
     pub score: u32,
 }
 
@@ -135,7 +135,7 @@ impl NodeTable {
 
     /// Scans the schedulable nodes that have capacity for one allocation, and returns their number.
     ///
-    /// `visit` receives each node with its score after the placement, and may return a threshold. Nodes and
+    /// `visit` receives each node with its score, and may return a threshold. Nodes and
     /// whole pages that cannot beat the threshold are counted but not visited. This is the scheduler's hot
     /// loop.
     pub fn each_fitting(
@@ -172,7 +172,7 @@ impl NodeTable {
         count
     }
 
-    /// Returns a node's score after placing one allocation on it.
+    /// Returns a node's score for one more allocation.
     ///
     /// # Panics
     /// May panic if the index did not come from this table.

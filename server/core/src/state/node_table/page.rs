@@ -3,7 +3,7 @@
 use proto::ids::NodeId;
 
 use super::{ResourceRequest, Score};
-use crate::state::Class;
+use crate::state::{ALLOCS_PER_NODE, Class};
 
 /// The number of rows per page, so that a `u64` has one bit per row.
 pub const PAGE_ROWS: usize = 64;
@@ -58,16 +58,19 @@ impl Row {
 
 /// A node's utilization as fractions, and the fraction that one more millicore or byte adds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Utilization {
-    pub(super) cpu_used: f32,
-    pub(super) cpu_unit: f32,
-    pub(super) memory_used: f32,
-    pub(super) memory_unit: f32,
+pub struct Utilization {
+    pub cpu_used: f32,
+    pub cpu_unit: f32,
+    pub memory_used: f32,
+    pub memory_unit: f32,
+    /// The number of allocations.
+    pub allocs: f32,
 }
 
 impl Utilization {
     /// Returns the CPU and memory utilization after placing `need`.
-    pub(super) fn after(&self, need: ResourceRequest) -> (f32, f32) {
+    #[must_use]
+    pub fn after(&self, need: ResourceRequest) -> (f32, f32) {
         let (cpu, memory) = (need.cpu_millis as f32, need.memory_bytes as f32);
         (self.cpu_used + cpu * self.cpu_unit, self.memory_used + memory * self.memory_unit)
     }
@@ -79,6 +82,7 @@ impl Utilization {
             cpu_unit: pick(self.cpu_unit, other.cpu_unit),
             memory_used: pick(self.memory_used, other.memory_used),
             memory_unit: pick(self.memory_unit, other.memory_unit),
+            allocs: pick(self.allocs, other.allocs),
         }
     }
 }
@@ -150,15 +154,14 @@ impl Page {
         fits & self.schedulable
     }
 
-    /// Returns each node's score after placing `need` on it.
+    /// Returns each node's score for one more allocation.
     pub(super) fn scores(&self, need: ResourceRequest, score: &impl Score) -> [u32; PAGE_ROWS] {
         std::array::from_fn(|offset| self.score(offset, need, score))
     }
 
-    /// Returns one node's score after placing `need` on it.
+    /// Returns one node's score for one more allocation.
     pub(super) fn score(&self, offset: usize, need: ResourceRequest, score: &impl Score) -> u32 {
-        let (cpu, memory) = self.utilization(offset).after(need);
-        score.score(cpu, memory)
+        score.score(self.utilization(offset), need)
     }
 
     /// Returns a bitmask of the schedulable nodes.
@@ -173,6 +176,7 @@ impl Page {
             cpu_unit: self.cpu.unit[offset],
             memory_used: self.memory.used[offset],
             memory_unit: self.memory.unit[offset],
+            allocs: ALLOCS_PER_NODE as f32 - self.alloc_slots[offset] as f32,
         }
     }
 

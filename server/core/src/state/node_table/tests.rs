@@ -86,11 +86,9 @@ proptest! {
 struct Balanced;
 
 impl Score for Balanced {
-    fn score(&self, cpu: f32, memory: f32) -> u32 {
-        self.lower_bound((cpu, cpu), (memory, memory))
-    }
-
-    fn lower_bound(&self, cpu: (f32, f32), memory: (f32, f32)) -> u32 {
+    fn lower_bound(&self, min: Utilization, max: Utilization, need: ResourceRequest) -> u32 {
+        let (min, max) = (min.after(need), max.after(need));
+        let (cpu, memory) = ((min.0, max.0), (min.1, max.1));
         let apart = (cpu.0 - memory.1).max(memory.0 - cpu.1).max(0.0);
         ((2.0 - cpu.1.min(1.0) - memory.1.min(1.0)) * 100.0) as u32 + (apart * 1000.0) as u32
     }

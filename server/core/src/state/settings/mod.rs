@@ -61,6 +61,8 @@ pub struct Settings {
     pub alloc_gc_threshold: Duration,
     /// The number of versions retained per job. Older versions stay as long as allocations run them.
     pub job_history_limit: usize,
+    /// How the scheduler chooses among the nodes that suit a group equally well.
+    pub placement: Strategy,
     /// Whether a job may preempt allocations whose priority is at least 10 lower.
     pub preemption: bool,
     /// The percentage of nodes whose simultaneous loss, across several failure domains, pauses rescheduling.
@@ -89,12 +91,34 @@ impl Default for Settings {
             alloc_history_limit: 100,
             alloc_gc_threshold: Duration::from_secs(24 * 3600),
             job_history_limit: 10,
+            placement: Strategy::Spread,
             preemption: false,
             mass_loss_threshold: 34,
             reschedule_pause: Duration::from_secs(60),
             lost_run_timeout: Duration::from_secs(600),
             dead_server_timeout: DEAD_SERVER_TIMEOUT,
             public_url: String::new(),
+        }
+    }
+}
+
+/// The value of [`Settings::placement`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Strategy {
+    /// Prefer the least loaded node.
+    Spread,
+    /// Prefer the fullest node, to keep others free for large jobs.
+    Pack,
+}
+
+impl Strategy {
+    pub const ALL: [Self; 2] = [Self::Spread, Self::Pack];
+
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Spread => "spread",
+            Self::Pack => "pack",
         }
     }
 }
@@ -108,6 +132,7 @@ pub enum Setting {
     AllocHistoryLimit,
     AllocGcThreshold,
     JobHistoryLimit,
+    Placement,
     Preemption,
     MassLossThreshold,
     ReschedulePause,
@@ -123,6 +148,7 @@ pub enum SettingValue {
     Time(#[serde(with = "millis")] Duration),
     Count(u64),
     Switch(bool),
+    Strategy(Strategy),
     /// A result of [`SettingValue::parse_url`], or an empty string.
     Url(String),
 }
@@ -140,18 +166,20 @@ pub enum SettingRange {
     Time(Duration, Duration),
     Count(u64, u64),
     Switch,
+    Strategy,
     Url,
 }
 
 impl Setting {
     /// All settings, in documentation order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Heartbeat,
         Self::NodeTimeout,
         Self::EventsPerSubject,
         Self::AllocHistoryLimit,
         Self::AllocGcThreshold,
         Self::JobHistoryLimit,
+        Self::Placement,
         Self::Preemption,
         Self::MassLossThreshold,
         Self::ReschedulePause,
@@ -176,6 +204,7 @@ impl Setting {
             Self::AllocHistoryLimit => "alloc_history_limit",
             Self::AllocGcThreshold => "alloc_gc_threshold",
             Self::JobHistoryLimit => "job_history_limit",
+            Self::Placement => "placement",
             Self::Preemption => "preemption",
             Self::MassLossThreshold => "mass_loss_threshold",
             Self::ReschedulePause => "reschedule_pause",
@@ -199,6 +228,7 @@ impl Setting {
             Self::JobHistoryLimit => {
                 "number of versions kept per job; older versions stay while they are running"
             }
+            Self::Placement => "place allocations on the least loaded node (spread) or on the fullest (pack)",
             Self::Preemption => "allow jobs to preempt allocations whose priority is at least 10 lower",
             Self::MassLossThreshold => {
                 "percentage of nodes lost at once that pauses rescheduling (at least 3 nodes, in several failure domains)"
@@ -226,6 +256,7 @@ impl Setting {
             Self::AllocHistoryLimit => SettingRange::Count(1, ALLOC_HISTORY_MAX),
             Self::AllocGcThreshold => SettingRange::Time(ALLOC_GC_THRESHOLD.0, ALLOC_GC_THRESHOLD.1),
             Self::JobHistoryLimit => SettingRange::Count(1, JOB_HISTORY_MAX),
+            Self::Placement => SettingRange::Strategy,
             Self::Preemption => SettingRange::Switch,
             Self::MassLossThreshold => SettingRange::Count(1, 100),
             Self::ReschedulePause => SettingRange::Time(RESCHEDULE_PAUSE.0, RESCHEDULE_PAUSE.1),
@@ -256,6 +287,7 @@ impl Setting {
             Self::AllocHistoryLimit => SettingValue::Count(settings.alloc_history_limit as u64),
             Self::AllocGcThreshold => SettingValue::Time(settings.alloc_gc_threshold),
             Self::JobHistoryLimit => SettingValue::Count(settings.job_history_limit as u64),
+            Self::Placement => SettingValue::Strategy(settings.placement),
             Self::Preemption => SettingValue::Switch(settings.preemption),
             Self::MassLossThreshold => SettingValue::Count(settings.mass_loss_threshold as u64),
             Self::ReschedulePause => SettingValue::Time(settings.reschedule_pause),
@@ -289,6 +321,7 @@ impl Setting {
             (Self::JobHistoryLimit, SettingValue::Count(count)) => {
                 Settings { job_history_limit: count as usize, ..settings }
             }
+            (Self::Placement, SettingValue::Strategy(placement)) => Settings { placement, ..settings },
             (Self::Preemption, SettingValue::Switch(preemption)) => Settings { preemption, ..settings },
             (Self::MassLossThreshold, SettingValue::Count(count)) => {
                 Settings { mass_loss_threshold: count as usize, ..settings }
@@ -361,7 +394,7 @@ impl SettingRange {
         match (self, value) {
             (Self::Time(min, max), SettingValue::Time(time)) => (min..=max).contains(time),
             (Self::Count(min, max), SettingValue::Count(count)) => (min..=max).contains(count),
-            (Self::Switch, SettingValue::Switch(_)) => true,
+            (Self::Switch, SettingValue::Switch(_)) | (Self::Strategy, SettingValue::Strategy(_)) => true,
             (Self::Url, SettingValue::Url(url)) => {
                 url.is_empty() || SettingValue::parse_url(url).as_ref() == Ok(value)
             }
@@ -417,6 +450,7 @@ impl fmt::Display for SettingRange {
             Self::Time(min, max) => write!(f, "{} to {}", show_duration(*min), show_duration(*max)),
             Self::Count(min, max) => write!(f, "{min} to {max}"),
             Self::Switch => f.write_str("true or false"),
+            Self::Strategy => f.write_str("spread or pack"),
             Self::Url => f.write_str("http://HOST[:PORT] or https://HOST[:PORT]"),
         }
     }
@@ -429,6 +463,7 @@ impl fmt::Display for SettingValue {
             Self::Time(time) => f.write_str(&show_duration(*time)),
             Self::Count(count) => write!(f, "{count}"),
             Self::Switch(on) => write!(f, "{on}"),
+            Self::Strategy(strategy) => f.write_str(strategy.name()),
             Self::Url(url) => f.write_str(if url.is_empty() { NO_URL } else { url }),
         }
     }

@@ -46,6 +46,9 @@ fn range_limits_are_inclusive_and_named_in_errors() {
             SettingRange::Switch => {
                 ([true, false].map(SettingValue::Switch), [0, 1].map(SettingValue::Count))
             }
+            SettingRange::Strategy => {
+                (Strategy::ALL.map(SettingValue::Strategy), [0, 1].map(SettingValue::Count))
+            }
             SettingRange::Url => (["", "https://a.example"].map(url), ["a.example", "http://a/"].map(url)),
         };
         for value in ends {
@@ -95,7 +98,10 @@ fn existing_heartbeat_conflict_does_not_block_other_changes() {
 fn defaults_and_ranges_are_formatted_for_users() {
     let shown: Vec<String> =
         Setting::ALL.iter().map(|setting| setting.get(&Settings::default()).to_string()).collect();
-    assert_eq!(shown, ["1s", "4s", "200", "100", "1d", "10", "false", "34", "1m", "10m", "3d", "none"]);
+    assert_eq!(
+        shown,
+        ["1s", "4s", "200", "100", "1d", "10", "spread", "false", "34", "1m", "10m", "3d", "none"]
+    );
     let rules: Vec<String> = Setting::ALL.iter().map(|setting| setting.rule()).collect();
     assert_eq!(
         rules,
@@ -106,6 +112,7 @@ fn defaults_and_ranges_are_formatted_for_users() {
             "1 to 5000",
             "1m to 30d",
             "1 to 100",
+            "spread or pack",
             "true or false",
             "1 to 100",
             "1s to 1d",

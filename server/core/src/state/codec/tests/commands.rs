@@ -177,6 +177,7 @@ fn plan_run() -> impl Strategy<Value = SlotRange> {
         DecidingScore::StartFailure,
         DecidingScore::Domain,
         DecidingScore::AntiAffinity,
+        DecidingScore::Load,
         DecidingScore::BinPack,
         DecidingScore::Id,
     ];
@@ -302,6 +303,7 @@ fn settings() -> impl Strategy<Value = Settings> {
                 alloc_history_limit: kept.1 as usize,
                 alloc_gc_threshold: kept.2,
                 job_history_limit: kept.3 as usize,
+                placement: crate::state::Strategy::ALL[mass_loss_threshold % 2],
                 preemption,
                 mass_loss_threshold,
                 reschedule_pause,
@@ -318,6 +320,7 @@ fn setting_change() -> impl Strategy<Value = SettingChange> {
         millis().prop_map(SettingValue::Time),
         any::<u64>().prop_map(SettingValue::Count),
         any::<bool>().prop_map(SettingValue::Switch),
+        proptest::sample::select(crate::state::Strategy::ALL.as_slice()).prop_map(SettingValue::Strategy),
         any::<String>().prop_map(SettingValue::Url),
     ];
     let setting = proptest::sample::select(Setting::ALL.as_slice());
