@@ -8,6 +8,9 @@ const DIAL_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// Maximum backoff between connection attempts.
 const DIAL_RETRY_MAX: Duration = Duration::from_secs(5);
 
+/// Maximum backoff before the first session: a quarter of the default lease. See [`ServerSelector::succeeded`].
+const STARTUP_RETRY_MAX: Duration = Duration::from_secs(1);
+
 /// Maximum backoff while looking for the successor of an unresponsive leader.
 const FAILOVER_RETRY_MAX: Duration = Duration::from_millis(400);
 
@@ -37,7 +40,7 @@ impl ServerSelector {
     /// Creates a selector that starts with the first of the `host:port` addresses.
     #[must_use]
     pub const fn new(servers: Vec<String>) -> Self {
-        Self { servers, next: 0, leader: None, failures: 0, target: Vec::new(), limit: DIAL_RETRY_MAX }
+        Self { servers, next: 0, leader: None, failures: 0, target: Vec::new(), limit: STARTUP_RETRY_MAX }
     }
 
     /// Creates a selector that looks for the successor of an unresponsive leader. Its backoff stays short,
@@ -144,8 +147,11 @@ mod tests {
         assert_eq!(dialed[0], ("a:1".into(), Duration::ZERO));
         assert_eq!((dialed[1].0.as_str(), dialed[2].0.as_str()), ("b:1", "a:1"));
         assert!(dialed[1].1 >= Duration::from_millis(50) && dialed[1].1 <= Duration::from_millis(100));
-        assert!(dialed.iter().all(|(_, backoff)| *backoff <= DIAL_RETRY_MAX));
-        assert!(dialed[8].1 >= DIAL_RETRY_MAX / 2);
+        assert!(
+            dialed.iter().all(|(_, backoff)| *backoff <= LEASE / 4),
+            "a new leader's lease is not missed"
+        );
+        assert!(dialed[8].1 >= STARTUP_RETRY_MAX / 2);
     }
 
     #[test]
