@@ -47,7 +47,8 @@ fn check_report(world: &World, following: &Following, report: &Report) -> Result
             let is_ready = world
                 .active(WEB)
                 .any(|copy| copy.phase == Phase::Healthy && copy.program == goal.groups[WEB].program);
-            ensure!(is_ready, "no canary is healthy");
+            let is_empty = current.groups[WEB].count == 0 && !describe(report).contains("healthy");
+            ensure!(is_ready || is_empty, "no canary is healthy");
         }
         Outcome::RolledBack { rollback, .. } if rollback.status == DeploymentStatus::Successful => {
             check_runs(world, current, is_undisturbed)?;

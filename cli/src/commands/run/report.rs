@@ -96,9 +96,15 @@ impl Report {
                 }
                 text
             }
-            FollowResult::Finished(Outcome::AwaitingPromotion) => format!(
-                "{key}: the canaries of v{version} are healthy; continue with `minijob deployment promote {key}`"
-            ),
+            FollowResult::Finished(Outcome::AwaitingPromotion) => {
+                // A group that was scaled to 0 meanwhile has no canary.
+                let mut groups = self.last.iter().flat_map(|status| status.deployment.groups.values());
+                let state = match groups.any(|group| group.canaries > 0) {
+                    true => format!("the canaries of v{version} are healthy"),
+                    false => format!("v{version} has no canary left to try"),
+                };
+                format!("{key}: {state}; continue with `minijob deployment promote {key}`")
+            }
             _ => return None,
         };
         Some(Line::new(Tone::Good, text))
