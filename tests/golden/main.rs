@@ -386,7 +386,7 @@ fn remaining_commands(history: &mut History) {
         AlertChange::Mute { subject: "*".into(), until: Some(Timestamp(history.now + 60_000)), by: None };
     history.apply(27, Kind::ChangeAlerts(Box::new(mute)));
     history.apply_internal(Kind::ReportDuplicate { node, message: Some("a clone was refused".into()) });
-    history.apply(28, Kind::StopUnknown { node });
+    history.apply(28, Kind::StopUnknown { node, job: None });
     history.apply_internal(Kind::StepClock { to: Timestamp(history.now - 7000) });
     history.apply_internal(Kind::Tick);
     history.apply_internal(Kind::Audit(vec![proto::view::AuditEntry { count: 2, ..Default::default() }]));

@@ -39,7 +39,7 @@ fn free_after_stops(state: &State, node: NodeId) -> (u64, u64) {
     let running = state.allocs.iter().map(|(_, alloc)| alloc);
     let running =
         running.filter(|alloc| alloc.node == node && alloc.holds_resources && alloc.desired == Desired::Run);
-    let used = running.map(|alloc| alloc.resources).chain(record.orphans.values().copied());
+    let used = running.map(|alloc| alloc.resources).chain(record.orphans.values().map(|it| it.resources));
     let all = record.identity.capacity;
     used.fold((all.cpu_millis, all.memory_bytes), |free, one| {
         (free.0 - one.cpu_millis, free.1 - one.memory_bytes)

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use proto::ids::{AllocId, JobVersion, NodeId};
 use proto::model::{
-    AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, NodeIdentity, Resources, StopReason,
-    TaskExit, TaskPhase, TaskStatus,
+    AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, NodeIdentity, Resources,
+    StopReason, TaskExit, TaskPhase, TaskStatus,
 };
 use proto::time::Timestamp;
 
@@ -207,7 +207,12 @@ impl Copy {
         };
         self.seq += 1;
         self.is_reported = true;
-        AllocStatus::new(self.id, self.seq, state, vec![task])
+        let (job, group) = (crate::job::key(), GROUPS[self.group].into());
+        let origin = AllocOrigin { job, group, index: self.slot, version: self.version, fence: None };
+        AllocStatus {
+            origin: Some(Box::new(origin)),
+            ..AllocStatus::new(self.id, self.seq, state, vec![task])
+        }
     }
 }
 

@@ -32,6 +32,8 @@ pub enum Bug {
     IgnoresPause,
     /// The status does not mention the copies that are missing.
     HidesMissingCopies,
+    /// The servers do not learn the slots of the copies that they do not know.
+    IgnoresUnknownCopies,
 }
 
 /// The bug that breaks each promise.
@@ -45,6 +47,7 @@ const BUGS: [(&str, Bug); promises::ALL.len()] = [
     ("promotion", Bug::PromotesByItself),
     ("pause", Bug::IgnoresPause),
     ("unavailable_nodes", Bug::HidesMissingCopies),
+    ("single_writer", Bug::IgnoresUnknownCopies),
 ];
 
 impl Bug {
@@ -61,6 +64,7 @@ impl Bug {
             Self::FailsOnNodeLoss | Self::HidesMissingCopies => {
                 layout != Layout::DynamicPort && has(|it| matches!(it, Action::Disconnect(_)))
             }
+            Self::IgnoresUnknownCopies => layout == Layout::Volume,
             Self::None | Self::FollowsOnlyHealth | Self::NeverRollsBack => true,
         }
     }
@@ -104,6 +108,10 @@ impl Bug {
                 let applied = state.apply(command);
                 state.apply(change(DeploymentAction::Resume));
                 applied
+            }
+            (Self::IgnoresUnknownCopies, Kind::RegisterNode { reported, .. }) => {
+                reported.iter_mut().for_each(|(_, status, _)| status.origin = None);
+                state.apply(command)
             }
             _ => state.apply(command),
         }

@@ -22,6 +22,7 @@ mod history;
 mod injected_bugs;
 mod job;
 mod promises;
+mod restore;
 mod runner;
 mod script;
 mod servers;

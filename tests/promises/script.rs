@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::job::{GROUPS, GroupFile, Release, SECRETS, Shape};
+use crate::job::{GROUPS, GroupFile, Layout, Release, SECRETS, Shape};
 
 /// A command for the job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +47,8 @@ pub struct Step {
     pub sleep: Option<u64>,
 }
 
-/// A test case. It begins with a stable job, and ends with an implied [`Action::Recover`].
+/// A test case. It begins with a stable job, and ends with an implied [`Action::Recover`]. A job with a volume is
+/// then restored from a snapshot that was saved halfway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
     pub nodes: usize,
@@ -57,6 +58,11 @@ pub struct Script {
 }
 
 impl Script {
+    /// Returns the step before which the snapshot is saved, if the script ends with a restore.
+    pub fn snapshot_step(&self) -> Option<usize> {
+        (self.shape.layout == Layout::Volume).then_some(self.steps.len() / 2)
+    }
+
     pub fn first_file(&self) -> [GroupFile; 2] {
         self.first_counts.map(|count| GroupFile { release: Release::FIRST, count: Some(count) })
     }
@@ -114,7 +120,10 @@ impl fmt::Display for Script {
         for line in self.shape.file(&self.first_file()).lines() {
             writeln!(out, "#   {line}")?;
         }
-        for Step { action, sleep } in &self.steps {
+        for (at, Step { action, sleep }) in self.steps.iter().enumerate() {
+            if self.snapshot_step() == Some(at) {
+                writeln!(out, "minijob operator snapshot save # restored at the end")?;
+            }
             let is_in_background = matches!(action, Action::Command(_)) && sleep.is_some();
             writeln!(out, "{}{}", action.text(self.shape), if is_in_background { " &" } else { "" })?;
             if let Some(ms) = sleep.filter(|ms| *ms > 0) {

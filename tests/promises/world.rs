@@ -48,6 +48,7 @@ pub struct World {
     pub following: Vec<Following>,
     /// The last time at which a node was unavailable.
     pub disturbed_at: Timestamp,
+    pub is_restored: bool,
     findings: Findings,
     is_traced: bool,
 }
@@ -62,6 +63,7 @@ pub fn run(script: &Script, bug: Bug, is_traced: bool) -> Findings {
         history: History::default(),
         following: Vec::new(),
         disturbed_at: Timestamp(0),
+        is_restored: false,
         findings: Findings::default(),
         is_traced: false,
     };
@@ -73,7 +75,11 @@ pub fn run(script: &Script, bug: Bug, is_traced: bool) -> Findings {
     world.sleep(Duration::from_secs(60));
     assert!(world.history.last_stable().is_some(), "the first version is not stable:\n{script}");
     world.is_traced = is_traced;
-    for step in &script.steps {
+    let mut snapshot = None;
+    for (at, step) in script.steps.iter().enumerate() {
+        if script.snapshot_step() == Some(at) {
+            snapshot = Some(world.servers.state.clone());
+        }
         world.act(&step.action);
         match step.sleep {
             Some(ms) => world.sleep(Duration::from_millis(ms)),
@@ -81,6 +87,7 @@ pub fn run(script: &Script, bug: Bug, is_traced: bool) -> Findings {
         }
     }
     world.act(&Action::Recover);
+    snapshot.iter().for_each(|saved| world.restore(saved));
     let inconsistencies = world.servers.state.check();
     assert!(inconsistencies.is_empty(), "{inconsistencies:#?}\n{script}");
     world.findings
@@ -222,7 +229,7 @@ impl World {
 
     /// Reports what the last command has changed to the history, the promises and the running commands.
     pub fn observe(&mut self) {
-        if self.servers.record().is_none() {
+        if self.servers.record().is_none() || self.is_restored {
             return;
         }
         let mut stopped = Vec::new();
@@ -296,7 +303,11 @@ impl World {
 
     fn receive_assignments(&mut self, node: usize) {
         let (state, now) = (&self.servers.state, self.now());
-        for id in &state.nodes.get(&node_id(node)).unwrap().allocs {
+        let (record, mut started) = (state.nodes.get(&node_id(node)).unwrap(), Vec::new());
+        for copy in self.copies.iter_mut().filter(|copy| record.orphans_to_stop.contains(&copy.id)) {
+            copy.stop(now, self.shape.stops_slowly);
+        }
+        for id in &record.allocs {
             let alloc = state.allocs.get(*id).unwrap();
             let known = self.copies.iter().position(|copy| copy.id == *id);
             if known.is_none() && alloc.is_terminal() {
@@ -315,13 +326,15 @@ impl World {
                 copy.is_canary = alloc.is_canary();
                 if copy.started_at.is_none() && !copy.has_ended() && !alloc.is_held() {
                     copy.start(now);
+                    started.extend(self.is_restored.then(|| copy.clone()));
                 }
                 self.history.record_assignment(copy);
             }
         }
+        started.iter().for_each(|copy| self.check(&Event::StartedAfterRestore(copy)));
     }
 
-    fn sleep(&mut self, duration: Duration) {
+    pub fn sleep(&mut self, duration: Duration) {
         let end = self.now().plus(duration);
         self.settle();
         while self.now() < end {

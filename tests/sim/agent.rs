@@ -213,7 +213,8 @@ impl Sim {
             .values()
             .filter(|alloc| alloc.record.released_at.is_none())
             .filter_map(|alloc| {
-                let status = alloc.reported.clone()?;
+                let origin = Some(Box::new(alloc.record.spec.origin()));
+                let status = AllocStatus { origin, ..alloc.reported.clone()? };
                 Some((alloc.record.cluster_epoch, status, alloc.record.spec.group.resources()))
             })
             .collect();

@@ -115,7 +115,9 @@ async fn wait_until_ended(servers: &Servers, job: &JobKey) -> Result<(), Error> 
         if status.summary.health != Health::Stopped {
             return Err(Error::new(Kind::Refused, format!("{job}: the job was started again")));
         }
-        if status.allocs.iter().all(|alloc| alloc.state.is_terminal() || alloc.lost) {
+        if status.allocs.iter().all(|alloc| alloc.state.is_terminal() || alloc.lost)
+            && status.unknown_allocs.is_empty()
+        {
             return Ok(());
         }
         after = Some(status.revision);

@@ -426,6 +426,7 @@ pub fn node(name: &str, liveness: Liveness) -> NodeView {
         failure_domain: None,
         drain: None,
         attributes: BTreeMap::from([("os".to_owned(), "linux".to_owned())]),
+        awaits_report: false,
     }
 }
 

@@ -62,6 +62,7 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
         groups: BTreeMap::from([(name.to_owned(), group)]),
         allocs,
         recent_runs: Vec::new(),
+        unknown_allocs: Vec::new(),
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use proto::ids::JobVersion;
-use proto::model::{Group, JOB_UIDS, JobType};
+use proto::ids::{JobKey, JobVersion};
+use proto::model::{AllocOrigin, Group, JOB_UIDS, JobType};
 use proto::time::{Timestamp, millis};
 use proto::wire::{BadMessage, job, v1};
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,18 @@ impl Spec {
     #[must_use]
     pub fn has_valid_tasks(&self) -> bool {
         !self.group.tasks.is_empty() && self.group.tasks.keys().all(|name| is_path_component(name))
+    }
+
+    /// Describes the slot for a registration.
+    #[must_use]
+    pub fn origin(&self) -> AllocOrigin {
+        AllocOrigin {
+            job: JobKey::new(&self.namespace, &self.job),
+            group: self.group_name.clone(),
+            index: self.index,
+            version: self.version,
+            fence: self.fence.map(|fence| fence.after),
+        }
     }
 
     /// Returns whether both specs belong to the same slot of the same job, ignoring the job version.

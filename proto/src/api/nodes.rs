@@ -60,7 +60,10 @@ operations! {
     /// Stop the allocations on a node that the servers do not know
     StopUnknown -> WriteResult, Needs(Operator), LeaderWrite, post "/v1/nodes/{name}/stop-unknown" {
         path { name: String }
-        body + request_id {}
+        body + request_id {
+            /// Stops only the allocations of this job, given as `NAME` or `NAMESPACE/NAME`.
+            job: Option<String>,
+        }
     }
 
     /// Drain a node, or change the deadline of its drain

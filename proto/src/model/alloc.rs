@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::named::named_enum;
 use super::{CheckResult, Reason};
-use crate::encoding::millis;
-use crate::ids::AllocId;
+use crate::encoding::{millis, optional_millis};
+use crate::ids::{AllocId, JobKey, JobVersion};
+use crate::names::alloc_name;
 use crate::signals;
 use crate::time::Timestamp;
 
@@ -50,6 +51,8 @@ pub enum StopReason {
     Abandoned,
     /// A template changed, and applying the change requires a restart.
     TemplateChanged,
+    /// The allocation was about to start after a restore, but a newer one may run in its slot.
+    Restored,
 }
 
 impl StopReason {
@@ -258,13 +261,36 @@ pub struct AllocStatus {
     /// Host ports by name, including the dynamic ones that the agent chose. A port that is missing here keeps
     /// its last reported number.
     pub ports: BTreeMap<String, u16>,
+    /// Present only in a registration.
+    pub origin: Option<Box<AllocOrigin>>,
+}
+
+/// The slot of an allocation according to its agent. Servers that were restored from a backup may not know it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AllocOrigin {
+    pub job: JobKey,
+    pub group: String,
+    pub index: u32,
+    pub version: JobVersion,
+    /// How long the allocation runs without contact with the servers, if it is fenced.
+    #[serde(with = "optional_millis")]
+    pub fence: Option<Duration>,
+}
+
+impl AllocOrigin {
+    /// Returns the name of the allocation, with its namespace unless that is the default one.
+    #[must_use]
+    pub fn name(&self) -> String {
+        let name = alloc_name(&self.job.name, &self.group, self.index);
+        JobKey::new(&self.job.namespace, name).to_string()
+    }
 }
 
 impl AllocStatus {
     /// Creates a status that reports no ports.
     #[must_use]
     pub const fn new(id: AllocId, seq: u64, state: AllocState, tasks: Vec<TaskStatus>) -> Self {
-        Self { id, seq, state, tasks, ports: BTreeMap::new() }
+        Self { id, seq, state, tasks, ports: BTreeMap::new(), origin: None }
     }
 }
 

@@ -36,7 +36,9 @@ mod task;
 mod template;
 mod update;
 
-pub use alloc::{AllocState, AllocStatus, Desired, ExitReason, StopReason, TaskExit, TaskPhase, TaskStatus};
+pub use alloc::{
+    AllocOrigin, AllocState, AllocStatus, Desired, ExitReason, StopReason, TaskExit, TaskPhase, TaskStatus,
+};
 
 pub use after::After;
 pub use alert::{

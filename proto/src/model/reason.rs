@@ -110,6 +110,7 @@ impl From<StopReason> for Reason {
             StopReason::Drained => Self::Drained,
             StopReason::Abandoned => Self::Abandoned,
             StopReason::TemplateChanged => Self::TemplateChanged,
+            StopReason::Restored => Self::Restored,
         }
     }
 }

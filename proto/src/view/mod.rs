@@ -152,6 +152,9 @@ pub struct JobStatus {
     /// The node conditions that affect the job, such as an unreachable registry.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The job's allocations that run on a connected node, but that the servers do not know, as after a restore.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unknown_allocs: Vec<AllocId>,
     /// Explains which groups do not fail over because of anonymous volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume_note: Option<String>,
@@ -382,6 +385,9 @@ pub struct NodeView {
     pub allocs: u32,
     /// When `liveness` last changed.
     pub since: Timestamp,
+    /// Whether the agent has not registered since a restore, so that this document describes the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_report: bool,
     pub attributes: BTreeMap<String, String>,
     /// If absent, the node is its own failure domain.
     #[serde(default, skip_serializing_if = "Option::is_none")]

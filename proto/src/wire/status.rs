@@ -7,11 +7,13 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{BadMessage, required, v1};
-use crate::ids::AllocId;
+use crate::ids::{AllocId, JobKey, JobVersion};
 use crate::model::{
-    AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, TaskExit, TaskPhase, TaskStatus,
+    AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, TaskExit, TaskPhase,
+    TaskStatus,
 };
-use crate::time::Timestamp;
+use crate::names::is_name;
+use crate::time::{Timestamp, millis};
 
 /// Maximum size of the output that is replicated with a failed exit.
 const TAIL_BYTES: usize = 4096;
@@ -28,6 +30,7 @@ pub fn to_wire(status: &AllocStatus) -> v1::AllocStatus {
         state: state_to_wire(status.state).into(),
         tasks: status.tasks.iter().map(task_to_wire).collect(),
         ports: status.ports.iter().map(|(name, port)| (name.clone(), u32::from(*port))).collect(),
+        origin: status.origin.as_deref().map(origin_to_wire),
     }
 }
 
@@ -43,6 +46,31 @@ pub fn from_wire(status: v1::AllocStatus) -> Result<AllocStatus, BadMessage> {
         state: state_from_wire(status.state)?,
         tasks: status.tasks.into_iter().map(task_from_wire).collect::<Result<_, _>>()?,
         ports: status.ports.into_iter().map(port).collect::<Result<_, BadMessage>>()?,
+        origin: status.origin.map(origin_from_wire).transpose()?.map(Box::new),
+    })
+}
+
+fn origin_to_wire(origin: &AllocOrigin) -> v1::AllocOrigin {
+    v1::AllocOrigin {
+        namespace: origin.job.namespace.clone(),
+        job: origin.job.name.clone(),
+        group: origin.group.clone(),
+        index: origin.index,
+        version: origin.version.0,
+        fence_ms: origin.fence.map_or(0, millis),
+    }
+}
+
+fn origin_from_wire(origin: v1::AllocOrigin) -> Result<AllocOrigin, BadMessage> {
+    if ![&origin.namespace, &origin.job, &origin.group].into_iter().all(|name| is_name(name)) {
+        return Err(BadMessage { field: "origin" });
+    }
+    Ok(AllocOrigin {
+        job: JobKey::new(origin.namespace, origin.job),
+        group: origin.group,
+        index: origin.index,
+        version: JobVersion(origin.version),
+        fence: Some(Duration::from_millis(origin.fence_ms)).filter(|fence| !fence.is_zero()),
     })
 }
 

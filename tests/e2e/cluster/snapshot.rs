@@ -90,6 +90,62 @@ fn snapshot_restore_on_a_new_server_keeps_tasks_running() {
     assert!(more.iter().chain(&before).all(|pid| is_alive(*pid)), "nothing was stopped");
 }
 
+/// A restore never starts the old version of a database beside the running one. The user keeps the newer version of
+/// one job, and goes back to the restored version of the other.
+#[test]
+fn restore_starts_no_second_writer() {
+    let mut cluster = Cluster::start(0);
+    let data = cluster.dir().join("data");
+    std::fs::create_dir(&data).expect("writable");
+    std::fs::set_permissions(&data, std::os::unix::fs::PermissionsExt::from_mode(0o777)).expect("permitted");
+    cluster.add_agent_with(&["--volume", &format!("pg={}", data.display())]);
+    cluster.wait_for_nodes(1);
+    let file = |name: &str, version: u32| {
+        let volume = "volumes: {data: {host: pg}}\nmounts: [{volume: data, to: /tmp/data}]";
+        let keys = if name == "db" { volume } else { "singleton: true" };
+        let keys = format!("{keys}\nupdate: {{min_healthy_time: 1s}}");
+        job::with(name, "service", 1, &format!("echo version {version}; exec sleep 1000"), &keys)
+    };
+    let wait_for = |name: &str, version: u32| {
+        let status = cluster.wait_job(name, "it is healthy", |status| {
+            status["health"] == "healthy" && live(status).all(|alloc| alloc["version"] == version)
+        });
+        pids(&status)[0]
+    };
+    let deploy = |version| {
+        for name in ["db", "cron"] {
+            cluster.submit(&file(name, version));
+        }
+        ["db", "cron"].map(|name| wait_for(name, version))
+    };
+    deploy(1);
+    assert_eq!(snapshot(&cluster, &["save", "kept"]).code, 0);
+    let [db, cron] = deploy(2);
+
+    let restored = snapshot(&cluster, &["restore", "--yes", "kept"]);
+    assert!(restored.code == 0 && restored.stderr.contains("db.0 (version 2)"), "{restored:?}");
+    for name in ["db", "cron"] {
+        let remedy = format!("minijob node stop-unknown n0 --job {name}");
+        let status =
+            cluster.wait_job(name, "it waits", |status| status["message"].to_string().contains(&remedy));
+        assert!(status["health"] == "waiting" && live(&status).count() == 0, "{status}");
+        let shown = cluster.run(&["status", name]).stdout;
+        assert!(shown.contains(&remedy) && !shown.contains("volume release"), "{shown}");
+    }
+    assert_eq!(cluster.run(&["node", "stop-unknown", "n0", "--job", "typo"]).code, 3);
+
+    cluster.submit(&file("db", 2));
+    assert_eq!(cluster.run(&["node", "stop-unknown", "n0", "--job", "db"]).code, 0);
+    wait_for("db", 2);
+    assert!(!is_alive(db) && is_alive(cron));
+    assert!(!cluster.run(&["logs", "db"]).stdout.ends_with("version 1\n"));
+
+    assert_eq!(cluster.run(&["stop", "cron", "--wait"]).code, 0);
+    assert!(!is_alive(cron), "`stop` includes the unknown allocation");
+    assert_eq!(cluster.run(&["start", "cron"]).code, 0);
+    wait_for("cron", 1);
+}
+
 fn assert_invalid_snapshots_are_rejected(cluster: &Cluster, file: &Path) {
     let mut bytes = std::fs::read(file).expect("the snapshot exists");
     let middle = bytes.len() / 2;

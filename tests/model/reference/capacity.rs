@@ -28,7 +28,7 @@ impl ClusterCapacity {
         let mut capacities = BTreeMap::new();
         for (id, node) in state.nodes.iter() {
             let all = node.identity.capacity;
-            let foreign = node.orphans.values();
+            let foreign = node.orphans.values().map(|it| &it.resources);
             let cpu = foreign.clone().map(|part| part.cpu_millis).sum();
             let memory = foreign.map(|part| part.memory_bytes).sum();
             let capacity = NodeCapacity {

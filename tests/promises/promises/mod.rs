@@ -8,6 +8,7 @@ mod pause;
 mod promotion;
 mod requests;
 mod rollbacks;
+mod single_writer;
 mod unavailable_nodes;
 
 use minijob::Report;
@@ -46,6 +47,12 @@ pub enum Event<'a> {
     StopDecided(&'a Copy),
     /// All faults have ended long ago.
     Recovered,
+    /// An agent has started a copy after a restore.
+    StartedAfterRestore(&'a Copy),
+    /// All nodes have reported long ago, and the user may then have stopped the unknown copies.
+    RestoreSettled {
+        has_stopped_unknown: bool,
+    },
 }
 
 pub struct Promise {
@@ -53,7 +60,7 @@ pub struct Promise {
     pub check: fn(&World, &Event<'_>) -> Result<(), String>,
 }
 
-pub const ALL: [Promise; 9] = [
+pub const ALL: [Promise; 10] = [
     Promise { name: "requests", check: requests::check },
     Promise { name: "exit_codes", check: exit_codes::check },
     Promise { name: "rollbacks", check: rollbacks::check },
@@ -63,6 +70,7 @@ pub const ALL: [Promise; 9] = [
     Promise { name: "promotion", check: promotion::check },
     Promise { name: "pause", check: pause::check },
     Promise { name: "unavailable_nodes", check: unavailable_nodes::check },
+    Promise { name: "single_writer", check: single_writer::check },
 ];
 
 /// Returns the formatted message as a violation unless the condition holds.

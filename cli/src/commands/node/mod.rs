@@ -48,7 +48,13 @@ pub enum NodeCommand {
     /// Remove a node that is down
     Purge(NodeArg),
     /// Stop allocations that the servers do not know, as after a restore
-    StopUnknown(NodeArg),
+    StopUnknown {
+        /// Node name, ID or ID prefix
+        node: String,
+        /// Stop only the allocations of this job
+        #[arg(long, value_name = "JOB")]
+        job: Option<String>,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -65,7 +71,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         Some(NodeCommand::Uncordon(NodeArg { node })) => set_eligibility(node, true, global),
         Some(NodeCommand::Drain(args)) => drain::main(args, global),
         Some(NodeCommand::Purge(NodeArg { node })) => purge(node, global),
-        Some(NodeCommand::StopUnknown(NodeArg { node })) => stop_unknown(node, global),
+        Some(NodeCommand::StopUnknown { node, job }) => stop_unknown(node, job.as_deref(), global),
     }
 }
 
@@ -101,8 +107,9 @@ fn set_eligibility(node: &str, eligible: bool, global: &Global) -> Result<Exit, 
     write_result::show(&mut Out::new(global), &result, None, &summary)
 }
 
-fn stop_unknown(node: &str, global: &Global) -> Result<Exit, Failure> {
-    let result = api_client::send(global, &StopUnknown { name: node.to_owned() })?;
+fn stop_unknown(node: &str, job: Option<&str>, global: &Global) -> Result<Exit, Failure> {
+    let job = job.map(|job| global.key(job).to_string());
+    let result = api_client::send(global, &StopUnknown { name: node.to_owned(), job })?;
     let summary =
         if result.changed { "stopping its unknown allocations" } else { "no unknown allocations to stop" };
     write_result::show(&mut Out::new(global), &result, None, &format!("{node}: {summary}"))

@@ -57,6 +57,7 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
         warnings: Vec::new(),
         groups: BTreeMap::from([("web".to_owned(), group)]),
         allocs,
+        unknown_allocs: Vec::new(),
     }
 }
 

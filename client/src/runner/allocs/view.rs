@@ -53,9 +53,10 @@ impl View {
     /// Converts the snapshot for a registration request.
     #[must_use]
     pub fn to_wire(&self) -> v1::ReportedAlloc {
+        let status = AllocStatus { origin: Some(Box::new(self.spec.origin())), ..self.status.clone() };
         v1::ReportedAlloc {
             cluster_epoch: self.cluster_epoch.0,
-            status: Some(status::to_wire(&self.status)),
+            status: Some(status::to_wire(&status)),
             resources: Some(job::resources_to_wire(self.spec.group.resources())),
         }
     }

@@ -7,10 +7,7 @@ use proto::ids::{Generation, NodeId, Revision};
 use proto::model::Liveness;
 use proto::time::BootTime;
 
-use crate::state::{LivenessChange, NodeRecord, State};
-
-/// Time that nodes have to reconnect after a restore. Their agents may need new server addresses.
-pub const RESTORE_GRACE_PERIOD: Duration = Duration::from_secs(60);
+use crate::state::{LivenessChange, NodeRecord, RESTORE_GRACE_PERIOD, State};
 
 /// The check interval while a lease is close to expiry. It bounds the delay in detecting a lost node.
 const TICK: Duration = Duration::from_millis(100);
@@ -118,7 +115,7 @@ fn is_live_session(state: &State, node: NodeId, generation: Generation) -> bool 
 fn first_lease(state: &State, node: &NodeRecord) -> Duration {
     let timeout = state.settings.node_timeout;
     match state.restored {
-        Some(restored) if node.registered <= restored.revision => {
+        Some(restored) if state.awaits_report(node) => {
             timeout.max(RESTORE_GRACE_PERIOD.saturating_sub(state.now.since(restored.at)))
         }
         _ => timeout,

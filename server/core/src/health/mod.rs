@@ -31,7 +31,7 @@ use proto::view::Health;
 use crate::format::node_name;
 use crate::format::one_line;
 use crate::state::{Alloc, ExitSeries, FailedSlot, JobRecord, MIN_HEALTHY_TIME, State};
-use unplaced::{pending_causes, waits};
+use unplaced::{doubled_slots, pending_causes, waits};
 
 /// Maximum length of the cause that is stored with a health interval.
 const HEALTH_MESSAGE_CHARS: usize = 200;
@@ -126,6 +126,7 @@ pub(crate) fn job_problems(
         return runs::causes(state, record, counts_by_group, now.max(state.now));
     }
     let mut causes = failures(state, record, now.max(state.now));
+    causes.extend(doubled_slots(state, record, now));
     causes.extend(waits(state, record, counts_by_group));
     causes.extend(pending_causes(state, record, counts_by_group));
     causes

@@ -45,6 +45,29 @@ pub(super) fn waits<'s>(
     })
 }
 
+/// Returns a cause for each slot that must have one copy, but runs beside an unknown one. That happens if the node of
+/// the unknown copy reports long after a restore.
+pub(super) fn doubled_slots(state: &State, record: &JobRecord, now: Timestamp) -> Vec<JobProblem> {
+    let mut causes = Vec::new();
+    if state.nodes.with_orphans().next().is_none() {
+        return causes;
+    }
+    let is_reported = |alloc: &Alloc| state.nodes.get(&alloc.node).is_some_and(|it| !state.awaits_report(it));
+    for alloc in
+        live(state, record).filter(|alloc| alloc.is_active() && alloc.is_occupant() && is_reported(alloc))
+    {
+        let mut rivals = state.unknown_rivals(record, &alloc.group, Some(alloc.node), now);
+        if let Some(rival) =
+            rivals.find(|it| it.origin.group == *alloc.group && it.origin.index == alloc.index)
+        {
+            let text = format!("{} runs twice, once on {}", alloc.name(), node_name(state, alloc.node));
+            let cause = JobProblem::new(Health::Failing, None, text).of(alloc, None, "runs twice");
+            causes.push(JobProblem { next: format!("; {}", rival.describe()), ..cause });
+        }
+    }
+    causes
+}
+
 /// Returns one pending cause for each group that is not yet healthy or complete, even if the group has other
 /// problems.
 pub(super) fn pending_causes(

@@ -181,8 +181,8 @@ pub enum Kind {
     DrainNode { node: NodeId, step: DrainStep },
     /// Removes a node that is down.
     PurgeNode { node: NodeId },
-    /// Stops the allocations that run on a node but are unknown to the servers.
-    StopUnknown { node: NodeId },
+    /// Stops the allocations that run on a node but are unknown to the servers, or only those of `job`.
+    StopUnknown { node: NodeId, job: Option<JobKey> },
     /// Records that a second agent uses a node's ID or name. `None` records that it is gone.
     ReportDuplicate { node: NodeId, message: Option<String> },
     /// Records the allocation statuses that an agent reported.

@@ -71,7 +71,8 @@ impl State {
 
     /// I1: the node is not overcommitted, and its usage totals equal the sums over its allocations.
     fn check_node(&self, id: NodeId, node: &NodeRecord, violations: &mut Vec<String>) {
-        let mut sum = node.orphans.values().fold(Resources::default(), |sum, part| sum.plus(*part));
+        let mut sum =
+            node.orphans.values().map(|it| it.resources).fold(Resources::default(), Resources::plus);
         let (mut ports, mut fixed) = (Vec::new(), Vec::<(Port, &Alloc)>::new());
         for alloc in
             node.allocs.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| alloc.holds_resources)

@@ -43,6 +43,7 @@ mod staging;
 mod table;
 mod tokens;
 mod touched;
+mod unknown;
 pub mod uptime;
 mod volume_bindings;
 
@@ -95,6 +96,7 @@ pub use staging::Staging;
 pub use table::{Pages, Table};
 pub use tokens::{ApiToken, MAX_TOKENS, TokenSpec};
 pub use touched::{Touched, Touches};
+pub use unknown::{Orphan, RECONNECT_TIME, RESTORE_GRACE_PERIOD, SlotHold, UnknownAlloc};
 pub use volume_bindings::VolumeBindings;
 
 use std::sync::Arc;

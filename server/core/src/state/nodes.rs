@@ -30,14 +30,17 @@ pub struct Nodes {
 struct Flagged {
     draining: imbl::OrdSet<NodeId>,
     impaired: imbl::OrdSet<NodeId>,
+    with_orphans: imbl::OrdSet<NodeId>,
 }
 
 impl Flagged {
     fn sync(&mut self, record: &NodeRecord) {
         let is_impaired = record.monitored.iter().any(|condition| condition.blocks.is_some());
-        for (set, is_member) in
-            [(&mut self.draining, record.is_draining()), (&mut self.impaired, is_impaired)]
-        {
+        for (set, is_member) in [
+            (&mut self.draining, record.is_draining()),
+            (&mut self.impaired, is_impaired),
+            (&mut self.with_orphans, !record.orphans.is_empty()),
+        ] {
             if is_member {
                 set.insert(record.identity.id);
             } else if !set.is_empty() {
@@ -96,6 +99,11 @@ impl Nodes {
         self.flagged.impaired.iter().filter_map(|id| self.rows.get(id))
     }
 
+    /// Returns the nodes that run allocations which the state does not know.
+    pub fn with_orphans(&self) -> impl Iterator<Item = &Arc<NodeRecord>> {
+        self.flagged.with_orphans.iter().filter_map(|id| self.rows.get(id))
+    }
+
     /// Returns whether the node is draining.
     #[must_use]
     pub fn is_draining(&self, id: NodeId) -> bool {
@@ -128,6 +136,7 @@ impl Nodes {
         self.table.remove(*id);
         self.flagged.draining.remove(id);
         self.flagged.impaired.remove(id);
+        self.flagged.with_orphans.remove(id);
         self.rows.remove(id)
     }
 

@@ -313,9 +313,9 @@ pub struct NodeRecord {
     /// The node's allocations that have not been garbage collected.
     #[serde(skip)]
     pub allocs: OrdSet<AllocId>,
-    /// Allocations that the node runs but this state does not know, with their resources.
-    pub orphans: BTreeMap<AllocId, Resources>,
-    /// The orphans that an operator has asked to stop.
+    /// Allocations that the node runs but this state does not know.
+    pub orphans: BTreeMap<AllocId, super::Orphan>,
+    /// The orphans that an operator has asked to stop, or that the state once had.
     pub orphans_to_stop: Vec<AllocId>,
     /// Fenced allocations that an earlier executor of this node may still run. They stay lost, their fences are
     /// not renewed, and reports about them are ignored, until a registration after their fences have expired.

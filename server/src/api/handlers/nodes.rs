@@ -7,7 +7,7 @@ use proto::api::nodes::{
     CancelDrain, CordonNode, DrainNode, GetNode, ListNodes, PurgeNode, StopUnknown, UncordonNode,
 };
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::JobKey;
+use proto::ids::{DEFAULT_NAMESPACE, JobKey};
 use proto::model::Eligibility;
 use proto::units::show_duration;
 use proto::view::{AllocView, Explanation, NodeList, NodeStatus, WriteResult};
@@ -110,11 +110,15 @@ impl Handler for PurgeNode {
 /// Stops the allocations that run on a node but are unknown to the servers. Changes nothing if there are none.
 ///
 /// # Errors
-/// `refused` if the node is down.
+/// `refused` if the node is down, and `not_found` if it runs no unknown allocation of the given job.
 impl Handler for StopUnknown {
     async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
         let node = resolve::node(&call.cluster.snapshot(), &self.name)?.identity.id;
-        call.write(Kind::StopUnknown { node }).await
+        let job = self.job.map(|job| match job.split_once('/') {
+            Some((namespace, name)) => JobKey::new(namespace, name),
+            None => JobKey::new(DEFAULT_NAMESPACE, job),
+        });
+        call.write(Kind::StopUnknown { node, job }).await
     }
 }
 

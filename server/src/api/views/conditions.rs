@@ -14,7 +14,24 @@ const MAX_LISTED: usize = 10;
 /// from restarting.
 pub(super) fn of_job(state: &State, record: &JobRecord) -> Vec<ExplanationLine> {
     let all = record.live.iter().chain(&record.terminal).filter_map(|id| state.allocs.get(*id));
-    of_allocs(state, record, all)
+    let mut lines = of_allocs(state, record, all);
+    lines.extend(
+        after_restore(state, record).into_iter().take(MAX_LISTED).map(|it| ExplanationLine::new(None, it)),
+    );
+    lines
+}
+
+/// Describes the job's unknown allocations, and its nodes whose status is still that of a restored backup.
+fn after_restore(state: &State, record: &JobRecord) -> Vec<String> {
+    let waits = record.groups.values().filter_map(|group| Some(&group.wait.as_ref()?.message));
+    let unknown = state.unknown_allocs(&record.key, state.now).map(|unknown| unknown.describe());
+    let unknown = unknown.filter(|text| !waits.clone().any(|wait| wait.contains(text)));
+    let nodes = record.live.iter().filter_map(|id| state.nodes.get(&state.allocs.get(*id)?.node));
+    let silent = nodes.filter(|node| node.liveness == Liveness::Up && state.awaits_report(node));
+    let silent: BTreeSet<&str> = silent.map(|node| node.identity.name.as_str()).collect();
+    let outdated =
+        |node| format!("node {node} has not reported since the restore, so this status may be outdated");
+    unknown.chain(silent.into_iter().map(outdated)).collect()
 }
 
 /// Like [`of_job`], for some allocations of the job.

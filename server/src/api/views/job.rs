@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use proto::ids::Revision;
-use proto::model::{Check, Desired, EventKind, Group, Service};
+use proto::model::{Check, Desired, EventKind, Group, Liveness, Service};
 use proto::text::format_duration;
 use proto::time::{Timestamp, millis};
 use proto::view::{
@@ -66,6 +66,11 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         parameters: parameters.map(|(name, it)| (name.clone(), it.default.is_none())).collect(),
         colocation: server_core::format::colocation(state, record),
         warnings: conditions::of_job(state, record).into_iter().map(|line| line.text).collect(),
+        unknown_allocs: state
+            .unknown_allocs(&record.key, now)
+            .filter(|it| it.node.liveness == Liveness::Up)
+            .map(|it| it.id)
+            .collect(),
         uid: state.job_uids.get(&record.key).filter(|_| uses_own_uid(&record.current().job)),
         volume_note: super::volume::failover_note(state, record),
         groups: counts.iter().map(shown).collect(),

@@ -73,6 +73,7 @@ pub fn node(state: &State, record: &NodeRecord) -> NodeView {
         usage: None,
         allocs: u32::try_from(record.allocs.iter().filter(runs).count()).unwrap_or(u32::MAX),
         since: record.since,
+        awaits_report: state.awaits_report(record),
         attributes: record.identity.attributes.clone(),
         failure_domain: record.identity.failure_domain.clone(),
         drain: record.drain.as_ref().map(|one| drain(record, one)),

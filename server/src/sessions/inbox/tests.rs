@@ -63,6 +63,7 @@ fn oversized_report_loses_only_its_output() {
         state: v1::AllocState::Failed.into(),
         tasks,
         ports: [("http".to_owned(), 20_000)].into(),
+        origin: None,
     };
     let (status, bytes) = read(report).unwrap();
     assert!(bytes <= STATUS_BYTES_MAX, "{bytes} bytes");

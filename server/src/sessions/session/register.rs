@@ -34,6 +34,9 @@ const LEADER_EPOCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The largest resources that an agent may report. Their sum over all nodes cannot overflow.
 const RESOURCES_MAX: Resources = Resources { cpu_millis: 1 << 30, memory_bytes: 1 << 50 };
 
+/// The most unknown allocations of a node whose jobs the servers learn.
+const MAX_ORIGINS: usize = 300;
+
 /// The decoded registration of an agent.
 struct Registration {
     identity: NodeIdentity,
@@ -172,7 +175,8 @@ async fn register_node(
     registration: Registration,
     seen: Revision,
 ) -> Result<Generation, SessionEnd> {
-    let Registration { identity, allocs } = registration;
+    let Registration { identity, mut allocs } = registration;
+    drop_known_origins(&hub.cluster().snapshot(), &mut allocs);
     match hub.cluster().propose(Kind::RegisterNode { identity, reported: allocs, seen: Some(seen) }).await {
         Ok(Outcome::Registered { generation }) => Ok(generation),
         Ok(Outcome::Rejected(refusal)) => Err(Error::from(refusal).into()),
@@ -181,6 +185,18 @@ async fn register_node(
         }
         Err(error) if error.kind == ErrorKind::NotLeader => Err(SessionEnd::NotLeader),
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Keeps the origins of the unknown allocations only, so that the registration fits into one command.
+fn drop_known_origins(state: &State, allocs: &mut [(ClusterEpoch, AllocStatus, Resources)]) {
+    let mut kept = 0;
+    for (_, status, _) in allocs {
+        if status.state.is_terminal() || state.allocs.get(status.id).is_some() || kept == MAX_ORIGINS {
+            status.origin = None;
+        } else {
+            kept += 1;
+        }
     }
 }
 

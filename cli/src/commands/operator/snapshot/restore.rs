@@ -3,14 +3,18 @@
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use proto::api::nodes::ListMonitored;
 use proto::error::{Error, Kind};
 use proto::ids::random_request_id;
 use proto::key::ClusterKey;
+use proto::model::Liveness;
 use proto::time::now;
 use proto::wire::v1;
+use server_core::state::RECONNECT_TIME;
+use server_core::state::admission::UNKNOWN_ALLOCS;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -21,7 +25,7 @@ use crate::api_client::{self, Client, Servers};
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Out, ago};
+use crate::output::{Out, Stderr, ago};
 use crate::runtime;
 
 /// Bytes of the snapshot per message.
@@ -30,6 +34,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 const QUEUE_MESSAGES: usize = 2;
 /// Long enough to replicate a gigabyte to every server.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The time between two reads of the node list.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -41,7 +47,8 @@ Jobs, history, allocations and settings return to their state in the snapshot.
 The set of servers does not change, and agents reconnect automatically.
 
 Running allocations are not restarted. Those missing from the snapshot also keep
-running, and are reported by `alloc_unknown` events.";
+running, and the command lists them. While one runs, its group starts no other
+copy if it has a volume or a fence.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -92,7 +99,40 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         summary +=
             "; the secrets have no values: run `minijob secret set` for each, and `minijob alert apply`";
     }
-    write_result::show(&mut Out::new(global), &result, None, &summary)
+    let exit = write_result::show(&mut Out::new(global), &result, None, &summary)?;
+    let warnings = runtime::single_threaded(async {
+        let servers = Servers::new(global)?;
+        // The restore has happened, so a failed read must not fail the command.
+        let failed = |error| vec![format!("cannot check the nodes: {error}; run `minijob status`")];
+        Ok(differences(&servers).await.unwrap_or_else(failed))
+    })?;
+    warnings.iter().for_each(|warning| Stderr::new(global).notice(warning));
+    Ok(exit)
+}
+
+/// Waits for the agents to reconnect, and describes where the nodes may differ from the snapshot.
+async fn differences(servers: &Servers) -> Result<Vec<String>, Error> {
+    let deadline = Instant::now() + RECONNECT_TIME;
+    let silent = loop {
+        let nodes = api_client::read::nodes(servers, None).await?.view.items.into_iter();
+        let silent = nodes.filter(|node| node.awaits_report && node.liveness == Liveness::Up);
+        let silent: Vec<String> = silent.map(|node| node.name).collect();
+        if silent.is_empty() || Instant::now() >= deadline {
+            break silent;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let conditions = servers.fetch(&ListMonitored {}).await?.view.items.into_iter();
+    let unknown =
+        conditions.filter(|it| it.monitored.name == UNKNOWN_ALLOCS && !silent.contains(&it.node_name));
+    let mut warnings: Vec<String> = unknown.map(|it| it.monitored.down_message(&it.node_name)).collect();
+    if !silent.is_empty() {
+        let nodes = silent.join(", ");
+        warnings.push(format!(
+            "these nodes have not reconnected yet: {nodes}; run `minijob status` when they have"
+        ));
+    }
+    Ok(warnings)
 }
 
 /// Asks for confirmation before replacing the state, unless `--yes` was given.

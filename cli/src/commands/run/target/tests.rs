@@ -73,6 +73,7 @@ fn node(name: &str) -> NodeView {
             .into(),
         failure_domain: None,
         drain: None,
+        awaits_report: false,
     }
 }
 

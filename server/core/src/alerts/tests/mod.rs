@@ -115,7 +115,14 @@ impl Cluster {
         let mut tasks = self.world.alloc(id).tasks.to_vec();
         change(&mut tasks[0]);
         self.seq += 1;
-        AllocStatus { id, seq: self.seq, state: AllocState::Running, tasks, ports: BTreeMap::new() }
+        AllocStatus {
+            origin: None,
+            id,
+            seq: self.seq,
+            state: AllocState::Running,
+            tasks,
+            ports: BTreeMap::new(),
+        }
     }
 
     fn report(&mut self, id: AllocId, change: impl FnOnce(&mut TaskStatus)) {

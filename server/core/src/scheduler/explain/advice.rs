@@ -31,12 +31,13 @@ pub struct Shortage {
 }
 
 /// Suggests how to make one more allocation of a group fit. Returns an empty string if there is no known
-/// obstacle or the group is waiting for a dependency.
+/// obstacle or the group is waiting for a dependency or an unknown allocation.
 ///
 /// Scans all nodes.
 #[must_use]
 pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
-    if has_unmet_dependency(state, record, group) {
+    if has_unmet_dependency(state, record, group) || state.slot_hold(record, group, None, state.now).is_some()
+    {
         return String::new();
     }
     let (job, cache) = (&record.current().job, &mut FeasibilityCache::default());

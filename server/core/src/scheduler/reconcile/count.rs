@@ -144,7 +144,7 @@ impl GroupView<'_> {
         missing -= self.wait_for_lost((state, fences), &mut used, missing, diff, now);
         for (index, slot) in &self.group_state.failed {
             if missing == 0 {
-                return;
+                break;
             }
             if !used.insert(*index) {
                 continue;
@@ -166,5 +166,6 @@ impl GroupView<'_> {
         let prefer = |index: &u32| restarts.get(index).map(|item| item.node);
         diff.place
             .extend(free.map(|index| SlotRequest { prefer: prefer(&index), ..SlotRequest::new(index) }));
+        self.wait_for_unknown(state, diff, now);
     }
 }

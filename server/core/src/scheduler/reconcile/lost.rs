@@ -1,5 +1,6 @@
 //! Keeps the slot of a lost allocation empty while the allocation may not be replaced: because of its group's
-//! `disconnect.replace`, its fence or the reschedule pause. Such a slot still counts toward the group's size.
+//! `disconnect.replace`, its fence or the reschedule pause. Such a slot still counts toward the group's size. After a
+//! restore, a slot also stays empty for an allocation that the state does not know.
 
 use std::collections::BTreeSet;
 
@@ -46,6 +47,19 @@ impl GroupView<'_> {
         let longest = waiting.into_iter().max_by_key(|it| (it.until.is_none(), it.until));
         diff.loss_wait = longest.map(|it| it.message).unwrap_or_default();
         count
+    }
+
+    /// Withdraws the placements for empty slots in which an allocation that the state does not know may be running.
+    pub(super) fn wait_for_unknown(&self, state: &State, diff: &mut GroupDiff, now: Timestamp) {
+        for request in std::mem::take(&mut diff.place) {
+            let Some(hold) = state.slot_hold(self.record, self.name, request.only, now) else {
+                diff.place.push(request);
+                continue;
+            };
+            hold.until.into_iter().for_each(|until| diff.wake_by(until));
+            diff.blocked += 1;
+            diff.loss_wait = hold.message;
+        }
     }
 
     pub(super) fn obstacle(

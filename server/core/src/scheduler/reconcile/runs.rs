@@ -71,6 +71,7 @@ impl GroupView<'_> {
         if blocked > 0 && !loss_wait.is_empty() {
             (diff.blocked, diff.loss_wait) = (blocked, loss_wait);
         }
+        self.wait_for_unknown(state, &mut diff, now);
         if !diff.place.is_empty() {
             diff.dependency_wait = dependencies::wait_message(state, self.record, self.group);
         }

@@ -42,6 +42,7 @@ impl GroupView<'_> {
             && self.group_state.done.is_empty()
             && lacking.is_empty();
         self.fill_nodes(state, &lacking, &mut diff, now);
+        self.wait_for_unknown(state, &mut diff, now);
         let may_deploy = waits_for.is_empty();
         self.filter_fills(waits_for, &mut diff, state);
         self.begin_replacements(state, may_deploy, cache, &mut diff, now);

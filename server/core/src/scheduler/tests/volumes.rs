@@ -14,7 +14,7 @@ fn key() -> JobKey {
     JobKey::new("default", "db")
 }
 
-fn with_volume(mut job: Job, volume: Volume) -> Job {
+pub(super) fn with_volume(mut job: Job, volume: Volume) -> Job {
     for group in job.groups.values_mut() {
         group.volumes.insert("data".into(), volume.clone());
         for task in group.tasks.values_mut() {

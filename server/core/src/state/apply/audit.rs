@@ -103,7 +103,7 @@ impl State {
             Kind::DrainNode { node: id, step: DrainStep::Cancel } => ("node cancel-drain", node(id)),
             Kind::DrainNode { node: id, .. } => ("node drain", node(id)),
             Kind::PurgeNode { node: id } => ("node purge", node(id)),
-            Kind::StopUnknown { node: id } => ("node stop-unknown", node(id)),
+            Kind::StopUnknown { node: id, .. } => ("node stop-unknown", node(id)),
             Kind::SetSettings(changes) => {
                 let changes = changes.iter().map(|it| format!("{}={}", it.setting.name(), it.value));
                 ("settings set", changes.collect::<Vec<_>>().join(" "))

@@ -278,10 +278,11 @@ impl State {
         let Some(record) = self.jobs.get(key) else {
             return Outcome::Rejected(Rejection::new(ErrorKind::NotFound, format!("job `{key}` not found")));
         };
-        if record.stopped && (record.purge || !purge) {
-            return self.job_written(key, false);
+        let (was_running, is_unchanged) = (!record.stopped, record.stopped && (record.purge || !purge));
+        let stops_unknown = self.stop_unknown_of(key, actor, changes);
+        if is_unchanged {
+            return self.job_written(key, stops_unknown);
         }
-        let was_running = !record.stopped;
         self.transition(key, Transition::Stop);
         let at = self.current_revision();
         if let Some(record) = self.jobs.get_mut(key) {

@@ -31,7 +31,12 @@ impl JobRecord {
             && matches!(
                 alloc.desired,
                 Desired::Run
-                    | Desired::Stop(StopReason::Drained | StopReason::Preempted | StopReason::NodeUnsuitable)
+                    | Desired::Stop(
+                        StopReason::Drained
+                            | StopReason::Preempted
+                            | StopReason::NodeUnsuitable
+                            | StopReason::Restored
+                    )
             )
             && self.has_slot(&alloc.group, alloc.index)
             && self.occupant_of(&alloc.group, alloc.index).is_none_or(|id| id == alloc.id)

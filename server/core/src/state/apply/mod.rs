@@ -33,6 +33,7 @@ mod slots;
 mod standalone;
 mod statuses;
 mod tokens;
+mod unknown;
 mod versions;
 mod volume_bindings;
 
@@ -133,7 +134,7 @@ impl State {
             }
             Kind::DrainNode { node, step } => self.drain_node(node, step, &actor, changes),
             Kind::PurgeNode { node } => self.purge_node(node, &actor, changes),
-            Kind::StopUnknown { node } => self.stop_unknown(node, &actor, changes),
+            Kind::StopUnknown { node, job } => self.stop_unknown(node, job.as_ref(), &actor, changes),
             Kind::ReportDuplicate { node, message } => self.report_duplicate(node, message, changes),
             Kind::ApplyPlan(plan) => self.apply_plan(plan, changes),
             Kind::RegisterNode { identity, reported, seen } => self.register_node(identity, reported, seen, changes),

@@ -84,6 +84,7 @@ impl State {
         for alloc in allocs {
             self.remove_purged_node_alloc(alloc, changes);
         }
+        self.sync_orphans(id, changes);
         self.nodes.remove(&id);
         self.events.remove_node(id);
         let keys: Vec<JobKey> = self.jobs.iter().map(|(key, _)| key.clone()).collect();

@@ -1,22 +1,17 @@
-//! Handles duplicate agents, reinstalled machines and allocations that the servers do not know.
+//! Handles duplicate agents and reinstalled machines.
 
 use std::sync::Arc;
 
-use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, NodeId};
 use proto::model::{
-    Eligibility, EventKind, Liveness, MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, OnLoss,
-    Reason, Severity, Subject,
+    Eligibility, EventKind, MonitoredKind, MonitoredResource, MonitoredState, NodeIdentity, OnLoss, Reason,
+    Severity, Subject,
 };
 use proto::time::Timestamp;
 
-use super::node_admin::node_not_found;
-use crate::state::admission::{DUPLICATE_AGENT, REPLACED_BY, UNKNOWN_ALLOCS};
+use crate::state::admission::{DUPLICATE_AGENT, REPLACED_BY};
 use crate::state::events::EventDraft;
-use crate::state::{Alloc, Changes, NodeRecord, Outcome, Rejection, State};
-
-/// Maximum number of allocation IDs in the message of a condition.
-const ALLOCS_NAMED: usize = 5;
+use crate::state::{Alloc, Changes, NodeRecord, Outcome, State};
 
 impl State {
     /// Raises or clears the condition that reports a duplicate agent.
@@ -30,24 +25,7 @@ impl State {
         Outcome::Done
     }
 
-    /// Raises, updates or clears the condition that lists the node's unknown allocations. IDs that are no
-    /// longer orphans are dropped.
-    pub(super) fn report_unknown(&mut self, node: NodeId, mut ids: Vec<AllocId>, changes: &mut Changes) {
-        let Some(record) = self.nodes.get(&node) else { return };
-        ids.retain(|id| record.orphans.contains_key(id));
-        let named: Vec<String> = ids.iter().take(ALLOCS_NAMED).map(AllocId::to_string).collect();
-        let message = format!(
-            "{} running, but unknown to the servers: {}{}; list the tasks with `minijob events --kind \
-             alloc_unknown`, and stop them with `minijob node stop-unknown {}`",
-            ids.len(),
-            named.join(", "),
-            if ids.len() > ALLOCS_NAMED { " and more" } else { "" },
-            record.identity.name
-        );
-        self.set_condition(node, UNKNOWN_ALLOCS, (!ids.is_empty()).then_some((message, ids)), changes);
-    }
-
-    fn set_condition(
+    pub(super) fn set_condition(
         &mut self,
         node: NodeId,
         name: &str,
@@ -67,33 +45,6 @@ impl State {
             let others = record.monitored.iter().filter(|resource| Some(*resource) != before).cloned();
             self.replace_monitored(node, others.chain(after).collect(), changes);
         }
-    }
-
-    /// Asks the node's agent to stop the allocations that the servers do not know.
-    pub(super) fn stop_unknown(&mut self, id: NodeId, actor: &str, changes: &mut Changes) -> Outcome {
-        let Some(record) = self.nodes.get(&id).cloned() else { return Outcome::Rejected(node_not_found(id)) };
-        let name = &record.identity.name;
-        if record.liveness == Liveness::Down {
-            let message = format!("node {name} is down, so its allocations cannot be stopped");
-            return Outcome::Rejected(
-                Rejection::new(ErrorKind::Refused, message).hint("start its agent first"),
-            );
-        }
-        let is_new = |alloc: &AllocId| !record.orphans_to_stop.contains(alloc);
-        let allocs: Vec<AllocId> = record.orphans.keys().copied().filter(is_new).collect();
-        for alloc in &allocs {
-            changes.nodes.alloc(id, *alloc);
-            let text = format!("{actor} stopped the unknown allocation {alloc} on {name}");
-            let subject = Subject { alloc: Some(*alloc), ..Subject::node(id) };
-            self.record(
-                changes,
-                EventDraft::info(EventKind::AllocUnknown, subject, text).reason(Reason::Stopped),
-            );
-        }
-        if let Some(mut record) = self.nodes.get_mut(&id) {
-            record.orphans_to_stop.extend(&allocs);
-        }
-        self.node_written(!allocs.is_empty())
     }
 
     /// Updates and returns [`NodeRecord::inherited`] before a registration is applied. A reboot looks the same

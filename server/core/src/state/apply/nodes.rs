@@ -40,6 +40,7 @@ impl State {
         }
         let (id, name) = (identity.id, identity.name.clone());
         let inherited = self.inherit_fenced(&identity, changes);
+        self.sync_orphans(id, changes);
         let generation = self.open_session(identity, changes);
         self.take_over_name(id, &name, changes);
         self.end_name_takeover(id);
@@ -58,7 +59,7 @@ impl State {
             } else if !status.state.is_terminal() {
                 let is_removed = self.has_removed(cluster_epoch, status.id);
                 unknown_ids.extend(Some(status.id).filter(|_| !is_removed));
-                self.add_orphan(id, &status, resources, is_removed, changes);
+                self.add_orphan(id, status, resources, is_removed, changes);
             }
         }
         self.report_unknown(id, unknown_ids, changes);
@@ -68,6 +69,8 @@ impl State {
             let NodeRecord { orphans, orphans_to_stop, .. } = &mut *record;
             orphans_to_stop.retain(|id| orphans.contains_key(id));
         }
+        self.sync_orphans(id, changes);
+        self.stop_held_starts(id, changes);
         self.sync_shutdown_drain(id, changes);
         changes.nodes.node(id);
         self.mark_node_available(id, changes);
@@ -128,7 +131,7 @@ impl State {
             record.liveness = Liveness::Up;
             record.generation = record.generation.next();
             let orphans = std::mem::take(&mut record.orphans);
-            let taken = orphans.values().fold(Resources::default(), |sum, part| sum.plus(*part));
+            let taken = orphans.values().map(|it| it.resources).fold(Resources::default(), Resources::plus);
             record.used = record.used.minus(taken).unwrap_or_default();
         }
         let (kind, text) = match before {
@@ -138,36 +141,6 @@ impl State {
         };
         self.record(changes, EventDraft::info(kind, Subject::node(id), text));
         before.map_or(Generation(1), |(_, generation)| generation.next())
-    }
-
-    fn add_orphan(
-        &mut self,
-        node: NodeId,
-        status: &AllocStatus,
-        resources: Resources,
-        is_removed: bool,
-        changes: &mut Changes,
-    ) {
-        let id = status.id;
-        if let Some(mut record) = self.nodes.get_mut(&node) {
-            // An id that is reported twice, for example from two clusters, is counted once.
-            let before = record.orphans.insert(id, resources).unwrap_or_default();
-            record.used = record.used.minus(before).unwrap_or_default().plus(resources);
-        }
-        let running = status.tasks.iter().filter(|task| task.pid != 0);
-        let tasks: String = running.map(|task| format!(" (task {}, pid {})", task.name, task.pid)).collect();
-        let fate = if is_removed {
-            "was removed in the meantime and is being stopped"
-        } else {
-            "is unknown to the servers"
-        };
-        let text =
-            format!("node {} reported allocation {id}{tasks}, which {fate}", self.node_display_name(node));
-        let subject = Subject { alloc: Some(id), ..Subject::node(node) };
-        self.record(
-            changes,
-            EventDraft::info(EventKind::AllocUnknown, subject, text).severity(Severity::Warning),
-        );
     }
 
     /// Terminates the allocations that the agent did not report. Pending allocations that should still run
@@ -248,6 +221,7 @@ impl State {
         for job in &jobs {
             self.purge_if_stopped(job, changes);
         }
+        self.sync_orphans(id, changes);
         self.mark_system_jobs(changes);
     }
 

@@ -103,11 +103,7 @@ impl State {
         {
             return Err("slot is done or has failed");
         }
-        let bound_node =
-            |index: u32| record.volume_bindings.node_for(group, &item.group, record.data_slot(index));
-        if slots.clone().filter_map(bound_node).any(|node| node != range.node) {
-            return Err("volumes are bound to another node");
-        }
+        self.check_data(record, (item, group), range)?;
         let footprint = Footprint::new(self, group, shared);
         if let Some(resource) = self.exhausted_resource(range.node, &footprint, range.count) {
             return Err(resource);
@@ -129,6 +125,27 @@ impl State {
         }
         for index in slots {
             self.place(item, &version, range, (index, &footprint), changes);
+        }
+        Ok(())
+    }
+
+    /// Checks that the slots of a placement have their volumes on its node, and that nothing else may be using them.
+    fn check_data(
+        &self,
+        record: &JobRecord,
+        (item, group): (&PlanItem, &proto::model::Group),
+        range: &SlotRange,
+    ) -> Result<(), &'static str> {
+        let slots = range.first_index..range.first_index.saturating_add(range.count);
+        let bound_node =
+            |index: u32| record.volume_bindings.node_for(group, &item.group, record.data_slot(index));
+        if slots.filter_map(bound_node).any(|node| node != range.node) {
+            return Err("volumes are bound to another node");
+        }
+        if item.replacement.is_none()
+            && self.slot_hold(record, &item.group, Some(range.node), self.now).is_some()
+        {
+            return Err("an unknown allocation may be running");
         }
         Ok(())
     }
@@ -372,6 +389,7 @@ pub(super) const fn stop_reason_text(reason: StopReason) -> &'static str {
         StopReason::Drained => "its node is draining",
         StopReason::Abandoned => "it failed or is no longer needed as a replacement",
         StopReason::TemplateChanged => "its rendered templates changed",
+        StopReason::Restored => "a newer allocation from before the restore may still be running",
     }
 }
 

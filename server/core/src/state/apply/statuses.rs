@@ -119,24 +119,6 @@ impl State {
         }
     }
 
-    fn observe_orphan(&mut self, node: NodeId, status: &AllocStatus, changes: &mut Changes) {
-        let Some(mut record) = self.nodes.get_mut(&node) else { return };
-        if !status.state.is_terminal() {
-            return;
-        }
-        if let Some(resources) = record.orphans.remove(&status.id) {
-            record.used = record.used.minus(resources).unwrap_or_default();
-            changes.freed_nodes.insert(node);
-        }
-        record.orphans_to_stop.retain(|id| *id != status.id);
-        let unknown = record.condition(crate::state::admission::UNKNOWN_ALLOCS).map(|it| it.allocs.clone());
-        drop(record);
-        if let Some(unknown) = unknown {
-            self.report_unknown(node, unknown, changes);
-        }
-        changes.nodes.alloc(node, status.id);
-    }
-
     /// Handles a terminal allocation: releases its resources, records the slot's outcome, and moves it to the
     /// job's terminal set.
     pub(super) fn finish_alloc(&mut self, before: &Alloc, mut after: Alloc, changes: &mut Changes) {

@@ -107,7 +107,7 @@ impl Rows for Nodes {
     }
     fn load(&mut self, node: NodeRecord) {
         // The usage of the allocations is added when they are indexed.
-        let used = node.orphans.values().copied().fold(Resources::default(), Resources::plus);
+        let used = node.orphans.values().map(|it| it.resources).fold(Resources::default(), Resources::plus);
         self.insert(node.identity.id, NodeRecord { used, ..node });
     }
 }

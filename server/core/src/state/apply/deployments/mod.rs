@@ -66,6 +66,11 @@ impl State {
     #[must_use]
     pub fn describe_blocked(&self, key: &JobKey, blocked: &Blocked) -> String {
         let group = proto::names::group_name(&key.name, &blocked.group);
+        let hold =
+            self.jobs.get(key).and_then(|record| self.slot_hold(record, &blocked.group, None, self.now));
+        if let Some(hold) = hold {
+            return hold.message;
+        }
         let cause =
             blocked.node.map_or_else(|| "no node can take it".to_owned(), |node| self.describe_outage(node));
         match blocked.blocker {

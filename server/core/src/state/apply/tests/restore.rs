@@ -4,9 +4,8 @@ use bytes::Bytes;
 use proto::error::Kind as ErrorKind;
 
 use super::*;
-use crate::controllers::liveness::RESTORE_GRACE_PERIOD;
 use crate::state::backup::{self, Meta};
-use crate::state::{Authority, OperatorToken, Staging};
+use crate::state::{Authority, OperatorToken, RESTORE_GRACE_PERIOD, Staging};
 
 /// Returns a world with a running job, and its backup.
 fn saved() -> (World, Vec<u8>) {

@@ -116,6 +116,7 @@ fn status() -> impl Strategy<Value = AllocStatus> {
     let ports = btree_map("[a-z]{1,5}", any::<u16>(), 0..3);
     (1u64.., any::<u64>(), state, vec(task_status(), 0..3), ports).prop_map(
         |(id, seq, state, tasks, ports)| AllocStatus {
+            origin: None,
             ports,
             ..AllocStatus::new(AllocId(id), seq, state, tasks)
         },
@@ -229,6 +230,7 @@ fn plan() -> impl Strategy<Value = Plan> {
         StopReason::Drained,
         StopReason::Abandoned,
         StopReason::TemplateChanged,
+        StopReason::Restored,
     ];
     let stop = (1u64.., proptest::sample::select(reasons.to_vec()))
         .prop_map(|(id, reason)| PlanStop { alloc: AllocId(id), reason });
@@ -405,7 +407,7 @@ fn operator_command() -> impl Strategy<Value = Kind> {
             .prop_map(|(key, group, index, to)| Kind::RebindVolume { key, group, index, to: to.map(NodeId) }),
         (1u64.., drain_step()).prop_map(|(node, step)| Kind::DrainNode { node: NodeId(node), step }),
         (1u64..).prop_map(|node| Kind::PurgeNode { node: NodeId(node) }),
-        (1u64..).prop_map(|node| Kind::StopUnknown { node: NodeId(node) }),
+        (1u64..).prop_map(|node| Kind::StopUnknown { node: NodeId(node), job: None }),
         any::<Option<String>>().prop_map(|message| Kind::ReportDuplicate { node: NodeId(1), message }),
     ]
 }
