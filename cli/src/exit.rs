@@ -13,6 +13,8 @@ impl Exit {
     pub const SUCCESS: Self = Self(0);
     /// The requested operation failed, and the command has already printed the cause.
     pub const FAILED: Self = Self(1);
+    /// A write may or may not have been applied.
+    pub const UNKNOWN: Self = Self(6);
     /// The user pressed Ctrl-C. By shell convention, the code is 128 plus the number of SIGINT.
     pub const INTERRUPTED: Self = Self(130);
 }
@@ -37,6 +39,7 @@ impl Failure {
     #[must_use]
     pub fn error_and_exit_code(&self) -> (Option<Error>, u8) {
         match self {
+            Self::Rejected(error) if error.outcome_unknown => (Some(error.clone()), Exit::UNKNOWN.0),
             Self::Rejected(error) => (Some(error.clone()), error.kind.exit_code()),
             Self::WithExitCode(error, exit) => (Some(error.clone()), exit.0),
             Self::Output(cause) if cause.kind() == io::ErrorKind::BrokenPipe => (None, Exit::SUCCESS.0),

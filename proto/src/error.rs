@@ -73,11 +73,27 @@ pub struct Error {
     /// Suggested next step. May be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub hint: String,
+    /// Whether a write may have been applied despite the error.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub outcome_unknown: bool,
 }
 
 impl Error {
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), details: Vec::new(), hint: String::new() }
+        Self {
+            kind,
+            message: message.into(),
+            details: Vec::new(),
+            hint: String::new(),
+            outcome_unknown: false,
+        }
+    }
+
+    /// Marks the error as one after which a write may have been applied.
+    #[must_use]
+    pub const fn with_unknown_outcome(mut self) -> Self {
+        self.outcome_unknown = true;
+        self
     }
 
     /// Sets the suggested next step.
@@ -127,7 +143,9 @@ impl From<&tonic::Status> for Error {
             }
             _ => Kind::Internal,
         };
-        Self::new(kind, status.message())
+        // A proxy can fail after it has passed the request on.
+        let outcome_unknown = matches!(kind, Kind::Unavailable | Kind::Internal);
+        Self { outcome_unknown, ..Self::new(kind, status.message()) }
     }
 }
 

@@ -160,7 +160,7 @@ pub(crate) fn write(
         // Each value is unique, so an unchanged job would mean that this write was applied twice.
         0 if answer.json()["changed"] == true => Ok(Some(Response::Written(version(&answer.json())?))),
         1 if answer.stderr.contains("\"conflict\"") => Ok(Some(Response::Conflict)),
-        4 => Ok(None),
+        4 | 6 => Ok(None),
         _ => Err(format!("{answer:?}")),
     }
 }

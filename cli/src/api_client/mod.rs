@@ -5,11 +5,12 @@ pub mod read;
 pub mod token;
 
 mod ca;
+mod failure;
 
+pub use failure::stream_error;
 pub use read::{fetch, send};
 pub use token::in_context;
 
-use std::error::Error as _;
 use std::path::Path;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -30,8 +31,8 @@ use tonic::{Request, Response, Status};
 use tower::service_fn;
 
 use crate::address::Address;
-use crate::config::contexts;
 use crate::global::Global;
+use failure::{CallError, Round, classify, root_cause, unknown_outcome};
 use token::Token;
 
 /// A server that is up accepts a connection within one round trip.
@@ -181,8 +182,7 @@ impl Servers {
         Ok(Self { addresses, token, trust, key_connector: None, context, stale, current: Mutex::new(None) })
     }
 
-    /// Sends a request to each server in turn until one responds. A write must carry a request ID, because it
-    /// is sent again if its outcome is unknown.
+    /// Sends a read request to each server in turn until one responds.
     ///
     /// # Errors
     /// The first definitive error from a server, or [`Kind::Unavailable`] if no server is reachable or the
@@ -191,14 +191,21 @@ impl Servers {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        self.call_with_wait(Duration::ZERO, call).await
+        self.call_with_wait(false, Duration::ZERO, call).await
     }
 
-    /// Sends a blocking request, which the server may hold for up to `wait` before it responds.
+    /// Sends a blocking request, which the server may hold for up to `wait` before it responds. A write must carry
+    /// a request ID, because it is sent again if its outcome is unknown.
     ///
     /// # Errors
-    /// See [`Servers::call`].
-    pub async fn call_with_wait<T, F>(&self, wait: Duration, call: impl Fn(Client) -> F) -> Result<T, Error>
+    /// See [`Servers::call`]. If any attempt of a write may have been applied, the error has `outcome_unknown`, even
+    /// if a later attempt was rejected.
+    pub async fn call_with_wait<T, F>(
+        &self,
+        is_write: bool,
+        wait: Duration,
+        call: impl Fn(Client) -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -206,12 +213,15 @@ impl Servers {
         let mut reached = false;
         let mut broken = 0;
         let mut delay = MIN_RETRY_DELAY;
-        loop {
+        let mut may_be_applied = false;
+        let error = 'rounds: loop {
             let mut round = Round::default();
             for index in self.order() {
-                match self.call_server(index, wait, &call).await {
+                let result = self.call_server(index, wait, &call).await;
+                may_be_applied |= result.as_ref().is_err_and(CallError::may_be_applied);
+                match result {
                     Ok(response) => return Ok(response),
-                    Err(CallError::Permanent(error)) => return Err(self.with_token_hint(error)),
+                    Err(CallError::Permanent(error)) => break 'rounds self.with_token_hint(error),
                     Err(failure) => round.record_failure(&self.addresses[index], failure),
                 }
             }
@@ -220,11 +230,16 @@ impl Servers {
             reached |= round.reached;
             broken += u32::from(round.broken);
             if !reached || broken >= MAX_BROKEN_ROUNDS || boottime().since(started) >= ELECTION_TIMEOUT {
-                return Err(round.into_error(self.context.as_deref()));
+                break round.into_error(self.context.as_deref());
             }
             tokio::time::sleep(delay).await;
             delay = (delay * 2).min(RETRY_DELAY);
-        }
+        };
+        Err(if is_write && may_be_applied {
+            unknown_outcome(error)
+        } else {
+            Error { outcome_unknown: false, ..error }
+        })
     }
 
     /// Tries each server until a response satisfies `is_acceptable`. If none does, returns the first
@@ -350,186 +365,4 @@ async fn connect_with_key(
         async move { keys.dial(&addr).await.map(TokioIo::new).map_err(with_explanation) }
     });
     endpoint.connect_with_connector(connect).await
-}
-
-/// The reason that a request to one server failed.
-enum CallError {
-    /// The connection failed, so the request was not sent.
-    Unreachable(String),
-    /// The connection broke or timed out before a response arrived, so the outcome is unknown.
-    Broken(String),
-    /// The server is temporarily unable to handle the request, for example because there is no leader.
-    Transient(Error),
-    /// The server rejected the request, and a retry would not help.
-    Permanent(Error),
-}
-
-/// Distinguishes a server's error response from a broken connection. Only a local transport error has a
-/// source.
-fn classify(status: &Status) -> CallError {
-    if status.source().is_some() {
-        return CallError::Broken(root_cause(status));
-    }
-    let error = Error::from(status);
-    match error.kind {
-        Kind::Unavailable | Kind::NotLeader => CallError::Transient(error),
-        _ => CallError::Permanent(error),
-    }
-}
-
-/// Converts the status that ended a stream into an error. A broken connection always maps to
-/// [`Kind::Unavailable`].
-#[must_use]
-pub fn stream_error(status: &Status) -> Error {
-    match classify(status) {
-        CallError::Permanent(error) | CallError::Transient(error) => error,
-        CallError::Unreachable(reason) | CallError::Broken(reason) => {
-            Error::new(Kind::Unavailable, format!("lost the connection to the server: {reason}"))
-        }
-    }
-}
-
-/// Returns the innermost cause as a short lower-case phrase, such as `connection refused`.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut inner = error;
-    while let Some(source) = inner.source() {
-        inner = source;
-    }
-    let text = inner.to_string();
-    let words = text.split(" (os error").next().unwrap_or(&text);
-    match words.chars().next() {
-        Some(first) => first.to_lowercase().to_string() + &words[first.len_utf8()..],
-        None => "no reason given".to_owned(),
-    }
-}
-
-/// The failures of one pass over all servers.
-#[derive(Default)]
-struct Round {
-    /// Whether any server accepted a connection.
-    reached: bool,
-    /// Whether a connection broke before the response arrived.
-    broken: bool,
-    /// Whether a plaintext connection broke, which is typical of a server that requires TLS.
-    broken_plaintext: bool,
-    server_error: Option<Error>,
-    failures: Vec<String>,
-}
-
-impl Round {
-    fn record_failure(&mut self, address: &Address, failure: CallError) {
-        let reason = match failure {
-            CallError::Unreachable(reason) => reason,
-            CallError::Broken(reason) => {
-                (self.reached, self.broken) = (true, true);
-                self.broken_plaintext |= !address.is_secure();
-                format!("connection closed without a response ({reason})")
-            }
-            CallError::Transient(error) | CallError::Permanent(error) => {
-                self.reached = true;
-                let reason = error.message.clone();
-                self.server_error = Some(error);
-                reason
-            }
-        };
-        self.failures.push(format!("{}: {reason}", address.url()));
-    }
-
-    fn into_error(self, context: Option<&str>) -> Error {
-        let several = self.failures.len() > 1;
-        if let Some(error) = self.server_error {
-            return if several { error.details(self.failures) } else { error };
-        }
-        let of = context.map_or_else(String::new, |context| format!(" of context `{context}`"));
-        let hint = match context {
-            _ if self.broken_plaintext => {
-                "the server may require TLS: set --ca-file or MINIJOB_CA_FILE to a copy of ca.pem from any server"
-                    .into()
-            }
-            None if Path::new(crate::config::SYSTEM_DIR).join("agent.yml").exists() => {
-                "on a server, run the command with sudo and check `systemctl status minijob-server`; elsewhere, set the \
-                 server address with --addr or MINIJOB_ADDR"
-                    .into()
-            }
-            None => {
-                "start a local cluster with `minijob dev`, or set the server address with --addr or MINIJOB_ADDR"
-                    .into()
-            }
-            Some(_) => format!(
-                "the address is set in {}; list the contexts with `minijob context list` and select one with --context",
-                contexts::display_path()
-            ),
-        };
-        let error = if several {
-            let message = format!("none of {} servers{of} can be reached", self.failures.len());
-            Error::new(Kind::Unavailable, message).details(self.failures)
-        } else {
-            let message = format!("no server{of} can be reached at {}", self.failures.concat());
-            Error::new(Kind::Unavailable, message)
-        };
-        error.hint(hint)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn root_cause_is_a_short_phrase() {
-        let error = std::io::Error::from(nix::errno::Errno::ECONNREFUSED);
-        assert_eq!(root_cause(&error), "connection refused");
-    }
-
-    #[test]
-    fn error_lists_each_unreachable_server() {
-        let address = |text| Address::parse_list(text).expect("an address").remove(0);
-        let mut round = Round::default();
-        round.record_failure(&address("http://h:1"), CallError::Unreachable("connection refused".into()));
-        assert!(!round.reached);
-        let error = round.into_error(None);
-        assert_eq!(error.message, "no server can be reached at http://h:1: connection refused");
-        assert!(error.hint.contains("minijob dev"), "{}", error.hint);
-
-        let mut round = Round::default();
-        round.record_failure(&address("http://h:1"), CallError::Unreachable("connection refused".into()));
-        let error = round.into_error(Some("prod"));
-        assert_eq!(
-            error.message,
-            "no server of context `prod` can be reached at http://h:1: connection refused"
-        );
-        assert!(error.hint.contains("contexts.yml") && !error.hint.contains("minijob dev"), "{}", error.hint);
-
-        let mut round = Round::default();
-        round.record_failure(&address("http://h:1"), CallError::Unreachable("connection refused".into()));
-        round.record_failure(
-            &address("http://h:2"),
-            CallError::Transient(Error::new(Kind::Unavailable, "no leader")),
-        );
-        assert!(round.reached, "a response from any server allows another pass");
-        let error = round.into_error(None);
-        assert_eq!(error.message, "no leader");
-        assert_eq!(error.details, ["http://h:1: connection refused", "http://h:2: no leader"]);
-    }
-
-    #[test]
-    fn broken_plaintext_connection_hints_at_tls() {
-        let hint = |address: &str| {
-            let mut round = Round::default();
-            let address = Address::parse_list(address).expect("an address").remove(0);
-            round.record_failure(&address, CallError::Broken("frame with invalid size".into()));
-            round.into_error(None).hint
-        };
-        assert!(hint("http://h:1").contains("--ca-file"), "{}", hint("http://h:1"));
-        assert!(!hint("https://h:1").contains("--ca-file"), "{}", hint("https://h:1"));
-    }
-
-    #[test]
-    fn server_error_is_permanent_but_broken_connection_is_not() {
-        let error: Status = Error::new(Kind::NotFound, "no job `a`").into();
-        assert!(matches!(classify(&error), CallError::Permanent(error) if error.kind == Kind::NotFound));
-        let broken = Status::from_error(Box::new(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
-        assert!(matches!(classify(&broken), CallError::Broken(_)));
-        assert_eq!(stream_error(&broken).kind, Kind::Unavailable);
-    }
 }

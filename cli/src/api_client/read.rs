@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use proto::api::cluster::ListServers;
 use proto::api::grpc::Prepared;
-use proto::api::jobs::{GetAlloc, GetJob, GetRun, JobHistory, ListJobs, ListRuns};
+use proto::api::jobs::{ExportJob, GetAlloc, GetJob, GetRun, JobHistory, ListJobs, ListRuns};
 use proto::api::nodes::ListNodes;
-use proto::api::{DurationParam, Operation};
+use proto::api::{DurationParam, Mode, Operation};
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, Revision};
-use proto::view::{AllocView, History, JobList, JobStatus, NodeList, RunList, RunView, ServerList};
+use proto::view::{AllocView, Export, History, JobList, JobStatus, NodeList, RunList, RunView, ServerList};
 use proto::wire::v1;
 use serde::de::DeserializeOwned;
 
@@ -52,7 +52,8 @@ impl Servers {
     ) -> Result<Document<O::Response>, Error> {
         let request = Prepared::new(operation)?;
         let wait = wait.map_or(Duration::ZERO, |wait| wait.0);
-        parse_document(self.call_with_wait(wait, |client| request.send(client)).await?)
+        let is_write = matches!(O::MODE, Mode::LeaderWrite | Mode::LocalWrite);
+        parse_document(self.call_with_wait(is_write, wait, |client| request.send(client)).await?)
     }
 }
 
@@ -99,6 +100,11 @@ pub async fn job_status(
     let (wait, revision) = wait_params(after);
     let request = GetJob { name: name.to_owned(), namespace: namespace.to_owned(), wait, revision };
     servers.fetch_with_wait(&request, wait).await
+}
+
+/// Exports the current version of a job.
+pub async fn export(servers: &Servers, job: &JobKey) -> Result<Export, Error> {
+    servers.send(&ExportJob { name: job.name.clone(), namespace: job.namespace.clone(), version: None }).await
 }
 
 /// Lists the retained versions of a job, newest first.

@@ -74,6 +74,7 @@ Exit codes:
   3    Not found
   4    No server reachable
   5    Permission denied
+  6    Unknown outcome: the change may or may not have been applied
   130  Interrupted by Ctrl-C";
 
 /// The parsed command line.

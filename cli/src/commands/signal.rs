@@ -1,8 +1,6 @@
 //! `minijob signal`: sends a signal to a running task.
 
 use proto::api::jobs::Signal;
-use proto::error::{Error, Kind};
-use proto::view::SignalResult;
 
 use super::target::{self, TaskName};
 use crate::api_client::Servers;
@@ -41,7 +39,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let servers = Servers::new(global)?;
         let TaskName { namespace, alloc, task } =
             target::find_task(&servers, global, &args.alloc, args.task.as_deref()).await?;
-        Ok(send(&servers, &Signal { id: alloc, namespace, signal: args.signal.to_string(), task }).await?)
+        // The agent deduplicates recent request IDs, so a retry does not signal the task twice.
+        Ok(servers.send(&Signal { id: alloc, namespace, signal: args.signal.to_string(), task }).await?)
     })?;
     if out.json {
         out.write_json(&sent)?;
@@ -49,14 +48,4 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         out.line(&format!("sent {} to task {} of allocation {}", sent.signal, sent.task, sent.alloc))?;
     }
     Ok(Exit::SUCCESS)
-}
-
-/// Sends the signal. The agent deduplicates recent request IDs, so a retry does not signal the task twice.
-async fn send(servers: &Servers, request: &Signal) -> Result<SignalResult, Error> {
-    servers.send(request).await.map_err(|error| match error.kind {
-        Kind::Unavailable if error.hint.is_empty() => {
-            error.hint("the signal may or may not have been delivered")
-        }
-        _ => error,
-    })
 }

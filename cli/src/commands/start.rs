@@ -1,56 +1,66 @@
 //! `minijob start`: starts a stopped job with its existing definition.
 
 use proto::api::jobs::StartJob;
-use proto::ids::JobKey;
-use proto::view::RunsSummary;
+use proto::view::Waiting;
 
-use super::runs::schedule_line;
-use super::{target, write_result};
+use super::run::{FollowArgs, Submitted};
+use super::target;
 use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::Out;
 use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
-  minijob start web
+  minijob start web           Start a job and wait until it is healthy
+  minijob start web --detach  Return without waiting
 
-The job keeps its existing definition. Starting a running job has no effect.";
+The job keeps its existing definition. If its last deployment has failed, the
+previous version starts. Starting a running job changes nothing.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Job name
     pub job: String,
+    #[command(flatten)]
+    pub follow: FollowArgs,
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let key = global.key(&args.job);
     let request = StartJob { name: key.name.clone(), namespace: key.namespace.clone() };
-    let mut out = Out::new(global);
-    let (result, runs) = runtime::single_threaded(async {
+    runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        match servers.send(&request).await {
-            Ok(result) => Ok((result, runs_summary(&servers, &key).await)),
-            Err(error) => Err(target::suggest_scale(&servers, global, &args.job, 1, error).await.into()),
-        }
-    })?;
-    let summary = match result.changed {
-        true => format!("{key}: starting, version {}", result.version),
-        false => format!("{key}: nothing changed, it was not stopped"),
-    };
-    let schedule = runs.map(|runs| format!("\n{}", schedule_line(&key, &runs))).unwrap_or_default();
-    write_result::show(&mut out, &result, Some(&key), &format!("{summary}{schedule}"))
-}
-
-/// Returns `None` for a job without runs, or if the status cannot be read.
-async fn runs_summary(servers: &Servers, job: &JobKey) -> Option<RunsSummary> {
-    let status = read::job_status(servers, &job.namespace, &job.name, None).await.ok()?.view;
-    let runs = status.summary.runs?;
-    if runs.schedule.is_none() || runs.next_at.is_some() {
-        return Some(runs);
-    }
-    // The leader computes the next time shortly after the start.
-    read::job_status(servers, &job.namespace, &job.name, Some(status.revision)).await.ok()?.view.summary.runs
+        let mut written = match servers.send(&request).await {
+            Ok(written) => written,
+            Err(error) => {
+                return Err(target::suggest_scale(&servers, global, &args.job, 1, error).await.into());
+            }
+        };
+        // If this read fails, the wait reports the error.
+        let status = read::job_status(&servers, &key.namespace, &key.name, None).await;
+        let status =
+            status.ok().map(|status| status.view).filter(|it| it.deployment.version == written.version);
+        let fallback =
+            status.as_ref().and_then(|it| it.deployment.failure.as_ref().and(it.deployment.fallback));
+        // The fallback does not fill the slots that the failed version had taken over.
+        let mut waits = status.iter().flat_map(|it| it.groups.values()).filter_map(|it| it.waiting.as_ref());
+        let is_complete = waits.all(Waiting::is_for_own_group);
+        let started = fallback.filter(|_| is_complete);
+        let failed_version = started.map(|fallback| std::mem::replace(&mut written.version, fallback));
+        let version = written.version;
+        let summary = match (failed_version, fallback) {
+            _ if !written.changed => format!("{key}: nothing changed, it was not stopped"),
+            (Some(failed), _) => {
+                format!("{key}: starting, version {version}, because version {failed} has failed")
+            }
+            (None, Some(_)) => {
+                format!("{key}: no longer stopped, but version {version} has failed and does not start")
+            }
+            (None, None) => format!("{key}: starting, version {version}"),
+        };
+        let submission = Submitted { key: key.clone(), written };
+        args.follow.follow_fallback(&servers, submission, failed_version, &summary, global).await
+    })
 }

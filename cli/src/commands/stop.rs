@@ -6,6 +6,7 @@ use proto::ids::JobKey;
 use proto::view::{Health, WriteResult};
 
 use super::target;
+use super::write_result::interrupted_at;
 use crate::api_client::{Servers, read};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -37,40 +38,58 @@ pub struct Args {
     pub wait: bool,
 }
 
-/// Stops the jobs in order and reports each one. Returns at the first error, leaving the earlier jobs
-/// stopped.
+/// Stops the jobs in order and reports each one. Stops none of them if a name is wrong or outside the token's scope.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
+    let keys: Vec<JobKey> = args.jobs.iter().map(|job| global.key(job)).collect();
     runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        for job in &args.jobs {
-            let key = global.key(job);
-            let note = runs_note(&servers, &key, args.purge).await?;
-            let result = match stop(&servers, &key.namespace, &key.name, args.purge).await {
-                Err(error) => Err(target::suggest_scale(&servers, global, job, 0, error).await),
-                result => result,
-            };
-            let written = match result {
-                Err(error) if error.kind == Kind::NotFound && args.if_exists => None,
-                result => Some(result?),
-            };
+        let failed = |error, key, done| interrupted_at(error, key, &keys, done, "stopped");
+        // The first request checks its own job.
+        for (job, key) in args.jobs.iter().zip(&keys).skip(1) {
+            let status = read::job_status(&servers, &key.namespace, &key.name, None).await;
+            if_exists(status, &servers, job, args, global).await.map_err(|error| failed(error, key, 0))?;
+        }
+        for (done, (job, key)) in args.jobs.iter().zip(&keys).enumerate() {
+            let note =
+                runs_note(&servers, key, args.purge).await.map_err(|error| failed(error, key, done))?;
+            let result = stop(&servers, &key.namespace, &key.name, args.purge).await;
+            let written = if_exists(result, &servers, job, args, global).await;
+            let written = written.map_err(|error| failed(error, key, done))?;
             if let Some(note) = note.filter(|_| !out.json && written.as_ref().is_some_and(|it| it.changed)) {
                 out.line(&note)?;
             }
             let waits = args.wait && written.is_some();
             if waits {
-                wait_until_ended(&servers, &key).await?;
+                wait_until_ended(&servers, key).await.map_err(|error| failed(error, key, done + 1))?;
             }
             if out.json {
                 out.write_json(&written.unwrap_or_default())?;
             } else if waits {
                 out.line(&format!("{key}: stopped"))?;
             } else {
-                out.line(&stop_message(&key, args.purge, written.as_ref()))?;
+                out.line(&stop_message(key, args.purge, written.as_ref()))?;
             }
         }
         Ok(Exit::SUCCESS)
     })
+}
+
+/// Returns the result of a request for `job`, or `None` if the job does not exist and `--if-exists` is set.
+async fn if_exists<T>(
+    result: Result<T, Error>,
+    servers: &Servers,
+    job: &str,
+    args: &Args,
+    global: &Global,
+) -> Result<Option<T>, Error> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) => match target::suggest_scale(servers, global, job, 0, error).await {
+            error if error.kind == Kind::NotFound && args.if_exists => Ok(None),
+            error => Err(error),
+        },
+    }
 }
 
 /// Stops a job. Idempotent.

@@ -1,5 +1,6 @@
 //! Prints the result of a command that changes the state.
 
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::view::WriteResult;
 
@@ -26,4 +27,31 @@ pub(super) fn show(
         }
     }
     Ok(Exit::SUCCESS)
+}
+
+/// Adds to the error for the job `key` what a command has done to each of its jobs. It has finished the first `done`
+/// of `all`. `verb` is a past participle, such as `stopped`.
+pub(super) fn interrupted_at(
+    mut error: Error,
+    key: &JobKey,
+    all: &[JobKey],
+    done: usize,
+    verb: &str,
+) -> Error {
+    let (total, is_unknown) = (all.len(), error.outcome_unknown);
+    let list = |keys: &[JobKey]| keys.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let (finished, rest) = (&all[..done], &all[done + usize::from(is_unknown)..]);
+    if total > 1 {
+        error.message = format!("{key}: {}", error.message);
+    }
+    error
+        .details
+        .extend((done > 0).then(|| format!("already {verb}: {} ({done} of {total})", list(finished))));
+    error.details.extend(is_unknown.then(|| format!("may or may not have been {verb}: {key}")));
+    if rest.len() < total {
+        error.details.extend((!rest.is_empty()).then(|| format!("not {verb}: {}", list(rest))));
+    } else if total > 1 {
+        error.details.push(format!("none of the {total} jobs was {verb}"));
+    }
+    error
 }

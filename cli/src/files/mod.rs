@@ -5,6 +5,7 @@ mod compose;
 mod disk;
 mod loaded;
 mod options;
+mod origin;
 mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,13 +17,14 @@ use import::Note;
 use import::monexec::Notifications;
 use jobspec::yaml::{Diagnostic, Diagnostics, Inputs};
 use proto::error::{Error, Kind};
-use proto::model::{DEFAULT_NAMESPACE, Job};
+use proto::model::{DEFAULT_NAMESPACE, Job, Origin};
 
 use crate::output::shell_quote;
 pub use compose::ComposeArgs;
 use disk::{Disk, io_message};
 pub use loaded::{Loaded, format_note, print_notes};
 pub use options::{Format, ReadOptions};
+pub use origin::{SET_FILE, job_set};
 pub use variables::Variables;
 
 /// The name of standard input in messages.
@@ -91,8 +93,8 @@ impl FileError {
 /// non-hidden `*.yml` and `*.yaml` files, sorted by name.
 ///
 /// The format of each file is detected unless `--format` is given. Jobs in the default namespace are moved to
-/// `namespace`, and jobs from a directory record it as their `origin`. A variable that no file declares is
-/// reported as an additional failed entry.
+/// `namespace`, and each job records its file as its `origin`. A variable that no file declares is
+/// reported as an additional failed entry, or as a note if it comes from a variable file.
 #[must_use]
 pub fn check(paths: &[PathBuf], options: &ReadOptions, namespace: Option<&str>) -> Vec<CheckedFile> {
     let mut checked = check_separately(paths, options, options.format, namespace);
@@ -121,10 +123,7 @@ pub fn check_separately(
         ReadContext { values: &values.by_name, import_options: &import_options, options, namespace };
     for path in paths {
         match expand(path, options.format) {
-            Ok((files, origin)) => {
-                let read = |file: PathBuf| check_one(&file, context, origin.as_deref());
-                checked.extend(files.into_iter().map(read));
-            }
+            Ok(files) => checked.extend(files.iter().map(|file| check_one(file, context))),
             Err(reason) => {
                 checked.push(CheckedFile::failed(display_name(path), FileError::Unreadable(reason)))
             }
@@ -132,8 +131,7 @@ pub fn check_separately(
     }
     // An unreadable file might declare any variable, so do not report undeclared ones in that case.
     if !checked.iter().any(|file| matches!(file.result, Err(FileError::Unreadable(_)))) {
-        let declared = checked.iter().flat_map(|file| &file.variables).cloned().collect();
-        checked.extend(values.undeclared(&declared));
+        values.report_undeclared(&mut checked);
     }
     checked
 }
@@ -213,14 +211,14 @@ pub fn combined_error(checked: &[CheckedFile]) -> Option<Error> {
     Some(Error::new(Kind::Invalid, message).details(details))
 }
 
-/// Expands a path to a list of files. For a directory, also returns the `origin` to record in its jobs.
-fn expand(path: &Path, format: Option<Format>) -> Result<(Vec<PathBuf>, Option<String>), String> {
+/// Expands a path to a list of files.
+fn expand(path: &Path, format: Option<Format>) -> Result<Vec<PathBuf>, String> {
     if path == Path::new("-") || !path.is_dir() {
-        return Ok((vec![path.to_owned()], None));
+        return Ok(vec![path.to_owned()]);
     }
     if let Some(project) = compose::find_project_file(path).filter(|_| format == Some(Format::Compose)) {
         // Other YAML files in a Compose project are configuration for its containers.
-        return Ok((vec![project], None));
+        return Ok(vec![project]);
     }
     let unreadable = |cause: io::Error| format!("cannot read this directory: {}", io_message(&cause));
     let mut files = Vec::new();
@@ -242,10 +240,7 @@ fn expand(path: &Path, format: Option<Format>) -> Result<(Vec<PathBuf>, Option<S
     if files.is_empty() {
         return Err("no *.yml or *.yaml in this directory".to_owned());
     }
-    let dir = path.canonicalize().map_err(unreadable)?;
-    let host =
-        nix::unistd::gethostname().map_err(|cause| format!("cannot determine the host name: {cause}"))?;
-    Ok((files, Some(format!("{}:{}", host.display(), dir.display()))))
+    Ok(files)
 }
 
 /// The parameters shared by all files of one command.
@@ -257,16 +252,15 @@ struct ReadContext<'a> {
     namespace: Option<&'a str>,
 }
 
-fn check_one(path: &Path, context: ReadContext<'_>, origin: Option<&str>) -> CheckedFile {
+fn check_one(path: &Path, context: ReadContext<'_>) -> CheckedFile {
     let name = display_name(path);
-    let text = match disk::read_text(path) {
-        Ok(text) => text,
+    let (text, origin) = match disk::read_text(path).and_then(|text| Ok((text, origin::of_file(path)?))) {
+        Ok(read) => read,
         Err(reason) => return CheckedFile::failed(name, FileError::Unreadable(reason)),
     };
     let base = base_dir(path);
     let given = Inputs { base: base.as_deref(), variables: context.values, files: Some(&Disk) };
     let finish_job = |mut job: Job| {
-        job.origin = origin.map(str::to_owned);
         context.options.pin(&mut job);
         with_namespace(job, context.namespace)
     };
@@ -274,6 +268,10 @@ fn check_one(path: &Path, context: ReadContext<'_>, origin: Option<&str>) -> Che
         let import::Imported { format, jobs, notes, project, consul, variables } =
             import::read(&name, &text, &given, options);
         let result = jobs.map_err(|errors| FileError::Diagnostics(errors.0));
+        let is_converted = format != import::Format::Job;
+        let has_derived_name = project.as_ref().map_or(is_converted, |project| project.has_derived_name);
+        let origin = Some(Box::new(Origin { is_converted, has_derived_name, ..origin.clone() }));
+        let finish_job = |job| finish_job(Job { origin: origin.clone(), ..job });
         let result = result.map(|jobs| jobs.into_iter().map(finish_job).collect());
         let notifications =
             (format == import::Format::Monexec).then(|| Notifications::read(&name, &text, &given));

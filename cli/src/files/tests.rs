@@ -75,17 +75,14 @@ fn with_variables(var: &[(&str, &str)], var_file: &[PathBuf]) -> ReadOptions {
 }
 
 #[test]
-fn only_jobs_from_a_directory_have_an_origin() {
-    let directory = directory(&[("a.yml", GOOD), (".hidden.yml", "name: [\n")]);
+fn file_has_the_same_origin_alone_and_in_its_directory() {
+    let directory = directory(&[("a.yml", GOOD), (".hidden.yml", "name: [\n"), (SET_FILE, "shop\n")]);
     let none = ReadOptions::default();
     let jobs = load(&[directory.path().join("sub/..")], &none, None);
     assert!(jobs.is_err(), "there is no such directory");
     let jobs = load(&[directory.path().to_owned()], &none, None).expect("valid").jobs;
-    let origin = jobs[0].origin.as_deref().expect("has one");
-    let dir = directory.path().canonicalize().expect("is there");
-    assert!(origin.ends_with(&format!(":{}", dir.display())) && !origin.starts_with(':'), "{origin}");
-    let jobs = load(&[directory.path().join("a.yml")], &none, None).expect("valid").jobs;
-    assert_eq!(jobs[0].origin, None);
+    assert_eq!(jobs[0].origin.as_ref().and_then(|origin| origin.set.as_deref()), Some("shop"));
+    assert_eq!(load(&[directory.path().join("a.yml")], &none, None).expect("valid").jobs, jobs);
 }
 
 #[test]
@@ -105,16 +102,22 @@ fn var_flags_and_later_var_files_take_precedence() {
 #[test]
 fn undeclared_variable_is_rejected_with_its_position() {
     let other = GOOD.replace("web", "api");
-    let directory =
-        directory(&[("a.yml", WITH_VARIABLE), ("b.yml", &other), ("x.vars", "tag: x\nreplica: 3\n")]);
+    let directory = directory(&[
+        ("a.yml", WITH_VARIABLE),
+        ("b.yml", &other),
+        ("x.vars", "tag: x\nreplica: 3\n"),
+        ("y.vars", "tga: x\n"),
+    ]);
     let path = |name: &str| directory.path().join(name);
     let load_error = |variables: &ReadOptions| {
         load(&[path("a.yml"), path("b.yml")], variables, None).expect_err("refused")
     };
     let error = load_error(&with_variables(&[("tga", "x"), ("tag", "x")], &[]));
     assert_eq!(error.details, ["--var tga: no job declares the variable `tga`; did you mean `tag`?"]);
-    let error = load_error(&with_variables(&[], &[path("x.vars")]));
-    assert!(error.details[0].contains("x.vars:2:1: no job declares the variable `replica`"), "{error:?}");
+    let error = load_error(&with_variables(&[], &[path("y.vars")]));
+    assert!(error.details[1].contains("y.vars:1:1: no job declares the variable `tga`"), "{error:?}");
+    let shared = load(&[path("a.yml")], &with_variables(&[], &[path("x.vars")]), None).expect("valid");
+    assert!(shared.note_lines(true).any(|note| note.ends_with("x.vars:2: these jobs do not use `replica`")));
     let error = load_error(&with_variables(&[], &[]));
     assert!(error.details[0].contains("a.yml:2:13: the required variable `tag` is not set"), "{error:?}");
     let error = load_error(&with_variables(&[("tag", "x")], &[path("none.vars")]));

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use import::Note;
 use jobspec::jobfile;
 use jobspec::yaml::{did_you_mean, nearest, quote};
 
@@ -70,9 +71,17 @@ impl Values {
         self.unknown.insert(name, unknown);
     }
 
-    /// Returns an error for each variable that is not in `declared`.
-    pub fn undeclared(self, declared: &BTreeSet<String>) -> impl Iterator<Item = CheckedFile> {
-        self.unknown.into_iter().filter(|(name, _)| !declared.contains(name)).map(|(name, mut file)| {
+    /// Appends an error for each variable that none of the files declares. A variable file may also serve other
+    /// jobs, so its variables only get a note, unless they resemble a declared variable that has no value.
+    pub fn report_undeclared(self, checked: &mut Vec<CheckedFile>) {
+        let declared: BTreeSet<String> = checked.iter().flat_map(|file| &file.variables).cloned().collect();
+        let mut unused = Vec::new();
+        for (name, mut file) in self.unknown.into_iter().filter(|(name, _)| !declared.contains(name)) {
+            let unset = declared.iter().filter(|it| !self.by_name.contains_key(*it)).map(String::as_str);
+            if let (Err(FileError::Diagnostics(errors)), None) = (&file.result, nearest(&name, unset)) {
+                unused.extend(errors.first().map(|error| (quote(&name), file.name.clone(), error.line)));
+                continue;
+            }
             let near = nearest(&name, declared.iter().map(String::as_str));
             let hint = match near {
                 Some(near) => did_you_mean(near),
@@ -85,7 +94,12 @@ impl Values {
                 Err(FileError::Unreadable(reason)) => reason.push_str(&format!("; {hint}")),
                 Ok(_) => {}
             }
-            file
-        })
+            checked.push(file);
+        }
+        if let (Some((_, file, line)), Some(first)) = (unused.first(), checked.first_mut()) {
+            let names: Vec<&str> = unused.iter().map(|(name, ..)| name.as_str()).collect();
+            let text = format!("these jobs do not use {}", names.join(", "));
+            first.notes.push(Note { file: Some(file.clone()), differs: false, ..Note::new(*line, text) });
+        }
     }
 }

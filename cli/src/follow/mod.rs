@@ -46,6 +46,8 @@ pub struct Follower {
     failure_unconfirmed: bool,
     /// Whether the deployment decides the outcome, and not the job's health.
     follows_deployment: bool,
+    /// Whether the goal's deployment failed earlier, so that the health of its fallback decides the outcome.
+    runs_fallback: bool,
     /// When each started allocation with `on_crash: restart` must be healthy, if no deployment has a deadline for
     /// it. These are times of the local clock.
     deadlines: BTreeMap<AllocId, Timestamp>,
@@ -79,6 +81,7 @@ impl Follower {
             waiting: BTreeMap::new(),
             failure_unconfirmed: false,
             follows_deployment: false,
+            runs_fallback: false,
             deadlines: BTreeMap::new(),
             crash_deadlines: BTreeMap::new(),
         }
@@ -91,6 +94,12 @@ impl Follower {
         let waiting =
             groups.filter_map(|(name, group)| Some((name.clone(), group.waiting.clone()?))).collect();
         Self { waiting, ..self }
+    }
+
+    /// With `runs_fallback`, ignores the goal's failed deployment and follows the job's health.
+    #[must_use]
+    pub fn with_fallback(self, runs_fallback: bool) -> Self {
+        Self { runs_fallback, ..self }
     }
 
     /// Processes the next status. A status older than the submission, from a lagging server, is ignored.
@@ -117,7 +126,7 @@ impl Follower {
             };
             self.preexisting = status.allocs.iter().filter(is_preexisting).map(|alloc| alloc.id).collect();
         }
-        self.follows_deployment |= deployment::decides_outcome(&self.goal, &status);
+        self.follows_deployment |= !self.runs_fallback && deployment::decides_outcome(&self.goal, &status);
         let evaluated = match self.follows_deployment {
             true => deployment::evaluate(&self.goal, &status),
             false => outcome::evaluate(&self.goal, &self.preexisting, self.last.is_none(), &status),

@@ -121,6 +121,7 @@ fn export_prints_the_job_file_without_defaults() {
         name: "web".into(),
         version: JobVersion(3),
         job_file: file.into(),
+        origin: None,
     };
     let server = server_with_document("ExportJob", &export);
     assert_output(&server, &["export", "web", "--version", "3"], "name: web\ncount: 2\ncommand: b\n");
@@ -154,8 +155,16 @@ fn scale_shows_the_new_count_and_placement() {
 
 #[test]
 fn start_and_revert_report_their_result() {
-    assert_output(&Server::start(Script::default()), &["start", "web"], "web: starting, version 2\n");
-    assert_output(&server_without_changes(), &["start", "web"], "web: nothing changed, it was not stopped\n");
+    assert_output(
+        &Server::start(Script::default()),
+        &["start", "web", "--detach"],
+        "web: starting, version 2\n",
+    );
+    assert_output(
+        &server_without_changes(),
+        &["start", "web", "--detach"],
+        "web: nothing changed, it was not stopped\n",
+    );
     let server = Server::start(Script::default());
     assert_output(&server, &["revert", "web", "1", "--detach"], "web: reverted to version 1, as version 2\n");
     assert_requested(&server, "RevertJob");

@@ -513,7 +513,7 @@ fn job_names_include_a_non_default_namespace() {
     sandbox.run_against(&server.url(), &["stop", "--namespace", "foo", "web"]).expect(0, stopped, "");
     let scaled = sandbox.run_against(&server.url(), &["scale", "--namespace", "foo", "web", "3"]);
     assert!(scaled.stdout.starts_with("foo/web: scaled to 3"), "{scaled:?}");
-    let started = sandbox.run_against(&server.url(), &["start", "foo/web"]);
+    let started = sandbox.run_against(&server.url(), &["start", "--detach", "foo/web"]);
     assert!(started.stdout.starts_with("foo/web: starting"), "{started:?}");
     let help = sandbox.run(&["status", "--help"]).stdout;
     assert!(
@@ -527,7 +527,7 @@ fn job_names_include_a_non_default_namespace() {
 
 #[test]
 fn several_jobs_are_stopped_in_order() {
-    let server = Server::start(Script::default());
+    let server = Server::with_job(vec![job("db", Health::Healthy, 10, Vec::new())]);
     let output = Sandbox::new().run_against(&server.url(), &["stop", "web", "dmz/db"]);
     let lines: Vec<&str> = output.stdout.lines().map(|line| line.split(';').next().unwrap_or(line)).collect();
     assert_eq!(lines, ["web: stopping", "dmz/db: stopping"], "{output:?}");

@@ -10,6 +10,7 @@ mod dev;
 mod drain;
 mod jobs;
 mod reading;
+mod safety;
 mod sandbox;
 mod server;
 mod settings;

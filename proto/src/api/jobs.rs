@@ -44,9 +44,6 @@ operations! {
             file: Option<String>,
             #[serde(default)] message: String,
             expected_version: Option<JobVersion>,
-            /// The `origin` from the job's status. Without it, the job no longer belongs to the directory that it
-            /// came from.
-            origin: Option<String>,
         }
     }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, OnLoss, Overlap, Parameter,
-    Placement, Port, Program, Reschedule, Resources, Restart, Schedule, Service, Task, Update, Volume,
-    VolumeSource,
+    Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, OnLoss, Origin, Overlap,
+    Parameter, Placement, Port, Program, Reschedule, Resources, Restart, Schedule, Service, Task, Update,
+    Volume, VolumeSource,
 };
 use crate::encoding::{is_default, optional_millis};
 pub use crate::ids::DEFAULT_NAMESPACE;
@@ -33,10 +33,9 @@ pub struct Job {
     pub groups: BTreeMap<String, Box<Group>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub alerts: JobAlerts,
-    /// The host and path of the directory that the job was submitted from. `None` for a single file. `run
-    /// --prune` stops jobs that came from a directory and are no longer in it.
+    /// The source of the submission. The servers store it with the job, and not in its versions.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub origin: Option<String>,
+    pub origin: Option<Box<Origin>>,
     /// Whether all groups run on one node and move to another node together. System groups are exempt.
     #[serde(default, skip_serializing_if = "is_default")]
     pub colocate: bool,

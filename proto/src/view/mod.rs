@@ -96,7 +96,7 @@ pub struct JobSummary {
     /// When the step at the end of `message`, such as a restart, is due. Absent if none is scheduled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_at: Option<Timestamp>,
-    /// The directory that the job was submitted from with `run DIR`.
+    /// The job set of the file that the job was last submitted from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
     /// Present for a periodic or parameterized job.

@@ -48,6 +48,9 @@ pub struct Export {
     pub version: JobVersion,
     /// The job file, in its full form.
     pub job_file: String,
+    /// Where the CLI read the job's latest submission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<crate::model::Origin>,
 }
 
 /// A changed key of a job file.
@@ -65,7 +68,7 @@ pub struct Change {
 }
 
 /// The result of a dry run: how submitting a job would change it, and where its allocations would be placed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Plan {
     /// The job's namespace.
     pub namespace: String,

@@ -62,10 +62,6 @@ pub fn differences(before: &Job, after: &Job) -> Vec<Difference> {
             found.push(Difference { key: format!("secret {name}"), before, after });
         }
     }
-    if before.origin != after.origin {
-        let (key, before, after) = ("origin".to_owned(), before.origin.clone(), after.origin.clone());
-        found.push(Difference { key, before, after });
-    }
     if found.is_empty() {
         found.push(Difference { key: "other".to_owned(), before: None, after: None });
     }
@@ -160,12 +156,6 @@ mod tests {
         };
         let text = "groups.web.tasks.web.image web:1 # sha256:0a > web:1 # sha256:0b";
         assert_eq!(diff_lines(&of("sha256:0a"), &of("sha256:0b")), [text]);
-    }
-
-    #[test]
-    fn origin_change_is_reported() {
-        let origin = |job: &mut Job| job.origin = Some("host:/srv/jobs".into());
-        assert_eq!(changed(origin), ["origin - > host:/srv/jobs"]);
     }
 
     #[test]

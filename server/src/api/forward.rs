@@ -183,7 +183,7 @@ pub(super) async fn to_leader(
         response = send(&context.forward, credential, addr, request) => response,
         () = leader_lost(context.cluster.leadership(), addr) => {
             let message = format!("lost contact with the leader at {addr} before it responded");
-            Err(Error::new(Kind::Unavailable, message).hint(RETRY_HINT))
+            Err(Error::new(Kind::Unavailable, message).hint(RETRY_HINT).with_unknown_outcome())
         }
     }
 }
@@ -239,8 +239,8 @@ pub(super) async fn send(
             .hint(RETRY_HINT)
     };
     let ready = channel.ready().await.map_err(unreachable)?;
-    let response = ready.call(request.map(tonic::body::Body::new)).await.map_err(unreachable)?;
-    Ok(response.map(Body::new))
+    let response = ready.call(request.map(tonic::body::Body::new)).await;
+    Ok(response.map_err(|error| unreachable(error).with_unknown_outcome())?.map(Body::new))
 }
 
 #[cfg(test)]

@@ -319,7 +319,8 @@ fn to_api_error(error: ProposeError) -> Error {
             ErrorKind::Unavailable,
             "the write was not confirmed in time and may or may not have been applied",
         )
-        .hint("try again with the same request id"),
+        .hint("try again with the same request id")
+        .with_unknown_outcome(),
         ProposeError::TooLarge { bytes, max } => Error::new(
             ErrorKind::TooLarge,
             format!("the write is {bytes} bytes, which exceeds the limit of {max}"),

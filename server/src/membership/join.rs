@@ -128,5 +128,6 @@ fn to_api_error(error: MembershipError) -> Error {
         MembershipError::Refused(_) => Kind::Conflict,
         MembershipError::Unknown | MembershipError::Stopped => Kind::Unavailable,
     };
-    Error::new(kind, error.to_string()).hint("try again in a moment")
+    let outcome_unknown = matches!(error, MembershipError::Unknown);
+    Error { outcome_unknown, ..Error::new(kind, error.to_string()).hint("try again in a moment") }
 }

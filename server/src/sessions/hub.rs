@@ -183,8 +183,10 @@ impl Hub {
         match timeout(time_limit, &mut pending.response).await {
             Ok(Ok(agent_response::Kind::Error(refused))) => Err(agent_rpc::to_api_error(refused)),
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(_)) => Err(self.unavailable(node, "disconnected before it responded")),
-            Err(_) => Err(self.unavailable(node, "did not respond in time")),
+            Ok(Err(_)) => {
+                Err(self.unavailable(node, "disconnected before it responded").with_unknown_outcome())
+            }
+            Err(_) => Err(self.unavailable(node, "did not respond in time").with_unknown_outcome()),
         }
     }
 

@@ -185,6 +185,38 @@ fn failed_take_over_leaves_project_running() {
     assert_eq!(project.cluster.status("shop").expect("job status")["health"], "stopped");
 }
 
+/// Everything that would keep the job from starting is reported while the project still runs.
+#[test]
+fn take_over_checks_the_host_before_it_stops_anything() {
+    let docker = DockerDaemon::start(&[]);
+    let _netns = docker.enter();
+    let project = Project::start(&docker, 18094);
+    let _other = std::net::TcpListener::bind("0.0.0.0:18095").expect("the port is free");
+    let refusal = |web: &str| {
+        let text = format!("services: {{web: {{{web}}}}}\nvolumes: {{nas: {{external: true}}}}\n");
+        std::fs::write(project.cluster.dir().join("compose.override.yml"), text).expect("writable");
+        let refused = project.take_over(DB);
+        assert!(refused.code != 0 && !refused.stdout.contains("stopping"), "{refused:?}");
+        project.assert_unchanged();
+        refused.stderr
+    };
+    let all = refusal(
+        "ports: ['18095:80', '192.0.2.1:18096:80'], volumes: ['/run/gone.sock:/a.sock', 'nas:/nas'], devices: [/dev/gone]",
+    );
+    for problem in [
+        "port 18095 is in use",
+        "does not have the address 192.0.2.1",
+        "the host path /run/gone.sock does not exist",
+        "the external volume nas does not exist",
+        "the device /dev/gone does not exist",
+        "docker.devices: requires root access",
+    ] {
+        assert!(all.contains(problem), "{problem}: {all}");
+    }
+    let unplaced = refusal("deploy: {resources: {reservations: {memory: 900G}}}");
+    assert!(unplaced.contains("cannot place shop"), "{unplaced}");
+}
+
 /// After a take-over is killed, the next one either completes it or rolls it back.
 #[test]
 fn killed_take_over_is_resumed_or_rolled_back() {

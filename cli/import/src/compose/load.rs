@@ -80,10 +80,11 @@ pub(super) fn name_project(
         .find_map(|path| name_in(std::str::from_utf8(&project.read(path, JOB_FILE_BYTES).ok()??).ok()?));
     let lossy = |name: &std::ffi::OsStr| name.to_string_lossy().into_owned();
     let dir = project.given.base.and_then(Path::file_name).or_else(|| Path::new(file).file_stem()).map(lossy);
-    let names = [project.options.project.clone(), env.get(VARIABLE), from_overrides, name_in(text), dir];
-    let name = names.into_iter().flatten().find(|name| !name.is_empty()).unwrap_or_default();
+    let names = [project.options.project.clone(), env.get(VARIABLE), from_overrides, name_in(text)];
+    let name = names.into_iter().flatten().find(|name| !name.is_empty());
+    project.has_derived_name = name.is_none();
     let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    let plain: String = name.to_lowercase().chars().filter(is_allowed).collect();
+    let plain: String = name.or(dir).unwrap_or_default().to_lowercase().chars().filter(is_allowed).collect();
     let plain = plain.trim_start_matches(['_', '-']);
     project.name = if plain.is_empty() { "compose" } else { plain }.to_owned();
     env.with_override(VARIABLE, &project.name)

@@ -76,6 +76,8 @@ pub struct Options {
 pub struct ProjectInfo {
     /// The Compose project name, which labels its containers and prefixes its volume names.
     pub name: String,
+    /// Whether the name is that of the directory, because nothing else names the project.
+    pub has_derived_name: bool,
     /// The images to build, if building is enabled.
     pub builds: Vec<Build>,
     /// The variables that the project's files use.
@@ -160,6 +162,7 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
     }
     let info = ProjectInfo {
         name: std::mem::take(&mut project.name),
+        has_derived_name: project.has_derived_name,
         builds: std::mem::take(&mut project.builds),
         variables: std::mem::take(&mut project.variables),
         local_paths: std::mem::take(&mut project.local_paths),

@@ -25,6 +25,7 @@ pub(super) struct Project<'g> {
     pub variables: BTreeSet<String>,
     /// The project's name, once it is known.
     pub name: String,
+    pub has_derived_name: bool,
     /// The images to build.
     pub builds: Vec<Build>,
     pub local_paths: Vec<LocalPath>,
@@ -54,6 +55,7 @@ impl<'g> Project<'g> {
             options,
             variables: BTreeSet::new(),
             name: String::new(),
+            has_derived_name: false,
             builds: Vec::new(),
             local_paths: Vec::new(),
             copied_directories: BTreeSet::new(),

@@ -395,7 +395,8 @@ fn embed(project: &mut Project<'_>, at: Span, written: &str, to: &str, read_only
     for (path, to) in paths {
         let PathKind::File { mode } = stat(&path) else { return None };
         let content = project.read(&path, EMBEDDED_FILE_BYTES).ok()??;
-        files.push(TaskFile { to, content: Bytes::from(content), mode: mode & 0o777 });
+        // Write access for others depends on the umask of the checkout.
+        files.push(TaskFile { to, content: Bytes::from(content), mode: mode & 0o755 });
     }
     let size: usize = files.iter().map(|file| file.content.len()).sum();
     if files.len() != 1 && size > JOB_STORED_BYTES / 2 {

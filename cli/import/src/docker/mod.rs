@@ -1,6 +1,7 @@
 //! Operations that the CLI performs directly on the local Docker daemon: image builds and take-over.
 
 mod build;
+mod prerequisites;
 mod project;
 mod push;
 

@@ -95,7 +95,17 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         if !out.json {
             out.line(&summary)?;
         }
-        let exit = follow(&servers, node, &mut out).await?;
+        let exit = if args.detach {
+            Exit::SUCCESS
+        } else {
+            match follow(&servers, node, status.node.id, &mut out).await {
+                Err(Failure::Rejected(error)) if error.kind == Kind::Unavailable => {
+                    let message = format!("the drain has started, but cannot be followed: {}", error.message);
+                    return Err(Error { message, ..error }.into());
+                }
+                result => result?,
+            }
+        };
         if out.json {
             out.write_json(&result)?;
         }

@@ -1,6 +1,7 @@
 //! `minijob operator token`: rotates the admin token.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use proto::api::grpc::Prepared;
 use proto::api::tokens::SetOperatorToken;
@@ -87,15 +88,13 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             .map_err(|cause| write_error(&staged, &cause))?;
     }
     let request = Prepared::new(&SetOperatorToken { hash: token::hash(secret.as_bytes()) })?;
-    let attempts = std::cell::Cell::new(0);
-    let call = |client: Client| {
-        attempts.set(attempts.get() + 1);
-        request.send(client)
-    };
-    let reply = match runtime::single_threaded(async { Ok(servers.call(call).await) })? {
+    let call = |client: Client| request.send(client);
+    let reply = match runtime::single_threaded(async {
+        Ok(servers.call_with_wait(true, Duration::ZERO, call).await)
+    })? {
         Ok(reply) => reply,
         // If an earlier attempt succeeded, a retry is rejected because it presents the old token.
-        Err(error) if attempts.get() > u32::from(error.kind != Kind::Unavailable) => {
+        Err(error) if error.outcome_unknown => {
             let place = if to_stdout { "standard output".to_owned() } else { staged.display().to_string() };
             return Err(error
                 .hint(format!("if the old token is now rejected, use the new one in {place}"))

@@ -9,10 +9,12 @@ use std::path::PathBuf;
 use proto::api::EncodedJob;
 use proto::api::jobs::PlanJob;
 use proto::error::Error;
+use proto::ids::JobKey;
 use proto::model::Job;
 use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan, RunsPreview};
 use similar::{ChangeTag, TextDiff};
 
+use super::run::{ownership, prune};
 use crate::api_client::Servers;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -23,6 +25,7 @@ const EXAMPLES: &str = "\
 Examples:
   minijob plan web.yml                    Preview changes and placements
   minijob plan --exit-code jobs/          Exit with 10 if anything would change
+  minijob plan --prune jobs/              Also show jobs removed from jobs/
   minijob plan --lose n1                  Check that all jobs fit without n1
   minijob plan --lose-domain sm1 web.yml  Simulate losing a failure domain
 
@@ -38,6 +41,12 @@ pub struct Args {
     /// Exit with code 10 if anything would change
     #[arg(long, conflicts_with_all = ["lose", "lose_domain"])]
     pub exit_code: bool,
+    /// Also show the jobs that `run --prune` would stop
+    #[arg(long, conflicts_with_all = ["lose", "lose_domain"])]
+    pub prune: bool,
+    /// Show what `run --replace` would do
+    #[arg(long, conflicts_with_all = ["lose", "lose_domain"])]
+    pub replace: bool,
     /// Simulate losing this node after submitting the files, and exit with code 1 if any allocation would not
     /// fit (repeatable)
     #[arg(long, value_name = "NODE")]
@@ -49,11 +58,20 @@ pub struct Args {
     pub reading: files::ReadOptions,
 }
 
+#[derive(serde::Serialize)]
+struct JsonOutput {
+    #[serde(flatten)]
+    plans: List<Plan>,
+    /// With `--prune`, the jobs that would be stopped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pruned: Option<Vec<JobKey>>,
+}
+
 /// The exit code of `--exit-code` when something would change.
 const EXIT_CHANGED: Exit = Exit(10);
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let jobs = if args.paths.is_empty() && args.reading.compose.files.is_empty() {
+    let mut jobs = if args.paths.is_empty() && args.reading.compose.files.is_empty() {
         Vec::new()
     } else {
         let loaded = super::run::target::load(&args.paths, args.reading.clone(), false, global)??;
@@ -64,20 +82,26 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         return loss::main(&args.lose, &args.lose_domain, &jobs, global);
     }
     let mut out = Out::new(global);
-    let plans = runtime::single_threaded(async {
-        let servers = Servers::new(global)?;
+    let sets = if args.prune { prune::sets(&args.paths)? } else { prune::Sets::new() };
+    let (plans, pruned) = runtime::single_threaded(async {
+        let (servers, stderr) = (Servers::new(global)?, Stderr::new(global));
+        ownership::check(&servers, &mut jobs, args.reading.node.as_deref(), args.replace, stderr).await?;
         let mut plans = Vec::new();
         for job in &jobs {
             plans.push(fetch_plan(&servers, job).await?);
         }
-        Ok(plans)
+        Ok((plans, prune::find(&servers, &sets, &jobs, args.replace, stderr).await?))
     })?;
-    let changes = plans.iter().any(|plan| plan.changed);
+    let changes = !pruned.is_empty() || plans.iter().any(|plan| plan.changed);
     if out.json {
         let revision = plans.iter().map(|plan| plan.revision).max().unwrap_or_default();
-        out.write_json(&List { items: plans, next: None, revision, warnings: Vec::new() })?;
+        let plans = List { items: plans, next: None, revision, warnings: Vec::new() };
+        out.write_json(&JsonOutput { plans, pruned: args.prune.then_some(pruned) })?;
     } else {
         plans.iter().try_for_each(|plan| show(&mut out, plan))?;
+        for key in pruned {
+            out.toned(Tone::Warn, &format!("{key}: would stop, no longer defined in the directory"))?;
+        }
     }
     Ok(if changes && args.exit_code { EXIT_CHANGED } else { Exit::SUCCESS })
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proto::ids::JobVersion;
 use proto::units::parse_duration;
 
 use super::report::{self, Report};
@@ -43,12 +44,25 @@ impl FollowArgs {
         summary: &str,
         global: &Global,
     ) -> Result<Exit, Failure> {
+        self.follow_fallback(servers, submission, None, summary, global).await
+    }
+
+    /// Like [`Self::follow_write`]. For `failed_version`, see [`FollowOptions::failed_version`].
+    pub async fn follow_fallback(
+        &self,
+        servers: &Servers,
+        submission: Submitted,
+        failed_version: Option<JobVersion>,
+        summary: &str,
+        global: &Global,
+    ) -> Result<Exit, Failure> {
+        let options = FollowOptions { failed_version, ..self.options() };
         let mut progress = Progress::new(global);
         progress.text(summary);
         if let Some(placement) = &submission.written.placement {
             job_placement_lines(&submission.key, placement).iter().for_each(|line| progress.line(line));
         }
-        self.follow(servers, &[submission], self.options(), &mut progress, Stderr::new(global)).await
+        self.follow(servers, &[submission], options, &mut progress, Stderr::new(global)).await
     }
 
     /// Follows several deployments unless `--detach` is set. One that leaves outdated copies running is a failure.

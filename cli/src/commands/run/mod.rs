@@ -2,13 +2,14 @@
 
 pub mod command;
 pub mod docker;
+pub mod ownership;
+pub mod prune;
 pub mod target;
 
 mod build;
 mod compose_conflict;
 mod following;
 mod local_node;
-mod prune;
 mod report;
 mod submit;
 mod take_over;
@@ -70,9 +71,12 @@ pub struct Args {
     /// Wait until a batch job finishes, or until the deployment of a compose project can no longer be rolled back
     #[arg(long, conflicts_with = "detach")]
     pub wait: bool,
-    /// Stop jobs from the same directory that are no longer defined in it
+    /// Stop the jobs that were removed from the directory, in the namespaces that it deploys to
     #[arg(long, conflicts_with = "command")]
     pub prune: bool,
+    /// Confirm replacing a job that may belong to another project, or pruning all jobs of a directory
+    #[arg(long, conflicts_with = "generate")]
+    pub replace: bool,
     /// Exit with the task's exit code
     #[arg(long, requires = "wait")]
     pub exit_code: bool,
@@ -104,6 +108,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         None => read_files(args, global)?,
     };
     validate_flags(args, &loaded)?;
+    let sets = if args.prune { prune::sets(&args.paths)? } else { prune::Sets::new() };
     let on_existing = match args.check_version {
         Some(version) => OnExisting::RequireVersion(version),
         None if is_command && args.command.name.is_none() => OnExisting::RequireIdentical,
@@ -118,6 +123,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             warn_if_multiple_nodes(&servers, stderr).await;
         }
         let Loaded { mut jobs, projects, .. } = loaded;
+        ownership::check(&servers, &mut jobs, args.reading.node.as_deref(), args.replace, stderr).await?;
+        let removed = prune::find(&servers, &sets, &jobs, args.replace, stderr).await?;
         if args.docker.needs_docker() {
             let done =
                 run_docker_steps(args, (&mut jobs, &projects), &servers, &mut progress, stderr).await?;
@@ -127,9 +134,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         }
         compose_conflict::check(&args.docker, (&jobs, &projects), &servers).await?;
         let submitted = submit(&servers, &jobs, on_existing, &args.message, &mut progress).await?;
-        if args.prune {
-            prune::prune(&servers, &jobs, &mut progress).await?;
-        }
+        prune::prune(&servers, &removed, &mut progress).await?;
         let needs_alerting =
             jobs.iter().any(|job| !job.is_batch() || job.has_runs() || !job.alerts.channels.is_empty());
         if !stderr.is_json() && needs_alerting {
@@ -182,7 +187,7 @@ impl Args {
             wait_for_completion: self.wait,
             skip_min_healthy_time: projects.len() == jobs.len() && !self.wait,
             pass_exit_code: self.exit_code && is_batch,
-            needs_all_copies: false,
+            ..FollowOptions::default()
         }
     }
 }
@@ -208,9 +213,6 @@ fn validate_flags(args: &Args, loaded: &Loaded) -> Result<(), Error> {
         let message = "--take-over requires exactly one docker-compose project";
         return Err(Error::new(Kind::Invalid, message)
             .hint("pass its file: `minijob run --take-over docker-compose.yml`"));
-    }
-    if args.prune {
-        prune::origins(jobs)?;
     }
     if args.wait && projects.is_empty() { require_batch_job(jobs) } else { Ok(()) }
 }

@@ -37,7 +37,8 @@ pub enum FollowResult {
 
 /// The output of `run --json`, one line per job: [`WriteResult`] and the outcome. `outcome` is `healthy`,
 /// `complete`, `scheduled`, `awaiting_promotion`, `failed`, `paused`, `rolled_back`, `stopped`, `superseded`, `timeout`,
-/// `submitted` (with `--detach`) or `left` (after Ctrl-C).
+/// `submitted` (with `--detach`) or `left` (after Ctrl-C). See [`bare_outcome`] for the lines with `unknown`,
+/// `not_submitted`, `pruned` and `not_pruned`.
 #[derive(Serialize)]
 struct JsonOutput<'a> {
     namespace: &'a str,
@@ -330,6 +331,21 @@ pub(super) fn detached(submitted: &[Submitted], progress: &mut Progress) -> Resu
         progress.write_json(&json_output(&submission.key, &submission.written, "submitted"))?;
     }
     Ok(Exit::SUCCESS)
+}
+
+/// Prints the JSON line of a job for which there is no [`WriteResult`] to show.
+pub(super) fn bare_outcome(key: &JobKey, outcome: &str, progress: &mut Progress) {
+    let line = serde_json::json!({ "namespace": key.namespace, "name": key.name, "outcome": outcome });
+    // A write error must not keep the command from finishing or from reporting its own error.
+    progress.write_json(&line).ok();
+}
+
+/// Prints the JSON lines of the job whose request has failed with `error`, which is the first of `keys`, and of the
+/// jobs after it.
+pub(super) fn unfinished(keys: &[JobKey], error: &Error, outcome: &str, progress: &mut Progress) {
+    for (at, key) in keys.iter().enumerate() {
+        bare_outcome(key, if at == 0 && error.outcome_unknown { "unknown" } else { outcome }, progress);
+    }
 }
 
 /// Reports that Ctrl-C ended the wait and that the jobs keep running.

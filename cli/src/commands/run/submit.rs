@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 
 use proto::api::EncodedJob;
 use proto::api::jobs::PutJob;
-use proto::api::tokens::WhoAmI;
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, JobVersion};
 use proto::model::Job;
 use proto::view::{Health, WriteResult};
 
+use super::report;
 use crate::api_client::{Servers, read};
 use crate::commands::placement::job_placement_lines;
 use crate::commands::plan::fetch_plan;
+use crate::commands::write_result::interrupted_at;
 use crate::output::{Line, Progress, Tone};
 
 /// A job that the servers have accepted.
@@ -37,7 +38,7 @@ pub enum OnExisting {
 /// Submits the jobs in order and prints each placement immediately.
 ///
 /// # Errors
-/// Stops at the first rejection and lists the jobs submitted before it. Retrying is safe, because
+/// Stops at the first error and says what has happened to each job. Retrying is safe, because
 /// resubmitting an unchanged job touches no running allocation.
 pub async fn submit(
     servers: &Servers,
@@ -47,10 +48,12 @@ pub async fn submit(
     progress: &mut Progress,
 ) -> Result<Vec<Submitted>, Error> {
     let mut submitted: Vec<Submitted> = Vec::new();
-    // A missing secret or permission must be found before the first job changes.
-    let is_scoped = jobs.len() > 1 && is_token_scoped(servers).await;
-    for job in jobs.iter().skip(1).filter(|job| is_scoped || uses_secrets(job)) {
-        fetch_plan(servers, job).await.map_err(|error| with_job_context(error, job, &[], jobs.len()))?;
+    let keys: Vec<JobKey> = jobs.iter().map(|job| job.key.clone()).collect();
+    // A missing secret or permission, or any other rejection, must be found before the first job changes.
+    for job in jobs.iter().skip(1) {
+        fetch_plan(servers, job)
+            .await
+            .map_err(|error| interrupted_at(error, &job.key, &keys, 0, "submitted"))?;
     }
     for job in jobs {
         let request = PutJob {
@@ -68,7 +71,13 @@ pub async fn submit(
             }
             result => result,
         };
-        let written = written.map_err(|error| with_job_context(error, job, &submitted, jobs.len()))?;
+        let written = written.map_err(|error| {
+            if jobs.len() > 1 || error.outcome_unknown {
+                report::detached(&submitted, progress).ok();
+                report::unfinished(&keys[submitted.len()..], &error, "not_submitted", progress);
+            }
+            interrupted_at(error, &job.key, &keys, submitted.len(), "submitted")
+        })?;
         let submission = Submitted { key: job.key.clone(), written };
         let note = if job.kind.is_batch() && is_already_complete(servers, &submission).await {
             already_complete_note(&submission.key)
@@ -80,16 +89,6 @@ pub async fn submit(
         submitted.push(submission);
     }
     Ok(submitted)
-}
-
-/// Returns false if the request fails. The submission then reports the error.
-async fn is_token_scoped(servers: &Servers) -> bool {
-    servers.send(&WhoAmI {}).await.is_ok_and(|own| !own.scopes.is_empty())
-}
-
-fn uses_secrets(job: &Job) -> bool {
-    let mut tasks = job.groups.values().flat_map(|group| group.tasks.values());
-    tasks.any(|task| !jobspec::template::task_secret_names(task).is_empty())
 }
 
 /// Resubmits a job whose name exists, provided that the definitions match. Requires the compared version, so
@@ -108,19 +107,6 @@ fn name_taken(job: &Job) -> Error {
     Error::new(Kind::Conflict, format!("job `{}` already exists", job.key)).hint(format!(
         "choose another name with `--name`, or pass `--name {name}` to update the existing job"
     ))
-}
-
-/// When several jobs are submitted, adds the rejected job's name and the jobs already submitted to the error.
-fn with_job_context(mut error: Error, job: &Job, before: &[Submitted], total: usize) -> Error {
-    if total > 1 {
-        error.message = format!("{}: {}", job.key, error.message);
-        let names: Vec<String> = before.iter().map(|submission| submission.key.to_string()).collect();
-        error.details.push(match names.len() {
-            0 => format!("none of the {total} jobs was submitted"),
-            some => format!("already submitted: {} ({some} of {total})", names.join(", ")),
-        });
-    }
-    error
 }
 
 /// Returns whether an unchanged batch job has already completed, so that nothing will run. Returns false if

@@ -9,12 +9,13 @@
 
 use std::time::Duration;
 
+use client::runner::tasks::container;
 use futures::future::join_all;
 use import::docker::LocalDocker;
 use import::take_over::{ProjectContainer, adoptions, blockers, differences, holds_name, stop_order};
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
-use proto::model::{Job, Program};
+use proto::model::{Job, Namespaces, Program};
 use proto::time::boottime;
 use proto::view::Health;
 use tokio_util::sync::CancellationToken;
@@ -108,6 +109,7 @@ impl Takeover<'_> {
     ) -> Result<Vec<Report>, Abort> {
         let prepared = interrupted.run_until_cancelled(self.prepare(is_resumed, progress)).await;
         let all = prepared.ok_or(Abort::Interrupted)??;
+        let jobs = [self.pin_local_images().await?];
         self.local.save_states(self.project, &all).await?;
         for (name, volume) in adoptions(&all, self.job) {
             self.local.add_alias(&name, &volume).await?;
@@ -131,7 +133,6 @@ impl Takeover<'_> {
         for old in all.iter().filter(|old| holds_name(old, self.job)) {
             self.local.rename(&old.id, &format!("{}-before-minijob", old.state.name)).await?;
         }
-        let jobs = [self.pin_local_images().await?];
         let submitted = submit(self.servers, &jobs, OnExisting::Update, self.message, progress).await?;
         let watched = watch(self.servers, &submitted, self.follow, progress, self.stderr);
         let mut reports = interrupted.run_until_cancelled(watched).await.ok_or(Abort::Interrupted)??;
@@ -160,16 +161,20 @@ impl Takeover<'_> {
         }
         let mut objections = blockers(&all, self.job);
         objections.extend(self.local.network_blockers(self.job).await?);
+        objections.extend(self.missing_root_permission().await?);
+        // After an interrupted takeover, the job itself may hold the ports and the names.
+        if !is_resumed {
+            objections.extend(self.local.host_blockers(self.job, &all).await?);
+        }
         if !objections.is_empty() {
             let message = format!("cannot take over {}", self.project);
             return Err(Error::new(Kind::Refused, message).details(objections).into());
         }
-        let plan = plan::fetch_plan(self.servers, self.job).await?;
-        // The other groups wait for their dependencies.
-        let is_first =
-            |name: &String| self.job.groups.get(name).is_some_and(|group| group.depends_on.is_empty());
-        let mut first = plan.groups.iter().filter(|(name, _)| is_first(name));
-        if let Some(waiting) = first.find_map(|(_, group)| group.waiting.as_ref()) {
+        // A group that waits for its dependencies would hide any other reason that it cannot be placed.
+        let mut at_once = self.job.clone();
+        at_once.groups.values_mut().for_each(|group| group.depends_on.clear());
+        let plan = plan::fetch_plan(self.servers, &at_once).await?;
+        if let Some(waiting) = plan.groups.values().find_map(|group| group.waiting.as_ref()) {
             let message = format!("cannot place {} on {}: {}", self.job.key, self.node, waiting.message);
             return Err(Error::new(Kind::Refused, message).hint(waiting.advice.clone()).into());
         }
@@ -182,6 +187,17 @@ impl Takeover<'_> {
             pulled?;
         }
         Ok(all)
+    }
+
+    /// Returns the agent's refusal if the job needs `allow_root` and the node does not grant it.
+    async fn missing_root_permission(&self) -> Result<Option<String>, Error> {
+        let namespace = &self.job.key.namespace;
+        let mut nodes = read::nodes(self.servers, None).await?.view.items.into_iter();
+        let grant =
+            nodes.find(|node| node.name == self.node).and_then(|mut it| it.attributes.remove("allow_root"));
+        let is_granted = grant.is_some_and(|value| Namespaces::from_attribute(&value).contains(namespace));
+        let refusal = self.job.groups.values().find_map(|group| container::check(namespace, group).err());
+        Ok(refusal.filter(|_| !is_granted).map(|refusal| refusal.to_string()))
     }
 
     /// Returns the job pinned to the local images, because a newer database image might modify the existing

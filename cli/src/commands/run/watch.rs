@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use proto::error::{Error, Kind};
-use proto::ids::Revision;
+use proto::ids::{JobVersion, Revision};
 use proto::time::{BootTime, boottime, now};
 use proto::view::{Health, JobStatus};
 
@@ -44,14 +44,14 @@ pub async fn watch(
     let (timeout, deadline) = (follow.timeout, follow.timeout.deadline());
     let each = submitted.iter().map(|submission| {
         let goal = Goal {
-            version: submission.written.version,
+            version: follow.failed_version.unwrap_or(submission.written.version),
             revision: submission.written.revision,
             changed: submission.written.changed,
             wait_for_completion: follow.wait_for_completion,
             skip_min_healthy_time: follow.skip_min_healthy_time,
         };
-        let (started_at, follower) =
-            (boottime(), Follower::new(goal).with_placement(submission.written.placement.as_ref()));
+        let follower = Follower::new(goal).with_placement(submission.written.placement.as_ref());
+        let (started_at, follower) = (boottime(), follower.with_fallback(follow.failed_version.is_some()));
         Watch { servers, submission, progress: &progress, stderr, started_at, timeout, deadline, follower }
             .run()
     });
@@ -229,6 +229,8 @@ pub struct FollowOptions {
     pub pass_exit_code: bool,
     /// Whether healthy canaries that wait for a promotion count as a failure.
     pub needs_all_copies: bool,
+    /// The job's current version, if it has failed and the submission starts its fallback.
+    pub failed_version: Option<JobVersion>,
 }
 
 /// The maximum time to follow a job.

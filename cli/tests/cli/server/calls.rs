@@ -6,7 +6,7 @@ use proto::api::grpc::{REQUEST_ID, decode};
 use proto::api::jobs::{GetAlloc, GetJob};
 use proto::error::{Error, Kind};
 use proto::ids::Revision;
-use proto::view::List;
+use proto::view::{List, Plan};
 use proto::wire::v1::control_server::Control;
 use proto::wire::v1::{self, Document};
 use tonic::{Request, Response, Status};
@@ -38,6 +38,12 @@ impl Fake {
                 script.requests.push(format!("{method} {}", String::from_utf8_lossy(&request.json)));
                 if let Some(value) = script.documents.get(method) {
                     return Ok(document(value));
+                }
+                if method == "ListNodes" {
+                    return Ok(document(&List::<()>::default()));
+                }
+                if method == "PlanJob" {
+                    return Ok(document(&Plan::default()));
                 }
                 if READS.iter().any(|prefix| method.starts_with(prefix)) {
                     return Err(

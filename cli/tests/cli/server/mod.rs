@@ -124,7 +124,7 @@ impl Fake {
     async fn inject_fault(&self) -> Result<(), Status> {
         let fault = self.script().faults.pop_front();
         match fault {
-            None => Ok(()),
+            None | Some(WriteFault::None) => Ok(()),
             Some(WriteFault::Reject(error)) => Err(error.into()),
             Some(WriteFault::Crash) => {
                 self.stop.cancel();

@@ -56,6 +56,8 @@ pub fn written(changed: bool, version: u64, revision: u64) -> WriteResult {
 
 /// A fault to inject into a write request.
 pub enum WriteFault {
+    /// The write succeeds, so that a later one can fail.
+    None,
     /// The server rejects the write.
     Reject(Error),
     /// The server dies before it replies, so the client cannot know whether the write was applied.

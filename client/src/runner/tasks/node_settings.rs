@@ -39,13 +39,17 @@ impl Permissions {
         self.volumes.values().chain(&self.paths).map(|grant| grant.value.clone())
     }
 
-    /// Returns the `volume.` attributes, by which the scheduler finds the nodes that allow a job's volumes.
+    /// Returns the `volume.` attributes, by which the scheduler finds the nodes that allow a job's volumes, and
+    /// `allow_root`, which a takeover checks.
     pub fn attributes(&self) -> impl Iterator<Item = (String, String)> {
         let named = self.volumes.iter().map(|(name, grant)| (name.clone(), grant));
         let mut all = BTreeMap::<String, Namespaces>::new();
         for (name, grant) in named.chain(self.paths.iter().map(|it| (it.value.display().to_string(), it))) {
             all.entry(format!("volume.{name}")).or_default().add(&grant.namespaces);
         }
+        all.extend(
+            (self.root != Namespaces::default()).then(|| ("allow_root".to_owned(), self.root.clone())),
+        );
         all.into_iter().map(|(key, namespaces)| (key, namespaces.to_attribute()))
     }
 }

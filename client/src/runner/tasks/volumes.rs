@@ -138,6 +138,49 @@ fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Re
     Ok(found)
 }
 
+/// Fails if a path is missing and no directory may take its place.
+///
+/// # Errors
+/// [`VolumeError::Reserved`].
+pub fn refuse_if_reserved(path: &Path, policy: &VolumePolicy) -> Result<(), VolumeError> {
+    let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
+    let is_socket = |path: &Path| SOCKET_SUFFIXES.iter().any(|end| path.to_string_lossy().ends_with(end));
+    let real = resolve_links(path).map(|(real, _)| real).unwrap_or_default();
+    let replaces_socket = real.ancestors().chain([path]).any(|part| is_socket(part) && is_missing(part));
+    match is_missing(path) && (replaces_socket || policy.is_reserved(path)) {
+        true => Err(VolumeError::Reserved(path.to_owned())),
+        false => Ok(()),
+    }
+}
+
+/// Checks the mount points and the working directory that lie in a mounted host path. Docker and the executor
+/// create the missing ones, which then appear on the host.
+///
+/// # Errors
+/// [`VolumeError::Reserved`] if one would be created under a system path.
+pub fn check_nested(
+    start: &StartSpec,
+    volumes: &BTreeMap<String, HostVolume>,
+    policy: &VolumePolicy,
+) -> Result<(), VolumeError> {
+    let mut targets: Vec<&Path> = start.binds.iter().map(|bind| bind.target.as_path()).collect();
+    let mut workdir = None;
+    if let Program::Container(container) = &start.program {
+        targets.extend(container.volumes.iter().map(|volume| volume.target.as_path()));
+        targets.extend(container.settings.tmpfs.iter().filter_map(|it| it.split(':').next()).map(Path::new));
+        workdir = start.workdir.as_deref();
+    }
+    let on_host = |inner: &Path| {
+        let outer = targets.iter().filter(|outer| **outer != inner && inner.starts_with(outer)).max()?;
+        let bind = start.binds.iter().find(|bind| bind.target == *outer && !bind.read_only)?;
+        let is_volume = volumes.values().any(|volume| volume.path == bind.source);
+        Some(bind.source.join(inner.strip_prefix(outer).ok()?)).filter(|_| is_volume)
+    };
+    let mut paths = targets.iter().copied().chain(workdir).filter_map(on_host);
+    let is_refused = |path: &PathBuf| !path.exists() && policy.is_reserved(path);
+    paths.find(is_refused).map_or(Ok(()), |path| Err(VolumeError::Reserved(path)))
+}
+
 /// Creates a directory and its parents with mode 0755. Fails at any symbolic link, so that a task cannot
 /// redirect the creation after the path was checked.
 fn create_dirs(path: &Path) -> Result<(), Errno> {

@@ -353,7 +353,7 @@ def enabled(minijob):
     job = minijob.status(name)
     changed = job["health"] == "stopped"
     if not minijob.module.check_mode:
-        minijob.run("start", name)
+        minijob.run("start", "--detach", name)
         changed = minijob.changed
         if given["wait"]:
             job = minijob.wait(name, "healthy", lambda job: job["health"] in ("healthy", "complete"))

@@ -26,7 +26,6 @@ use std::ops::RangeInclusive;
 pub use conflicts::max_count;
 use proto::error::{Error, Kind};
 use proto::model::{Job, Placement};
-use proto::names::MAX_NAME_LEN;
 use proto::wire::job::stored_size;
 use report::{Path, Report};
 pub use report::{Step, Violation};
@@ -181,12 +180,10 @@ fn check_job(report: &mut Report, job: &Job, parses: bool) {
         let message = format!("{} is not a valid `meta` key", quote(key));
         report.add(at.key("meta").key(key), message).hint(rules::KEY_RULE).at_key();
     }
-    if let Some(origin) = &job.origin
-        && (origin.is_empty()
-            || origin.len() > PATH_CHARS + MAX_NAME_LEN
-            || origin.contains(char::is_control))
+    if let Some(set) = job.origin.as_ref().and_then(|origin| origin.set.as_ref())
+        && (set.is_empty() || set.len() > PATH_CHARS || set.contains(char::is_control))
     {
-        report.expected(at.key("origin"), origin, "a host and a directory");
+        report.expected(at.key("origin"), set, "the name of a job set");
     }
     let channels: Vec<&String> = job.alerts.channels.iter().collect();
     report.list(at.key("alerts").key("channels"), &channels, ALERT_CHANNELS, |report, at, channel| {

@@ -157,7 +157,7 @@ fn task_rules() {
         ),
         (violations(|_, task| task.confinement.nice = Some(20)), "`nice` is `20`"),
         (violations(|_, task| task.confinement.oom_score_adj = Some(1001)), "`oom_score_adj` is `1001`"),
-        (details(|job| job.origin = Some("a\nb".into())), "origin: "),
+        (details(|job| job.origin.get_or_insert_default().set = Some("a\nb".into())), "origin: "),
     ];
     for (details, expected) in cases {
         assert!(details.iter().any(|line| line.contains(expected)), "{expected}: {details:?}");

@@ -72,6 +72,9 @@ pub struct JobRecord {
     pub steps_valid_from: Revision,
     /// The version whose failed deployment still needs the operator's attention.
     pub failed_version: Option<JobVersion>,
+    /// The source of the latest submission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Arc<proto::model::Origin>>,
     pub runs: super::Runs,
 }
 

@@ -181,7 +181,7 @@ pub(super) fn without_pins(group: &Group) -> Group {
     group
 }
 
-/// Returns whether two jobs differ at most in their counts, their origin and the versions of their secrets.
+/// Returns whether two jobs differ at most in their counts and the versions of their secrets.
 pub(crate) fn is_same_program(job: &Job, other: &Job) -> bool {
     let unpinned = |job: &Job| {
         let mut job = job.clone();

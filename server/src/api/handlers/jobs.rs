@@ -38,7 +38,11 @@ impl Handler for PutJob {
 impl Handler for PutJobFile {
     async fn handle(self, call: Call<'_>) -> Result<List<PutItem>, Error> {
         let mut jobs = parse_jobs(call.caller, self.file, self.job_file).await?;
-        jobs.iter_mut().for_each(|job| job.origin.clone_from(&self.origin));
+        for job in &mut jobs {
+            // A file cannot state an origin, and an edit must not remove the job from its job set.
+            let state = call.cluster.snapshot();
+            job.origin = state.jobs.get(&job.key).and_then(|it| it.origin.as_deref().cloned()).map(Box::new);
+        }
         let expected_version = self.expected_version;
         if expected_version.is_some() && jobs.len() > 1 {
             let message =

@@ -154,6 +154,7 @@ async fn change(
 impl Handler for PlanJob {
     async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<Plan, Error> {
         let mut job = check_job(caller, self.job.0).await?;
+        job.origin = None;
         let (state, now) = (cluster.snapshot(), cluster.now());
         carry_over(state.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
         let reader = caller.clone();

@@ -55,13 +55,7 @@ pub(in crate::api) async fn plan(
     Body(body): Body<PlanBody>,
 ) -> Result<Html<String>, HttpError> {
     Ok(Html(match plan_file(&context, &caller, body.job_file.clone()).await {
-        Ok((plan, origin)) => Planned {
-            plan: &plan,
-            job_file: &body.job_file,
-            base: body.base.as_ref(),
-            origin: origin.as_deref(),
-        }
-        .to_string(),
+        Ok(plan) => Planned { plan: &plan, job_file: &body.job_file, base: body.base.as_ref() }.to_string(),
         // These are not errors of the file, and a refusal must reach the audit log.
         Err(error) if matches!(error.kind, Kind::Forbidden | Kind::Unavailable | Kind::Internal) => {
             return Err(error.into());
@@ -70,19 +64,12 @@ pub(in crate::api) async fn plan(
     }))
 }
 
-/// Plans a file with one job. The job keeps its origin, which a file cannot state, and which is returned too.
-async fn plan_file(
-    context: &Context,
-    caller: &Caller,
-    text: String,
-) -> Result<(Plan, Option<String>), Error> {
+/// Plans a file with one job.
+async fn plan_file(context: &Context, caller: &Caller, text: String) -> Result<Plan, Error> {
     let all = handlers::parse_jobs(caller, None, text).await?;
-    let [mut job] = <[_; 1]>::try_from(all).map_err(|all| {
+    let [job] = <[_; 1]>::try_from(all).map_err(|all| {
         Error::new(Kind::Invalid, format!("the file has {} jobs, but the editor submits only one", all.len()))
             .hint("submit the jobs one at a time, or use `minijob run FILE`")
     })?;
-    let current = handlers::job_status(&context.cluster, caller, &job.key.namespace, &job.key.name);
-    let origin = current.ok().and_then(|current| current.summary.origin);
-    job.origin.clone_from(&origin);
-    Ok((context.run(caller, PlanJob { job: EncodedJob(job) }).await?, origin))
+    context.run(caller, PlanJob { job: EncodedJob(job) }).await
 }

@@ -178,7 +178,7 @@ fn summary(record: &JobRecord, counts: &BTreeMap<&str, GroupCounts>, health_info
         down_since: health_info.down_since,
         message: health_info.message,
         next_at: health_info.next_at,
-        origin: record.current().job.origin.clone(),
+        origin: record.origin.as_ref().and_then(|origin| origin.set.clone()),
         runs: super::run_status::summary(record),
     }
 }

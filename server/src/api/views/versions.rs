@@ -50,6 +50,7 @@ pub fn export(record: &JobRecord, version: &VersionRecord) -> Export {
         name: record.key.name.clone(),
         version: version.version,
         job_file: explain(&redact(&version.job)),
+        origin: record.origin.as_deref().cloned(),
     }
 }
 

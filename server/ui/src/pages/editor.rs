@@ -62,8 +62,6 @@ pub struct Planned<'a> {
     pub job_file: &'a str,
     /// The job and the version that the editor was opened with.
     pub base: Option<&'a (JobKey, JobVersion)>,
-    /// The directory that the job keeps as its origin.
-    pub origin: Option<&'a str>,
 }
 
 impl Planned<'_> {
@@ -154,7 +152,7 @@ impl Planned<'_> {
             Some(_) => "Future runs use this definition. Runs in progress continue unchanged.".to_owned(),
             None => format!("Allocations: {}.", Self::effect(self.plan.groups.values())),
         };
-        let action = Action::post("Submit", "/v1/jobs".to_owned())
+        Action::post("Submit", "/v1/jobs".to_owned())
             .primary()
             .confirm(format!("{}?", self.headline()), format!("{effect} {}", self.warnings().join(" ")))
             .text("job_file", "", self.job_file)
@@ -163,8 +161,7 @@ impl Planned<'_> {
                 "",
                 self.plan.present.and(self.base_version()).map_or(0, |base| base.0),
             )
-            .text("message", "Message for the job's history (optional)", "");
-        self.origin.into_iter().fold(action, |action, origin| action.text("origin", "", origin))
+            .text("message", "Message for the job's history (optional)", "")
     }
 }
 

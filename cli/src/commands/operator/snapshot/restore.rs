@@ -91,7 +91,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     };
     let reply = runtime::single_threaded(async {
         let call = |client: Client| send(client, args, &view, first.clone(), global);
-        Ok(Servers::new(global)?.call_with_wait(RESTORE_TIMEOUT, call).await?)
+        Ok(Servers::new(global)?.call_with_wait(true, RESTORE_TIMEOUT, call).await?)
     })?;
     let result = parse_document(reply)?.view;
     let mut summary = format!("restored {}: {}", view.file, view.content());

@@ -1,13 +1,15 @@
 //! Decides whether a Compose project is pinned to a node, and how its bind mounts reach that node. On the node
 //! itself they are real mounts. From another host, small files are copied into the job.
 
+mod mounts;
+
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use import::compose::LocalPath;
-use proto::api::jobs::{ExportJob, ListVolumes};
+use proto::api::jobs::ListVolumes;
 use proto::error::{Error, Kind};
-use proto::model::{Group, Health, Job, Mount, VolumeSource};
+use proto::model::{Group, Health, Job, Mount, Origin, VolumeSource};
 use proto::view::NodeView;
 
 use super::local_node::is_this_host;
@@ -39,7 +41,13 @@ pub fn load(
                 let Ok([job]) = file.result.as_deref() else { continue };
                 let existing = existing_job(&servers, job).await?;
                 let existing = existing.as_ref();
-                place(file, &Context { reading: &reading, nodes: &nodes, existing, is_local, is_this_host })?;
+                mounts::record(file, &reading);
+                let kept = existing
+                    .filter(|_| !is_local)
+                    .and_then(|it| mounts::keep_form(file, it, &reading, paths));
+                let reading = kept.as_ref().unwrap_or(&reading);
+                place(file, &Context { reading, nodes: &nodes, existing, is_local, is_this_host })
+                    .map_err(|error| with_source(error, existing))?;
             }
             Ok(())
         })?;
@@ -47,14 +55,23 @@ pub fn load(
     Ok(files::collect(checked))
 }
 
+/// Names the source of the existing job in an error, because the cause may be that two projects have one name.
+fn with_source(mut error: Error, existing: Option<&Existing>) -> Error {
+    error.details.extend(existing.and_then(|it| super::ownership::source(&it.origin)).map(|source| {
+        format!("the job was submitted from {source}; if this is another project, rename it with `--project-name NAME`")
+    }));
+    error
+}
+
 /// The current version of a job that is submitted again.
-struct Existing {
-    job: Job,
+pub(super) struct Existing {
+    pub job: Job,
+    pub origin: Origin,
     /// The node that has the job's volumes.
-    bound_node: Option<String>,
-    is_stopped: bool,
+    pub bound_node: Option<String>,
+    pub is_stopped: bool,
     /// The groups that have a live allocation.
-    running: BTreeSet<String>,
+    pub running: BTreeSet<String>,
 }
 
 struct Context<'a> {
@@ -65,14 +82,13 @@ struct Context<'a> {
     is_this_host: fn(&NodeView) -> bool,
 }
 
-async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<Existing>, Error> {
+pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<Existing>, Error> {
     let (namespace, name) = (&job.key.namespace, &job.key.name);
-    let export = ExportJob { name: name.clone(), namespace: namespace.clone(), version: None };
-    let text = match servers.send(&export).await {
+    let export = match read::export(servers, &job.key).await {
         Err(error) if error.kind == Kind::NotFound => return Ok(None),
-        result => result?.job_file,
+        result => result?,
     };
-    let Some(job) = jobspec::jobfile::parse("", &text).ok().and_then(|mut jobs| jobs.pop()) else {
+    let Some(job) = jobspec::jobfile::parse("", &export.job_file).ok().and_then(|mut jobs| jobs.pop()) else {
         let error = Error::new(Kind::Internal, format!("cannot read the current version of `{}`", job.key));
         return Err(error.hint("use the same version of minijob as the servers"));
     };
@@ -83,7 +99,8 @@ async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<Existing>, 
     let status = read::job_status(servers, namespace, name, None).await?.view;
     let live = status.allocs.into_iter().filter(|alloc| alloc.desired == "run" && !alloc.state.is_terminal());
     let running = live.map(|alloc| alloc.group).collect();
-    Ok(Some(Existing { job, bound_node, is_stopped: status.summary.health == Health::Stopped, running }))
+    let (origin, is_stopped) = (export.origin.unwrap_or_default(), status.summary.health == Health::Stopped);
+    Ok(Some(Existing { job, origin, bound_node, is_stopped, running }))
 }
 
 /// Selects the real or the embedded form of a project, and pins the groups that need their host. The result

@@ -33,7 +33,11 @@ impl Project {
         let matches = command.try_get_matches_from(flags.split_whitespace()).expect("valid flags");
         let mut reading = ReadOptions::from_arg_matches(&matches).expect("valid flags");
         reading.compose.has_node = true;
-        let mut file = files::check(&[path], &reading, None).remove(0);
+        let paths = [path];
+        let mut file = files::check(&paths, &reading, None).remove(0);
+        mounts::record(&mut file, &reading);
+        let kept = self.existing.as_ref().and_then(|it| mounts::keep_form(&mut file, it, &reading, &paths));
+        let reading = kept.unwrap_or(reading);
         let (nodes, existing, is_local) = (&["n1", "n2"].map(node), self.existing.as_ref(), self.is_local);
         if let Err(error) =
             place(&mut file, &Context { reading: &reading, nodes, existing, is_local, is_this_host })
@@ -45,8 +49,9 @@ impl Project {
             job.groups.values().map(|it| it.placement.node.as_deref().unwrap_or("-")).collect();
         let notes: Vec<_> = file.notes.iter().map(|note| &*note.text).collect();
         let result = format!("{}: {}", pins.join(" "), notes.join("; "));
+        let origin = job.origin.as_deref().cloned().unwrap_or_default();
         let running = job.groups.keys().cloned().collect();
-        self.existing = Some(Existing { job, bound_node: None, is_stopped: false, running });
+        self.existing = Some(Existing { job, origin, bound_node: None, is_stopped: false, running });
         result
     }
 
@@ -133,6 +138,37 @@ fn mounted_directory_becomes_a_copy_only_on_request() {
     check(&project.run(LAPTOP, "--embed-files", &[CERTS]), "n1", "is copied");
     check(&project.run(N1, "", &[file]), "n1", "");
     check(&project.run(LAPTOP, "", &[file]), "n1", "is copied");
+}
+
+#[test]
+fn unchanged_files_from_another_host_give_the_same_job() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let services = ["volumes: ['./certs/key:/key']", "volumes: ['./conf:/conf:ro']"];
+    let checkout = |mode, content: &str| {
+        let project = Project::new();
+        std::fs::create_dir(project.dir.path().join("conf")).expect("writable");
+        let path = project.dir.path().join("conf/a");
+        std::fs::write(&path, content).expect("writable");
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).expect("ours");
+        project
+    };
+    for (first, second, content, is_same) in [
+        (N1, LAPTOP, "a", true),
+        (LAPTOP, N1, "a", true),
+        (LAPTOP, LAPTOP, "a", true),
+        (LAPTOP, LAPTOP, "b", false),
+    ] {
+        let mut original = checkout(0o644, "a");
+        original.run(first, "", &services);
+        original.existing().origin.mounts.as_mut().expect("recorded").host = "elsewhere".into();
+        let groups = original.existing().job.groups.clone();
+        let mut copy = Project { existing: original.existing.take(), ..checkout(0o666, content) };
+        for _ in 0..2 {
+            let result = copy.run(second, "", &services);
+            assert!(!result.starts_with("refused"), "{result}");
+            assert_eq!(copy.existing().job.groups == groups, is_same, "{result}");
+        }
+    }
 }
 
 #[test]

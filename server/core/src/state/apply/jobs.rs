@@ -42,6 +42,7 @@ impl State {
             job
         };
         let mut job = job;
+        let origin = job.origin.take().map(Arc::from);
         keep_counts(&mut job, existing.as_deref());
         if let Err(rejection) = self.secrets.pin(&mut job) {
             return Outcome::Rejected(rejection);
@@ -49,7 +50,7 @@ impl State {
         if let Some(rejection) = existing.as_ref().and_then(|it| self.reject_impossible_canary(it, &job)) {
             return Outcome::Rejected(rejection);
         }
-        match existing {
+        let outcome = match existing {
             Some(record) => {
                 let outcome = self.put_job(&record, job, Origin::Submit, actor, message, changes);
                 if !matches!(outcome, Outcome::Rejected(_)) {
@@ -58,7 +59,11 @@ impl State {
                 outcome
             }
             None => self.create_job(job, actor, message, changes),
+        };
+        if let (Outcome::Written { .. }, Some(record)) = (&outcome, self.jobs.get_mut(&key)) {
+            record.origin = origin;
         }
+        outcome
     }
 
     /// Refuses a version whose canary could not run beside the current allocations.
@@ -159,6 +164,7 @@ impl State {
             completion_recorded: false,
             steps_valid_from: Default::default(),
             failed_version: None,
+            origin: None,
             runs: Default::default(),
             node: None,
         };

@@ -92,9 +92,9 @@ fn counts_of(job: &Job) -> Counts {
     counted.map(|(name, group)| (name.clone(), group.count)).collect()
 }
 
-/// Returns whether two jobs differ at most in their counts and origin.
+/// Returns whether two jobs differ at most in their counts.
 pub(in crate::state) fn is_same_spec(job: &Job, other: &Job) -> bool {
-    let mut job = Job { origin: other.origin.clone(), ..job.clone() };
+    let mut job = job.clone();
     for (name, group) in &mut job.groups {
         group.count = other.groups.get(name).map_or(group.count, |other| other.count);
     }

@@ -263,9 +263,9 @@ impl JobRecord {
         working.find(|version| !super::secrets::is_same_program(&version.job, &self.current().job))
     }
 
-    /// Returns the job of `version` with the settled counts and the origin of the current version.
+    /// Returns the job of `version` with the settled counts of the current version.
     pub(super) fn restored(&self, version: &VersionRecord) -> Job {
-        let mut job = Job { origin: self.current().job.origin.clone(), ..Job::clone(&version.job) };
+        let mut job = Job::clone(&version.job);
         set_counts(&mut job, &self.settled_counts());
         job
     }

@@ -61,14 +61,12 @@ async fn definition_round_trips_and_passwords_stay_hidden() {
              sensitive_env: [KEY]\ndocker: {{auth: {{username: ci, password: hunter-{word}}}}}\n",
             "x".repeat(300)
         );
-        submit(&rig, json!({ "job_file": job_file, "origin": "host:/srv" })).await;
+        submit(&rig, json!({ "job_file": job_file })).await;
     }
     let editor = rig.request("GET /ui/jobs/default/web/edit").await.body;
     let text = between(&editor, "autocomplete=\"off\">", "</textarea>").expect("a file");
     assert!(!editor.contains("hunter") && !editor.contains("data-live"), "{editor}");
     assert!(plan(&rig, &text, Some(2)).await.contains("Nothing would change"), "{text}");
-    let changed = plan(&rig, &text.replace("count: 1", "count: 2"), Some(2)).await;
-    assert_eq!(field(&changed, "origin").as_deref(), Some("host:/srv"));
 
     let viewer = rig.post("/v1/tokens", &json!({ "name": "ann", "role": "viewer" })).await.json();
     let viewer = format!("Authorization: Bearer {}", viewer["token"].as_str().expect("a token"));

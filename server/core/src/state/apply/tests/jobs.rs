@@ -28,6 +28,19 @@ fn identical_job_is_noop_and_stale_version_is_rejected() {
 }
 
 #[test]
+fn origin_follows_the_latest_submission_without_a_new_version() {
+    let mut world = World::new(1);
+    for set in [Some("a"), Some("b"), None] {
+        let mut web = job("web", 1);
+        web.origin.get_or_insert_default().set = set.map(str::to_owned);
+        let key = web.key.clone();
+        assert!(matches!(world.put(web), Outcome::Written { version: JobVersion(1), .. }));
+        let record = world.state.jobs.get(&key).expect("the job exists");
+        assert_eq!(record.origin.as_ref().and_then(|origin| origin.set.as_deref()), set);
+    }
+}
+
+#[test]
 fn duplicate_write_is_applied_once_with_same_outcome() {
     let mut world = World::new(1);
     let command = |count| Command {

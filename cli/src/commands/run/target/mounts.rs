@@ -1,0 +1,67 @@
+//! Keeps a project's bind mounts real, or keeps them as copies, when another host submits the same files.
+//! Otherwise each change between the node and a CI runner would replace the containers.
+
+use std::path::{Path, PathBuf};
+
+use proto::model::MountedFiles;
+
+use super::Existing;
+use crate::files::{self, CheckedFile, ReadOptions};
+
+/// The mounts whose content depends on the host and not on the project.
+const HOST_FILES: [&str; 2] = ["/etc/localtime", "/etc/timezone"];
+
+/// Describes the mounted files of both forms of a project in their origins. Does nothing if a relative mount cannot
+/// be copied, because a change of its files would go unnoticed.
+pub(super) fn record(file: &mut CheckedFile, reading: &ReadOptions) {
+    let Some(embedded) = file.embedded.as_deref_mut() else { return };
+    let (Ok([job]), Some(project)) = (embedded.result.as_deref(), &embedded.project) else { return };
+    let files: Vec<_> =
+        job.groups.values().flat_map(|it| it.tasks.values()).flat_map(|it| &it.files).collect();
+    if files.is_empty() || project.local_paths.iter().any(|path| path.is_relative()) {
+        return;
+    }
+    let own: Vec<_> = files.into_iter().filter(|file| !HOST_FILES.contains(&file.to.as_str())).collect();
+    let hash = proto::token::hash(&serde_json::to_vec(&own).unwrap_or_default());
+    let hash = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let copies = MountedFiles { host: crate::host::host_name(), hash, directory: None };
+    set(embedded, &copies);
+    let directory = match &reading.compose.project_directory {
+        _ if reading.compose.embed_files => None,
+        Some(directory) => std::path::absolute(directory).ok(),
+        None => Path::new(&file.name).canonicalize().ok().and_then(|it| Some(it.parent()?.to_owned())),
+    };
+    set(file, &MountedFiles { directory: directory.map(|it| it.display().to_string()), ..copies });
+}
+
+/// Reads the project again in the existing job's form, if another host has submitted the same files and the command
+/// chooses neither a form nor another node. Returns the options of that form.
+pub(super) fn keep_form(
+    file: &mut CheckedFile,
+    existing: &Existing,
+    reading: &ReadOptions,
+    paths: &[PathBuf],
+) -> Option<ReadOptions> {
+    let old = existing.origin.mounts.as_ref()?;
+    let origin = file.result.as_ref().ok()?.first()?.origin.as_deref().filter(|it| !it.file.is_empty())?;
+    let is_unchanged = origin.mounts.as_ref().is_some_and(|new| new.hash == old.hash && new.host != old.host);
+    let is_chosen = reading.compose.embed_files || reading.compose.project_directory.is_some();
+    let is_pinned_there = existing.job.groups.values().any(|group| group.placement.node == reading.node);
+    if !is_unchanged || is_chosen || (reading.node.is_some() && !is_pinned_there) {
+        return None;
+    }
+    let mut kept = reading.clone();
+    kept.compose.embed_files = old.directory.is_none();
+    kept.compose.project_directory = old.directory.as_ref().map(PathBuf::from);
+    let checked = files::check_separately(paths, &kept, kept.format, Some(&existing.job.key.namespace));
+    *file = checked.into_iter().find(|again| again.name == file.name)?;
+    file.embedded = None;
+    set(file, old);
+    Some(kept)
+}
+
+fn set(file: &mut CheckedFile, mounts: &MountedFiles) {
+    for job in file.result.iter_mut().flatten() {
+        job.origin.get_or_insert_default().mounts = Some(mounts.clone());
+    }
+}
