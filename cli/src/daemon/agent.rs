@@ -178,6 +178,8 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
         agent.stop().await;
         if dev_mode {
             containers.sweep(true).await;
+            // An exiting executor removes the temporary directory, which the server still uses.
+            return Ok(());
         }
         // Let an idle executor exit now instead of after its idle timeout. An executor that still has tasks
         // keeps running.

@@ -88,6 +88,8 @@ fn ctrl_c_leaves_nothing_behind() {
     });
     assert_eq!(code.code(), Some(0));
     dev.wait_for_cleanup(Duration::from_secs(5));
+    let stderr = std::io::read_to_string(dev.child.stderr.take().expect("a pipe")).expect("readable");
+    assert!(!stderr.contains("cannot") && !stderr.contains("ERROR"), "{stderr}");
 }
 
 /// After `dev` is killed, the executor stops the tasks and cleans up.

@@ -77,7 +77,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let data = DataDir::open(args.data_dir.as_deref())?;
     let executor_handle = daemon::executor_process::ensure(&data.agent(), Some(data.removals()))?;
     logging::init(&args.log_level, false, global)?;
-    let result = runtime::multi_threaded(run_cluster(args, global, &loaded.jobs, &data, executor_handle));
+    let cluster = run_cluster(args, global, &loaded.jobs, &data, executor_handle.clone());
+    let result = runtime::multi_threaded(cluster);
+    executor::shut_down(&executor_handle);
     // Remove the temporary data even after a failure.
     let removed = data.close();
     let exit = result?;
