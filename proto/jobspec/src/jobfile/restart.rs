@@ -50,7 +50,9 @@ pub(super) fn restart(reader: &mut Reader<'_>, node: &Node, default: Restart) ->
     }
     let table = Table::read(reader, node, &[Level::Restart], "restart");
     let mut restart = RESTART_KEYS.decode(reader, &table, default);
-    restart.attempts = attempts_or(reader, node, &table, default.attempts);
+    if restart.on != RestartOn::Never || table.get("attempts").is_some() {
+        restart.attempts = attempts_or(reader, node, &table, default.attempts);
+    }
     restart.max_delay = table.duration(reader, "max_delay").unwrap_or(default.max_delay.max(restart.delay));
     restart
 }
@@ -140,6 +142,19 @@ fn render_attempts(out: &mut YamlWriter, attempts: Option<u32>, default: Option<
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn run_that_is_never_restarted_needs_no_attempts() {
+        for kind in ["schedule: '@daily'", "parameters: {}", "type: batch"] {
+            for tasks in
+                ["command: a\nrestart: {on: never}", "tasks: {a: {command: a, restart: {on: never}}}"]
+            {
+                let jobs =
+                    crate::jobfile::parse("a.yml", &format!("name: a\n{kind}\n{tasks}\n")).expect(kind);
+                assert_eq!(jobs[0].groups["a"].restart_of("a").on, super::RestartOn::Never);
+            }
+        }
+    }
+
     #[test]
     fn common_misspellings_of_attempts_and_units_get_hints() {
         for word in ["inf", "unlimited", "Infinity"] {
