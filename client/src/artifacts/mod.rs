@@ -7,6 +7,7 @@ mod download;
 mod helper;
 mod output;
 mod unpack;
+mod zstd;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
@@ -209,7 +210,11 @@ impl Cache {
         Ok(self.evict(it.limits).await?)
     }
 
-    async fn evict(&self, limits: Limits) -> io::Result<()> {
+    /// Removes unused files while the cache exceeds its size or the disk is low on space.
+    ///
+    /// # Errors
+    /// If the cache directory cannot be read.
+    pub async fn evict(&self, limits: Limits) -> io::Result<()> {
         let dir = self.dir.clone();
         let busy =
             lock(&self.locks).iter().filter(|it| it.1.strong_count() > 0).map(|it| it.0.clone()).collect();

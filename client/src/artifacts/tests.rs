@@ -74,6 +74,53 @@ fn archive_keeps_links_and_modes_but_not_setuid() {
 }
 
 #[test]
+fn absolute_link_is_kept_but_never_written_through() {
+    let outside = tempfile::NamedTempFile::new().unwrap();
+    let target = outside.path().to_str().unwrap();
+    let entries = [(Symlink, "bin/python", target), (Symlink, "a", target), (Regular, "./a", "x")];
+    unpack_all(&entries, |root, result| {
+        result.unwrap();
+        assert_eq!(root.join("bin/python").read_link().unwrap(), outside.path());
+        assert_eq!((fs::read(root.join("a")).unwrap(), fs::read(target).unwrap()), (b"x".to_vec(), vec![]));
+    });
+}
+
+/// Installs a file that is given in Base64, and returns the content of its entry `a`.
+fn unpack_encoded(encoded: &str, format: ArtifactFormat) -> Result<String, Failure> {
+    let (root, mut file) = (tempfile::tempdir().unwrap(), tempfile::tempfile().unwrap());
+    file.write_all(&base64::Engine::decode(&base64::prelude::BASE64_STANDARD, encoded).unwrap()).unwrap();
+    file.rewind().unwrap();
+    unpack::install(&file, format, root.path(), Path::new("."), LIMITS, &|_, _| Ok(()))?;
+    Ok(fs::read_to_string(root.path().join("a")).unwrap())
+}
+
+/// The first 512 bytes and the rest were compressed separately. As with `pzstd`, a skippable frame comes first.
+#[test]
+fn xz_and_zstd_archives_may_have_several_parts() {
+    let xz = "/Td6WFoAAATm1rRGAgAhARYAAAB0L+Wj4AH/ADJdADCAM1AYaImDAdzibiEFVzU4Vk1wopwTiP21gMsELpnG0liEj571\
+        ExkVEOL2ytahlPoAAAAAiobzz1Z0xLMAAU6ABAAAAASYg8ixxGf7AgAAAAAEWVr9N3pYWgAABObWtEYCACEBFgAAAHQv\
+        5aPgBf8AFF0AOhlLeA9WrhBCfCJQHBzrT4+QtQAAzKGgjsXPNDoAATCADAAAAFrcHzyxxGf7AgAAAAAEWVo=";
+    let zstd = "UCpNGAQAAABhYmNkKLUv/QRYFQIAlAJhADAwMDA2NDQwMDAwMDA1AAAwMDc2NTMAIDAAdXN0YXIgIAByb290AAkANEDB\
+        UDgAwg9AciACGDTAsXKZnwAWkeKB1ii1L/0EWG0AADB0ZXh0CgABAPf9oAjuRabp";
+    assert_eq!(unpack_encoded(xz, ArtifactFormat::TarXz).unwrap(), "text\n");
+    assert_eq!(unpack_encoded(zstd, ArtifactFormat::TarZst).unwrap(), "text\n");
+    assert!(unpack_encoded(&zstd[..60], ArtifactFormat::TarZst).is_err(), "the file is truncated");
+}
+
+/// The files were made with `xz --lzma2=dict=512MiB` and `zstd --long=30`.
+#[test]
+fn archive_that_needs_too_much_memory_is_refused() {
+    let xz = "/Td6WFoAAATm1rRGAgAhASIAAACCQKzc4Af/AEJdADCAM1AYaImDAdzibiEFVzU4Vk1wopwTiP21gMsELpnG0liEj571\
+        ExkVEOL2ytbLW5hnflKInQv00AUp4pqyrgHwAAAAAOOqLyl0Kaq9AAFegBAAAABXWi4UscRn+wIAAAAABFla";
+    let zstd = "KLUv/QSgbQIA5AJhADAwMDA2NDQAMDAwMDUAADAwNzY1MwAgMAB1c3RhciAgAHJvb3QAdGV4dAoACwD3gb9ogIKhcACE\
+        H4DkQAQw6AoKuOH4JgoSgAV9p98x";
+    for (encoded, format) in [(xz, ArtifactFormat::TarXz), (zstd, ArtifactFormat::TarZst)] {
+        let failure = unpack_encoded(encoded, format).unwrap_err();
+        assert!(failure.cause == FailureKind::Job && failure.message.contains("cannot read"), "{failure:?}");
+    }
+}
+
+#[test]
 fn backslash_separates_directories_in_zip() {
     let root = tempfile::tempdir().unwrap();
     let install = |name| {
@@ -107,10 +154,12 @@ fn download_below_the_minimum_rate_ends() {
 #[test]
 fn hostile_archives_are_refused() {
     let large = "0".repeat(600);
-    let cases: [(&[Entry<'_>], &str); 11] = [
+    let cases: [(&[Entry<'_>], &str); 13] = [
         (&[(Regular, "../x", "")], "may leave"),
         (&[(Regular, "/x", "")], "may leave"),
-        (&[(Symlink, "a", "/etc")], "may leave"),
+        (&[(Symlink, "a", "/tmp"), (Regular, "a/b", "")], "in place of a directory"),
+        (&[(Symlink, "a", "/etc"), (Link, "b", "a/passwd")], "in place of a directory"),
+        (&[(Symlink, "a", "/etc/passwd"), (Link, "b", "a")], "not a file"),
         (&[(Symlink, "a/b", "../..")], "may leave"),
         (&[(Symlink, "a", "."), (Symlink, "b", "a/..")], "may leave"),
         (&[(Symlink, "a", "."), (Symlink, "a/b", "..")], "in place of a directory"),

@@ -1,7 +1,8 @@
 //! Copies or unpacks a download into a directory. Runs in the helper process.
 //!
-//! Nothing is written through a symbolic link. The target of a link may have `..` only at its start, and no more
-//! often than the link has parent directories. No chain of such links leaves the directory.
+//! Nothing is written through a symbolic link, and the agent follows none. An absolute link, such as the interpreter
+//! of a Python virtual environment, therefore gives the task no access that it lacks. A relative target may have `..`
+//! only at its start, and no more often than the link has parent directories.
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
@@ -15,12 +16,14 @@ use ring::digest::{Context, SHA256};
 use tar::EntryType;
 
 use super::output::{Output, exceeded, hex};
-use super::{Failure, FailureKind, Limits};
+use super::{Failure, FailureKind, Limits, zstd};
 
 /// The number of files that are synced one by one. For more, one sync of the file system is faster.
 const SYNCED_FILES: u64 = 64;
 const CHUNK_BYTES: usize = 64 << 10;
 const PATH_MAX: u64 = 4096;
+/// Half of the helper's memory. An archive from `xz -9` needs 65 MiB.
+const XZ_MEMORY_KIB: u32 = 256 << 10;
 
 /// Checks the checksum of a cache file, and rewinds it.
 pub(super) fn verify(mut file: &File, sha256: &str) -> Result<(), Failure> {
@@ -58,6 +61,10 @@ pub(super) fn install(
         }
         ArtifactFormat::Tar => tree.add_tar(reader)?,
         ArtifactFormat::TarGz => tree.add_tar(flate2::bufread::MultiGzDecoder::new(reader))?,
+        ArtifactFormat::TarXz => {
+            tree.add_tar(lzma_rust2::XzReader::new_mem_limit(reader, true, XZ_MEMORY_KIB))?
+        }
+        ArtifactFormat::TarZst => tree.add_tar(zstd::Reader::new(reader))?,
         ArtifactFormat::Zip => tree.add_zip(reader)?,
     }
     if tree.entries > SYNCED_FILES {
@@ -175,7 +182,8 @@ impl Tree<'_> {
             Entry::Symlink(target) => {
                 let parts = || target.components().filter(|part| *part != Component::CurDir);
                 let up = parts().take_while(|part| *part == Component::ParentDir).count();
-                if up >= depth || !parts().skip(up).all(|part| matches!(part, Component::Normal(_))) {
+                let descends = parts().skip(up).all(|part| matches!(part, Component::Normal(_)));
+                if target.is_relative() && (up >= depth || !descends) {
                     let target = target.to_string_lossy();
                     return Err(FailureKind::Job
                         .with(format!("the link to `{target:.100}` may leave the task directory")));

@@ -33,6 +33,8 @@ pub enum ArtifactFormat {
     Tar,
     TarGz,
     Zip,
+    TarXz,
+    TarZst,
 }
 
 /// The value of a request header: `text`, followed by the value of `secret`.

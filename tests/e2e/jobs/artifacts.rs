@@ -14,7 +14,7 @@ use support::wait::{DEFAULT_TIMEOUT, until};
 /// Creates the downloads. `app` prints how often it has started in its directory.
 const FILES: &str = r#"
 printf '#!/bin/sh\necho x >> data; echo "started $(wc -l < data)"; exec sleep $1\n' > app
-chmod +x app; : > data; ln -s /etc/shadow link; head -c 2M /dev/zero > zeros; head -c 900000 zeros > large
+chmod +x app; : > data; ln -s ../../record link; head -c 2M /dev/zero > zeros; head -c 900000 zeros > large
 tar czf app.tar.gz app data; tar cf link.tar app link; tar czf bomb.tgz zeros
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out cert -subj /CN=test \
   -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE"#;

@@ -17,7 +17,7 @@ keys!(ARTIFACT_KEYS: Level::Artifact => () {
     sha256(manual): Text, "The SHA-256 checksum of the download";
     to(manual): Text,
         "The file, or the directory for an archive: relative to the task directory, or absolute in a container";
-    unpack(manual): Bool.or(keywords(&["tar", "tar.gz", "zip"])),
+    unpack(manual): Bool.or(keywords(&["tar", "tar.gz", "tar.xz", "tar.zst", "zip"])),
         "The archive format, or `false` to keep the file as it is (default: from the URL's extension)";
     mode(manual): Mode, "Permission bits in octal of a file that is not unpacked (default: 0755)";
     headers(manual): Text.or(Section(Level::Header)).map(), "HTTP request headers";
@@ -29,14 +29,18 @@ keys!(HEADER_KEYS: Level::Header => () {
 });
 
 const FILE: ArtifactFormat = ArtifactFormat::File { mode: Artifact::DEFAULT_MODE };
-const ARCHIVES: [(&str, ArtifactFormat); 4] = [
+const ARCHIVES: [(&str, ArtifactFormat); 8] = [
     ("tar", ArtifactFormat::Tar),
     ("tar.gz", ArtifactFormat::TarGz),
     ("tgz", ArtifactFormat::TarGz),
+    ("tar.xz", ArtifactFormat::TarXz),
+    ("txz", ArtifactFormat::TarXz),
+    ("tar.zst", ArtifactFormat::TarZst),
+    ("tzst", ArtifactFormat::TarZst),
     ("zip", ArtifactFormat::Zip),
 ];
 /// Extensions of compressed files that cannot be unpacked.
-const OTHER_ARCHIVES: [&str; 9] = ["gz", "xz", "txz", "bz2", "tbz2", "zst", "tzst", "7z", "rar"];
+const OTHER_ARCHIVES: [&str; 7] = ["gz", "xz", "bz2", "tbz2", "zst", "7z", "rar"];
 
 const HINT: &str = "write `artifacts: [{url: https://example.com/app.tar.gz, sha256: CHECKSUM}]`";
 
@@ -88,9 +92,11 @@ fn format(reader: &mut Reader<'_>, table: &Table<'_>, name: &str) -> Option<Arti
         Some(format) => format,
         None if node.is_none() && !OTHER_ARCHIVES.into_iter().any(has) => FILE,
         None => {
-            let message =
-                format!("cannot unpack {}: its extension is not .tar, .tar.gz or .zip", quote(name));
-            let hint = "set `unpack` to `tar`, `tar.gz` or `zip`, or to `false` to keep the file as it is";
+            let message = format!(
+                "cannot unpack {}: its extension is not .tar, .tar.gz, .tar.xz, .tar.zst or .zip",
+                quote(name)
+            );
+            let hint = "set `unpack` to one of these formats, such as `tar.gz`, or to `false` to keep the file as it is";
             reader.error(node.or(table.get("url"))?.at, message, hint);
             return None;
         }
@@ -165,6 +171,8 @@ mod tests {
         for (keys, to, format) in [
             ("url: 'https://h/v1/app?x=a.zip'", "app", FILE),
             ("url: 'https://h/app.TGZ?x=1'", ".", ArtifactFormat::TarGz),
+            ("url: https://h/app.tar.xz", ".", ArtifactFormat::TarXz),
+            ("url: https://h/app.tar.zst", ".", ArtifactFormat::TarZst),
             (
                 "url: https://h/app.zip, unpack: false, mode: 0600",
                 "app.zip",
@@ -187,7 +195,7 @@ mod tests {
             ("SUM, url: 'https://me:pw@h/a'", "user name or password"),
             ("SUM, url: 'https://h/${attr.arch}'", "interpolation"),
             ("SUM, url: https://h/", "no file name"),
-            ("SUM, url: https://h/a.tar.xz", "cannot unpack"),
+            ("SUM, url: https://h/a.tar.bz2", "cannot unpack"),
             ("SUM, url: https://h/a, unpack: true", "cannot unpack"),
             ("SUM, url: https://h/a.zip, mode: 0644", "does not apply to an archive"),
             ("SUM, url: https://h/a, to: ../a", "contains `..`"),

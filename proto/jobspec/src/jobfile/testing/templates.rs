@@ -54,7 +54,13 @@ pub(super) fn secrets() -> impl Strategy<Value = Vec<SecretRef>> {
 pub(super) fn artifacts() -> impl Strategy<Value = Vec<Artifact>> {
     let format = prop_oneof![
         (0u32..=0o777).prop_map(|mode| ArtifactFormat::File { mode }),
-        sample::select(vec![ArtifactFormat::Tar, ArtifactFormat::TarGz, ArtifactFormat::Zip]),
+        sample::select(vec![
+            ArtifactFormat::Tar,
+            ArtifactFormat::TarGz,
+            ArtifactFormat::TarXz,
+            ArtifactFormat::TarZst,
+            ArtifactFormat::Zip
+        ]),
     ];
     let header = ("[a-z:#' ]{0,9}", proptest::option::of("[a-z]{1,8}"))
         .prop_map(|(text, secret)| ArtifactHeader { text, secret });
