@@ -1,4 +1,4 @@
-//! Atomic file replacement, and removal of directory trees that a task controls.
+//! Atomic file replacement, removal of directory trees that a task controls, and the paths of the system.
 
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
@@ -11,6 +11,44 @@ use rustix::io::Errno;
 
 /// How often [`remove_tree`] starts again because another process has changed the tree.
 const REMOVAL_ATTEMPTS: usize = 10;
+
+/// The paths that belong to the kernel, the distribution or a container runtime.
+const SYSTEM_PATHS: [&str; 27] = [
+    "/bin",
+    "/boot",
+    "/dev",
+    "/etc",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/proc",
+    "/run",
+    "/sbin",
+    "/snap",
+    "/sys",
+    "/usr",
+    "/var/lib/containerd",
+    "/var/lib/containers",
+    "/var/lib/dbus",
+    "/var/lib/docker",
+    "/var/lib/dpkg",
+    "/var/lib/kubelet",
+    "/var/lib/systemd",
+    "/var/lock",
+    "/var/log/auth.log",
+    "/var/log/journal",
+    "/var/log/messages",
+    "/var/log/secure",
+    "/var/log/syslog",
+    "/var/run",
+];
+
+/// Returns whether `path` is or lies below a path of the system. A missing file there is one that another program
+/// has yet to create, and a directory in its place would break that program. Follows no links.
+#[must_use]
+pub fn is_system_path(path: &Path) -> bool {
+    SYSTEM_PATHS.iter().any(|system| path.starts_with(system))
+}
 
 /// Replaces the file at `path` with `bytes`, and sets its permissions to `mode` regardless of the umask.
 ///

@@ -18,6 +18,8 @@ pub struct VolumePolicy {
     /// The directories that any namespace may mount, in which a task can replace entries with symbolic links.
     /// Empty for a namespace with `allow_root`. All methods block on the disk.
     pub writable_by_jobs: Vec<PathBuf>,
+    /// The files and directories of the agent and of Docker, such as its socket.
+    pub protected: Vec<PathBuf>,
 }
 
 impl VolumePolicy {
@@ -48,6 +50,16 @@ impl VolumePolicy {
     #[must_use]
     pub fn is_replaceable(&self, real: &Path) -> bool {
         self.real_writable().any(|dir| real != dir && real.starts_with(dir))
+    }
+
+    /// Returns whether a path belongs to the system, the agent or Docker, as written or through a symbolic link.
+    #[must_use]
+    pub fn is_reserved(&self, path: &Path) -> bool {
+        let real = |path: &Path| resolve_links(path).map_or_else(|_| path.to_owned(), |(real, _)| real);
+        let found = real(path);
+        proto::fs::is_system_path(path)
+            || proto::fs::is_system_path(&found)
+            || self.protected.iter().any(|own| own.is_absolute() && found.starts_with(real(own)))
     }
 
     fn real_writable(&self) -> impl Iterator<Item = PathBuf> {

@@ -133,7 +133,8 @@ impl AppendFile {
 
     fn create(&self) -> io::Result<File> {
         // A directory that is missing at the first open is probably a mistake in the job, so it is not created.
-        if let Some(dir) = self.path.parent().filter(|_| self.file.is_some()) {
+        let may_create = |dir: &&std::path::Path| self.file.is_some() && !proto::fs::is_system_path(dir);
+        if let Some(dir) = self.path.parent().filter(may_create) {
             credentials::as_user(self.owner.as_ref(), || std::fs::create_dir_all(dir))?;
         }
         credentials::open(self.owner.as_ref(), &self.path, OFlags::WRONLY | OFlags::APPEND | OFlags::CREATE)

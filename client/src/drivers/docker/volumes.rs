@@ -104,6 +104,13 @@ impl Shared {
         let claim = token.run_until_cancelled(self.claim(client, &spec.id, &kept)).await;
         let claim = claim.ok_or(DockerError::Canceled)??;
         self.check_volumes_unused(client, &prepared).await?;
+        // Docker creates the missing source of a mount with options, and a socket can vanish during a pull.
+        for Bind { source, .. } in spec.binds.iter().filter(|bind| !bind.options.is_empty()) {
+            if matches!(tokio::fs::try_exists(source).await, Ok(false)) {
+                let message = format!("{} no longer exists on this node", source.display());
+                return Err(DockerError::Volume { message, job_fault: false });
+            }
+        }
         let (spec, pinned) = self.pin_mounts(spec, &mut prepared, binds).await?;
         Ok(Prepared { spec, container: prepared, _guards: (claim, pinned) })
     }

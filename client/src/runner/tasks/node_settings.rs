@@ -70,6 +70,7 @@ impl NodeSettings {
             named: all.volumes.iter().filter_map(|(name, it)| Some((name.clone(), get(it)?))).collect(),
             allowed: all.paths.iter().filter_map(get).collect(),
             writable_by_jobs: all.directories().filter(|_| !allow_root).collect(),
+            protected: self.users.protected.clone(),
         };
         settings
     }

@@ -9,6 +9,10 @@ use rustix::io::Errno;
 
 pub use crate::drivers::volume_policy::VolumePolicy;
 use crate::drivers::volume_policy::resolve_links;
+use crate::drivers::{Program, StartSpec};
+
+/// The endings of the usual names of sockets, such as `docker.sock` and `system_bus_socket`.
+const SOCKET_SUFFIXES: [&str; 4] = [".sock", ".socket", "_socket", ".s.PGSQL.5432"];
 
 /// A volume that is resolved to an allowed host path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,6 +63,11 @@ pub enum VolumeError {
         path: PathBuf,
         source: std::io::Error,
     },
+    /// A directory at the missing path could break another program.
+    #[error(
+        "{} does not exist on this node, and minijob creates no directory in place of a socket or under a system path; start the program that provides it, create it yourself, or remove the mount", .0.display()
+    )]
+    Reserved(PathBuf),
 }
 
 impl VolumeError {
@@ -68,6 +77,7 @@ impl VolumeError {
     pub fn reason(&self) -> ExitReason {
         let (errno, job_fault) = match self {
             Self::Unreachable { source, .. } => (source.raw_os_error().unwrap_or(0), false),
+            Self::Reserved(_) => (libc::ENOENT, false),
             _ => (0, true),
         };
         ExitReason::StartFailed { step: "volume".into(), errno, message: self.to_string(), job_fault }
@@ -107,6 +117,7 @@ fn declared(volume: &str, name: &str, policy: &VolumePolicy) -> Result<PathBuf, 
         VolumeError::Undeclared { volume: volume.to_owned(), name: name.to_owned(), grant }
     };
     let path = policy.named.get(name).ok_or_else(undeclared)?;
+    refuse_if_reserved(path, policy)?;
     let found = policy.resolve_configured(path).and_then(|found| found.metadata().map(|_| found));
     found.map_err(|source| VolumeError::Unreachable { volume: volume.to_owned(), path: path.clone(), source })
 }
@@ -131,6 +142,7 @@ fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Re
     if !policy.allows(&found) {
         return Err(not_allowed(found));
     }
+    refuse_if_reserved(path, policy)?;
     if create && !found.symlink_metadata().is_ok_and(|meta| !meta.is_symlink()) {
         create_dirs(&found).map_err(|errno| unreachable(errno.into()))?;
     }
@@ -139,10 +151,7 @@ fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Re
 }
 
 /// Fails if a path is missing and no directory may take its place.
-///
-/// # Errors
-/// [`VolumeError::Reserved`].
-pub fn refuse_if_reserved(path: &Path, policy: &VolumePolicy) -> Result<(), VolumeError> {
+fn refuse_if_reserved(path: &Path, policy: &VolumePolicy) -> Result<(), VolumeError> {
     let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
     let is_socket = |path: &Path| SOCKET_SUFFIXES.iter().any(|end| path.to_string_lossy().ends_with(end));
     let real = resolve_links(path).map(|(real, _)| real).unwrap_or_default();
@@ -288,6 +297,50 @@ mod tests {
         for name in ["new", "srv/out/new", "srv/dangling", "srv/dangling/a"] {
             assert!(!create(name) && !dir.join("new").exists(), "{name}");
         }
+    }
+
+    #[test]
+    fn no_directory_is_created_in_place_of_a_socket_or_under_a_system_path() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().canonicalize().unwrap();
+        std::os::unix::fs::symlink("/run", dir.join("run")).unwrap();
+        std::os::unix::fs::symlink(dir.join("app.sock"), dir.join("alias")).unwrap();
+        let policy =
+            VolumePolicy { allowed: vec!["/".into()], protected: vec![dir.join("api")], ..<_>::default() };
+        let create = |path: &Path| {
+            let volume =
+                Volume { create: true, ..Volume::new(VolumeSource::Path(path.display().to_string())) };
+            resolve(&[("data".to_owned(), volume)].into(), &policy)
+        };
+        let system = ["/var/run/mj-none", "/etc/mj-none/a", "/dev/mj-none", "/usr/bin/mj-none"];
+        for name in ["docker.sock", "a.socket/b", "alias", "api", "run/mj-none"].into_iter().chain(system) {
+            let error = create(&dir.join(name)).unwrap_err();
+            assert!(matches!(error, VolumeError::Reserved(_)) && !dir.join(name).exists(), "{name}: {error}");
+        }
+        std::fs::write(dir.join("docker.sock"), "").unwrap();
+        for name in ["docker.sock", "/etc", "data", "socket", "websocket/data"] {
+            create(&dir.join(name)).expect(name);
+        }
+        for ordinary in ["/srv/x", "/opt/x", "/var/lib/myapp", "/var/log/myapp", "/library", "/home/a/etc"] {
+            assert!(!policy.is_reserved(Path::new(ordinary)), "{ordinary}");
+        }
+    }
+
+    #[test]
+    fn docker_creates_nothing_under_a_mounted_system_path() {
+        use crate::drivers::{AttemptId, Bind, Container};
+        let volumes = [("root".to_owned(), HostVolume { path: "/".into(), read_only: false })].into();
+        let is_allowed = |target: &str, workdir: &str| {
+            let mut start = StartSpec::new(AttemptId { alloc: 1, task: "a".into(), attempt: 1 }, "", "/logs");
+            start.program = Program::Container(Box::new(Container::new("a")));
+            (start.binds, start.workdir) =
+                (vec![Bind::new("/", "/host"), Bind::new("/srv", target)], Some(workdir.into()));
+            check_nested(&start, &volumes, &VolumePolicy::default()).is_ok()
+        };
+        assert!(
+            is_allowed("/host/etc", "/host/etc/mj-none") && is_allowed("/host/srv/mj-none", "/etc/mj-none")
+        );
+        assert!(!is_allowed("/host/run/mj-none", "/") && !is_allowed("/data", "/host/etc/mj-none"));
     }
 
     #[test]

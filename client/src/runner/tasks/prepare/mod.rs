@@ -200,6 +200,7 @@ pub(super) fn resolve(
         let secrets = context.secrets;
         let mut start = build_start_spec(context, attempt, &host_volumes, dirs, users)?;
         secrets.add_to(&mut start)?;
+        volumes::check_nested(&start, &host_volumes, policy).map_err(PrepareError::HostVolume)?;
         if let drivers::Program::Container(container) = &mut start.program {
             container::apply_permissions(container, node_settings);
         }
@@ -383,4 +384,4 @@ fn identifier(spec: &Spec, task: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -6,7 +6,7 @@ use super::super::variables::tests::node;
 use super::super::volumes::VolumePolicy;
 use super::*;
 
-fn node_settings(volumes: VolumePolicy) -> NodeSettings {
+pub fn node_settings(volumes: VolumePolicy) -> NodeSettings {
     let users = UserPolicy { allow_root: true, ..UserPolicy::new(DefaultUser::SameAsAgent) };
     NodeSettings {
         node: node(),
