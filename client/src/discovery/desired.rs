@@ -87,6 +87,17 @@ impl DesiredServices {
         self.registries.borrow().contains_key(name)
     }
 
+    /// Returns an unavailable registry and its error, if it would keep a service from becoming healthy. An empty
+    /// `register_in` means all registries.
+    #[must_use]
+    pub fn outage(&self, register_in: &[String]) -> Option<(&'static str, String)> {
+        self.registries.borrow().iter().find_map(|(name, progress)| {
+            let Status::Unavailable { message, .. } = &progress.status else { return None };
+            let is_used = register_in.is_empty() || register_in.iter().any(|it| it == name);
+            (is_used && self.affects_health).then(|| (*name, message.clone()))
+        })
+    }
+
     /// Notifies `subscriber` whenever [`Self::registration`] may have changed for the allocation.
     pub fn subscribe(&self, alloc: AllocId, subscriber: &Arc<Notify>) {
         self.lock().outcomes.subscribe(alloc, subscriber);

@@ -303,6 +303,17 @@ pub trait Driver: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
+    /// Waits for a Docker daemon that is starting, as [`Self::start`] does. Cancel safe.
+    fn await_docker(&self) -> BoxFuture<'_, Result<(), StartFailure>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Fails if the program of a container is certainly not in its image, which must be present. Cancel safe.
+    fn check_program(&self, spec: StartSpec) -> BoxFuture<'_, Result<(), StartFailure>> {
+        let _ = spec;
+        Box::pin(async { Ok(()) })
+    }
+
     /// Returns whether a container of this agent may be the holder of `ports`: it has not exited, and it belongs
     /// to `alloc` or publishes one of them. Such a container can outlast its task for a moment.
     fn may_hold_ports(&self, alloc: AllocId, ports: Vec<u16>) -> BoxFuture<'_, Result<bool, Unavailable>> {

@@ -51,6 +51,14 @@ impl Driver for DriverRouter {
         self.containers.pull(id, container)
     }
 
+    fn await_docker(&self) -> BoxFuture<'_, Result<(), StartFailure>> {
+        self.containers.await_docker()
+    }
+
+    fn check_program(&self, spec: StartSpec) -> BoxFuture<'_, Result<(), StartFailure>> {
+        self.containers.check_program(spec)
+    }
+
     fn may_hold_ports(&self, alloc: AllocId, ports: Vec<u16>) -> BoxFuture<'_, Result<bool, Unavailable>> {
         self.containers.may_hold_ports(alloc, ports)
     }

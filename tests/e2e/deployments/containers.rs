@@ -41,6 +41,28 @@ fn container_is_replaced_and_rolled_back_without_a_failed_request() {
 
 /// The static port makes the deployment stop first.
 #[test]
+fn program_that_is_not_in_the_image_stops_nothing() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let Site { cluster, .. } = &start_site(docker);
+    let version = |release| container(web(release, 1), IMAGE, json!({"static": 18082, "to": 80}));
+    let before = deploy(cluster, &version("one"));
+    for program in ["no-such-program", "/bin/no-such-program"] {
+        let failed = assert_rolled_back(cluster, &version("two").with(json!({"args": [program]})));
+        assert!(failed["failure"]["message"].to_string().contains(program), "{failed}");
+        assert_untouched(cluster, &before);
+    }
+    // The start mounts this program.
+    let mut mounted = version("three");
+    let script = format!("#!/bin/sh\n{}", mounted["args"][2].as_str().expect("a script"));
+    mounted["files"] = json!([{"to": "/bin/serve", "content": script, "mode": "0755"}]);
+    deploy(cluster, &mounted.with(json!({"args": ["serve"]})));
+    deploy(cluster, &version("four"));
+    succeed(cluster, &["stop", "web"]);
+}
+
+/// The static port makes the deployment stop first.
+#[test]
 fn image_that_cannot_be_pulled_stops_nothing() {
     let docker = DockerDaemon::shared();
     let _netns = docker.enter();

@@ -200,6 +200,30 @@ fn unreachable_consul_is_one_alert_and_leaves_running_tasks_alone() {
 }
 
 #[test]
+fn stop_first_deployment_stops_nothing_while_consul_is_unreachable() {
+    let (mut consul, mut cluster) = (Consul::start(), Cluster::start_with_long_timeout(0));
+    cluster.add_agent_with(&["--consul", &consul.addr()]);
+    cluster.wait_for_nodes(1);
+    let version =
+        |script| with_service("web", script, "{}").replace("update: {", "update: {order: stop_first, ");
+    assert_eq!(cluster.submit_with(&version(SLEEP), &[]).code, 0);
+    let before = pids(&wait_healthy(&cluster, "web"));
+    consul.kill();
+    until(OUTAGE_TIMEOUT, "the agent notices the outage", || {
+        let log = cluster.logs();
+        if log.contains("cannot register services") { Ok(()) } else { Err(log) }
+    });
+    assert_eq!(cluster.submit_with(&version("exec sleep 2000"), &["--detach"]).code, 0);
+    let status = cluster.wait_job("web", "the replacement has failed", |status| {
+        status["allocs"].to_string().contains("cannot register services in consul")
+    });
+    assert_eq!(pids(&status), before);
+    consul.launch();
+    cluster
+        .wait_job("web", "the new version runs", |status| status["healthy"] == 1 && pids(status) != before);
+}
+
+#[test]
 fn stale_template_and_failed_reload_are_shown_with_the_job() {
     let (consul, mut cluster) = (Consul::start(), Cluster::start(0));
     cluster.add_agent_with(&["--consul", &consul.addr()]);

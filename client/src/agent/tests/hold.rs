@@ -97,6 +97,20 @@ async fn failed_preparation_names_the_step_and_starts_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn missing_registry_fails_the_preparation() {
+    let mut fixture = Fixture::new().await;
+    let mut spec = held(|_| ());
+    let service = proto::model::Service::new("web");
+    spec.group.services = vec![proto::model::Service { register_in: vec!["etcd".into()], ..service }];
+    fixture.run(1, spec).await;
+    let failure = reason(&fixture.until_ended(1).await, "web");
+    assert!(
+        matches!(&failure, Some(ExitReason::StartFailed { step, .. }) if step == "services"),
+        "{failure:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn unwritable_disk_fails_the_preparation() {
     let mut fixture = Fixture::new().await;
     std::fs::write(fixture.dir.path().join("allocs").join(AllocId(1).to_string()), "").expect("write file");

@@ -26,6 +26,7 @@ mod output;
 mod pause;
 mod pinned_mounts;
 mod ports;
+mod program;
 mod pull;
 mod runs;
 mod sandbox;
@@ -105,6 +106,8 @@ struct Shared {
     volume_claims: volumes::Claims,
     /// Serializes the creation of sandbox containers.
     sandbox_lock: tokio::sync::Mutex<()>,
+    /// Serializes the checks of programs, which share one container name.
+    program_lock: tokio::sync::Mutex<()>,
     /// Held for reading while the containers of an allocation are being removed.
     releases: tokio::sync::RwLock<()>,
     /// Whether the executor may signal container processes. If not, signals go through Docker.
@@ -158,6 +161,7 @@ impl DockerDriver {
             images: Images::new(images),
             volume_claims: Mutex::default(),
             sandbox_lock: tokio::sync::Mutex::default(),
+            program_lock: tokio::sync::Mutex::default(),
             releases: tokio::sync::RwLock::default(),
             is_root: nix::unistd::geteuid().is_root(),
         });
@@ -212,6 +216,18 @@ impl Driver for DockerDriver {
             let pulled = self.shared.ensure_image(&id, &container).await;
             pulled.map_err(|error| error.into_start_failure(&container.settings.image))
         })
+    }
+
+    fn await_docker(&self) -> BoxFuture<'_, Result<(), StartFailure>> {
+        Box::pin(async {
+            let client = self.shared.daemon.await_client().await;
+            client.map(drop).map_err(|error| error::DockerError::from(error).into_start_failure(""))
+        })
+    }
+
+    fn check_program(&self, spec: StartSpec) -> BoxFuture<'_, Result<(), StartFailure>> {
+        // The task removes its container even if the caller cancels.
+        Box::pin(async { tokio::spawn(self.shared.clone().check_program(spec)).await.unwrap_or(Ok(())) })
     }
 
     fn may_hold_ports(&self, alloc: AllocId, ports: Vec<u16>) -> BoxFuture<'_, Result<bool, Unavailable>> {

@@ -29,6 +29,7 @@ impl Alloc {
                 if result.is_ok() {
                     result = super::ports::check_on_hold(&shared, id, &spec.group).await;
                 }
+                let result = result.and_then(|()| super::services::check_on_hold(&shared, &spec.group));
                 inbox.send(Message::Prepared(result)).await;
             }
         };

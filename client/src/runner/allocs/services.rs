@@ -4,13 +4,42 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
+use client_core::hold::PrepareFailure;
 use client_core::registry::outcome::{Registration, reported_health};
 use client_core::registry::{AllocView, LocalNode, entries};
 use proto::model::service::Address;
-use proto::model::{AllocStatus, Lifecycle, TaskPhase};
+use proto::model::{AllocStatus, ExitReason, Group, Lifecycle, Service, TaskPhase};
 
-use super::alloc::Alloc;
+use super::alloc::{Alloc, Shared};
 use crate::runner::tasks::perform::attempt_id;
+
+/// Fails if a service of an allocation on hold could not be registered now. The allocation would not become
+/// healthy, so its predecessor must keep running.
+pub(super) fn check_on_hold(shared: &Shared, group: &Group) -> Result<(), PrepareFailure> {
+    for service in &group.services {
+        let outage = shared.registry.as_ref().and_then(|(_, services)| services.outage(&service.register_in));
+        let outage = outage.map(|(name, error)| format!("cannot register services in {name}: {error}"));
+        if let Some(message) = outage.or_else(|| missing_registries(shared, service)) {
+            let reason =
+                ExitReason::StartFailed { step: "services".into(), errno: 0, message, job_fault: false };
+            return Err(PrepareFailure { task: service.task.clone(), reason });
+        }
+    }
+    Ok(())
+}
+
+/// Returns an error message if the node has none of the registries that a service names.
+fn missing_registries(shared: &Shared, service: &Service) -> Option<String> {
+    let is_missing =
+        |name: &String| shared.registry.as_ref().is_none_or(|(_, services)| !services.has_registry(name));
+    let names = &service.register_in;
+    (!names.is_empty() && names.iter().all(is_missing)).then(|| {
+        format!(
+            "`register_in` names {}, which is not among the `registries` in the node's agent.yml",
+            names.join(", ")
+        )
+    })
+}
 
 impl Alloc {
     pub(super) fn watch_registries(&self) {
@@ -33,17 +62,11 @@ impl Alloc {
     }
 
     fn registration(&self, task: &str) -> Registration {
-        let services = self.shared.registry.as_ref().map(|(_, services)| services);
-        let is_missing = |name: &String| services.is_none_or(|services| !services.has_registry(name));
-        let named = self.spec.group.services.iter().filter(|it| it.task == task).map(|it| &it.register_in);
-        match named.into_iter().find(|names| !names.is_empty() && names.iter().all(is_missing)) {
-            Some(names) => Registration::Refused(format!(
-                "`register_in` names {}, which is not among the `registries` in the node's agent.yml",
-                names.join(", ")
-            )),
-            None => {
-                services.map_or(Registration::Done, |services| services.registration(self.record.id, task))
-            }
+        let mut own = self.spec.group.services.iter().filter(|it| it.task == task);
+        match (own.find_map(|service| missing_registries(&self.shared, service)), &self.shared.registry) {
+            (Some(message), _) => Registration::Refused(message),
+            (None, Some((_, services))) => services.registration(self.record.id, task),
+            (None, None) => Registration::Done,
         }
     }
 

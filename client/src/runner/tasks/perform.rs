@@ -123,6 +123,14 @@ pub async fn start(
             return find(&context, &id).await;
         }
     }
+    // A container may mount Docker's socket, which is missing until Docker has started.
+    if spec.group.tasks[&id.task].container().is_some() && !spec.group.volumes.is_empty() {
+        match cancel.run_until_cancelled(context.driver.await_docker()).await {
+            Some(Ok(())) => {}
+            Some(Err(failure)) => return TaskEvent::StartFailed { attempt, reason: failure.into() },
+            None => return find(&context, &id).await,
+        }
+    }
     let rendered = tokio::select! {
         rendered = templates::render_all(&context, &spec, &id) => rendered.map_err(ExitReason::from),
         () = cancel.cancelled() => return find(&context, &id).await,

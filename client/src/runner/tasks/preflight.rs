@@ -16,6 +16,7 @@ use proto::ids::AllocId;
 use proto::model::{ExitReason, Task};
 
 use super::dirs::TaskDirs;
+use super::node_settings::NodeSettings;
 use super::perform::{Context, attempt_id, with_node};
 use super::{artifacts, container, prepare, templates};
 use crate::drivers::{AttemptId, Program, StartSpec};
@@ -44,15 +45,23 @@ async fn prepare_task(
     id: AttemptId,
     is_pulled: bool,
 ) -> Result<(), ExitReason> {
-    match check_start(context, spec, &id).await {
+    let start = match resolve_start(context, spec, &id).await {
         Err(reason) if !earlier_task_may_fix(&spec.group, &id.task, &reason) => return Err(reason),
-        _ => {}
-    }
-    let Some(settings) = spec.group.tasks[&id.task].container() else { return Ok(()) };
+        result => result.ok(),
+    };
+    let Some(settings) = spec.group.tasks[&id.task].container() else {
+        let Some(start) = start else { return Ok(()) };
+        let spec = spec.clone();
+        let namespace = spec.namespace.clone();
+        return with_node(context, AllocId(id.alloc), namespace, move |node, root| {
+            check_process(&spec, &start, node, root)
+        })
+        .await;
+    };
     // A sandbox runs the image of its task, so it needs no pull of its own.
     let mut container = container::container(spec, &id.task, settings, String::new());
     container::apply_permissions(&mut container, &context.settings.borrow().for_namespace(&spec.namespace));
-    // The driver creates the volumes, even if `check_start` has stopped at an error that a task may fix.
+    // The driver creates the volumes, even if `resolve_start` has stopped at an error that a task may fix.
     if !container.allow_root {
         let checked = container::check(&spec.namespace, &spec.group);
         checked.map_err(|error| prepare::PrepareError::Container(error).reason())?;
@@ -60,21 +69,44 @@ async fn prepare_task(
     if is_pulled {
         container.mark_pulled();
     }
-    Ok(context.driver.pull(id, container).await?)
+    context.driver.pull(id, container).await?;
+    match start {
+        Some(start) => Ok(context.driver.check_program(start).await?),
+        None => Ok(()),
+    }
 }
 
-async fn check_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Result<(), ExitReason> {
+async fn resolve_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Result<StartSpec, ExitReason> {
     artifacts::install(context, spec, id).await?;
     templates::render_all(context, spec, id).await?;
     let (spec, name) = (spec.clone(), id.task.clone());
     let alloc = AllocId(id.alloc);
     with_node(context, alloc, spec.namespace.clone(), move |node_settings, root| {
-        let start =
-            prepare::resolve(alloc, &spec, &name, 0, node_settings, root).map_err(|error| error.reason())?;
-        let paths = TaskPaths::new(&start, &spec.group.tasks[&name], &TaskDirs::new(root, &name));
-        paths.check_process()
+        prepare::resolve(alloc, &spec, &name, 0, node_settings, root).map_err(|error| error.reason())
     })
     .await
+}
+
+/// Checks a process task. An earlier task may provide what is missing, but only root can install a program under a
+/// system path.
+fn check_process(spec: &Spec, start: &StartSpec, node: &NodeSettings, root: &Path) -> Result<(), ExitReason> {
+    let name = &start.id.task;
+    let paths = TaskPaths::new(start, &spec.group.tasks[name], &TaskDirs::new(root, name));
+    let Err(reason) = paths.check_process() else { return Ok(()) };
+    let is_root = start.user.as_ref().map_or(nix::unistd::geteuid().is_root(), |user| user.uid == 0);
+    let may_be_root = |task: &Task| {
+        task.user.is_some() || task.container().is_some() || task.confinement.capabilities.is_some()
+    };
+    let has_root =
+        is_root || (node.users.allow_root && spec.group.tasks.values().any(|task| may_be_root(task)));
+    let is_exec = matches!(&reason, ExitReason::StartFailed { step, .. } if step == "exec");
+    let needs_root = |path: &PathBuf| {
+        let nearest = path.ancestors().find_map(|dir| dir.metadata().ok());
+        let is_closed = nearest.is_some_and(|meta| meta.uid() == 0 && meta.mode() & 0o022 == 0);
+        is_closed && proto::fs::is_system_path(path) && !path.starts_with(root)
+    };
+    let is_final = is_exec && !has_root && paths.candidates().iter().all(needs_root);
+    if is_final || !earlier_task_may_fix(&spec.group, name, &reason) { Err(reason) } else { Ok(()) }
 }
 
 /// The file system as a task will see it.
@@ -107,21 +139,24 @@ impl<'a> TaskPaths<'a> {
 
         let is_executable =
             |meta: &std::fs::Metadata| self.is_executable(meta).then_some(()).ok_or(Errno::EACCES);
-        if command.contains('/') {
-            return self
-                .check(&workdir.join(command), is_executable)
-                .map_err(|errno| failed("exec", command, errno));
-        }
-        let path = self.start.env.iter().find(|(name, _)| name == "PATH").map_or("", |(_, value)| value);
         let mut cause = Errno::ENOENT;
-        for dir in path.split(':') {
-            match self.check(&workdir.join(dir).join(command), is_executable) {
+        for path in self.candidates() {
+            match self.check(&path, is_executable) {
                 Ok(()) => return Ok(()),
+                Err(errno) if command.contains('/') => return Err(failed("exec", command, errno)),
                 Err(Errno::ENOENT | Errno::ENOTDIR) => {}
                 Err(errno) => cause = errno,
             }
         }
         Err(failed("exec", format_args!("{command} (searched in PATH)"), cause))
+    }
+
+    /// Returns the paths at which the executor looks for the program.
+    fn candidates(&self) -> Vec<PathBuf> {
+        let (command, workdir) =
+            (self.start.program.name(), self.start.workdir.as_deref().unwrap_or(Path::new("/")));
+        let search = self.start.env.iter().find(|(name, _)| name == "PATH" && !command.contains('/'));
+        search.map_or("", |(_, value)| value).split(':').map(|dir| workdir.join(dir).join(command)).collect()
     }
 
     fn check(
@@ -177,6 +212,22 @@ fn failed(step: &str, object: impl std::fmt::Display, errno: Errno) -> ExitReaso
 mod tests {
     use super::*;
     use crate::drivers::Bind;
+
+    #[test]
+    fn prestart_task_without_root_cannot_provide_a_system_program() {
+        use proto::model::{JobType, Lifecycle};
+        let mut spec = client_core::testing::spec(JobType::Service, &["init", "web"]);
+        spec.group.tasks.get_mut("init").unwrap().lifecycle = Lifecycle::Prestart { sidecar: false };
+        let node = prepare::tests::node_settings(Default::default());
+        let passes = |command: &str, uid| {
+            let mut start = StartSpec::new(attempt_id(AllocId(1), "web", 0), command, "/logs");
+            start.user = Some(crate::drivers::UserIds::with_own_group(uid));
+            start.env = vec![("PATH".into(), "/usr/bin:/bin".into())];
+            check_process(&spec, &start, &node, Path::new("/alloc")).is_ok()
+        };
+        assert!(!passes("pyhton3", 1000) && !passes("/usr/bin/pyhton3", 1000));
+        assert!(passes("pyhton3", 0) && passes("/opt/no-such-program", 1000) && passes("sh", 1000));
+    }
 
     #[test]
     fn mount_point_must_exist_unless_the_executor_creates_it() {
