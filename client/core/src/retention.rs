@@ -24,12 +24,49 @@ const KEEP_RUNS_PER_JOB: usize = 100;
 /// Maximum number of allocations of runs kept on disk. They do not count toward [`KEEP_RELEASED_MAX`].
 const KEEP_RUNS_MAX: usize = 5_000;
 
+/// A disk with fewer free inodes than this is low on space.
+pub const DISK_FREE_INODES: u64 = 64;
+
+/// How long working directories are kept for inspection, unless that is more than a tenth of the log retention.
+const KEEP_WORK_DIRS: Duration = Duration::from_secs(3600);
+
+/// The most that the working directories of all terminal allocations may use, however large the disk is.
+pub const WORK_DIRS_MAX: Usage = Usage { bytes: 100 << 20, inodes: 10_000 };
+
+/// An amount of disk space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+impl Usage {
+    fn combine(self, other: Self, operation: impl Fn(u64, u64) -> u64) -> Self {
+        Self { bytes: operation(self.bytes, other.bytes), inodes: operation(self.inodes, other.inodes) }
+    }
+
+    const fn fits(self, limit: Self) -> bool {
+        self.bytes <= limit.bytes && self.inodes <= limit.inodes
+    }
+}
+
+/// The files that a terminal allocation has left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leftovers {
+    /// `None` after the working directories were removed.
+    pub work_dirs: Option<Usage>,
+    pub logs: Usage,
+}
+
 /// A terminal allocation that still has files on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TerminalAlloc {
     pub id: AllocId,
-    /// The job and the run's ID, if the allocation is a run.
-    pub run: Option<(JobKey, u64)>,
+    pub job: JobKey,
+    /// The run's ID, if the allocation is a run.
+    pub run: Option<u64>,
+    /// `None` until they are measured.
+    pub leftovers: Option<Leftovers>,
     /// When the allocation ended, or the best available estimate.
     pub ended_at: Timestamp,
     /// When the servers acknowledged the terminal status. Until then the record must be kept, although the
@@ -92,9 +129,9 @@ pub fn expired(allocs: &[TerminalAlloc], now: Timestamp) -> Vec<AllocId> {
     let (mut expired, mut others, mut runs) = (Vec::new(), Vec::new(), Vec::new());
     let mut newer_runs: BTreeMap<&JobKey, BTreeSet<u64>> = BTreeMap::new();
     for (at, item) in released {
-        let rank = item.run.as_ref().map(|(job, run)| {
-            let seen = newer_runs.entry(job).or_default();
-            seen.insert(*run);
+        let rank = item.run.map(|run| {
+            let seen = newer_runs.entry(&item.job).or_default();
+            seen.insert(run);
             seen.len()
         });
         match rank {
@@ -109,6 +146,52 @@ pub fn expired(allocs: &[TerminalAlloc], now: Timestamp) -> Vec<AllocId> {
     expired.extend(others.into_iter().skip(KEEP_RELEASED_MAX));
     expired.reverse();
     expired
+}
+
+/// Returns the allocations whose working directories must go. The newest ones stay for a while, if together they
+/// need at most 1% of the `free` space and [`WORK_DIRS_MAX`].
+#[must_use]
+pub fn surplus_work_dirs(allocs: &[TerminalAlloc], free: Usage, now: Timestamp) -> Vec<AllocId> {
+    let (mut left, mut surplus) = (free.combine(WORK_DIRS_MAX, |free, max| max.min(free / 100)), Vec::new());
+    for alloc in oldest(allocs, allocs.len()).into_iter().rev() {
+        let Some(used) = alloc.leftovers.and_then(|it| it.work_dirs) else { continue };
+        let keep = KEEP_WORK_DIRS.min(alloc.retain / 10);
+        if used.fits(left) && alloc.released_at.is_none_or(|at| now.since(at) < keep) {
+            left = left.combine(used, u64::saturating_sub);
+        } else {
+            surplus.push(alloc.id);
+        }
+    }
+    surplus
+}
+
+/// Returns the allocations whose logs must go, so that logs take at most 10% of the space that would be `free`
+/// without them. The job with the largest logs loses its oldest ones first. The newest allocation of each job is
+/// exempt.
+#[must_use]
+pub fn surplus_logs(allocs: &[TerminalAlloc], free: Usage) -> Vec<TerminalAlloc> {
+    let logs = |alloc: &TerminalAlloc| alloc.leftovers.map(|it| it.logs).unwrap_or_default();
+    // Each allocation has the size of its logs and of the newer logs of its job, so the order is by job size, then age.
+    let (mut by_job, mut ranked, mut total) = (BTreeMap::new(), Vec::new(), Usage::default());
+    for alloc in oldest(allocs, allocs.len()).into_iter().rev() {
+        match by_job.get_mut(&alloc.job) {
+            None => drop(by_job.insert(alloc.job.clone(), Usage::default())),
+            Some(of_job) => {
+                *of_job = logs(&alloc).combine(*of_job, u64::saturating_add);
+                total = total.combine(logs(&alloc), u64::saturating_add);
+                ranked.push((*of_job, alloc));
+            }
+        }
+    }
+    let limit = free.combine(total, |free, used| free.saturating_add(used) / 10);
+    let lacks_bytes = total.bytes > limit.bytes;
+    ranked.sort_by_key(|(of_job, _)| if lacks_bytes { of_job.bytes } else { of_job.inodes });
+    let mut surplus = Vec::new();
+    while let Some((_, alloc)) = ranked.pop().filter(|_| !total.fits(limit)) {
+        total = total.combine(logs(&alloc), u64::saturating_sub);
+        surplus.push(alloc);
+    }
+    surplus
 }
 
 /// Returns up to `count` allocations in the order in which they ended. These are deleted first when disk
@@ -131,7 +214,9 @@ mod tests {
         let ended_at = Timestamp(ended_ms);
         TerminalAlloc {
             id: AllocId(id),
+            job: JobKey::new("default", "web"),
             run: None,
+            leftovers: None,
             ended_at,
             released_at: released.then_some(ended_at),
             retain: HOUR,
@@ -157,7 +242,8 @@ mod tests {
     #[test]
     fn frequent_runs_displace_only_their_own_logs() {
         let run = |job: String, id| TerminalAlloc {
-            run: Some((JobKey::new("default", job), id)),
+            job: JobKey::new("default", job),
+            run: Some(id),
             ..terminal(id, id, true)
         };
         for (jobs, kept) in [(1, KEEP_RUNS_PER_JOB), (60, KEEP_RUNS_MAX - 1)] {
@@ -167,6 +253,47 @@ mod tests {
             assert_eq!(expired.len(), 7_000 - kept);
             assert!(expired.iter().all(|id| (3..6_903).contains(&id.0)));
         }
+    }
+
+    const fn mebibytes(count: u64) -> Usage {
+        Usage { bytes: count << 20, inodes: 10 }
+    }
+
+    const fn free(count: u64) -> Usage {
+        Usage { inodes: u64::MAX, ..mebibytes(count) }
+    }
+
+    fn leaving(id: u64, job: &str, used: Usage) -> TerminalAlloc {
+        let leftovers = Some(Leftovers { work_dirs: Some(used), logs: used });
+        TerminalAlloc { job: JobKey::new("default", job), leftovers, ..terminal(id, id, true) }
+    }
+
+    #[test]
+    fn working_directories_stay_only_briefly_and_while_they_do_not_matter() {
+        let all =
+            [1, 40, 40, 40, 500].into_iter().zip(1..).map(|(size, id)| leaving(id, "a", mebibytes(size)));
+        let all: Vec<_> = all.chain([terminal(6, 6, true)]).collect();
+        let surplus =
+            |free, now| Vec::from_iter(surplus_work_dirs(&all, free, Timestamp(now)).iter().map(|id| id.0));
+        assert_eq!(surplus(free(1 << 20), 10), [5, 2]);
+        assert_eq!(surplus(free(200), 10), [5, 4, 3, 2]);
+        assert_eq!(surplus(Usage { inodes: 999, ..free(1 << 20) }, 10), [5, 4, 3, 2, 1]);
+        assert_eq!(
+            surplus(free(1 << 20), 361_000),
+            [5, 4, 3, 2, 1],
+            "a tenth of the log retention has passed"
+        );
+    }
+
+    #[test]
+    fn verbose_job_loses_its_own_old_logs_before_the_disk_is_low() {
+        let mut all = vec![leaving(1, "rare", mebibytes(1)), leaving(2, "rare", mebibytes(1))];
+        all.extend((3..=6).map(|id| leaving(id, "verbose", mebibytes(40))));
+        let surplus = |free| Vec::from_iter(surplus_logs(&all, free).iter().map(|alloc| alloc.id.0));
+        assert_eq!(surplus(free(2000)), [0u64; 0]);
+        assert_eq!(surplus(free(400)), [3, 4]);
+        assert_eq!(surplus(free(100)), [3, 4, 5], "the newest logs of each job stay");
+        assert_eq!(surplus(Usage { inodes: 200, ..free(2000) }), [3, 4]);
     }
 
     #[test]
@@ -189,13 +316,7 @@ mod tests {
         let (start, retain) = (Timestamp(1_800_000_000_000), Duration::from_secs(60));
         let mut ages = ReleaseAges::default();
         let mut is_expired = |step_ms, elapsed_ms| {
-            let mut all = [TerminalAlloc {
-                id: AllocId(1),
-                run: None,
-                ended_at: start,
-                released_at: Some(start),
-                retain,
-            }];
+            let mut all = [TerminalAlloc { retain, ..terminal(1, start.0, true) }];
             ages.correct(&mut all, start.shifted(step_ms), BootTime(elapsed_ms));
             !expired(&all, start.shifted(step_ms)).is_empty()
         };

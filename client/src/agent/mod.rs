@@ -125,6 +125,7 @@ impl Agent {
             outbox: outbox.clone(),
             ports: Default::default(),
             stopping: Default::default(),
+            gc_due: Default::default(),
             registry: services.clone().map(|services| (identity.id, services)),
             clock: config.clock,
             may_start,

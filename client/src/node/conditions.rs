@@ -102,11 +102,10 @@ impl DiskProber {
 /// says whether to write to it.
 fn probe_path(path: &Path, disk_usage: &DiskUsage, write: Option<bool>) -> DiskProbe {
     let device = path.metadata().map(|found| found.dev()).ok();
-    let usage = device.zip(disk_usage.read(path)).map(|(device, space)| {
-        let found = rustix::fs::statvfs(path).ok();
-        // File systems that allocate inodes on demand, such as Btrfs, report a total of zero.
-        let free_inodes = found.filter(|found| found.f_files > 0).map(|found| found.f_favail);
-        DiskProbe::Usage { device, space, free_inodes }
+    let usage = device.zip(disk_usage.read(path)).map(|(device, space)| DiskProbe::Usage {
+        device,
+        space,
+        free_inodes: DiskUsage::free_inodes(path),
     });
     match (write.map(|really| try_write(path, really)), usage) {
         (Some(Err(Errno::NOSPC)), Some(usage)) if usage.is_full(false) => usage,

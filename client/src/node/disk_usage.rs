@@ -29,6 +29,14 @@ impl DiskUsage {
         }
     }
 
+    /// Returns the free inodes of the file system that contains `path`, or `None` if they are not limited. Blocks on
+    /// disk I/O.
+    #[must_use]
+    pub fn free_inodes(path: &Path) -> Option<u64> {
+        // File systems that allocate inodes on demand, such as Btrfs, report a total of zero.
+        rustix::fs::statvfs(path).ok().filter(|found| found.f_files > 0).map(|found| found.f_favail)
+    }
+
     /// Returns the usage of the file system that contains `path`, or `None` if it is unavailable. Blocks on
     /// disk I/O.
     #[must_use]

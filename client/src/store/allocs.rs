@@ -1,9 +1,11 @@
 //! Stores allocation records in `DATA_DIR/allocs/<id>/record`.
 
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use client_core::retention::{Leftovers, Usage, WORK_DIRS_MAX};
 use proto::ids::AllocId;
 use proto::time::Timestamp;
 
@@ -14,6 +16,9 @@ use super::record::{Record, RecordError, VERSION};
 /// Maximum size of an allocation record. A job has at most 192 KiB, and each task adds at most 4 KiB of
 /// output.
 const RECORD_BYTES_MAX: u64 = 1 << 20;
+
+/// The parts of an allocation's directory whose size its tasks control.
+const WORK_DIRS: [&str; 4] = ["tasks", "shared", "files", "artifacts"];
 
 /// The allocation records of one data directory. All reads and writes block on disk I/O.
 #[derive(Clone, Debug)]
@@ -121,14 +126,35 @@ impl AllocStore {
         file::replace(&self.path(record.id), &record.encode())
     }
 
-    /// Removes an allocation's directory. The record is deleted first, so a crash leaves only a directory
-    /// without a record, which is treated as garbage.
+    /// Removes an allocation's directory. The large parts are deleted before the record, so that the next agent
+    /// finds them after a crash.
     ///
     /// # Errors
     /// Fails on an I/O error. Calling it again resumes the removal.
     pub fn remove(&self, id: AllocId) -> io::Result<()> {
+        self.remove_work_dirs(id).and(self.remove_logs(id))?;
         proto::fs::remove_tree(&self.path(id))?;
         proto::fs::remove_tree(&self.dir.alloc(id))
+    }
+
+    /// Removes the directories to which the tasks of an allocation can write. Enters no mount point.
+    ///
+    /// # Errors
+    /// Fails on an I/O error. Calling it again resumes the removal.
+    pub fn remove_work_dirs(&self, id: AllocId) -> io::Result<()> {
+        WORK_DIRS.map(|name| remove_unless_mounted(&self.dir.alloc(id).join(name))).into_iter().collect()
+    }
+
+    /// Measures the files of an allocation that has ended.
+    #[must_use]
+    pub fn leftovers(&self, id: AllocId) -> Leftovers {
+        let dir = self.dir.alloc(id);
+        // A tree that is too deep, too large or unreadable is not kept.
+        let work_dirs = measure(WORK_DIRS.map(|name| dir.join(name)).into());
+        Leftovers {
+            work_dirs: Some(work_dirs.unwrap_or(Usage { bytes: u64::MAX, inodes: u64::MAX })),
+            logs: measure(vec![dir.join("logs")]).unwrap_or(WORK_DIRS_MAX),
+        }
     }
 
     /// Removes only the logs of an allocation.
@@ -154,6 +180,36 @@ impl AllocStore {
     fn path(&self, id: AllocId) -> PathBuf {
         self.dir.alloc(id).join("record")
     }
+}
+
+/// Removes a tree. Unlike [`proto::fs::remove_tree`], it fails if the root is a mount point.
+///
+/// # Errors
+/// The first I/O error.
+pub fn remove_unless_mounted(dir: &Path) -> io::Result<()> {
+    match std::fs::remove_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Err(error),
+        _ => proto::fs::remove_tree(dir),
+    }
+}
+
+/// Adds up the entries below the directories, without following links. Returns `None` after an error, or if there
+/// are more entries than [`WORK_DIRS_MAX`] allows.
+fn measure(mut dirs: Vec<PathBuf>) -> Option<Usage> {
+    let mut used = Usage::default();
+    dirs.retain(|dir| dir.is_dir());
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(dir).ok()? {
+            let entry = entry.ok()?;
+            let meta = entry.metadata().ok()?;
+            used = Usage { bytes: used.bytes + meta.blocks() * 512, inodes: used.inodes + 1 };
+            if used.inodes > WORK_DIRS_MAX.inodes {
+                return None;
+            }
+            dirs.extend(meta.is_dir().then(|| entry.path()));
+        }
+    }
+    Some(used)
 }
 
 pub(super) fn create_alloc_dir(dir: &Path) -> io::Result<()> {
@@ -258,7 +314,7 @@ mod tests {
         std::fs::create_dir_all(volume.join("kept")).expect("create directory");
         std::fs::create_dir_all(&target).expect("create directory");
         mount(Some(&volume), &target, none, MsFlags::MS_BIND, none).expect("mount");
-        let removed = store.remove(AllocId(1));
+        let removed = store.remove_work_dirs(AllocId(1)).or_else(|_| store.remove(AllocId(1)));
         umount(&target).expect("unmount");
         assert!(removed.is_err() && volume.join("kept").exists());
     }

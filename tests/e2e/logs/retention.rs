@@ -69,6 +69,27 @@ fn low_disk_removes_only_logs_of_terminal_allocations() {
     });
 }
 
+/// Each run needs more than half of the disk, and one fills it completely.
+#[test]
+fn ended_runs_leave_room_for_the_next_and_keep_their_logs() {
+    with_own_mounts(|| {
+        let mut cluster = Cluster::start_with_long_timeout(0);
+        let _disk = cluster.add_agent_on_disk(32 << 20);
+        cluster.wait_for_nodes(1);
+        let script = "echo started; head -c $MINIJOB_PARAM_SIZE /dev/zero > big";
+        cluster.submit(&job::with("report", "batch", 1, script, "parameters: {size: {}}"));
+        for (size, code) in [("20M", 0), ("20M", 0), ("40M", 1), ("20M", 0)] {
+            let run = cluster.run(&["dispatch", "report", "--wait", &format!("size={size}")]);
+            assert_eq!(run.code, code, "{run:?}");
+            until(Duration::from_secs(5), "the working directory is removed", || {
+                let left = log_dirs(&cluster, 0).iter().any(|logs| logs.with_file_name("tasks").exists());
+                if left { Err("it exists".to_owned()) } else { Ok(()) }
+            });
+        }
+        assert_eq!(cluster.run(&["logs", "report", "--run", "2"]).stdout, "started\n");
+    });
+}
+
 /// Returns the log directories on a node.
 fn log_dirs(cluster: &Cluster, agent: usize) -> Vec<PathBuf> {
     let allocs = std::fs::read_dir(cluster.agent_dir(agent).join("allocs")).into_iter().flatten().flatten();

@@ -588,6 +588,27 @@ async fn full_disk_deletes_logs_of_oldest_terminal_allocation_first() {
     assert_eq!(logs(&fixture), [13], "a running allocation keeps its logs");
 }
 
+#[tokio::test(start_paused = true)]
+async fn working_directories_go_long_before_logs() {
+    let mut fixture = Fixture::new().await;
+    let root = fixture.dir.path().join("allocs");
+    let path = |id: u64, name: &str| root.join(AllocId(id).to_string()).join(name);
+    fixture.free.store(2 << 30, Ordering::Relaxed);
+    for (id, script, bytes) in
+        [(1, "run 1s; exit 1", 30 << 20), (2, "run 1s", 10), (3, "run forever", 30 << 20)]
+    {
+        fixture.run(id, with_attempts(0, scripted(JobType::Batch, &[("work", script)]))).await;
+        fixture.until(id, "running", |status| status.state == AllocState::Running).await;
+        std::fs::write(path(id, "tasks/work/output"), vec![1; bytes]).expect("write file");
+    }
+    let having = |name: &str| Vec::from_iter((1..=3).filter(|id| path(*id, name).exists()));
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(having("tasks"), [2, 3], "a large directory goes at once");
+    fixture.assign(vec![], vec![1, 2]).await;
+    tokio::time::sleep(Duration::from_secs(3700)).await;
+    assert_eq!((having("tasks"), having("shared"), having("logs")), (vec![3], vec![3], vec![1, 2, 3]));
+}
+
 /// Makes the position file unwritable, even for root.
 fn block_position(fixture: &Fixture) -> std::path::PathBuf {
     let path = fixture.dir.path().join("position");

@@ -7,6 +7,7 @@ use std::time::Duration;
 use client_core::alloc_status::alloc_state;
 use client_core::hold::PrepareFailure;
 use client_core::lifecycle::{self, has_ended};
+use client_core::retention::Leftovers;
 use client_core::spec::Spec;
 use client_core::starts::{Inputs, Starts};
 use client_core::task_machine::{self, Now, Phase, TaskEvent, TaskPolicy};
@@ -52,6 +53,10 @@ pub enum Message {
     Confirmed(BootTime),
     /// The servers have recorded that the allocation is terminal.
     Release,
+    /// Delete the working directories of the ended allocation.
+    RemoveWorkDirs,
+    /// The files of the ended allocation were measured.
+    Measured(Leftovers),
     /// Delete the allocation's data and end the actor.
     Remove,
 }
@@ -67,6 +72,8 @@ pub struct Shared {
     /// The node ID and desired services for registration. `None` if no registry is configured.
     pub registry: Option<(NodeId, Arc<DesiredServices>)>,
     pub clock: Clock,
+    /// Signals that the files of an ended allocation have changed.
+    pub gc_due: Notify,
     /// False after a reboot, until the servers have sent a complete set of assignments. No task starts until
     /// then.
     pub may_start: watch::Receiver<bool>,
@@ -186,6 +193,9 @@ pub(super) struct Alloc {
     pub(super) is_reattaching: bool,
     /// Cancels the preparation of a held allocation when dropped.
     pub(super) preparation: Option<DropGuard>,
+    pub(super) leftovers: Option<Leftovers>,
+    /// Whether a [`Message::Measured`] is outstanding.
+    pub(super) is_measuring: bool,
     /// Whether clients may have used the allocation. An earlier agent process may have seen its checks pass.
     pub(super) may_have_served: bool,
     /// Signals that a registry has accepted or refused a service, or that a stop is no longer delayed.
@@ -203,6 +213,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         status: initial_status,
         running: BTreeMap::new(),
         released_at: record.released_at,
+        leftovers: None,
     });
     let mut alloc = Alloc {
         may_have_served: record.tasks.values().any(|task| task.attempt > 0),
@@ -225,6 +236,8 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         guard: BTreeMap::new(),
         is_reattaching: true,
         preparation: None,
+        leftovers: None,
+        is_measuring: false,
         report_due: Arc::default(),
     };
     alloc.reserve_ports();
@@ -299,9 +312,19 @@ impl Alloc {
                 if self.record.released_at.is_none() {
                     self.record.released_at = Some(self.shared.clock.wall());
                     self.save().await;
+                    // The containers may be what fills the disk, and the servers have recorded the end.
+                    if !self.is_saved() {
+                        self.remove_containers();
+                    }
                     self.shared.outbox.remove(self.record.id);
                     self.publish();
                 }
+            }
+            Message::RemoveWorkDirs => self.measure(true),
+            Message::Measured(leftovers) => {
+                (self.leftovers, self.is_measuring) = (Some(leftovers), false);
+                self.publish();
+                self.shared.gc_due.notify_one();
             }
             // Handled by the main loop.
             Message::Remove => {}
@@ -431,6 +454,7 @@ impl Alloc {
             status,
             running: tasks.map(|(name, task)| (name.clone(), task.attempt)).collect(),
             released_at: self.record.released_at,
+            leftovers: self.leftovers,
         });
     }
 }

@@ -6,13 +6,15 @@
 use std::time::Duration;
 
 use client_core::lifecycle::has_ended;
+use client_core::retention::Leftovers;
 use client_core::starts::{Step, Stop};
 use client_core::task_machine::{Effect, TaskEvent};
 use proto::model::{AllocState, ExitReason};
 use proto::time::BootTime;
 use tokio_util::sync::CancellationToken;
 
-use super::alloc::Alloc;
+use super::alloc::{Alloc, Message};
+use crate::node::problems::Problem;
 use crate::runner::tasks::artifacts;
 use crate::runner::tasks::perform::{self, attempt_id};
 use crate::store::file::FileError;
@@ -184,13 +186,11 @@ impl Alloc {
     /// Removes the allocation's containers and artifacts once its end is saved. They are kept across a host shutdown.
     pub(super) fn release_if_ended(&mut self) {
         let is_saved = self.is_saved() && !self.record.flags.node_shutdown;
-        let has_containers = self.spec.group.tasks.values().any(|task| task.container().is_some());
-        if is_saved && has_containers && has_ended(&self.record.tasks) && self.record.released_at.is_none() {
-            let (driver, id) = (self.shared.tasks.driver.clone(), self.record.id);
-            self.operations.push(Box::pin(async move {
-                driver.release(id).await;
-                None
-            }));
+        if is_saved && self.record.released_at.is_none() {
+            self.remove_containers();
+        }
+        if self.leftovers.is_none() {
+            self.measure(false);
         }
         let has_artifacts = self.spec.group.tasks.values().any(|task| !task.artifacts.is_empty());
         if is_saved && has_artifacts && has_ended(&self.record.tasks) {
@@ -200,6 +200,46 @@ impl Alloc {
                 None
             }));
         }
+    }
+
+    pub(super) fn remove_containers(&mut self) {
+        let has_containers = self.spec.group.tasks.values().any(|task| task.container().is_some());
+        if has_containers && self.has_ended_for_good() {
+            let (driver, id) = (self.shared.tasks.driver.clone(), self.record.id);
+            self.operations.push(Box::pin(async move {
+                driver.release(id).await;
+                None
+            }));
+        }
+    }
+
+    /// Tasks that a host shutdown has stopped continue after the reboot.
+    fn has_ended_for_good(&self) -> bool {
+        has_ended(&self.record.tasks) && !self.record.flags.node_shutdown
+    }
+
+    /// Measures the files of an ended allocation, after removing its working directories if `removes` is set. It
+    /// does not wait for a save, which fails while those directories fill the disk.
+    pub(super) fn measure(&mut self, removes: bool) {
+        if !self.has_ended_for_good() || std::mem::replace(&mut self.is_measuring, true) {
+            return;
+        }
+        let (tasks, id, inbox) = (self.shared.tasks.clone(), self.record.id, self.sender.clone());
+        let (store, conditions) = (tasks.store.clone(), tasks.conditions.of(id));
+        let measure = move || {
+            if removes && let Err(error) = store.remove_work_dirs(id) {
+                let message =
+                    format!("cannot remove the working directories of an ended allocation: {error}");
+                conditions.raise("cleanup", Problem::one_time(message));
+            }
+            let found = store.leftovers(id);
+            // A failed removal is repeated only when the logs expire.
+            Leftovers { work_dirs: found.work_dirs.filter(|_| !removes), ..found }
+        };
+        self.operations.push(Box::pin(async move {
+            inbox.send(Message::Measured(tasks.run_blocking(measure).await.ok()?)).await;
+            None
+        }));
     }
 
     fn begin_stop(&mut self, task: &str, attempt: u32) {

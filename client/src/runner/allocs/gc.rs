@@ -1,17 +1,18 @@
-//! Removes terminal allocations when their retention expires or disk space is low.
+//! Removes the files of terminal allocations when their retention expires or they take too much disk space.
 
-use client_core::retention::{self, DiskSpace, TerminalAlloc};
+use client_core::retention::{self, DISK_FREE_INODES, DiskSpace, TerminalAlloc, Usage};
 use proto::ids::AllocId;
 
 use super::alloc::Message as ToAlloc;
 use super::manager::Manager;
+use crate::node::disk_usage::DiskUsage;
 
 /// Number of terminal allocations whose logs are removed before free space is measured again.
 const DISK_FREED_AT_ONCE: usize = 10;
 
 impl Manager {
-    /// Removes terminal allocations whose retention has expired. If disk space is low, also removes the logs
-    /// of the oldest ones.
+    /// Removes terminal allocations whose retention has expired. Then frees space: first the working
+    /// directories, then the logs.
     pub(super) async fn collect_garbage(&mut self) {
         self.sync_secrets(Default::default()).await;
         let mut candidates: Vec<TerminalAlloc> =
@@ -26,21 +27,45 @@ impl Manager {
         candidates.retain(|candidate| {
             candidate.released_at.is_some() || !self.logs_removed.contains(&candidate.id)
         });
-        if !candidates.is_empty() && self.is_disk_low().await {
-            for candidate in retention::oldest(&candidates, DISK_FREED_AT_ONCE) {
-                tracing::warn!(alloc = %candidate.id, "low disk space; removing the logs of a terminal allocation");
-                match candidate.released_at {
-                    Some(_) => self.remove(candidate.id).await,
-                    None => self.remove_logs(candidate.id).await,
-                }
+        if candidates.is_empty() {
+            return;
+        }
+        let (free, is_low) = self.free_space().await;
+        let work_dirs = retention::surplus_work_dirs(&candidates, free, wall);
+        for id in &work_dirs {
+            self.send_to(*id, ToAlloc::RemoveWorkDirs).await;
+        }
+        let is_measuring = candidates.iter().any(|candidate| candidate.leftovers.is_none());
+        // The end of a removal or a measurement starts another pass, which sees the space that was freed.
+        if !work_dirs.is_empty() || (is_low && is_measuring) {
+            return;
+        }
+        let mut surplus = retention::surplus_logs(&candidates, free);
+        if is_low {
+            let tasks = self.shared.tasks.clone();
+            let limits = tasks.settings.borrow().artifacts;
+            self.spawn_background(async move { drop(tasks.artifacts.evict(limits).await) });
+        }
+        if is_low && surplus.is_empty() {
+            surplus = retention::oldest(&candidates, DISK_FREED_AT_ONCE);
+        }
+        for candidate in surplus {
+            tracing::warn!(alloc = %candidate.id, "low disk space; removing the logs of a terminal allocation");
+            match candidate.released_at {
+                Some(_) => self.remove(candidate.id).await,
+                None => self.remove_logs(candidate.id).await,
             }
         }
     }
 
-    async fn is_disk_low(&self) -> bool {
+    /// Returns the free space of the allocations' disk, and whether it is low. An unknown amount is unlimited.
+    async fn free_space(&self) -> (Usage, bool) {
         let (disk_usage, path) = (self.disk_usage.clone(), self.shared.tasks.store.root());
-        let space = self.shared.tasks.run_blocking(move || disk_usage.read(&path)).await;
-        space.is_ok_and(|space| space.is_some_and(DiskSpace::is_low))
+        let read = move || (disk_usage.read(&path), DiskUsage::free_inodes(&path));
+        let (space, inodes) = self.shared.tasks.run_blocking(read).await.unwrap_or_default();
+        let (space, inodes) = (space.filter(|space| space.total > 0), inodes.unwrap_or(u64::MAX));
+        let free = Usage { bytes: space.map_or(u64::MAX, |space| space.free), inodes };
+        (free, space.is_some_and(DiskSpace::is_low) || inodes < DISK_FREE_INODES)
     }
 
     async fn remove(&mut self, id: AllocId) {

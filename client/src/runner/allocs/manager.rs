@@ -36,6 +36,9 @@ const MANAGER_INBOX: usize = 64;
 /// How often terminal allocations are garbage collected. A disk can fill within minutes.
 const GC_INTERVAL: Duration = Duration::from_secs(10);
 
+/// How soon garbage is collected after an allocation has ended. Allocations that end together share one pass.
+const GC_DELAY: Duration = Duration::from_millis(100);
+
 /// The dependencies and initial state of the manager.
 pub struct ManagerConfig {
     pub shared: Arc<Shared>,
@@ -166,7 +169,7 @@ impl Manager {
         let mut gc = tokio::time::interval(GC_INTERVAL);
         let mut save = tokio::time::interval(SAVE_RETRY);
         save.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut driver_alive = true;
+        let (mut driver_alive, mut is_gc_due) = (true, false);
         loop {
             tokio::select! {
                 () = token.cancelled() => return self.sync_secrets(BTreeSet::new()).await,
@@ -179,7 +182,13 @@ impl Manager {
                     None => driver_alive = false,
                 },
                 _ = sweep.tick() => self.begin_sweep(),
-                _ = gc.tick() => self.collect_garbage().await,
+                _ = gc.tick() => {
+                    is_gc_due = false;
+                    self.collect_garbage().await;
+                }
+                () = self.shared.gc_due.notified() => if !std::mem::replace(&mut is_gc_due, true) {
+                    gc.reset_after(GC_DELAY);
+                },
                 _ = save.tick() => self.save().await,
             }
         }
@@ -419,7 +428,7 @@ impl Manager {
         });
     }
 
-    async fn send_to(&self, id: AllocId, message: ToAlloc) {
+    pub(super) async fn send_to(&self, id: AllocId, message: ToAlloc) {
         if let Some(handle) = self.allocs.get(&id) {
             handle.send(message).await;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use client_core::assignments::LocalAlloc;
-use client_core::retention::{self, TerminalAlloc};
+use client_core::retention::{self, Leftovers, TerminalAlloc};
 use client_core::spec::Spec;
 use proto::ids::{AllocId, ClusterEpoch, JobKey};
 use proto::model::{AllocState, AllocStatus, Resources};
@@ -23,6 +23,8 @@ pub struct View {
     pub running: BTreeMap<String, u32>,
     /// When the servers confirmed that the allocation is terminal.
     pub released_at: Option<Timestamp>,
+    /// The allocation's files, which are measured after its end.
+    pub leftovers: Option<Leftovers>,
 }
 
 impl View {
@@ -39,11 +41,9 @@ impl View {
         let retain = retention::retain(&self.spec.group);
         self.status.state.is_terminal().then(|| TerminalAlloc {
             id: self.status.id,
-            run: self
-                .spec
-                .run
-                .as_ref()
-                .map(|run| (JobKey::new(&self.spec.namespace, &self.spec.job), run.id)),
+            job: JobKey::new(&self.spec.namespace, &self.spec.job),
+            run: self.spec.run.as_ref().map(|run| run.id),
+            leftovers: self.leftovers,
             ended_at: ended_at.or(self.released_at).unwrap_or(Timestamp(0)),
             released_at: self.released_at,
             retain,

@@ -24,6 +24,7 @@ use super::{privileges, user};
 use crate::artifacts::{Installation, TaskNetwork};
 use crate::drivers::{AttemptId, Bind, UserIds};
 use crate::node::problems::Problem;
+use crate::store::allocs::remove_unless_mounted;
 
 const MARKER: &str = "installed";
 /// The name of a mounted artifact in its own directory.
@@ -88,13 +89,9 @@ pub async fn remove(context: &Context, spec: &Spec, alloc: AllocId) {
 
 async fn remove_dirs(context: &Context, alloc: AllocId, task: &str) {
     let dirs = TaskDirs::new(&context.store.alloc_dir(alloc), task);
-    // `remove_tree` would enter a mount point at its root.
-    let remove = |dir: &Path| match std::fs::remove_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Err(error),
-        _ => proto::fs::remove_tree(dir),
-    };
-    if let Ok(Err(error)) =
-        context.run_blocking(move || remove(&dirs.artifacts).and(remove(&dirs.task))).await
+    if let Ok(Err(error)) = context
+        .run_blocking(move || remove_unless_mounted(&dirs.artifacts).and(remove_unless_mounted(&dirs.task)))
+        .await
     {
         tracing::warn!(%alloc, task, %error, "cannot remove the task's artifacts");
     }
