@@ -61,4 +61,14 @@ fn run_build_builds_images_before_submitting() {
         "{broken:?}"
     );
     assert_eq!(version(), 2, "nothing was submitted");
+
+    let images = || {
+        let listed = docker.call("GET /images/json", &json!(null)).expect("Docker responds").to_string();
+        listed.matches("built-web:").count() - listed.matches("built-web:latest").count()
+    };
+    put("Dockerfile", &format!("FROM {IMAGE}\nCMD exec sleep 1000\n"));
+    assert_eq!((run(&["--build"]).code, images()), (0, 3), "a rollback needs the earlier images");
+    assert_eq!(cluster.run(&["stop", "--purge", "--wait", "built"]).code, 0);
+    let again = run(&["--build"]);
+    assert_eq!((again.code, images()), (0, 1), "{again:?}");
 }

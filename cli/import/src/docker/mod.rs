@@ -8,7 +8,7 @@ mod push;
 use std::path::Path;
 
 use bollard::Docker;
-use bollard::query_parameters::TagImageOptions;
+use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptions};
 use client::drivers::docker::daemon::Daemon;
 use client::drivers::docker::images::{Config, Images, PullRequest, registry_digest};
 use proto::error::{Error, Kind};
@@ -98,6 +98,32 @@ impl LocalDocker {
         let options = TagImageOptions { repo: Some(name.familiar()), tag: name.tag.clone() };
         let tagged = self.client().await?.tag_image(id, Some(options)).await;
         tagged.map_err(|error| self.to_error(error))
+    }
+
+    /// Returns the ID and the name for each tag of the images that have a label, given as `KEY=VALUE`.
+    ///
+    /// # Errors
+    /// [`Kind::Refused`] with Docker's error message.
+    pub async fn tags_with_label(&self, label: String) -> Result<Vec<(String, String)>, Error> {
+        let filters = Some([("label".to_owned(), vec![label])].into());
+        let images =
+            self.client().await?.list_images(Some(ListImagesOptions { filters, ..Default::default() })).await;
+        let images = images.map_err(|error| self.to_error(error))?.into_iter();
+        Ok(images
+            .flat_map(|image| image.repo_tags.into_iter().map(move |tag| (image.id.clone(), tag)))
+            .collect())
+    }
+
+    /// Removes a tag, and the image if it has no other tag. Returns `false` if a container uses the image.
+    ///
+    /// # Errors
+    /// [`Kind::Refused`] with Docker's error message.
+    pub async fn remove_tag(&self, name: &str) -> Result<bool, Error> {
+        match self.client().await?.remove_image(name, None::<RemoveImageOptions>, None).await {
+            Ok(_) => Ok(true),
+            Err(bollard::errors::Error::DockerResponseServerError { status_code: 409, .. }) => Ok(false),
+            Err(error) => Err(self.to_error(error)),
+        }
     }
 
     /// Pushes an image to the registry in its name, using Docker's stored credentials. `on_progress` receives

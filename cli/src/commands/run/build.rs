@@ -3,7 +3,9 @@
 use import::compose::ProjectInfo;
 use import::docker::LocalDocker;
 use import::image_build::Build;
+use proto::api::jobs::{ExportJob, JobHistory};
 use proto::error::{Error, Kind};
+use proto::ids::JobKey;
 use proto::model::{ImageName, Job, Pull};
 
 use super::docker::Args;
@@ -11,8 +13,11 @@ use super::local_node;
 use crate::api_client::Servers;
 use crate::output::{Line, Progress, Tone};
 
+/// The image label that names the job. It also gives each job its own images, so no job loses one to another's cleanup.
+const JOB_LABEL: &str = "minijob.built_for";
+
 /// Builds the images of the compose projects and updates the jobs to use them. Without `--push`, pins the
-/// jobs to this node.
+/// jobs to this node. Removes the earlier images that no version of their job needs.
 ///
 /// # Errors
 /// Fails on the first image that cannot be built or pushed. Nothing is submitted in that case.
@@ -40,8 +45,12 @@ pub(super) async fn build(
             }
         }
     }
+    let mut built = Vec::new();
     for build in builds {
-        let image = build_image(build, args.push.as_deref(), local, progress).await?;
+        let mut build = build.clone();
+        let key = jobs.iter().find(|job| needs(job, &build)).map(|job| job.key.clone());
+        build.labels.extend(key.iter().map(|key| (JOB_LABEL.to_owned(), key.to_string())));
+        let image = build_image(&build, args.push.as_deref(), local, progress).await?;
         for container in
             jobs.iter_mut().flat_map(Job::containers_mut).filter(|other| other.image == build.image)
         {
@@ -51,8 +60,51 @@ pub(super) async fn build(
                 container.pull = Pull::Never;
             }
         }
+        built.push(image);
+    }
+    for Job { key, .. } in jobs {
+        if let Err(error) = remove_old_images(key, &built, local, servers, progress).await {
+            progress.text(&format!("{key}: cannot remove the images of earlier builds: {}", error.message));
+        }
     }
     Ok(())
+}
+
+/// Removes the images that were built for a job, except those in `built` and those of its retained versions.
+async fn remove_old_images(
+    job: &JobKey,
+    built: &[String],
+    local: &LocalDocker,
+    servers: &Servers,
+    progress: &mut Progress,
+) -> Result<(), Error> {
+    let mut old = local.tags_with_label(format!("{JOB_LABEL}={job}")).await?;
+    // Other tags are the user's.
+    old.retain(|(id, tag)| tag.ends_with(&content_hash(id)) && !built.contains(tag));
+    if old.is_empty() {
+        return Ok(());
+    }
+    let (name, namespace) = (job.name.to_string(), job.namespace.to_string());
+    let versions = match servers.send(&JobHistory { name: name.clone(), namespace: namespace.clone() }).await
+    {
+        Err(error) if error.kind == Kind::NotFound => Vec::new(),
+        history => history?.items,
+    };
+    for version in versions.iter().map(|it| Some(it.version)) {
+        let export =
+            servers.send(&ExportJob { name: name.clone(), namespace: namespace.clone(), version }).await?;
+        old.retain(|(_, tag)| !export.job_file.contains(tag));
+    }
+    for (_, tag) in old {
+        if local.remove_tag(&tag).await? {
+            progress.text(&format!("{job}: removed image {tag}, which no retained version uses"));
+        }
+    }
+    Ok(())
+}
+
+fn content_hash(id: &str) -> String {
+    id.trim_start_matches("sha256:").chars().take(12).collect()
 }
 
 /// Builds one image, pushes it if there is a registry, and returns the name for the job to use.
@@ -89,7 +141,7 @@ async fn build_image(
 /// Returns the name of a built image, tagged with its content hash. New content therefore creates a new job
 /// version, identical content restarts nothing, and a rollback finds its old image.
 fn full_name(name: &ImageName, id: &str, registry: Option<&str>) -> Result<ImageName, Error> {
-    let content: String = id.trim_start_matches("sha256:").chars().take(12).collect();
+    let content = content_hash(id);
     let tag = match name.tag.as_deref() {
         None | Some("latest") => content,
         Some(tag) => format!("{tag}-{content}"),
