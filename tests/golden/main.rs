@@ -319,7 +319,11 @@ fn deployments(history: &mut History) {
 
 /// Cancels one drain, and starts another that migrates an allocation.
 fn drains(history: &mut History) {
-    let begin = |deadline, message: &str| DrainStep::Begin { deadline, message: message.into() };
+    let begin = |deadline, message: &str| DrainStep::Begin {
+        deadline,
+        maintenance_timeout: None,
+        message: message.into(),
+    };
     let mut tidy = job("tidy", 1);
     for group in tidy.groups.values_mut() {
         let time = Duration::from_secs;

@@ -105,7 +105,10 @@ impl World {
 
     /// Starts a drain and runs the controllers once.
     pub fn drain(&mut self, node: NodeId, deadline: Option<Duration>) {
-        self.apply(Kind::DrainNode { node, step: DrainStep::Begin { deadline, message: String::new() } });
+        self.apply(Kind::DrainNode {
+            node,
+            step: DrainStep::Begin { deadline, maintenance_timeout: None, message: String::new() },
+        });
         self.advance(0);
     }
 

@@ -1,7 +1,7 @@
 //! Bugs that are injected around the production code, to prove that each promise can detect a violation.
 
 use proto::view::JobStatus;
-use server_core::state::{Applied, Command, DeploymentAction, Kind, State};
+use server_core::state::{Applied, Command, DeploymentAction, DrainStep, Kind, State};
 
 use crate::job::{Canary, Layout};
 use crate::script::{self, Action, Script};
@@ -28,6 +28,10 @@ pub enum Bug {
     IgnoresMaxParallel,
     /// Canaries are promoted without the user.
     PromotesByItself,
+    /// Alerts resume one second after a drain.
+    EndsMaintenanceAtOnce,
+    /// Alerts stay off for a day after a drain, whatever the user has asked for.
+    ProlongsMaintenance,
     /// `deployment pause` succeeds without an effect.
     IgnoresPause,
     /// The status does not mention the copies that are missing.
@@ -45,6 +49,8 @@ const BUGS: [(&str, Bug); promises::ALL.len()] = [
     ("convergence", Bug::MissesUncordon),
     ("healthy_minimum", Bug::IgnoresMaxParallel),
     ("promotion", Bug::PromotesByItself),
+    ("quiet_maintenance", Bug::EndsMaintenanceAtOnce),
+    ("maintenance_timeout", Bug::ProlongsMaintenance),
     ("pause", Bug::IgnoresPause),
     ("unavailable_nodes", Bug::HidesMissingCopies),
     ("single_writer", Bug::IgnoresUnknownCopies),
@@ -60,6 +66,7 @@ impl Bug {
             Self::MissesUncordon => layout == Layout::Volume && has(|it| matches!(it, Action::Drain(_))),
             Self::IgnoresMaxParallel => layout != Layout::DynamicPort,
             Self::PromotesByItself => script.shape.canary == Canary::Manual,
+            Self::EndsMaintenanceAtOnce | Self::ProlongsMaintenance => true,
             Self::IgnoresPause => has(|it| *it == Action::Command(script::Command::Pause)),
             Self::FailsOnNodeLoss | Self::HidesMissingCopies => {
                 layout != Layout::DynamicPort && has(|it| matches!(it, Action::Disconnect(_)))
@@ -103,6 +110,14 @@ impl Bug {
             }
             (Self::MissesUncordon, Kind::NodeEligibility { .. } | Kind::DrainNode { .. }) => {
                 Applied { changes: Default::default(), ..state.apply(command) }
+            }
+            (
+                Self::EndsMaintenanceAtOnce | Self::ProlongsMaintenance,
+                Kind::DrainNode { step: DrainStep::Begin { maintenance_timeout, .. }, .. },
+            ) => {
+                let seconds = if self == Self::ProlongsMaintenance { 24 * 3600 } else { 1 };
+                *maintenance_timeout = Some(std::time::Duration::from_secs(seconds));
+                state.apply(command)
             }
             (Self::IgnoresPause, Kind::ChangeDeployment { action: DeploymentAction::Pause, .. }) => {
                 let applied = state.apply(command);

@@ -21,6 +21,7 @@ mod generate;
 mod history;
 mod injected_bugs;
 mod job;
+mod maintenance;
 mod promises;
 mod restore;
 mod runner;

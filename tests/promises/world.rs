@@ -87,6 +87,7 @@ pub fn run(script: &Script, bug: Bug, is_traced: bool) -> Findings {
         }
     }
     world.act(&Action::Recover);
+    crate::maintenance::run(&mut world);
     snapshot.iter().for_each(|saved| world.restore(saved));
     let inconsistencies = world.servers.state.check();
     assert!(inconsistencies.is_empty(), "{inconsistencies:#?}\n{script}");
@@ -133,7 +134,7 @@ impl World {
         }
     }
 
-    fn act(&mut self, action: &Action) {
+    pub fn act(&mut self, action: &Action) {
         if !matches!(action, Action::Command(_)) {
             self.trace(|world| action.text(world.shape));
         }
@@ -141,7 +142,8 @@ impl World {
             Action::Command(ref command) => self.execute(command),
             Action::Drain(node) => {
                 self.nodes[node].is_cordoned = true;
-                let step = DrainStep::Begin { deadline: None, message: String::new() };
+                let step =
+                    DrainStep::Begin { deadline: None, maintenance_timeout: None, message: String::new() };
                 self.apply(Kind::DrainNode { node: node_id(node), step });
             }
             Action::Cordon(node) => self.set_eligibility(node, Eligibility::Cordoned),
@@ -221,7 +223,7 @@ impl World {
     }
 
     /// Applies a command that is not a user's command for the job, and observes its effects.
-    fn apply(&mut self, kind: Kind) -> Outcome {
+    pub fn apply(&mut self, kind: Kind) -> Outcome {
         let outcome = self.servers.apply(kind);
         self.observe();
         outcome

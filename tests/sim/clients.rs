@@ -218,7 +218,13 @@ fn drain(rng: &mut Rng) -> DrainStep {
         return DrainStep::Cancel;
     }
     let deadline = *rng.pick(&[None, Some(0), Some(3), Some(15), Some(60)]);
-    DrainStep::Begin { deadline: deadline.map(Duration::from_secs), message: String::new() }
+    // Some maintenances time out during a run, and others do not.
+    let maintenance_timeout = deadline.map(|seconds| Duration::from_secs(1 + seconds));
+    DrainStep::Begin {
+        deadline: deadline.map(Duration::from_secs),
+        maintenance_timeout,
+        message: String::new(),
+    }
 }
 
 /// Returns random settings with short retention, so that garbage collection runs often.

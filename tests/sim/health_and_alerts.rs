@@ -91,8 +91,11 @@ impl Alerter {
     /// Returns the number of notifications about a job once the longest delay for an outage has passed.
     fn notifications_after_delays(&self, state: &State, key: &JobKey) -> Result<u64, Violation> {
         let (mut later, jobs) = (self.clone(), BTreeSet::from([key.clone()]));
+        // An outage may be planned until the timeout of a maintenance.
+        let ends = state.nodes.iter().filter_map(|(_, node)| node.maintenance_until);
+        let start = ends.fold(state.now, Timestamp::max);
         for seconds in [40, 340, 380] {
-            later.route(state, &jobs, state.now.plus(Duration::from_secs(seconds)))?;
+            later.route(state, &jobs, start.plus(Duration::from_secs(seconds)))?;
         }
         Ok(later.notifications_of(key))
     }

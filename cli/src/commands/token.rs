@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::api::DurationParam;
-use proto::api::tokens::{CreateToken, ListTokens, RevokeToken, WhoAmI};
+use proto::api::tokens::{CreateToken, ListTokens, RevokeToken, RotateToken, WhoAmI};
 use proto::error::{Error, Kind};
 use proto::model::access::{Role, Scope, only_namespace, show_scopes};
 use proto::time::now;
@@ -22,6 +22,7 @@ Examples:
   minijob token create ci --role deployer --scope shop --ttl 90d > ci.token
   minijob token create web-team --role viewer --scope 'shop/web-*'
   minijob token list
+  minijob token rotate ci > ci.token.new
   minijob token revoke ci
 
 Roles, each of which includes the previous one:
@@ -53,6 +54,8 @@ enum TokenCommand {
     Create(Create),
     /// List all tokens
     List,
+    /// Give a token a new secret and print it once; the old one keeps working for a time
+    Rotate(Rotate),
     /// Revoke a token and end its open requests
     Revoke {
         /// Token name
@@ -76,12 +79,26 @@ struct Create {
     ttl: Option<Duration>,
 }
 
+#[derive(Debug, clap::Args)]
+struct Rotate {
+    /// Token name
+    #[arg(value_name = "TOKEN-NAME")]
+    name: String,
+    /// Time until the new secret expires [default: the token's previous TTL]
+    #[arg(long, value_name = "DURATION", value_parser = proto::units::parse_duration)]
+    ttl: Option<Duration>,
+    /// How long the old secret keeps working, unless it expires earlier; use 0s after a leak [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = proto::units::parse_duration)]
+    grace: Option<Duration>,
+}
+
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     runtime::single_threaded(async {
         let servers = Servers::new(global)?;
         match &args.command {
             TokenCommand::Create(args) => create(&servers, args, &mut out, Stderr::new(global)).await?,
+            TokenCommand::Rotate(args) => rotate(&servers, args, &mut out, Stderr::new(global)).await?,
             TokenCommand::List => match servers.fetch(&ListTokens {}).await? {
                 list if out.json => out.write_raw_json(&list.raw)?,
                 list => show(&mut out, &list.view.items)?,
@@ -121,17 +138,39 @@ async fn create(servers: &Servers, args: &Create, out: &mut Out, stderr: Stderr)
     Ok(())
 }
 
+async fn rotate(servers: &Servers, args: &Rotate, out: &mut Out, stderr: Stderr) -> Result<(), Failure> {
+    // The client generates the secret, so that a retry is safe. Its prefix depends on the token's scopes.
+    let known = servers.send(&ListTokens {}).await?.items.into_iter().find(|it| it.name == args.name);
+    let request = RotateToken {
+        name: args.name.clone(),
+        ttl: args.ttl.map(DurationParam),
+        grace: args.grace.map(DurationParam),
+        token: known.map(|known| proto::token::generate(only_namespace(&known.scopes))),
+    };
+    let rotated = servers.fetch(&request).await?;
+    if out.json {
+        return out.write_raw_json(&rotated.raw);
+    }
+    out.verbatim(&rotated.view.token)?;
+    let old = rotated.view.view.old_secret_expires_at;
+    let old = old.map_or_else(|| "no longer works".to_owned(), |at| format!("expires {}", until(now(), at)));
+    stderr.notice(&format!("rotated token `{}`; store the new secret now; the old one {old}", args.name));
+    Ok(())
+}
+
 fn show(out: &mut Out, tokens: &[TokenView]) -> Result<(), Failure> {
     let (mut table, now) = (Table::new(out, &["NAME", "ROLE", "SCOPE", "EXPIRES", "CREATED", "BY"]), now());
     for token in tokens {
+        let old = token.old_secret_expires_at.map(|at| format!(" (old secret: {})", until(now, at)));
+        let old = old.unwrap_or_default();
         table.row(vec![
             Cell::toned(Tone::Strong, &token.name),
             token.role.as_str().into(),
             if token.scopes.is_empty() { "all namespaces".into() } else { show_scopes(&token.scopes).into() },
             match token.expires_at {
-                None => "never".into(),
+                None => format!("never{old}").into(),
                 Some(at) if at <= now => Cell::toned(Tone::Bad, format!("expired {}", ago(now, at))),
-                Some(at) => until(now, at).into(),
+                Some(at) => format!("{}{old}", until(now, at)).into(),
             },
             token.created_at.map_or_else(|| "-".to_owned(), |at| ago(now, at)).into(),
             token.created_by.as_deref().unwrap_or("-").into(),

@@ -460,6 +460,7 @@ fn node_status_lists_nodes_or_shows_one() {
         node: node("n1", Liveness::Up),
         running: vec![healthy("web", 0), alloc("web", 1, AllocState::Running)],
         waiting: vec![],
+        drain_blockers: vec![],
         monitored: vec![],
         events: vec![registered],
         revision: Revision(10),
@@ -499,7 +500,7 @@ fn nodes_can_be_cordoned_uncordoned_and_purged() {
     assert_output(
         &server,
         &["node", "cordon", "n1"],
-        "n1: cordoned; existing allocations keep running, and no new ones are placed\n",
+        "n1: cordoned; existing allocations keep running, and no new ones are placed; to reboot it without alerts, run `minijob node drain n1`\n",
     );
     assert_requested(&server, r#"CordonNode {"name":"n1"}"#);
     assert_output(&server, &["node", "uncordon", "n1"], "n1: uncordoned\n");

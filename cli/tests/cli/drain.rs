@@ -1,9 +1,11 @@
 //! Requests, progress output and exit codes of `node drain`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use proto::ids::Revision;
 use proto::model::Liveness;
+use proto::time::now;
 use proto::view::{DrainView, NodeStatus, NodeView};
 use serde_json::json;
 
@@ -12,6 +14,9 @@ use crate::sandbox::Sandbox;
 use crate::server::written;
 use crate::server::{Script, Server};
 use crate::views::three_minutes_ago;
+
+const MAINTENANCE: &str = "alerts for the node and the jobs that wait for it resume in 27m (--maintenance-timeout 30m); \
+    after the maintenance, run `minijob node uncordon n1`\n";
 
 fn drain(state: &str, remaining: u32) -> DrainView {
     DrainView {
@@ -23,6 +28,8 @@ fn drain(state: &str, remaining: u32) -> DrainView {
         overdue: false,
         remaining,
         complete_at: (state == "drained").then(three_minutes_ago),
+        maintenance_timeout_ms: 1_800_000,
+        maintenance_until: now().plus(Duration::from_secs(1650)),
     }
 }
 
@@ -34,6 +41,7 @@ fn drain_is_followed_until_complete() {
         node: drained.clone(),
         running: vec![],
         waiting: vec![],
+        drain_blockers: vec![],
         monitored: vec![],
         events: vec![],
         revision: Revision(10),
@@ -49,8 +57,7 @@ fn drain_is_followed_until_complete() {
     assert_output(
         &server(),
         &["node", "drain", "n1", "--deadline", "10m", "-m", "new kernel"],
-        "n1: draining; moving allocations to other nodes\n\
-         n1: drain complete; run `minijob node uncordon n1` to allow new allocations\n",
+        &format!("n1: has no allocations\nn1: drain complete\nn1: {MAINTENANCE}"),
     );
     let canceled = server();
     assert_output(
@@ -62,10 +69,13 @@ fn drain_is_followed_until_complete() {
     let forced = server();
     assert_output(
         &forced,
-        &["node", "drain", "n1", "--force", "--detach"],
-        "n1: draining; moving allocations to other nodes\n",
+        &["node", "drain", "n1", "--force", "--detach", "--maintenance-timeout", "30m"],
+        &format!("n1: has no allocations\nn1: {MAINTENANCE}"),
     );
-    assert_requested(&forced, r#"DrainNode {"name":"n1","deadline_ms":0,"no_deadline":false"#);
+    assert_requested(
+        &forced,
+        r#"DrainNode {"name":"n1","deadline_ms":0,"no_deadline":false,"maintenance_timeout_ms":1800000"#,
+    );
     let json = Sandbox::new()
         .run_against(&server().url(), &["node", "drain", "n1", "--no-deadline", "--json"])
         .json();
@@ -77,8 +87,8 @@ fn drain_is_followed_until_complete() {
          n1    drained  3m ago  10.0.0.1  0.1.0    250m of 4  64MiB of 8.0GiB  2\n",
     );
     let output = Sandbox::new().run_against(&server().url(), &["node", "status", "n1"]).stdout;
-    let line = "drain    completed 3m ago; run `minijob node uncordon` to allow new allocations; started by ann, 3m ago: new kernel\n";
-    assert!(output.contains(line), "{output}");
+    let line = "drain    completed 3m ago; started by ann, 3m ago: new kernel\n";
+    assert!(output.contains(line) && output.contains(MAINTENANCE), "{output}");
 }
 
 #[test]
@@ -88,6 +98,7 @@ fn following_a_canceled_drain_fails() {
         node: node("n1", Liveness::Up),
         running: vec![],
         waiting: vec![],
+        drain_blockers: vec![],
         monitored: vec![],
         events: vec![],
         revision: Revision(10),

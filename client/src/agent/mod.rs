@@ -47,6 +47,8 @@ pub const LEAVE_GRACE: Duration = Duration::from_secs(60);
 
 /// How often a leaving agent checks for remaining allocations.
 const LEAVE_POLL: Duration = Duration::from_millis(100);
+/// How long an agent without allocations tries to tell the servers that it is shutting down.
+const LEAVE_ANNOUNCEMENT: Duration = Duration::from_secs(10);
 
 /// An error that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]
@@ -322,6 +324,10 @@ impl Handle {
     pub async fn leave(&self, timeout: Duration) -> Result<usize, AgentStopping> {
         self.identity.send_if_modified(|identity| identity.leaving.replace(timeout) != Some(timeout));
         let deadline = tokio::time::Instant::now() + timeout + LEAVE_GRACE;
+        // An empty node must announce its shutdown too, or the servers would report it as lost.
+        tokio::time::timeout(LEAVE_ANNOUNCEMENT, self.link.clone().wait_for(|link| link.is_leaving))
+            .await
+            .ok();
         loop {
             let status = self.status().await?;
             let remaining = status.allocs.values().filter(|view| !view.status.state.is_terminal()).count();

@@ -74,6 +74,9 @@ operations! {
             deadline_ms: Option<u64>,
             /// Waits indefinitely for the remaining allocations.
             #[serde(default)] no_deadline: bool,
+            /// How long the drained node and the jobs that wait for it raise no alerts. Defaults to the setting
+            /// `maintenance_timeout`.
+            maintenance_timeout_ms: Option<u64>,
             /// A comment that is stored with the drain.
             #[serde(default)] message: String,
         }

@@ -23,6 +23,19 @@ operations! {
         }
     }
 
+    /// Give an API token a new secret, while the old one keeps working for a time
+    RotateToken -> NewToken, Needs(Admin), LeaderWrite, post "/v1/tokens/{name}/rotate" {
+        path { name: String }
+        body {
+            /// The lifetime of the new secret. Defaults to that of the old one.
+            ttl: Option<DurationParam>,
+            /// How long the old secret keeps working, unless it expires earlier. Defaults to `7d`.
+            grace: Option<DurationParam>,
+            /// The new secret. By default, the server generates it. With the same secret, the request can be retried.
+            token: Option<String>,
+        }
+    }
+
     /// Revoke an API token
     RevokeToken -> WriteResult, Needs(Admin), LeaderWrite, post "/v1/tokens/{name}/revoke" {
         path { name: String }

@@ -90,6 +90,8 @@ kinds! {
     ExternalServiceDown = "external_service_down", Warning;
     /// An agent reports a problem, such as an unreachable registry or a template that no longer renders.
     NodeCondition = "node_condition", Warning;
+    /// A node is still drained after its maintenance timeout.
+    MaintenanceOverdue = "maintenance_overdue", Warning;
     /// A node stopped sending heartbeats.
     NodeLost = "node_lost", Critical;
     /// Many nodes were lost at once, so rescheduling is paused.
@@ -104,6 +106,8 @@ kinds! {
     SnapshotOverdue = "snapshot_overdue", Warning;
     /// A server's certificate expires soon and has not been renewed.
     CertificateExpiring = "certificate_expiring", Critical;
+    /// An API token expires within a week, or has expired.
+    TokenExpiring = "token_expiring", Warning;
     /// The clock of a server or a node differs from the clocks of the other members.
     ClockSkew = "clock_skew", Warning;
     /// Notifications cannot be delivered to a channel.
@@ -274,6 +278,7 @@ impl Mute {
         let mut words = alert_subject.split(' ');
         match (words.next(), words.next()) {
             (Some("deployment" | "rollout"), Some(job)) => format!("job {job}"),
+            (Some("maintenance"), Some(node)) => format!("node {node}"),
             _ => alert_subject.to_owned(),
         }
     }

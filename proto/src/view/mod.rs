@@ -30,8 +30,8 @@ pub use job_details::ServiceSummary;
 pub use loss::{GroupLossView, JobLoss, LossView, Move};
 pub use members::{JoinTokenList, JoinTokenView, KeyHolder, KeyStatus, MemberList, MemberView, NewJoinToken};
 pub use nodes::{
-    DrainView, HostUsage, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList, ServerView,
-    SlotView, VolumeList, VolumeView,
+    DrainBlocker, DrainView, HostUsage, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList,
+    ServerView, SlotView, VolumeList, VolumeView,
 };
 pub use run_records::{RunList, RunView, StartedRun};
 use schemars::JsonSchema;

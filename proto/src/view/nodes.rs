@@ -20,6 +20,9 @@ pub struct NodeStatus {
     /// Slots that are waiting for this node because their data is on it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<SlotView>,
+    /// The groups that hold up the node's drain.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drain_blockers: Vec<DrainBlocker>,
     /// Monitored external services and node conditions. Those that are down come first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub monitored: Vec<MonitoredResource>,
@@ -109,6 +112,21 @@ pub struct DrainView {
     /// When the drain finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_at: Option<Timestamp>,
+    /// How long the node and the jobs that wait for it raise no alerts, from the end of the drain.
+    pub maintenance_timeout_ms: u64,
+    /// When those alerts resume. This changes when the drain finishes.
+    pub maintenance_until: Timestamp,
+}
+
+/// A group whose allocations are not leaving a draining node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct DrainBlocker {
+    pub namespace: String,
+    pub job: String,
+    /// The cause, as a sentence that names the group.
+    pub message: String,
+    /// What lets the drain continue.
+    pub advice: String,
 }
 
 /// All servers of the cluster.

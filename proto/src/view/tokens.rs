@@ -23,9 +23,12 @@ pub struct TokenView {
     pub created_at: Option<Timestamp>,
     /// Null if the token never expires.
     pub expires_at: Option<Timestamp>,
+    /// When the secrets from before a rotation stop working. Absent if none works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_secret_expires_at: Option<Timestamp>,
 }
 
-/// A token that was just created.
+/// A token that was just created or rotated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NewToken {
     /// The secret. It cannot be read again.

@@ -177,7 +177,7 @@ impl World {
 
     /// Starts draining node `number`.
     pub fn drain(&mut self, number: u64, deadline: Option<Duration>) -> Outcome {
-        let step = DrainStep::Begin { deadline, message: String::new() };
+        let step = DrainStep::Begin { deadline, maintenance_timeout: None, message: String::new() };
         self.apply(Kind::DrainNode { node: self.node(number), step }).outcome
     }
 

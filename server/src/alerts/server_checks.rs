@@ -1,5 +1,6 @@
 //! Polls the servers for alert conditions: quorum at risk, low disk space, expiring certificates and clock skew.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use pki::ca::EXPIRY_WARNING_THRESHOLD;
@@ -45,11 +46,12 @@ pub(super) async fn run(alerting: Alerting, findings: watch::Sender<Vec<Finding>
         let now = cluster.now();
         let each = list.items.iter().flat_map(|server| check_server(server, now));
         let each = each.chain(clocks.check(&list.items));
-        findings.send_replace(quorum_at_risk(&list.items, now).into_iter().chain(each).collect());
+        let quorum = quorum_at_risk(&cluster.snapshot(), &list.items, now);
+        findings.send_replace(quorum.into_iter().chain(each).collect());
     }
 }
 
-fn quorum_at_risk(servers: &[ServerView], now: Timestamp) -> Option<Finding> {
+fn quorum_at_risk(state: &State, servers: &[ServerView], now: Timestamp) -> Option<Finding> {
     let voters: Vec<_> = servers.iter().filter(|server| server.voter).collect();
     let unreachable: Vec<&str> =
         voters.iter().filter(|server| !server.reachable).map(|server| server.name.as_str()).collect();
@@ -69,7 +71,18 @@ fn quorum_at_risk(servers: &[ServerView], now: Timestamp) -> Option<Finding> {
     );
     let mut alert = new_alert(AlertKind::QuorumAtRisk, subject, now, summary);
     alert.next = "minijob server members".to_owned();
-    Some(Condition::with_causes(alert, unreachable).into())
+    let away = voters.iter().filter(|server| !server.reachable);
+    let planned_until = away.map(|server| planned_until(state, server, now)).min().flatten();
+    Some(Condition::with_causes(alert, unreachable).planned_until(planned_until).into())
+}
+
+/// Returns the end of the maintenance of a server's host. A node is on that host if it has the server's name or address.
+fn planned_until(state: &State, server: &ServerView, now: Timestamp) -> Option<Timestamp> {
+    let address = server.address.parse::<SocketAddr>().ok().map(|it| it.ip()).filter(|ip| !ip.is_loopback());
+    let on_host = state.nodes.iter().map(|(_, node)| node).filter(|node| {
+        node.identity.name == server.name || address.is_some_and(|ip| node.identity.address.parse() == Ok(ip))
+    });
+    on_host.filter_map(|node| node.planned_until(now)).max()
 }
 
 fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> {
@@ -144,20 +157,44 @@ mod tests {
     }
 
     #[test]
+    fn quorum_risk_is_planned_only_if_all_unreachable_servers_are_on_drained_hosts() {
+        let mut world = server_core::testing::World::new(2);
+        let mut identity = server_core::testing::node_identity(0);
+        identity.address = "10.0.0.7".into();
+        world.apply(server_core::state::Kind::RegisterNode { identity, reported: vec![], seen: None });
+        world.drain(0, None);
+        let away = |name: &str, address: &str| ServerView {
+            name: name.into(),
+            address: address.into(),
+            reachable: false,
+            ..server(9)
+        };
+        let is_planned = |servers: &[ServerView]| match quorum_at_risk(&world.state, servers, world.state.now)
+        {
+            Some((_, SubjectStatus::Firing(condition))) => condition.causes[0].planned_until.is_some(),
+            other => panic!("{other:?}"),
+        };
+        assert!(is_planned(&[server(1), server(2), away("n0", "")]));
+        assert!(is_planned(&[server(1), server(2), away("s3", "10.0.0.7:4650")]));
+        assert!(!is_planned(&[server(1), server(2), away("n1", "10.0.0.8:4650")]));
+        assert!(!is_planned(&[server(1), server(2), server(3), away("n0", ""), away("n1", "")]));
+    }
+
+    #[test]
     fn quorum_is_at_risk_when_no_further_failure_is_tolerated() {
         let unreachable = |id| ServerView { reachable: false, ..server(id) };
-        assert!(quorum_at_risk(&[server(1), server(2), server(3)], NOW).is_none());
+        assert!(quorum_at_risk(&State::default(), &[server(1), server(2), server(3)], NOW).is_none());
         assert!(
-            quorum_at_risk(&[server(1), unreachable(2)], NOW).is_none(),
+            quorum_at_risk(&State::default(), &[server(1), unreachable(2)], NOW).is_none(),
             "two servers never tolerate a failure"
         );
         assert_eq!(
-            quorum_at_risk(&[server(1), unreachable(2), unreachable(3)], NOW),
+            quorum_at_risk(&State::default(), &[server(1), unreachable(2), unreachable(3)], NOW),
             Some(("cluster quorum".to_owned(), SubjectStatus::Unknown)),
             "the quorum is lost"
         );
         let Some((_, SubjectStatus::Firing(condition))) =
-            quorum_at_risk(&[server(1), server(2), unreachable(3)], NOW)
+            quorum_at_risk(&State::default(), &[server(1), server(2), unreachable(3)], NOW)
         else {
             panic!("the quorum is at risk");
         };
@@ -169,6 +206,9 @@ mod tests {
             "{condition:?}"
         );
         let five = [server(1), server(2), server(3), server(4), unreachable(5)];
-        assert!(quorum_at_risk(&five, NOW).is_none(), "five servers tolerate two failures");
+        assert!(
+            quorum_at_risk(&State::default(), &five, NOW).is_none(),
+            "five servers tolerate two failures"
+        );
     }
 }

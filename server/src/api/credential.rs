@@ -87,7 +87,11 @@ impl Credential {
             let spec = &token.spec;
             if let Some(at) = token.expires_at().filter(|at| *at <= cluster.now()) {
                 let message = format!("token `{}` expired at {at}", spec.name);
-                return forbidden(&message, "an admin can create a new one with `minijob token create`");
+                let hint = match token.is_replaced {
+                    true => "it was rotated, so use its new secret".to_owned(),
+                    false => format!("an admin can renew it with `minijob token rotate {}`", spec.name),
+                };
+                return forbidden(&message, &hint);
             }
             return Ok(Caller {
                 source: self.source,

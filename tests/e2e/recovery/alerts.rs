@@ -52,6 +52,44 @@ fn outage_of_a_new_version_notifies_while_an_acknowledged_alert_is_open() {
 }
 
 #[test]
+fn reboot_of_a_drained_node_notifies_only_after_the_maintenance_timeout() {
+    let (mut cluster, hook) = cluster_with_webhook(1);
+    let leaving = cluster.add_agent_with(&["--drain-on-shutdown", "30s"]);
+    cluster.wait_for_nodes(2);
+    cluster.submit(&job::with("db", "service", 1, "exec sleep 1000", "node: n0"));
+    cluster.wait_job("db", "healthy", |status| status["healthy"] == 1);
+    let drained = cluster.run(&["node", "drain", "n0", "--deadline", "2s"]).stdout;
+    for text in ["db cannot move", "`minijob node drain n0 --force`", "timeout 30m", "node uncordon n0"] {
+        assert!(drained.contains(text), "{text}: {drained}");
+    }
+    let before = hook.requests().len();
+    cluster.kill_node(0);
+    support::process::signal(cluster.agent_pid(leaving), Signal::SIGTERM);
+    support::wait::until(support::wait::DEFAULT_TIMEOUT, "both nodes are down for maintenance", || {
+        let events = cluster.run(&["events"]).stdout;
+        if events.matches("is down for maintenance").count() == 2 { Ok(()) } else { Err(events) }
+    });
+    assert_eq!(cluster.run(&["node", "drain", "n0", "--maintenance-timeout", "1s", "--detach"]).code, 0);
+    assert_eq!(notified(&hook, "node n0 is down for a maintenance")["kind"], "node_lost");
+    let sent: Vec<_> = hook.requests().split_off(before).into_iter().map(|it| it.body).collect();
+    assert!(!String::from_utf8_lossy(&sent.concat()).contains("node n1"));
+}
+
+#[test]
+fn expiring_token_notifies_and_is_rotated_without_a_gap() {
+    let (cluster, hook) = cluster_with_webhook(0);
+    let secret = |args: &[&str]| cluster.run(&[&["token"], args].concat()).stdout.trim().to_owned();
+    let works = |token: &String| cluster.run(&["--token", token, "whoami"]).code == 0;
+    let old = secret(&["create", "ci", "--role", "deployer", "--scope", "shop", "--ttl", "3d"]);
+    assert_eq!(notified(&hook, "API token `ci` expires")["kind"], "token_expiring");
+    let new = secret(&["rotate", "ci", "--ttl", "90d"]);
+    assert_eq!([&old, &new].map(works), [true, true]);
+    assert!(secret(&["list"]).contains("(old secret: in "));
+    let newest = secret(&["rotate", "ci", "--grace", "0s"]);
+    assert_eq!([&old, &new, &newest].map(works), [false, false, true]);
+}
+
+#[test]
 fn failure_after_stop_and_start_is_a_new_alert() {
     let (cluster, hook) = cluster_with_webhook(1);
     let crash = |signal| support::process::signal(cluster.serve("web", 1, "exec sleep 1000")[0], signal);

@@ -4,6 +4,7 @@ mod convergence;
 mod exit_codes;
 mod good_versions;
 mod healthy_minimum;
+mod maintenance;
 mod pause;
 mod promotion;
 mod requests;
@@ -12,6 +13,7 @@ mod single_writer;
 mod unavailable_nodes;
 
 use minijob::Report;
+use proto::model::Alert;
 
 use crate::agents::Copy;
 use crate::commands::Following;
@@ -43,6 +45,13 @@ pub enum Event<'a> {
         failed: &'a Version,
     },
     BecameStable,
+    /// A drained node has rebooted in time and is in service again. These alerts were sent since the drain began.
+    MaintenanceEnded(&'a [Alert]),
+    /// A drained node has stayed away for longer than its maintenance timeout.
+    MaintenanceTimedOut {
+        node: usize,
+        sent: &'a [Alert],
+    },
     /// The servers have decided to stop a copy.
     StopDecided(&'a Copy),
     /// All faults have ended long ago.
@@ -60,7 +69,7 @@ pub struct Promise {
     pub check: fn(&World, &Event<'_>) -> Result<(), String>,
 }
 
-pub const ALL: [Promise; 10] = [
+pub const ALL: [Promise; 12] = [
     Promise { name: "requests", check: requests::check },
     Promise { name: "exit_codes", check: exit_codes::check },
     Promise { name: "rollbacks", check: rollbacks::check },
@@ -68,6 +77,8 @@ pub const ALL: [Promise; 10] = [
     Promise { name: "convergence", check: convergence::check },
     Promise { name: "healthy_minimum", check: healthy_minimum::check },
     Promise { name: "promotion", check: promotion::check },
+    Promise { name: "quiet_maintenance", check: maintenance::is_quiet },
+    Promise { name: "maintenance_timeout", check: maintenance::times_out },
     Promise { name: "pause", check: pause::check },
     Promise { name: "unavailable_nodes", check: unavailable_nodes::check },
     Promise { name: "single_writer", check: single_writer::check },

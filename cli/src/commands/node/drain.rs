@@ -6,7 +6,7 @@ use proto::api::nodes::{CancelDrain, DrainNode, GetNode};
 use proto::error::{Error, Kind};
 use proto::ids::{NodeId, Revision};
 use proto::model::Liveness;
-use proto::time::millis;
+use proto::time::{millis, now};
 use proto::units::parse_duration;
 use proto::view::{DrainView, NodeStatus, NodeView};
 
@@ -25,8 +25,10 @@ Examples:
   minijob node drain n1 --no-deadline  Let batch jobs run to completion
   minijob node drain n1 --force        Stop and reschedule everything now
   minijob node drain n1 --cancel       Cancel a drain in progress
-  minijob node uncordon n1             Return a drained node to service
+  minijob node drain n1 --maintenance-timeout 4h
+  minijob node uncordon n1             End the maintenance and return the node to service
 
+Until the maintenance timeout, the drained node and the jobs that wait for it raise no alerts.
 Allocations move at the rate set by `migrate` in their job file.
 Ctrl-C stops the progress output, but the drain continues.";
 
@@ -44,6 +46,9 @@ pub struct Args {
     /// Stop all allocations immediately (same as `--deadline 0s`)
     #[arg(long, conflicts_with_all = ["deadline", "no_deadline"])]
     pub force: bool,
+    /// Raise no alerts for this long after the drain [default: the setting `maintenance_timeout`, initially 30m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "cancel")]
+    pub maintenance_timeout: Option<Duration>,
     /// Cancel the drain and restore the node's previous eligibility
     #[arg(long, conflicts_with_all = ["deadline", "no_deadline", "force", "message", "detach"])]
     pub cancel: bool,
@@ -70,6 +75,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         name: args.node.clone(),
         deadline_ms: if args.force { Some(0) } else { args.deadline.map(millis) },
         no_deadline: args.no_deadline,
+        maintenance_timeout_ms: args.maintenance_timeout.map(millis),
         message: args.message.clone().unwrap_or_default(),
     };
     let mut out = Out::new(global);
@@ -81,30 +87,29 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             servers.send(&drain).await?
         };
         let node = &args.node;
-        let summary = match (result.changed, args.cancel) {
-            (true, true) => format!("{node}: drain canceled; the remaining allocations stay on the node"),
-            (false, true) => format!("{node}: was not draining"),
-            (true, false) => format!("{node}: draining; moving allocations to other nodes"),
-            (false, false) => {
-                format!("{node}: already drained, or draining with the same deadline")
-            }
-        };
-        if args.cancel || args.detach {
+        if args.cancel {
+            let summary = match result.changed {
+                true => format!("{node}: drain canceled; the remaining allocations stay on the node"),
+                false => format!("{node}: was not draining"),
+            };
             return write_result::show(&mut out, &result, None, &summary);
         }
+        let status = status(&servers, node).await?;
         if !out.json {
-            out.line(&summary)?;
+            let drain = status.node.drain.as_ref();
+            out.line(&match drain.and_then(|drain| drain.complete_at) {
+                Some(_) => format!("{node}: has no allocations"),
+                None if result.changed => format!("{node}: draining; moving allocations to other nodes"),
+                None => format!("{node}: already draining with the same deadline"),
+            })?;
+            if let Some(drain) = drain.filter(|_| args.detach) {
+                out.line(&format!("{node}: {}", show::maintenance(node, drain, now())))?;
+            }
         }
         let exit = if args.detach {
             Exit::SUCCESS
         } else {
-            match follow(&servers, node, status.node.id, &mut out).await {
-                Err(Failure::Rejected(error)) if error.kind == Kind::Unavailable => {
-                    let message = format!("the drain has started, but cannot be followed: {}", error.message);
-                    return Err(Error { message, ..error }.into());
-                }
-                result => result?,
-            }
+            follow(&servers, node, status.node.id, &mut out).await?
         };
         if out.json {
             out.write_json(&result)?;
@@ -114,9 +119,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 }
 
 /// Prints the remaining allocations whenever they change, until the drain completes.
-async fn follow(servers: &Servers, node: &str, out: &mut Out) -> Result<Exit, Failure> {
-    let id = status(servers, node).await?.node.id;
-    let (mut last_printed, mut after) = (String::new(), None::<Revision>);
+async fn follow(servers: &Servers, node: &str, id: NodeId, out: &mut Out) -> Result<Exit, Failure> {
+    let (mut printed, mut after) = (Vec::new(), None::<Revision>);
     loop {
         let list = read::nodes(servers, after).await?.view;
         after = Some(list.revision);
@@ -128,20 +132,19 @@ async fn follow(servers: &Servers, node: &str, out: &mut Out) -> Result<Exit, Fa
         };
         if drain.complete_at.is_some() {
             if !out.json {
-                out.line(&format!(
-                    "{node}: drain complete; run `minijob node uncordon {node}` to allow new allocations"
-                ))?;
+                out.line(&format!("{node}: drain complete"))?;
                 if let Some(waiting) = show::waiting(&status(servers, &id.to_string()).await?) {
                     out.line(&format!("{node}: {waiting}"))?;
                 }
+                out.line(&format!("{node}: {}", show::maintenance(node, drain, now())))?;
             }
             return Ok(Exit::SUCCESS);
         }
-        let Some(summary) = describe_remaining(servers, id, &view, drain).await? else { continue };
-        if summary != last_printed && !out.json {
-            out.line(&format!("{node}: {summary}"))?;
+        let lines = describe_remaining(servers, id, &view, drain).await?;
+        for line in lines.iter().filter(|line| !printed.contains(*line) && !out.json).collect::<Vec<_>>() {
+            out.line(&format!("{node}: {line}"))?;
         }
-        last_printed = summary;
+        printed = lines;
     }
 }
 
@@ -153,21 +156,22 @@ async fn status(servers: &Servers, node: &str) -> Result<NodeStatus, Failure> {
     Ok(servers.send(&GetNode { name: node.to_owned() }).await?)
 }
 
-/// Describes the allocations that remain on a draining node. Returns `None` if the last one has just stopped.
+/// Describes the allocations that remain on a draining node, and what keeps them there.
 async fn describe_remaining(
     servers: &Servers,
     id: NodeId,
     view: &NodeView,
     drain: &DrainView,
-) -> Result<Option<String>, Failure> {
+) -> Result<Vec<String>, Failure> {
     if view.liveness == Liveness::Down {
-        return Ok(Some("node is down; the drain continues when it is back".to_owned()));
+        return Ok(vec!["node is down; the drain continues when it is back".to_owned()]);
     }
-    let running = status(servers, &id.to_string()).await?.running;
+    let status = status(servers, &id.to_string()).await?;
+    let running = &status.running;
     let names: Vec<&str> = running.iter().take(MAX_NAMES).map(|alloc| alloc.name.as_str()).collect();
     let more = running.len().saturating_sub(MAX_NAMES);
     let more = if more == 0 { String::new() } else { format!(" and {more} more") };
     let overdue = if drain.overdue { "; the deadline has passed, stopping them" } else { "" };
     let summary = format!("{} remaining: {}{more}{overdue}", running.len(), names.join(", "));
-    Ok((!running.is_empty()).then_some(summary))
+    Ok((!running.is_empty()).then_some(summary).into_iter().chain(show::drain_blockers(&status)).collect())
 }

@@ -41,7 +41,7 @@ pub enum NodeCommand {
     },
     /// Stop placing new allocations on a node
     Cordon(NodeArg),
-    /// Allow new allocations on a node again
+    /// Allow new allocations on a node again, and end its maintenance
     Uncordon(NodeArg),
     /// Move all allocations off a node and wait until it is empty
     Drain(drain::Args),
@@ -98,7 +98,9 @@ fn set_eligibility(node: &str, eligible: bool, global: &Global) -> Result<Exit, 
     };
     let summary = match (result.changed, eligible) {
         (true, false) => {
-            format!("{node}: cordoned; existing allocations keep running, and no new ones are placed")
+            format!(
+                "{node}: cordoned; existing allocations keep running, and no new ones are placed; to reboot it without alerts, run `minijob node drain {node}`"
+            )
         }
         (true, true) => format!("{node}: uncordoned"),
         (false, false) => format!("{node}: already cordoned"),

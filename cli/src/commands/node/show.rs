@@ -1,15 +1,17 @@
 //! Formats the node list and the status of a node.
 
+use std::time::Duration;
+
 use proto::model::{Eligibility, Liveness, Resources};
 use proto::time::Timestamp;
-use proto::units::show_cpu;
+use proto::units::{show_cpu, show_duration};
 use proto::view::{DrainView, NodeStatus, NodeView};
 
 use crate::commands::events;
 use crate::commands::status::job::state;
 use crate::commands::status::monitored;
 use crate::exit::Failure;
-use crate::output::{Cell, Out, Table, Tone, ago, with_due_time, wrap_after};
+use crate::output::{Cell, Out, Table, Tone, ago, until, with_due_time, wrap_after};
 
 /// Maximum number of allocation names on one line. The rest are shown as a count.
 pub(super) const MAX_NAMES: usize = 5;
@@ -82,9 +84,10 @@ pub(super) fn details(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Res
         let all = status.monitored.iter().map(|item| (node.name.as_str(), item));
         out.line(&monitored::table(out, all, now))?;
     }
-    if let Some(waiting) = waiting(status) {
+    let maintenance = node.drain.as_ref().map(|drain| maintenance(&node.name, drain, now));
+    for note in drain_blockers(status).chain(waiting(status)).chain(maintenance) {
         out.line("")?;
-        out.toned(Tone::Warn, &waiting)?;
+        out.toned(Tone::Warn, &note)?;
     }
     if !status.events.is_empty() {
         out.line("")?;
@@ -106,6 +109,28 @@ pub(super) fn waiting(status: &NodeStatus) -> Option<String> {
         if status.waiting.len() == 1 { ("is waiting", "its") } else { ("are waiting", "their") };
     (!names.is_empty())
         .then(|| format!("{}{more} {verb} for this node, because {whose} data is here", names.join(", ")))
+}
+
+/// Describes each group that holds up the node's drain, with its remedy.
+pub(super) fn drain_blockers(status: &NodeStatus) -> impl Iterator<Item = String> {
+    let at = status.node.drain.as_ref().and_then(|drain| drain.deadline);
+    let deadline = at.map(|at| format!("; the drain stops it at {at}")).unwrap_or_default();
+    status.drain_blockers.iter().map(move |it| format!("{}{deadline}\n  {}", it.message, it.advice))
+}
+
+/// Says for how long a drained node raises no alerts, and how to end its maintenance.
+pub(super) fn maintenance(node: &str, drain: &DrainView, now: Timestamp) -> String {
+    let timeout = show_duration(Duration::from_millis(drain.maintenance_timeout_ms));
+    let resume = match drain.complete_at {
+        _ if drain.maintenance_until <= now => format!("resumed {}", ago(now, drain.maintenance_until)),
+        Some(_) => {
+            format!("resume {} (--maintenance-timeout {timeout})", until(now, drain.maintenance_until))
+        }
+        None => format!("resume {timeout} after the drain (--maintenance-timeout)"),
+    };
+    format!(
+        "alerts for the node and the jobs that wait for it {resume}; after the maintenance, run `minijob node uncordon {node}`"
+    )
 }
 
 fn state_cell(node: &NodeView) -> Cell {
@@ -149,9 +174,7 @@ fn size(bytes: u64) -> String {
 fn drain_summary(drain: &DrainView, now: Timestamp) -> String {
     let note = if drain.message.is_empty() { String::new() } else { format!(": {}", drain.message) };
     let progress = match (drain.complete_at, drain.deadline) {
-        (Some(at), _) => {
-            format!("completed {}; run `minijob node uncordon` to allow new allocations", ago(now, at))
-        }
+        (Some(at), _) => format!("completed {}", ago(now, at)),
         (None, _) if drain.overdue => {
             format!("{} remaining, stopping because the deadline has passed", drain.remaining)
         }

@@ -87,6 +87,8 @@ pub struct LinkStatus {
     pub server: Option<String>,
     /// The reason that the last session or connection attempt ended.
     pub last_error: Option<String>,
+    /// Whether the current registration has told the servers that the agent is shutting down.
+    pub is_leaving: bool,
 }
 
 /// Maintains a session with the leader until the agent stops.
@@ -140,7 +142,7 @@ fn report_disconnect(reason: &Disconnect, server: &str, dialer: &Dialer, link: &
         Disconnect::Duplicate(_) if link.borrow().last_error.as_ref() == Some(&message) => {}
         _ => tracing::warn!(server, "no session: {message}"),
     }
-    link.send_replace(LinkStatus { server: None, last_error: Some(message) });
+    link.send_replace(LinkStatus { last_error: Some(message), ..LinkStatus::default() });
     // A broken connection may hide a certificate rejection, so probe for one.
     if let Disconnect::Refused(error) | Disconnect::Broken(error) = reason
         && error.hint.is_empty()
@@ -168,13 +170,14 @@ async fn run_session(
     let current_identity = identity.borrow_and_update().clone();
     let mut orphans = context.manager.orphans();
     let reported_orphans = orphans.borrow_and_update().clone();
+    let is_leaving = current_identity.leaving.is_some();
     let session = match register(context, stream, current_identity).await {
         Ok(session) => session,
         Err(reason) => return reason,
     };
     selector.succeeded(server, session.timing.timeout);
     tracing::info!(server, "registered");
-    link.send_modify(|link| link.server = Some(server.to_owned()));
+    link.send_modify(|link| (link.server, link.is_leaving) = (Some(server.to_owned()), is_leaving));
     tokio::select! {
         served = session.serve(context, server, due) => served.err().unwrap_or(Disconnect::Closed),
         // If the sender is dropped, the value cannot change anymore.

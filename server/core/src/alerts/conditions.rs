@@ -10,6 +10,7 @@ use proto::model::{
 use proto::time::Timestamp;
 
 pub use super::jobs::evaluate_job;
+use super::maintenance::{self, SETTLE_TIME};
 use crate::format::{node_name, one_line};
 use crate::health::describe_run;
 use crate::state::{Alloc, NodeRecord, State};
@@ -57,6 +58,8 @@ pub struct ObservedCause {
     /// When the cause ended, if that was before an alert recorded it. It is notified unless a rule requires it to
     /// last longer.
     pub ended: Option<Timestamp>,
+    /// The cause is an expected effect of a maintenance, and counts only if it lasts beyond this time.
+    pub planned_until: Option<Timestamp>,
 }
 
 impl ObservedCause {
@@ -64,7 +67,7 @@ impl ObservedCause {
     #[must_use]
     pub fn new(alert: Alert, detail: &str) -> Self {
         let id = format!("{} {detail}", alert.kind.as_str()).trim_end().to_owned();
-        Self { id, alert, grace: None, is_outage: false, caused_by: None, ended: None }
+        Self { id, alert, grace: None, is_outage: false, caused_by: None, ended: None, planned_until: None }
     }
 }
 
@@ -80,6 +83,13 @@ impl Condition {
     /// Returns when the last cause ended, or `None` if a cause lasts.
     pub(super) fn ended(&self) -> Option<Timestamp> {
         self.causes.iter().try_fold(None, |last, cause| Some(Some(cause.ended?).max(last)))?
+    }
+
+    /// Sets [`ObservedCause::planned_until`] for all causes.
+    #[must_use]
+    pub fn planned_until(mut self, until: Option<Timestamp>) -> Self {
+        self.causes.iter_mut().for_each(|cause| cause.planned_until = until);
+        self
     }
 
     /// Marks all causes as outages, or as none.
@@ -194,7 +204,11 @@ pub fn node_lost(state: &State, node: &NodeRecord) -> Option<Condition> {
             format!("{moved} of {all} allocations were rescheduled and are healthy")
         }
     };
-    let summary = format!("node {name} is lost: {outcome}");
+    let planned_until = node.maintenance_until.filter(|until| *until > node.since);
+    let summary = match planned_until {
+        Some(until) => format!("node {name} is down for a maintenance that was planned to end by {until}"),
+        None => format!("node {name} is lost: {outcome}"),
+    };
     let mut alert = new_alert(AlertKind::NodeLost, format!("node {name}"), node.since, summary);
     alert.node = Some(name.clone());
     alert.next = format!("minijob node status {name}");
@@ -202,7 +216,7 @@ pub fn node_lost(state: &State, node: &NodeRecord) -> Option<Condition> {
     down.truncate(MAX_LISTED);
     down.extend((more > 0).then(|| format!("and {more} more groups")));
     alert.details = down;
-    Some(Condition { not_before, ..alert.into() }.outage(!lost.is_empty()))
+    Some(Condition { not_before, ..alert.into() }.outage(!lost.is_empty()).planned_until(planned_until))
 }
 
 enum Replacement {
@@ -218,6 +232,9 @@ fn replacement_status(state: &State, lost: &Alloc) -> Replacement {
     let replacement = replacement.filter(|alloc| alloc.run == lost.run);
     match lost.run.and_then(|id| record.runs.get(id)) {
         Some(run) if run.status == RunStatus::Succeeded => return Replacement::Healthy,
+        Some(run) if !run.status.is_in_progress() && record.runs.last_success_at > lost.lost_at => {
+            return Replacement::Healthy;
+        }
         Some(run) if !run.status.is_in_progress() => return Replacement::Pending(describe_run(run)),
         _ => {}
     }
@@ -293,7 +310,11 @@ fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl It
         let allocs = resource.allocs.iter().filter_map(|id| state.allocs.get(*id));
         let jobs: BTreeSet<String> = allocs.map(|alloc| format!("affects job {}", alloc.job)).collect();
         alert.details = jobs.into_iter().take(MAX_LISTED).collect();
-        Condition::with_causes(alert, [leading_words(&resource.message)]).into()
+        // A maintenance stops and restarts the services of its host, but does not fill its disks.
+        let is_service = matches!(kind, AlertKind::ExternalServiceDown | AlertKind::NodeCondition)
+            && resource.name != crate::state::admission::DUPLICATE_AGENT;
+        let planned_until = node.maintenance_until.filter(|_| is_service).map(|it| it.plus(SETTLE_TIME));
+        Condition::with_causes(alert, [leading_words(&resource.message)]).planned_until(planned_until).into()
     })
 }
 
@@ -303,7 +324,7 @@ fn leading_words(message: &str) -> &str {
     message.split(|c: char| c.is_ascii_digit() || ":;(".contains(c)).next().unwrap_or_default()
 }
 
-/// Returns the problems of nodes, external services, alert channels and deployments.
+/// Returns the problems of nodes, external services, alert channels, deployments and API tokens.
 #[must_use]
 pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let nodes = || state.nodes.iter().map(|(_, node)| node);
@@ -322,7 +343,9 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let troubles = lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts);
     let secrets = jobs.iter().filter_map(|it| super::rollouts::outdated_secrets(state, it, now));
     let external = nodes().flat_map(|node| external_services_down(state, node));
-    troubles.map(Finding::from).chain(secrets).chain(external).collect()
+    let tokens = state.tokens.values().filter_map(|token| super::tokens::expiring(token, now));
+    let overdue = nodes().filter_map(|node| maintenance::overdue(node, now));
+    troubles.chain(tokens).map(Finding::from).chain(secrets).chain(external).chain(overdue).collect()
 }
 
 #[cfg(test)]

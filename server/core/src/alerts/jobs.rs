@@ -11,12 +11,13 @@ use proto::time::Timestamp;
 use super::conditions::{
     Condition, MAX_CAUSES, ObservedCause, SubjectStatus, new_alert, subject_of_job, subject_of_loss,
 };
+use super::maintenance::planned_until;
 use crate::format::{node_name, one_line};
 use crate::health::{
     self, GroupCounts, JobProblem, describe_problem, group_counts, is_past_loss, job_health, job_problems,
     live,
 };
-use crate::state::DisruptionKind::{Missing, NodeLost, Other, Preempted, Requested};
+use crate::state::DisruptionKind::{Drained, Missing, NodeLost, Other, Preempted, Requested};
 use crate::state::{Alloc, JobRecord, RunProblem, State, truncate_tail};
 
 /// How long a group may be without a healthy allocation while it is restarted or moved, before that is reported
@@ -80,6 +81,8 @@ impl Evaluation<'_> {
             };
             if found.kind == AlertKind::ScheduleHeld {
                 cause.alert.summary.push_str(&found.next);
+            } else if found.kind == AlertKind::Unplaceable {
+                cause.planned_until = planned_until(self.state, self.record, &found.group, false, self.now);
             }
             if causes.len() < MAX_CAUSES && causes.iter().all(|other| other.id != cause.id) {
                 causes.push(cause);
@@ -123,7 +126,7 @@ impl Evaluation<'_> {
             ..new_alert(problem.kind, subject_of_job(key), problem.since.min(self.now), summary)
         };
         let (id, grace, ended) = (problem.cause_id(), Some(Duration::ZERO), problem.resolved_at);
-        ObservedCause { id, alert, grace, is_outage: true, caused_by: None, ended }
+        ObservedCause { id, alert, grace, is_outage: true, caused_by: None, ended, planned_until: None }
     }
 
     /// Returns the distinct causes of one group. `found` has the most important problem first.
@@ -152,14 +155,31 @@ impl Evaluation<'_> {
                     caused_by: self.loss_behind_wait(name),
                     ..cause()
                 }),
-                _ => is_overdue.then(|| ObservedCause { grace: Some(deadline), ..cause() }),
+                _ => is_overdue.then(|| {
+                    let mut cause = ObservedCause { grace: Some(deadline), ..cause() };
+                    cause.alert.since = self.short_since(name);
+                    cause
+                }),
             }
         };
         let mut causes: Vec<ObservedCause> = distinct.filter_map(cause_of).collect();
         if is_down {
             causes.extend(self.outage(name, counts, found, deadline));
         }
+        for cause in &mut causes {
+            let is_failing = first.health == Health::Failing && cause.alert.kind != AlertKind::Unplaceable;
+            cause.planned_until = planned_until(self.state, self.record, name, is_failing, self.now);
+        }
         causes
+    }
+
+    /// Returns the latest time at which a group can have begun to lack healthy allocations. It comes from the state,
+    /// so that a new leader does not wait from the beginning.
+    fn short_since(&self, name: &str) -> Timestamp {
+        let unhealthy = self.state.active_allocs(self.record, name).filter(|alloc| !alloc.healthy);
+        let Some(awaited) = unhealthy.map(|alloc| alloc.awaited_since).max() else { return self.now };
+        let disruption = self.record.group(name).and_then(|group| group.disruption);
+        disruption.map_or(awaited, |it| it.at.max(awaited)).min(self.now)
     }
 
     /// Returns the cause for a group without a healthy allocation. `deadline` is the time that a requested start
@@ -191,7 +211,7 @@ impl Evaluation<'_> {
             _ if lost_node.is_some() => Duration::ZERO,
             (_, Some(Preempted | Missing(_))) if recent.is_some() => Duration::ZERO,
             (_, Some(Requested) | None) => deadline,
-            (_, Some(NodeLost(_) | Missing(_) | Preempted | Other)) => DOWN_GRACE,
+            (_, Some(NodeLost(_) | Missing(_) | Preempted | Drained | Other)) => DOWN_GRACE,
         };
         let cause = self.describe(first);
         let key = &self.record.key;
@@ -203,7 +223,7 @@ impl Evaluation<'_> {
             one_line(&first.text),
             first.next_summary
         );
-        let alert = Alert { kind: AlertKind::JobDown, since: self.now, summary, ..cause };
+        let alert = Alert { kind: AlertKind::JobDown, since: self.short_since(name), summary, ..cause };
         let caused_by = lost_node.map(|node| subject_of_loss(self.state, node));
         Some(ObservedCause {
             grace: Some(grace),

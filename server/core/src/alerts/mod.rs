@@ -5,12 +5,14 @@ mod causes;
 pub mod clock_skew;
 pub mod conditions;
 mod jobs;
+mod maintenance;
 mod observed;
 pub mod render;
 mod rollouts;
 pub mod routing;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 pub use causes::describe;
 pub use observed::{Observed, Resolved};

@@ -7,6 +7,7 @@ use proto::model::Reason;
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, Finding, SubjectStatus, evaluate_cluster, evaluate_job, subject_of_job};
+use super::maintenance::SETTLE_TIME;
 use crate::state::State;
 
 /// The latest evaluation of every subject that has a problem or an open alert. It is the input of [`super::routing::decide`].
@@ -100,7 +101,7 @@ impl Observed {
         match status {
             SubjectStatus::Firing(mut condition) => {
                 if let Some(before) = before {
-                    keep_start_times(&mut condition, &before);
+                    keep_times(&mut condition, &before, now);
                 }
                 self.resolved.remove(&subject);
                 self.firing.insert(subject, *condition);
@@ -119,8 +120,9 @@ impl Observed {
     }
 }
 
-/// Keeps the earliest observation of each cause, because some causes have no start time of their own.
-fn keep_start_times(condition: &mut Condition, before: &Condition) {
+/// Keeps the earliest observation of each cause, because some causes have no start time of their own. A cause
+/// that a maintenance no longer explains gets a short time to end.
+fn keep_times(condition: &mut Condition, before: &Condition, now: Timestamp) {
     // The time in which a job was only starting is not part of its failure.
     if before.causes.iter().any(|cause| cause.grace.is_none()) {
         condition.alert.since = condition.alert.since.min(before.alert.since);
@@ -130,6 +132,8 @@ fn keep_start_times(condition: &mut Condition, before: &Condition) {
             before.causes.iter().find(|before| before.id == cause.id && before.ended.is_none())
         {
             cause.alert.since = cause.alert.since.min(before.alert.since);
+            let settled_at = before.planned_until.map(|until| until.min(now.plus(SETTLE_TIME)));
+            cause.planned_until = cause.planned_until.or(settled_at);
         }
     }
 }

@@ -10,7 +10,7 @@ use proto::time::Timestamp;
 use super::conditions::{Condition, Finding, SubjectStatus, new_alert};
 use crate::health::{deployment_view, halt_message, reported_halts};
 use crate::state::secrets::{SecretId, service_pins};
-use crate::state::{Halt, JobRecord, State, truncate_tail};
+use crate::state::{Halt, JobRecord, Phase, State, truncate_tail};
 
 /// How long the alert about a rollback stays open if no later deployment succeeds.
 const ROLLBACK_ALERT_TIME: Duration = Duration::from_secs(24 * 3600);
@@ -22,18 +22,27 @@ pub(super) fn conditions<'s>(
     now: Timestamp,
 ) -> impl Iterator<Item = Condition> + 's {
     let halted = reported_halts(state, record).map(|(group, halt)| halted_rollout(record, group, halt));
+    let blocked = blocked_deployment(state, record, now).map(|it| (it, planned_until(state, record, now)));
     failed_deployment(state, record, now)
         .into_iter()
-        .chain(blocked_deployment(state, record, now))
         .chain(halted)
-        .map(|mut alert| {
+        .map(|alert| (alert, None))
+        .chain(blocked)
+        .map(|(mut alert, planned_until)| {
             (alert.namespace, alert.job) =
                 (Some(record.key.namespace.clone()), Some(record.key.name.clone()));
             // A deployment that fails again after an operator resumed it is reported at once.
             let is_deployment = alert.kind != AlertKind::RolloutHalted;
             Condition { job_alerts: record.current().job.alerts.clone(), ..alert.into() }
                 .outage(is_deployment)
+                .planned_until(planned_until)
         })
+}
+
+/// Returns the end of the maintenance for which the job's deployment is blocked, if there is one.
+fn planned_until(state: &State, record: &JobRecord, now: Timestamp) -> Option<Timestamp> {
+    let Phase::Blocked(blocked) = &record.current().deployment.phase else { return None };
+    state.nodes.get(&blocked.node?)?.planned_until(now)
 }
 
 /// Returns a finding if a job uses an older version of a secret. A running deployment may change that, so it neither
@@ -59,7 +68,7 @@ pub(super) fn outdated_secrets(state: &State, record: &JobRecord, now: Timestamp
         Condition { job_alerts: current.job.alerts.clone(), ..Condition::with_causes(alert, names) };
     let failed = failed_deployment(state, record, now).map(|alert| alert.subject);
     condition.causes.iter_mut().for_each(|cause| cause.caused_by.clone_from(&failed));
-    Some(condition.into())
+    Some(condition.planned_until(planned_until(state, record, now)).into())
 }
 
 fn failed_deployment(state: &State, record: &JobRecord, now: Timestamp) -> Option<Alert> {

@@ -22,19 +22,22 @@ const MIN_PAUSE_LEASES: u32 = 2;
 /// loss if there are at least three, they reach
 /// [`Settings::mass_loss_threshold`](crate::state::Settings::mass_loss_threshold), and they span several
 /// failure domains. Losing one whole domain is an ordinary failure. During a pause, every further silent node
-/// is added to it.
+/// is added to it. Nodes that are away for maintenance do not count.
 #[must_use]
 pub fn mass_loss(state: &State, silent: &[NodeId], now: Timestamp) -> Option<Vec<NodeId>> {
+    let is_planned =
+        |id: &NodeId| state.nodes.get(id).is_some_and(|node| state.is_absence_planned(node, now));
+    let silent: Vec<NodeId> = silent.iter().copied().filter(|id| !is_planned(id)).collect();
     if silent.is_empty() {
         return None;
     }
     if state.reschedule_pause.is_some() {
-        return Some(silent.to_vec());
+        return Some(silent);
     }
     let just_now = |since: Timestamp| now.since(since) <= state.settings.node_timeout;
     let mut gone: BTreeSet<NodeId> = silent.iter().copied().collect();
     let mut all = 0;
-    for (id, node) in state.nodes.iter() {
+    for (id, node) in state.nodes.iter().filter(|(id, _)| !is_planned(id)) {
         match node.liveness {
             Liveness::Up => all += 1,
             Liveness::Down if just_now(node.since) => {

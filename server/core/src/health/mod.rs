@@ -3,6 +3,7 @@
 mod checks;
 mod counts;
 mod deployment;
+mod drain;
 mod problem;
 mod reschedule;
 mod runs;
@@ -12,6 +13,7 @@ pub use checks::failing_check;
 pub use counts::{GroupCounts, group_counts, is_current, live};
 pub use deployment::deployment_view;
 pub(crate) use deployment::{halt_message, reported_halts};
+pub use drain::drain_blockers;
 pub(crate) use problem::JobProblem;
 pub use reschedule::{NextAttempt, RescheduleInfo, after_failure, shortage, waiting};
 pub(crate) use runs::{describe_problem, starting_runs};
@@ -67,7 +69,8 @@ impl JobHealth {
 ///   crashed and not yet recovered. A task has recovered once it has run longer than every attempt in its
 ///   crash loop, or for the restart policy's `max_delay`. This is stricter than the allocation's
 ///   `healthy` flag.
-/// - Waiting: some allocations cannot be placed, unless they only wait for other groups of the job.
+/// - Waiting: some allocations cannot be placed, unless they only wait for other groups of the job, or
+///   would only replace allocations on a draining node.
 /// - Pending: other desired allocations are not healthy yet.
 /// - Stopped: a user stopped the job, even if its allocations are still shutting down.
 ///
@@ -132,7 +135,7 @@ pub(crate) fn job_problems(
     causes
 }
 
-/// Describes a halted rollout, or a health-gated deployment that is unfinished or was rolled back. Otherwise
+/// Describes a halted rollout, a blocked drain, or a health-gated deployment that is unfinished or was rolled back. Otherwise
 /// returns an empty string.
 fn deployment_message(state: &State, record: &JobRecord, now: Timestamp) -> String {
     if let Some((group, halt)) = reported_halts(state, record).next() {
@@ -140,6 +143,10 @@ fn deployment_message(state: &State, record: &JobRecord, now: Timestamp) -> Stri
     }
     let current =
         Some(record.current()).filter(|it| it.deployment.is_gated() && !it.deployment.is_successful());
+    let blocked = record.groups.keys().find_map(|group| drain::blocked_move(state, record, group));
+    if let Some(wait) = blocked.filter(|_| current.is_none()) {
+        return one_line(&wait.message);
+    }
     let version = current.or_else(|| record.version(record.failed_version?));
     version.map(|version| deployment_view(state, record, version, now).message).unwrap_or_default()
 }

@@ -6,6 +6,7 @@ use proto::model::AlertKind;
 use proto::time::Timestamp;
 use proto::view::{Health, Waiting};
 
+use super::drain::blocked_move;
 use super::{GroupCounts, JobProblem, RescheduleInfo, failing_check, is_current, live, waiting};
 use crate::format::node_name;
 use crate::state::{Alloc, JobRecord, State};
@@ -24,16 +25,15 @@ pub(super) fn waits<'s>(
             && (counts_by_group.get(name).is_some_and(is_full)
                 || record.current().job.groups.get(name).is_some_and(|spec| spec.kind.is_batch()))
     };
-    let waiting = record.groups.iter().filter(move |(name, _)| !is_only_deployment(name)).filter_map(
-        |(name, group)| {
-            let since = group.wait.as_ref()?.since;
-            Some((
-                name,
-                RescheduleInfo::new(state, record, name)?.waiting().filter(|it| !it.is_for_own_group())?,
-                since,
-            ))
-        },
-    );
+    let is_short = move |name: &str| !is_only_deployment(name) && blocked_move(state, record, name).is_none();
+    let waiting = record.groups.iter().filter(move |(name, _)| is_short(name)).filter_map(|(name, group)| {
+        let since = group.wait.as_ref()?.since;
+        Some((
+            name,
+            RescheduleInfo::new(state, record, name)?.waiting().filter(|it| !it.is_for_own_group())?,
+            since,
+        ))
+    });
     waiting.map(|(name, waits, since)| {
         let text = match waits.count {
             0 => format!("{name} has no node to run on: {}", waits.message),

@@ -81,16 +81,38 @@ pub(super) fn started_slots(
     started
 }
 
-/// Returns a down node that has an allocation which `group` depends on, and which cannot be replaced now.
+/// Returns a down or drained node without which an allocation that `group` depends on cannot be placed.
 pub(super) fn lost_node(state: &State, record: &JobRecord, group: &Group) -> Option<NodeId> {
     let mut jobs = group.depends_on.iter().filter_map(|dependency| job_of(state, record, dependency));
-    jobs.find_map(|other| {
+    let lost = jobs.find_map(|other| {
         let mut lost = other.lost.iter().filter_map(|(_, _, id)| state.allocs.get(*id));
         let is_awaited = |alloc: &&Alloc| {
             depends_on_alloc(&record.key, group, alloc) && other.unplaced_slots(&alloc.group) > 0
         };
         lost.find(is_awaited).map(|alloc| alloc.node)
-    })
+    });
+    let drained = |(other, name): (&JobRecord, &str)| {
+        let (_, node) = super::awaited_maintenance(state, other, name, state.now)?;
+        (other.unplaced_slots(name) > 0).then_some(node)
+    };
+    lost.or_else(|| dependency_groups(state, record, group).into_iter().find_map(drained))
+}
+
+/// Returns the existing groups that `group` depends on, each with its job.
+#[must_use]
+pub fn dependency_groups<'s>(
+    state: &'s State,
+    record: &'s JobRecord,
+    group: &Group,
+) -> Vec<(&'s JobRecord, &'s str)> {
+    let mut groups = Vec::new();
+    for dependency in &group.depends_on {
+        let Some(other) = job_of(state, record, dependency) else { continue };
+        let names = other.current().job.groups.keys();
+        let selected = names.filter(|name| dependency.group.as_ref().is_none_or(|it| it == *name));
+        groups.extend(selected.map(|name| (other, name.as_str())));
+    }
+    groups
 }
 
 fn job_of<'s>(state: &'s State, record: &'s JobRecord, dependency: &Dependency) -> Option<&'s JobRecord> {

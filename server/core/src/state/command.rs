@@ -221,6 +221,13 @@ pub enum Kind {
     PutOperatorToken(OperatorToken),
     /// Stores the hash of a new API token.
     CreateToken { hash: proto::token::TokenHash, spec: super::TokenSpec },
+    /// Gives the token of `spec` a new secret. Its earlier secrets keep working for at most `grace`.
+    RotateToken {
+        hash: proto::token::TokenHash,
+        spec: super::TokenSpec,
+        #[serde(with = "proto::encoding::millis")]
+        grace: Duration,
+    },
     /// Removes an API token.
     RevokeToken { name: String },
     /// Stores the key that encrypts secrets, if the current one has the ID `replaces`.
@@ -325,6 +332,9 @@ pub enum DrainStep {
         /// The deadline, relative to the command's time. `None` means no deadline.
         #[serde(with = "optional_millis")]
         deadline: Option<Duration>,
+        /// `None` keeps the value of an existing drain, or else uses the setting.
+        #[serde(with = "optional_millis")]
+        maintenance_timeout: Option<Duration>,
         /// The operator's reason for the drain.
         message: String,
     },

@@ -24,7 +24,8 @@ pub enum DisruptionKind {
     /// This node registered without the allocation.
     Missing(NodeId),
     Preempted,
-    /// For example a failure, a failing health check or a drain.
+    Drained,
+    /// For example a failure or a failing health check.
     Other,
 }
 
@@ -40,6 +41,7 @@ impl DisruptionKind {
                     Self::Requested
                 }
                 Reason::Preempted => Self::Preempted,
+                Reason::Drained => Self::Drained,
                 _ => Self::Other,
             },
             (EventKind::AllocFound | EventKind::AllocFailed | EventKind::TaskUnhealthy, _) => Self::Other,

@@ -1,11 +1,13 @@
-//! The drain record of a node, and the drain steps that are due.
+//! The drain record of a node, the drain steps that are due, and the maintenance that a drain begins.
+
+use std::time::Duration;
 
 use proto::ids::{AllocId, NodeId};
 use proto::model::{Desired, Liveness};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Alloc, State};
+use super::{Alloc, NodeRecord, State};
 
 /// A node drain. The record stays after completion until an operator uncordons the node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +27,29 @@ pub struct Drain {
     pub completed_at: Option<Timestamp>,
     /// The deadline has passed, and the remaining allocations were asked to stop.
     pub overdue: bool,
+    /// How long the maintenance lasts after the drain.
+    #[serde(with = "proto::encoding::millis")]
+    pub maintenance_timeout: Duration,
+}
+
+impl NodeRecord {
+    /// Returns the time until which the node is expected to be unavailable, or `None` if it is not in maintenance.
+    /// The time is in the past if the maintenance is overdue.
+    #[must_use]
+    pub fn planned_until(&self, now: Timestamp) -> Option<Timestamp> {
+        self.maintenance_until.filter(|until| *until > now || self.drain.is_some())
+    }
+
+    /// Starts the maintenance timeout again. While allocations can still leave, it counts from the drain's deadline.
+    pub(super) fn renew_maintenance(&mut self, now: Timestamp) {
+        let Some(drain) = &self.drain else { return };
+        let deadline = drain.deadline.filter(|_| self.is_draining() && self.liveness == Liveness::Up);
+        self.maintenance_until = Some(deadline.unwrap_or(now).max(now).plus(drain.maintenance_timeout));
+    }
+
+    pub(super) fn end_maintenance(&mut self, now: Timestamp) {
+        self.maintenance_until = self.maintenance_until.map(|until| until.min(now));
+    }
 }
 
 /// The next action for a draining node.
@@ -44,6 +69,15 @@ pub enum DrainAction {
 }
 
 impl State {
+    /// Returns whether it is planned work if the node stops responding now. It is a failure if the drain has not yet
+    /// stopped all allocations, unless the agent has announced its shutdown.
+    #[must_use]
+    pub fn is_absence_planned(&self, node: &NodeRecord, now: Timestamp) -> bool {
+        let is_announced = node.drain.as_ref().is_some_and(|drain| drain.until_return);
+        let mut allocs = node.allocs.iter().filter_map(|id| self.allocs.get(*id));
+        node.maintenance_until > Some(now) && (is_announced || !allocs.any(Alloc::is_active))
+    }
+
     /// Returns the next action for a draining node.
     ///
     /// The scheduler migrates the allocations that can move. This function handles the deadline, the
@@ -79,7 +113,8 @@ impl State {
     /// Returns whether an allocation stops last in a drain, after its consumers have left. This applies to
     /// system allocations and to services that cannot migrate, because they or their colocated job have local
     /// volumes.
-    fn drains_last(&self, alloc: &Alloc) -> bool {
+    #[must_use]
+    pub fn drains_last(&self, alloc: &Alloc) -> bool {
         let record = self.jobs.get(alloc.job.as_ref());
         let version = record.and_then(|record| record.version(alloc.version));
         let group = version.and_then(|version| version.job.groups.get(alloc.group.as_ref()));

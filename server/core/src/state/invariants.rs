@@ -62,8 +62,9 @@ impl State {
             "the schedule index is inconsistent".to_owned()
         });
         self.check_secrets(&mut violations);
-        let names: BTreeSet<_> = self.tokens.values().map(|token| &token.spec.name).collect();
-        ensure(&mut violations, names.len() == self.tokens.len(), || {
+        let current = || self.tokens.values().filter(|token| !token.is_replaced);
+        let names: BTreeSet<_> = current().map(|token| &token.spec.name).collect();
+        ensure(&mut violations, names.len() == current().count(), || {
             "two tokens have the same name".to_owned()
         });
         violations.into_iter().map(Violation).collect()

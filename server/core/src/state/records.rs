@@ -331,6 +331,8 @@ pub struct NodeRecord {
     pub registered: Revision,
     /// The running or completed drain, if any.
     pub drain: Option<Drain>,
+    /// When the node's latest maintenance times out, or when it ended. See [`Self::planned_until`].
+    pub maintenance_until: Option<Timestamp>,
     /// The external services and node conditions that the agent monitors.
     pub monitored: Arc<[MonitoredResource]>,
 }

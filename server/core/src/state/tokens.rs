@@ -22,13 +22,15 @@ pub struct TokenSpec {
     pub ttl: Option<Duration>,
 }
 
-/// A stored token.
+/// One secret of a token. Each name has exactly one secret that is not replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiToken {
     pub spec: TokenSpec,
     pub created_by: String,
     /// For a clock step, this is a record and not a timer, so the downtime of the servers counts toward the TTL.
     pub created_at: Timestamp,
+    /// A rotation has given the token a newer secret, and has shortened the TTL of this one.
+    pub is_replaced: bool,
 }
 
 impl ApiToken {

@@ -11,7 +11,7 @@ use proto::ids::{DEFAULT_NAMESPACE, JobKey};
 use proto::model::Eligibility;
 use proto::units::show_duration;
 use proto::view::{AllocView, Explanation, NodeList, NodeStatus, WriteResult};
-use server_core::state::{DrainStep, Kind};
+use server_core::state::{DrainStep, Kind, Setting, SettingChange, SettingValue};
 
 use super::wait::wait_for;
 use super::{Call, Caller, Handler, resolve};
@@ -73,6 +73,7 @@ impl Handler for GetNode {
         status.running.retain(|alloc| caller.can_see(&JobKey::new(&alloc.namespace, &alloc.job)));
         let job_of = |slot: &str| slot.split('.').next().unwrap_or_default().to_owned();
         status.waiting.retain(|slot| caller.can_see(&JobKey::new(&slot.namespace, job_of(&slot.name))));
+        status.drain_blockers.retain(|it| caller.can_see(&JobKey::new(&it.namespace, &it.job)));
         if caller.is_scoped() {
             // Both can name any job or container.
             status.events.clear();
@@ -123,14 +124,14 @@ impl Handler for StopUnknown {
 }
 
 /// Starts migrating a node's allocations to other nodes. For a drain in progress, resets the deadline
-/// relative to now. Changes nothing if the node is already drained.
+/// relative to now. For a drained node, only renews the maintenance timeout, if one is given or the old one has passed.
 ///
 /// # Errors
 /// `invalid` if the deadline options conflict or the deadline or message is too long.
 impl Handler for DrainNode {
     async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
         let node = resolve::node(&call.cluster.snapshot(), &self.name)?.identity.id;
-        let Self { deadline_ms, no_deadline, message, .. } = self;
+        let Self { deadline_ms, no_deadline, maintenance_timeout_ms, message, .. } = self;
         let deadline = deadline_ms.map(Duration::from_millis);
         if no_deadline && deadline.is_some() {
             let error = Error::new(ErrorKind::Invalid, "a drain cannot have both a deadline and no deadline");
@@ -149,7 +150,16 @@ impl Handler for DrainNode {
             ));
         }
         let deadline = Some(deadline.unwrap_or(DRAIN_DEADLINE)).filter(|_| !no_deadline);
-        let step = DrainStep::Begin { deadline, message };
+        let maintenance_timeout = maintenance_timeout_ms.map(Duration::from_millis);
+        if let Some(value) = maintenance_timeout.map(SettingValue::Time) {
+            let change = SettingChange { setting: Setting::MaintenanceTimeout, value };
+            call.cluster
+                .snapshot()
+                .settings
+                .with_changes(&[change])
+                .map_err(|it| Error::new(it.kind, it.message))?;
+        }
+        let step = DrainStep::Begin { deadline, maintenance_timeout, message };
         call.write(Kind::DrainNode { node, step }).await
     }
 }

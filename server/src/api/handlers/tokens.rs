@@ -1,10 +1,11 @@
-//! Creates, lists and revokes API tokens.
+//! Creates, lists, rotates and revokes API tokens.
 
 use std::time::Duration;
 
-use proto::api::tokens::{CreateLoginCode, CreateToken, ListTokens, RevokeToken, WhoAmI};
+use proto::api::tokens::{CreateLoginCode, CreateToken, ListTokens, RevokeToken, RotateToken, WhoAmI};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::model::access::{ADMIN_TOKEN, Role, only_namespace};
+use proto::time::Timestamp;
 use proto::view::{LoginCode, NewToken, TokenList, TokenView, WriteResult};
 use proto::{names, token};
 use server_core::state::{ApiToken, Kind, State, TokenSpec};
@@ -18,6 +19,8 @@ const RESERVED_NAMES: [&str; 6] = [ADMIN_TOKEN, "server", "agent", "anonymous", 
 const MAX_SCOPES: usize = 32;
 const MIN_TTL: Duration = Duration::from_secs(1);
 const MAX_TTL: Duration = Duration::from_secs(3650 * 24 * 3600);
+/// How long an old secret keeps working after a rotation. It covers the week in which its expiry raises an alert.
+const DEFAULT_GRACE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Creates a token. Without `token`, generates a secret. Repeating the call with the same secret changes nothing.
 ///
@@ -35,6 +38,37 @@ impl Handler for CreateToken {
         cluster
             .write(caller, request, Kind::CreateToken { hash: token::hash(secret.as_bytes()), spec })
             .await?;
+        Ok(NewToken { token: secret, view: find(cluster, &name)? })
+    }
+}
+
+/// Gives a token a new secret. Repeating the call with the same secret changes nothing.
+///
+/// # Errors
+/// `invalid`, `not_found`, or `refused` for the token `admin`.
+impl Handler for RotateToken {
+    async fn handle(self, Call { cluster, caller, request, .. }: Call<'_>) -> Result<NewToken, Error> {
+        let Self { name, ttl, grace, token } = self;
+        if name == ADMIN_TOKEN {
+            let error = Error::new(ErrorKind::Refused, "the token `admin` has its own command for this");
+            return Err(error.hint("run `minijob operator token rotate`"));
+        }
+        let state = cluster.snapshot();
+        let old =
+            state.tokens.values().find(|it| !it.is_replaced && it.spec.name == name).ok_or_else(|| {
+                Error::new(ErrorKind::NotFound, format!("token `{name}` not found"))
+                    .hint("`minijob token list` lists all tokens")
+            })?;
+        let spec = TokenSpec { ttl: ttl.map(|ttl| ttl.0).or(old.spec.ttl), ..old.spec.clone() };
+        let secret = token.unwrap_or_else(|| token::generate(only_namespace(&spec.scopes)));
+        let invalid = |problem| Error::new(ErrorKind::Invalid, format!("cannot rotate the token: {problem}"));
+        check(&spec, &secret).map_err(invalid)?;
+        let grace = grace.map_or(DEFAULT_GRACE, |grace| grace.0);
+        if grace > MAX_TTL {
+            return Err(invalid("the grace period must be at most 3650d".to_owned()));
+        }
+        let hash = token::hash(secret.as_bytes());
+        cluster.write(caller, request, Kind::RotateToken { hash, spec, grace }).await?;
         Ok(NewToken { token: secret, view: find(cluster, &name)? })
     }
 }
@@ -63,7 +97,7 @@ fn check(TokenSpec { name, role, scopes, ttl }: &TokenSpec, secret: &str) -> Res
 impl Handler for ListTokens {
     async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<TokenList, Error> {
         let state = cluster.snapshot();
-        let mut items: Vec<TokenView> = all(&state).collect();
+        let mut items: Vec<TokenView> = all(&state, cluster.now()).collect();
         items[1..].sort_by(|one, other| one.name.cmp(&other.name));
         Ok(TokenList { items, next: None, revision: state.revision, warnings: Vec::new() })
     }
@@ -88,7 +122,7 @@ impl Handler for CreateLoginCode {
 /// # Errors
 /// `forbidden` if the token has been revoked since the caller learned its name.
 pub fn find(cluster: &Cluster, name: &str) -> Result<TokenView, Error> {
-    let found = all(&cluster.snapshot()).find(|token| token.name == name);
+    let found = all(&cluster.snapshot(), cluster.now()).find(|token| token.name == name);
     found.ok_or_else(|| Error::new(ErrorKind::Forbidden, format!("token `{name}` has been revoked")))
 }
 
@@ -106,16 +140,30 @@ impl Handler for RevokeToken {
     }
 }
 
-fn all(state: &State) -> impl Iterator<Item = TokenView> {
+fn all(state: &State, now: Timestamp) -> impl Iterator<Item = TokenView> {
     let (name, role, scopes) = (ADMIN_TOKEN.to_owned(), Role::Admin, Vec::new());
-    let admin = TokenView { name, role, scopes, created_by: None, created_at: None, expires_at: None };
-    let view = |token: &ApiToken| TokenView {
+    let admin = TokenView {
+        name,
+        role,
+        scopes,
+        created_by: None,
+        created_at: None,
+        expires_at: None,
+        old_secret_expires_at: None,
+    };
+    let (old, current): (Vec<_>, Vec<_>) = state.tokens.values().partition(|token| token.is_replaced);
+    let view = move |token: &ApiToken| TokenView {
         name: token.spec.name.clone(),
         role: token.spec.role,
         scopes: token.spec.scopes.clone(),
         created_by: Some(token.created_by.clone()),
         created_at: Some(token.created_at),
         expires_at: token.expires_at(),
+        old_secret_expires_at: old
+            .iter()
+            .filter(|it| it.spec.name == token.spec.name && !it.has_expired(now))
+            .filter_map(|it| it.expires_at())
+            .max(),
     };
-    std::iter::once(admin).chain(state.tokens.values().map(move |token| view(token)))
+    std::iter::once(admin).chain(current.into_iter().map(move |token| view(token)))
 }

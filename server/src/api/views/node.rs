@@ -35,7 +35,16 @@ pub fn node_status(state: &State, record: &NodeRecord) -> NodeStatus {
     let waiting = waiting(state, record.identity.id);
     let mut monitored = record.monitored.to_vec();
     monitored.sort_by_key(|one| one.state != MonitoredState::Down);
-    NodeStatus { node: node(state, record), running, waiting, monitored, events, revision: state.revision }
+    let drain_blockers = server_core::health::drain_blockers(state, record);
+    NodeStatus {
+        node: node(state, record),
+        running,
+        waiting,
+        drain_blockers,
+        monitored,
+        events,
+        revision: state.revision,
+    }
 }
 
 /// Returns the desired slots that are bound to `node` and have no allocation.
@@ -90,5 +99,7 @@ fn drain(record: &NodeRecord, drain: &Drain) -> DrainView {
         overdue: drain.overdue,
         remaining: u32::try_from(record.alloc_count).unwrap_or(u32::MAX),
         complete_at: drain.completed_at,
+        maintenance_timeout_ms: proto::time::millis(drain.maintenance_timeout),
+        maintenance_until: record.maintenance_until.unwrap_or(drain.started_at),
     }
 }

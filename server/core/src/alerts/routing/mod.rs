@@ -182,7 +182,7 @@ impl Router<'_> {
             Some(grace) => cause.alert.since.plus(grace.max(routing.wait)),
             None => condition.alert.since.plus(routing.wait),
         };
-        let due = due.max(condition.not_before.unwrap_or_default());
+        let due = due.max(condition.not_before.max(cause.planned_until).unwrap_or_default());
         if due > self.now {
             self.wake(due);
             return None;

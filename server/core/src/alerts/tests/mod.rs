@@ -1,6 +1,8 @@
 //! Follows failures from the agents' reports to the notifications.
 
+mod maintenance;
 mod runs;
+mod tokens;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,7 +58,7 @@ impl Cluster {
     fn evaluate(&mut self) {
         for _ in 0..3 {
             let (state, now) = (&self.world.state, self.world.state.now);
-            self.observed.update_job(state, &key(), now);
+            state.jobs.iter().for_each(|(key, _)| self.observed.update_job(state, key, now));
             self.observed.update_cluster(state, Vec::new(), now);
             let Some(change) = decide(&self.file, &state.alerts, &self.observed, "e", now).change else {
                 return;
@@ -317,7 +319,7 @@ fn lost_node_explains_an_outage_only_for_a_while() {
 #[test]
 fn preemption_and_drain_of_the_last_copy_notify() {
     for (reason, seconds) in
-        [(StopReason::Preempted, 1), (StopReason::Drained, 31), (StopReason::Restarted, 301)]
+        [(StopReason::Preempted, 1), (StopReason::Drained, 300), (StopReason::Restarted, 301)]
     {
         let mut cluster = Cluster::new(1, job("web", 1), ONE_CHANNEL);
         let stops = vec![PlanStop { alloc: cluster.slot(0), reason }];
@@ -384,6 +386,19 @@ fn allocation_that_never_becomes_healthy_notifies() {
     assert_eq!(cluster.take(), [""; 0]);
     cluster.wait(1);
     assert_eq!(cluster.take(), ["firing a start_overdue"]);
+}
+
+#[test]
+fn new_leader_does_not_restart_the_waiting_time() {
+    for (count, kind) in [(1, "firing a job_down"), (2, "firing a start_overdue")] {
+        let mut cluster = Cluster::new(1, job("web", count), ONE_CHANNEL);
+        cluster.check(cluster.slot(0), CheckStatus::Starting);
+        for _ in 0..16 {
+            cluster.observed = Observed::default();
+            cluster.wait(19);
+        }
+        assert_eq!(cluster.take(), [kind]);
+    }
 }
 
 #[test]

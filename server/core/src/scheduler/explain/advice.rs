@@ -50,11 +50,30 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
     let Some(request) = request else { return String::new() };
     let capacity = ProposedCapacity::new(state);
     let node = staying.filter(|_| is_colocated).map(|alloc| alloc.node);
-    swap_advice(state, record, &request)
+    let advice = swap_advice(state, record, &request)
         .or_else(|| update_advice(state, record, group))
         .or_else(|| move_advice(state, record, &request, &capacity, node?))
         .or_else(|| volumes::advice(state, record, &request, &capacity))
-        .unwrap_or_else(|| Advisor::new(state, record, &request, &capacity).advice())
+        .unwrap_or_else(|| Advisor::new(state, record, &request, &capacity).advice());
+    let mut allocs = state.active_allocs(record, group).filter(|alloc| !state.drains_last(alloc));
+    let Some(stuck) = allocs.find(|alloc| state.nodes.is_draining(alloc.node)) else { return advice };
+    let name = node_name(state, stuck.node);
+    let force = format!("to stop it until {name} is uncordoned, run `minijob node drain {name} --force`");
+    match (advice.is_empty(), is_colocated) {
+        (true, _) => force,
+        (false, false) => format!("{advice}; {force}"),
+        // A colocated job moves with its stable version.
+        (false, true) => format!("{advice} (cancel the drain before you change the job); {force}"),
+    }
+}
+
+/// Returns the command that makes a cordoned node eligible. `uncordon` is refused during a drain.
+fn uncordon_command(node: &NodeRecord) -> String {
+    let name = &node.identity.name;
+    match node.is_draining() {
+        true => format!("`minijob node drain {name} --cancel`"),
+        false => format!("`minijob node uncordon {name}`"),
+    }
 }
 
 /// Recognizes a port that another group of the job only gives up once its own replacement, which also waits, is placed.
@@ -80,7 +99,7 @@ fn update_advice(state: &State, record: &JobRecord, group: &str) -> Option<Strin
     let outdated = state.active_allocs(record, group).filter(|alloc| !record.current().has_spec_of(alloc));
     let node =
         outdated.filter_map(|alloc| state.nodes.get(&alloc.node)).find(|node| !node.is_schedulable())?;
-    Some(format!("to update the copy on {0}, run `minijob node uncordon {0}`", node.identity.name))
+    Some(format!("to update the copy on {}, run {}", node.identity.name, uncordon_command(node)))
 }
 
 /// Suggests moving a colocated job off `node`, if the job can move and the node only lacks capacity or a port.
@@ -143,7 +162,9 @@ impl<'a> Advisor<'a> {
             full: false,
             down: (None, None),
         };
-        for (row_index, row) in capacity.table.all() {
+        let own = group_allocs(state, record, &request.group).map(|alloc| alloc.node);
+        let draining: BTreeSet<NodeId> = own.filter(|node| state.nodes.is_draining(*node)).collect();
+        for (row_index, row) in capacity.table.all().filter(|(_, row)| !draining.contains(&row.node)) {
             let Some(reason) = request.filter_reason(state, row_index, &row, capacity) else { continue };
             let other_reason = request.filter_reason_if_schedulable(state, row_index, &row, capacity);
             advisor.record(reason, other_reason.is_none(), &row);
@@ -227,8 +248,8 @@ impl<'a> Advisor<'a> {
     }
 
     fn cordon_advice(&self) -> Option<String> {
-        let name = self.name_of(self.cordoned?)?;
-        Some(format!("{name} would fit: run `minijob node uncordon {name}`"))
+        let node = self.state.nodes.get(&self.cordoned?)?;
+        Some(format!("{} would fit: run {}", node.identity.name, uncordon_command(node)))
     }
 
     fn capacity_advice(&self) -> Option<String> {
@@ -289,6 +310,9 @@ impl<'a> Advisor<'a> {
         match rule {
             ConstraintViolation::Pin => {
                 let pin = self.request.spec().placement.node.as_deref().unwrap_or_default();
+                if self.state.nodes.named(pin).any(|node| node.is_draining()) {
+                    return "change `node` in the job file".to_owned();
+                }
                 format!(
                     "check the node with `minijob node status {pin}`, or list all nodes with `minijob node status`"
                 )
@@ -335,7 +359,7 @@ impl<'a> Advisor<'a> {
             return None;
         }
         let placed = group_allocs(self.state, self.record, &self.request.group)
-            .filter(|alloc| alloc.is_active())
+            .filter(|alloc| alloc.is_active() && !self.state.nodes.is_draining(alloc.node))
             .count();
         let job = &self.record.current().job;
         let key = &self.record.key;

@@ -125,6 +125,25 @@ impl GroupView<'_> {
         }
     }
 
+    /// Returns whether `old` is on a draining node, and only the new version fits on another one. Changing the job
+    /// must unblock the drain, so the deployment replaces `old`.
+    pub(super) fn moves_only_by_deployment(
+        &self,
+        state: &State,
+        cache: &mut FeasibilityCache,
+        old: &Alloc,
+    ) -> bool {
+        let mut fits = |version: &Arc<VersionRecord>| self.fit(state, cache, version, None, None) == Fit::Now;
+        state.nodes.is_draining(old.node)
+            && !state.drains_last(old)
+            && !self.record.current().job.colocate
+            && !self.is_current(old)
+            && !self.surplus.contains(&old.index)
+            && self.deployment.replaces(old.healthy)
+            && self.record.slot_version(self.name, old.index).is_some_and(|version| !fits(version))
+            && fits(self.record.current())
+    }
+
     /// Returns why the healthy occupant `old` must not stop for its replacement while copies are missing.
     pub(super) fn precaution(&self, old: &Alloc, stage: Stage) -> Option<Blocker> {
         if self.missing.count == 0 || !old.is_passing() || self.deployment.ignores_missing {

@@ -229,6 +229,8 @@ impl<'a> GroupView<'a> {
             if let Some(cause) = self.cause_of(state, old, may_deploy)
                 && self.record.replacement_of(self.name, old.index).is_none()
             {
+                let is_deployed = may_deploy && self.moves_only_by_deployment(state, cache, old);
+                let cause = if is_deployed { RolloutReason::Deployment } else { cause };
                 candidates.entry(cause).or_default().push(old);
             }
         }

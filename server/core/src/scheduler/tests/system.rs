@@ -136,7 +136,7 @@ fn wait_count_drops_when_a_node_becomes_ineligible() {
         Kind::NodeEligibility { node: of(&world, 1), eligibility: Eligibility::Cordoned },
         Kind::DrainNode {
             node: of(&world, 2),
-            step: DrainStep::Begin { deadline: None, message: String::new() },
+            step: DrainStep::Begin { deadline: None, maintenance_timeout: None, message: String::new() },
         },
     ];
     for (step, left) in steps.into_iter().zip([3, 2, 1]) {

@@ -243,15 +243,17 @@ fn visit_group(group: &mut GroupState, visit: Visitor<'_>) {
 #[rustfmt::skip]
 fn visit_node(node: &mut NodeRecord, visit: Visitor<'_>) {
     let NodeRecord {
-        since, registered_at, drain, monitored,
+        since, registered_at, drain, maintenance_until, monitored,
         identity: _, generation: _, liveness: _, eligibility: _, alloc_count: _, used: _, ports: _, allocs: _,
         orphans: _, orphans_to_stop: _, inherited: _, usage_at_register: _, registered: _,
     } = node;
     visit(Record, since);
     visit(Record, registered_at);
+    maintenance_until.iter_mut().for_each(|time| visit(Timer, time));
     Arc::make_mut(monitored).iter_mut().for_each(|resource| visit(Record, &mut resource.since));
     if let Some(Drain {
         started_at, deadline, completed_at, actor: _, message: _, was_cordoned: _, until_return: _, overdue: _,
+        maintenance_timeout: _,
     }) = drain
     {
         visit(Record, started_at);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::ids::{AllocId, NodeId};
-use proto::model::{Eligibility, EventKind, Severity, StopReason, Subject};
+use proto::model::{Eligibility, EventKind, Liveness, Severity, StopReason, Subject};
 use proto::units::show_duration;
 
 use super::node_admin::node_not_found;
@@ -23,7 +23,10 @@ impl State {
             return Outcome::Rejected(node_not_found(id));
         }
         let changed = match step {
-            DrainStep::Begin { deadline, message } => self.begin_drain(id, deadline, message, actor, changes),
+            DrainStep::Begin { deadline, maintenance_timeout, message } => {
+                let has_begun = self.begin_drain(id, deadline, message, actor, changes);
+                self.extend_maintenance(id, maintenance_timeout, actor, changes) || has_begun
+            }
             DrainStep::Cancel => self.cancel_drain(id, actor, changes),
             DrainStep::Advance => self.advance_drain(id, changes),
         };
@@ -39,7 +42,7 @@ impl State {
         actor: &str,
         changes: &mut Changes,
     ) -> bool {
-        let now = self.now;
+        let (now, default_timeout) = (self.now, self.settings.maintenance_timeout);
         let Some(mut node) = self.nodes.get_mut(&id) else { return false };
         let until = deadline.map(|length| now.plus(length));
         let before = node.drain.take();
@@ -71,6 +74,7 @@ impl State {
         node.drain = Some(Drain {
             started_at: before.as_ref().map_or(now, |drain| drain.started_at),
             deadline: until,
+            maintenance_timeout: before.as_ref().map_or(default_timeout, |drain| drain.maintenance_timeout),
             actor: actor.to_owned(),
             message: before.map(|drain| drain.message).filter(|_| message.is_empty()).unwrap_or(message),
             was_cordoned,
@@ -78,11 +82,41 @@ impl State {
             completed_at: None,
             overdue: false,
         });
+        node.renew_maintenance(now);
         drop(node);
         self.mark_jobs_of(id, changes);
         self.mark_system_jobs(changes);
         self.record(changes, EventDraft::info(EventKind::NodeDrainStarted, Subject::node(id), text));
         true
+    }
+
+    /// Starts the maintenance timeout of a drain again, if the user gives a `timeout` or the old one has passed.
+    fn extend_maintenance(
+        &mut self,
+        id: NodeId,
+        timeout: Option<Duration>,
+        actor: &str,
+        changes: &mut Changes,
+    ) -> bool {
+        let now = self.now;
+        let Some(mut node) = self.nodes.get_mut(&id) else { return false };
+        let is_renewed = timeout.is_some() || node.maintenance_until <= Some(now);
+        let Some(drain) = node.drain.as_mut().filter(|_| is_renewed) else { return false };
+        drain.maintenance_timeout = timeout.unwrap_or(drain.maintenance_timeout);
+        let timeout = show_duration(drain.maintenance_timeout);
+        node.renew_maintenance(now);
+        let text = format!("{actor} set the maintenance timeout of node {} to {timeout}", node.identity.name);
+        drop(node);
+        self.record(changes, EventDraft::info(EventKind::NodeDrainStarted, Subject::node(id), text));
+        true
+    }
+
+    /// Ends the maintenance of a node that is up and no longer drained.
+    pub(super) fn sync_maintenance(&mut self, id: NodeId) {
+        let (now, node) = (self.now, self.nodes.get_mut(&id));
+        if let Some(mut node) = node.filter(|node| node.drain.is_none() && node.liveness == Liveness::Up) {
+            node.end_maintenance(now);
+        }
     }
 
     /// Starts a drain when the agent reports that it is shutting down, and cancels that drain when the agent
@@ -114,6 +148,7 @@ impl State {
         }
         let name = node.identity.name.clone();
         drop(node);
+        self.sync_maintenance(id);
         self.clear_drain_halts(id);
         self.mark_jobs_of(id, changes);
         self.mark_node_available(id, changes);
@@ -155,6 +190,7 @@ impl State {
                 if let Some(drain) = node.drain.as_mut() {
                     drain.completed_at = Some(now);
                 }
+                node.renew_maintenance(now);
                 drop(node);
                 self.record(changes, EventDraft::info(EventKind::NodeDrained, Subject::node(id), text));
                 true

@@ -33,6 +33,7 @@ impl State {
             // A completed drain no longer describes the node.
             node.drain = None;
         }
+        self.sync_maintenance(id);
         let (kind, word) = match eligibility {
             Eligibility::Cordoned => (EventKind::NodeCordoned, "cordoned"),
             Eligibility::Eligible => (EventKind::NodeUncordoned, "uncordoned"),

@@ -76,6 +76,7 @@ impl State {
             if old.eligibility == Eligibility::Cordoned && old.identity.leaving.is_none() {
                 if let Some(mut record) = self.nodes.get_mut(&id) {
                     record.eligibility = Eligibility::Cordoned;
+                    (record.drain, record.maintenance_until) = (old.drain.clone(), old.maintenance_until);
                 }
                 text.push_str(&format!("; it stays cordoned until `minijob node uncordon {name}`"));
             }

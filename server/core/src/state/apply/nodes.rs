@@ -72,6 +72,7 @@ impl State {
         self.sync_orphans(id, changes);
         self.stop_held_starts(id, changes);
         self.sync_shutdown_drain(id, changes);
+        self.sync_maintenance(id);
         changes.nodes.node(id);
         self.mark_node_available(id, changes);
         Outcome::Registered { generation }
@@ -203,16 +204,25 @@ impl State {
 
     fn lose_node(&mut self, id: NodeId, changes: &mut Changes) {
         let now = self.now;
+        let is_planned = self.nodes.get(&id).is_some_and(|node| self.is_absence_planned(node, now));
         let Some(mut node) = self.nodes.get_mut(&id) else { return };
         (node.liveness, node.since) = (Liveness::Down, now);
+        if !is_planned {
+            node.end_maintenance(now);
+        } else if node.is_draining() {
+            node.renew_maintenance(now);
+        }
         changes.nodes.node(id);
         let name = node.identity.name.clone();
         let allocs: Vec<AllocId> = node.allocs.iter().copied().collect();
         drop(node);
-        let text = format!("node {name} is not responding");
+        let (severity, text) = match is_planned {
+            true => (Severity::Info, format!("node {name} is down for maintenance")),
+            false => (Severity::Critical, format!("node {name} is not responding")),
+        };
         self.record(
             changes,
-            EventDraft::info(EventKind::NodeLost, Subject::node(id), text).severity(Severity::Critical),
+            EventDraft::info(EventKind::NodeLost, Subject::node(id), text).severity(severity),
         );
         for alloc in allocs {
             self.lose_alloc(alloc, &name, changes);
@@ -275,6 +285,7 @@ fn new_node(identity: NodeIdentity, now: proto::time::Timestamp) -> NodeRecord {
         usage_at_register: Resources::default(),
         registered: Revision(0),
         drain: None,
+        maintenance_until: None,
         monitored: Default::default(),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use jobspec::validate::PARAMETER_BYTES;
 use proto::error::Kind as ErrorKind;
@@ -16,6 +17,8 @@ use crate::state::{Changes, JobRecord, OpenRun, Outcome, PlanStop, RUNS_KEPT, Re
 /// The number of runs that may wait in the queue of a job without a schedule.
 const MAX_QUEUED: usize = 100;
 const IDEMPOTENCY_KEY_BYTES: usize = 256;
+/// How long after a maintenance a run that it has delayed may still cause skipped runs without an alert.
+const CATCH_UP_TIME: Duration = Duration::from_secs(300);
 
 impl State {
     /// Creates a run for `trigger` or `dispatch`, unless a kept run has the same idempotency key.
@@ -178,7 +181,8 @@ impl State {
     }
 
     pub(super) fn record_run_event(&mut self, key: &JobKey, run: &Run, changes: &mut Changes) {
-        if let Some(runs) = self.jobs.get_mut(key).filter(|record| !record.stopped).map(|record| &mut record.runs)
+        if !self.is_omitted_for_maintenance(key, run)
+            && let Some(runs) = self.jobs.get_mut(key).filter(|record| !record.stopped).map(|record| &mut record.runs)
             // The final loss of a run is no new problem after a later run's result.
             && (run.status != RunStatus::Lost || runs.last_result.as_ref().is_some_and(|last| last.id == run.id))
         {
@@ -195,6 +199,23 @@ impl State {
         let draft = EventDraft::info(EventKind::RunEnded, Subject::job(key), text);
         self.record(changes, draft.severity(severity).reason(run.status));
         changes.jobs.insert(key.clone());
+    }
+
+    /// Returns whether `run` did not start because, around the maintenance of a node, the job could not be placed or
+    /// was placed late. That is no problem of its own: `unplaceable` reports a wait that the maintenance does not explain.
+    fn is_omitted_for_maintenance(&self, key: &JobKey, run: &Run) -> bool {
+        let is_omitted =
+            matches!(run.status, RunStatus::Skipped | RunStatus::Canceled) && run.alloc.is_none();
+        let Some(record) = self.jobs.get(key).filter(|_| is_omitted) else { return false };
+        let waits = record.filled.is_empty() && record.groups.values().any(|group| group.wait.is_some());
+        let was_placed_late = |end: Timestamp| {
+            record.runs.admitted().any(|(_, open)| {
+                let alloc = open.run.alloc.and_then(|id| self.allocs.get(id));
+                open.run.created_at < end && alloc.is_some_and(|alloc| alloc.created_at >= end)
+            })
+        };
+        let mut ends = self.nodes.iter().filter_map(|(_, node)| node.maintenance_until);
+        ends.any(|end| self.now < end.plus(CATCH_UP_TIME) && (waits || was_placed_late(end)))
     }
 
     /// Returns whether a run in progress may get an allocation of a later version.

@@ -1,6 +1,7 @@
-//! Creates and revokes API tokens.
+//! Creates, rotates and revokes API tokens.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::error::Kind as ErrorKind;
 use proto::token::TokenHash;
@@ -27,39 +28,91 @@ impl State {
             None => {}
         }
         let replaced = match self.find_token(|known| known.spec.name == spec.name) {
-            Some((_, known)) if !known.has_expired(self.now) => {
-                let hint = "choose another name, or run `minijob token revoke` first";
+            Some(known) if !known.has_expired(self.now) => {
+                let hint = "choose another name, or give it a new secret with `minijob token rotate`";
                 return conflict(format!("token `{}` already exists", spec.name), hint);
             }
             None if self.tokens.len() >= MAX_TOKENS => self.find_token(|known| known.has_expired(self.now)),
             same_name => same_name,
         };
-        if let Some((old, _)) = replaced {
-            self.tokens.remove(&old);
+        if let Some(old) = replaced {
+            self.remove_token_secrets(|known| known.spec.name == old.spec.name);
         }
         if self.tokens.len() >= MAX_TOKENS {
-            let rejection = Rejection::new(
-                ErrorKind::Refused,
-                format!("the limit of {MAX_TOKENS} tokens has been reached"),
-            );
-            return Outcome::Rejected(rejection.hint("remove unused tokens with `minijob token revoke`"));
+            return too_many_tokens();
         }
-        self.tokens.insert(hash, Arc::new(ApiToken { spec, created_by: actor, created_at: self.now }));
-        self.member_written(true)
+        self.insert_token(hash, spec, actor)
     }
 
+    /// Adds a secret to the token of `spec`, and lets its earlier secrets expire within `grace`.
+    pub(super) fn rotate_token(
+        &mut self,
+        hash: TokenHash,
+        spec: TokenSpec,
+        grace: Duration,
+        actor: String,
+    ) -> Outcome {
+        if self.tokens.get(&hash).is_some_and(|known| known.is_replaced) {
+            let rejection = Rejection::new(ErrorKind::Conflict, "this secret has already been replaced");
+            return Outcome::Rejected(rejection.hint("generate a new secret"));
+        }
+        if self.tokens.contains_key(&hash) {
+            return self.create_token(hash, spec, actor);
+        }
+        // The name may have been given to a token with other permissions since the handler read it.
+        let is_same =
+            |it: &TokenSpec| (&it.name, it.role, &it.scopes) == (&spec.name, spec.role, &spec.scopes);
+        if self.find_token(|known| is_same(&known.spec)).is_none() {
+            return token_not_found(&spec.name);
+        }
+        let now = self.now;
+        self.remove_token_secrets(|known| known.is_replaced && known.has_expired(now));
+        if self.tokens.len() >= MAX_TOKENS {
+            return too_many_tokens();
+        }
+        for (old_hash, mut token) in self.tokens.clone().into_iter().filter(|(_, it)| is_same(&it.spec)) {
+            let (ttl, old) = (now.since(token.created_at) + grace, Arc::make_mut(&mut token));
+            (old.is_replaced, old.spec.ttl) = (true, Some(old.spec.ttl.map_or(ttl, |own| own.min(ttl))));
+            self.tokens.insert(old_hash, token);
+        }
+        self.insert_token(hash, spec, actor)
+    }
+
+    /// Removes all secrets of a token.
     pub(super) fn revoke_token(&mut self, name: &str) -> Outcome {
-        let Some((hash, _)) = self.find_token(|known| known.spec.name == name) else {
-            let rejection = Rejection::new(ErrorKind::NotFound, format!("token `{name}` not found"));
-            return Outcome::Rejected(rejection.hint("`minijob token list` lists all tokens"));
-        };
-        self.tokens.remove(&hash);
+        if self.find_token(|known| known.spec.name == name).is_none() {
+            return token_not_found(name);
+        }
+        self.remove_token_secrets(|known| known.spec.name == name);
         self.member_written(true)
     }
 
-    fn find_token(&self, matches: impl Fn(&ApiToken) -> bool) -> Option<(TokenHash, Arc<ApiToken>)> {
-        self.tokens.iter().find(|(_, token)| matches(token)).map(|(hash, token)| (*hash, token.clone()))
+    fn insert_token(&mut self, hash: TokenHash, spec: TokenSpec, created_by: String) -> Outcome {
+        self.tokens
+            .insert(hash, Arc::new(ApiToken { spec, created_by, created_at: self.now, is_replaced: false }));
+        self.member_written(true)
     }
+
+    fn remove_token_secrets(&mut self, matches: impl Fn(&ApiToken) -> bool) {
+        self.tokens =
+            std::mem::take(&mut self.tokens).into_iter().filter(|(_, token)| !matches(token)).collect();
+    }
+
+    /// Finds the current secret of a token.
+    fn find_token(&self, matches: impl Fn(&ApiToken) -> bool) -> Option<Arc<ApiToken>> {
+        self.tokens.values().find(|token| !token.is_replaced && matches(token)).cloned()
+    }
+}
+
+fn token_not_found(name: &str) -> Outcome {
+    let rejection = Rejection::new(ErrorKind::NotFound, format!("token `{name}` not found"));
+    Outcome::Rejected(rejection.hint("`minijob token list` lists all tokens"))
+}
+
+fn too_many_tokens() -> Outcome {
+    let rejection =
+        Rejection::new(ErrorKind::Refused, format!("the limit of {MAX_TOKENS} tokens has been reached"));
+    Outcome::Rejected(rejection.hint("remove unused tokens with `minijob token revoke`"))
 }
 
 #[cfg(test)]
@@ -90,6 +143,38 @@ mod tests {
         world.advance(DAY.as_secs() * 1000);
         assert!(create(&mut world, "a", 5001, None) && create(&mut world, "b", 5002, None));
         assert!(!create(&mut world, "c", 5003, None));
+    }
+
+    #[test]
+    fn rotation_keeps_earlier_secrets_for_the_grace_period_but_never_extends_them() {
+        let mut world = World::new(0);
+        create(&mut world, "a", 0, Some(3 * DAY));
+        let rotate = |world: &mut World, name: &str, secret: usize, grace: Duration| {
+            let spec =
+                TokenSpec { name: name.into(), role: Role::Viewer, scopes: Vec::new(), ttl: Some(30 * DAY) };
+            let hash = proto::token::hash(&secret.to_be_bytes());
+            !matches!(world.apply(Kind::RotateToken { hash, spec, grace }).outcome, Outcome::Rejected(_))
+        };
+        let days_left = |world: &World| {
+            world.check();
+            let ends = world.state.tokens.values().filter_map(|token| token.expires_at());
+            let mut days: Vec<u64> =
+                ends.map(|at| at.since(world.state.now).as_secs() / DAY.as_secs()).collect();
+            days.sort_unstable();
+            days
+        };
+        assert!(rotate(&mut world, "a", 1, 7 * DAY) && rotate(&mut world, "a", 1, 7 * DAY), "a retry");
+        assert_eq!(days_left(&world), [3, 30]);
+        assert!(!rotate(&mut world, "a", 0, DAY) && !rotate(&mut world, "b", 2, DAY));
+        // The user has lost the output of the first rotation, and the first secret is still in use.
+        assert!(rotate(&mut world, "a", 2, 7 * DAY));
+        assert_eq!(days_left(&world), [3, 7, 30]);
+        assert!(rotate(&mut world, "a", 3, Duration::ZERO));
+        assert_eq!(days_left(&world), [0, 0, 0, 30]);
+        assert!(rotate(&mut world, "a", 4, DAY));
+        assert_eq!(days_left(&world), [1, 30]);
+        world.apply(Kind::RevokeToken { name: "a".into() });
+        assert!(world.state.tokens.is_empty());
     }
 
     #[test]

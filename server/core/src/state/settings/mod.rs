@@ -21,6 +21,9 @@ const DEAD_SERVER_TIMEOUTS: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(365 * 24 * 3600));
 /// Allowed range of the time for which a run on a lost node counts as in progress.
 const LOST_RUN_TIMEOUT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30 * 24 * 3600));
+/// Allowed range of the time for which a drained node raises no alerts.
+const MAINTENANCE_TIMEOUT: (Duration, Duration) =
+    (Duration::from_secs(1), Duration::from_secs(365 * 24 * 3600));
 /// Allowed range of the agents' heartbeat interval. At the minimum, 1,000 nodes send 10,000 heartbeats a
 /// second.
 const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(60));
@@ -73,6 +76,9 @@ pub struct Settings {
     /// How long a run without a fence counts as in progress after its node was lost.
     #[serde(with = "millis")]
     pub lost_run_timeout: Duration,
+    /// How long a drained node and the jobs that wait for it raise no alerts, unless the drain sets its own time.
+    #[serde(with = "millis")]
+    pub maintenance_timeout: Duration,
     /// How long a server may be unreachable before it is removed from the cluster, provided that enough other
     /// servers remain.
     #[serde(with = "millis")]
@@ -96,6 +102,7 @@ impl Default for Settings {
             mass_loss_threshold: 34,
             reschedule_pause: Duration::from_secs(60),
             lost_run_timeout: Duration::from_secs(600),
+            maintenance_timeout: Duration::from_secs(30 * 60),
             dead_server_timeout: DEAD_SERVER_TIMEOUT,
             public_url: String::new(),
         }
@@ -137,6 +144,7 @@ pub enum Setting {
     MassLossThreshold,
     ReschedulePause,
     LostRunTimeout,
+    MaintenanceTimeout,
     DeadServerTimeout,
     PublicUrl,
 }
@@ -172,7 +180,7 @@ pub enum SettingRange {
 
 impl Setting {
     /// All settings, in documentation order.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Heartbeat,
         Self::NodeTimeout,
         Self::EventsPerSubject,
@@ -184,6 +192,7 @@ impl Setting {
         Self::MassLossThreshold,
         Self::ReschedulePause,
         Self::LostRunTimeout,
+        Self::MaintenanceTimeout,
         Self::DeadServerTimeout,
         Self::PublicUrl,
     ];
@@ -209,6 +218,7 @@ impl Setting {
             Self::MassLossThreshold => "mass_loss_threshold",
             Self::ReschedulePause => "reschedule_pause",
             Self::LostRunTimeout => "lost_run_timeout",
+            Self::MaintenanceTimeout => "maintenance_timeout",
             Self::DeadServerTimeout => "dead_server_timeout",
             Self::PublicUrl => "public_url",
         }
@@ -239,6 +249,9 @@ impl Setting {
             Self::LostRunTimeout => {
                 "how long a run on a lost node counts as in progress and blocks later runs"
             }
+            Self::MaintenanceTimeout => {
+                "how long a drained node and the jobs that wait for it raise no alerts"
+            }
             Self::DeadServerTimeout => {
                 "time after which an unreachable server is removed, if all other servers are up and at least three are voters"
             }
@@ -261,6 +274,7 @@ impl Setting {
             Self::MassLossThreshold => SettingRange::Count(1, 100),
             Self::ReschedulePause => SettingRange::Time(RESCHEDULE_PAUSE.0, RESCHEDULE_PAUSE.1),
             Self::LostRunTimeout => SettingRange::Time(LOST_RUN_TIMEOUT.0, LOST_RUN_TIMEOUT.1),
+            Self::MaintenanceTimeout => SettingRange::Time(MAINTENANCE_TIMEOUT.0, MAINTENANCE_TIMEOUT.1),
             Self::DeadServerTimeout => SettingRange::Time(DEAD_SERVER_TIMEOUTS.0, DEAD_SERVER_TIMEOUTS.1),
             Self::PublicUrl => SettingRange::Url,
         }
@@ -292,6 +306,7 @@ impl Setting {
             Self::MassLossThreshold => SettingValue::Count(settings.mass_loss_threshold as u64),
             Self::ReschedulePause => SettingValue::Time(settings.reschedule_pause),
             Self::LostRunTimeout => SettingValue::Time(settings.lost_run_timeout),
+            Self::MaintenanceTimeout => SettingValue::Time(settings.maintenance_timeout),
             Self::DeadServerTimeout => SettingValue::Time(settings.dead_server_timeout),
             Self::PublicUrl => SettingValue::Url(settings.public_url.clone()),
         }
@@ -331,6 +346,9 @@ impl Setting {
             }
             (Self::LostRunTimeout, SettingValue::Time(lost_run_timeout)) => {
                 Settings { lost_run_timeout, ..settings }
+            }
+            (Self::MaintenanceTimeout, SettingValue::Time(maintenance_timeout)) => {
+                Settings { maintenance_timeout, ..settings }
             }
             (Self::DeadServerTimeout, SettingValue::Time(dead_server_timeout)) => {
                 Settings { dead_server_timeout, ..settings }

@@ -100,7 +100,7 @@ fn defaults_and_ranges_are_formatted_for_users() {
         Setting::ALL.iter().map(|setting| setting.get(&Settings::default()).to_string()).collect();
     assert_eq!(
         shown,
-        ["1s", "4s", "200", "100", "1d", "10", "spread", "false", "34", "1m", "10m", "3d", "none"]
+        ["1s", "4s", "200", "100", "1d", "10", "spread", "false", "34", "1m", "10m", "30m", "3d", "none"]
     );
     let rules: Vec<String> = Setting::ALL.iter().map(|setting| setting.rule()).collect();
     assert_eq!(
@@ -117,6 +117,7 @@ fn defaults_and_ranges_are_formatted_for_users() {
             "1 to 100",
             "1s to 1d",
             "1s to 30d",
+            "1s to 365d",
             "1m to 365d",
             "http://HOST[:PORT] or https://HOST[:PORT]"
         ]

@@ -48,13 +48,22 @@ pub fn of_node(state: &State, record: &NodeRecord) -> Explanation {
         )
     }));
     let next = match record.liveness {
-        Liveness::Up if record.eligibility == Eligibility::Cordoned && record.drain.is_none() => {
+        Liveness::Up if record.eligibility == Eligibility::Cordoned && !record.is_draining() => {
             vec![ExplanationLine::new(
                 None,
                 format!("run `minijob node uncordon {name}` to let it accept new allocations"),
             )]
         }
-        Liveness::Up => Vec::new(),
+        Liveness::Up => {
+            let blockers = server_core::health::drain_blockers(state, record).into_iter();
+            blockers.map(|it| ExplanationLine::new(None, format!("{}; {}", it.message, it.advice))).collect()
+        }
+        Liveness::Down if record.drain.is_some() => vec![ExplanationLine::new(
+            None,
+            format!(
+                "when it is back, run `minijob node uncordon {name}`; to remove it permanently, run `minijob node purge {name}`"
+            ),
+        )],
         Liveness::Down => vec![ExplanationLine::new(
             None,
             format!(

@@ -80,7 +80,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         "SetSettings RemoveServer RevokeMember ReinstateMember ListMembers GetKeys RestoreSnapshot \
         GetSnapshot SetOperatorToken CreateToken ListTokens RevokeToken DELETE/servers/_ GET/members \
         POST/members/_/revoke POST/members/_/reinstate POST/settings GET/tokens POST/tokens POST/tokens/_/revoke \
-        ListAudit ListJoinTokens CreateJoinToken RevokeJoinToken \
+        RotateToken POST/tokens/_/rotate ListAudit ListJoinTokens CreateJoinToken RevokeJoinToken \
         GET/audit GET/join-tokens POST/join-tokens POST/join-tokens/_/revoke GetSecret \
         POST/secrets/_/reveal GET/ui/cluster/audit",
     ),

@@ -116,7 +116,9 @@ fn copy_on_a_cordoned_or_draining_node_pauses_the_deployment_after_the_others() 
             ("old new new", DeploymentStatus::Paused)
         );
         let advice = crate::scheduler::advice(&cluster.world.state, cluster.record(), "web");
-        assert!(advice.contains(&format!("minijob node uncordon n{number}")), "{advice}");
+        let command =
+            if drains { format!("drain n{number} --cancel") } else { format!("uncordon n{number}") };
+        assert!(advice.contains(&format!("minijob node {command}")), "{advice}");
         cluster.world.cancel_drain(number);
         cluster.world.apply(Kind::NodeEligibility { node, eligibility: Eligibility::Eligible });
         cluster.run(20);

@@ -30,7 +30,11 @@ pub(super) fn kind() -> impl Strategy<Value = Kind> {
             .prop_map(|(hash, initial)| Kind::PutOperatorToken(OperatorToken { hash, initial })),
         (any::<[u8; 32]>(), option::of(millis())).prop_map(|(hash, ttl)| {
             let (role, scopes) = (proto::model::access::Role::Viewer, vec!["a/b*".parse().expect("a scope")]);
-            Kind::CreateToken { hash, spec: crate::state::TokenSpec { name: "ci".into(), role, scopes, ttl } }
+            let spec = crate::state::TokenSpec { name: "ci".into(), role, scopes, ttl };
+            match ttl.filter(|_| hash[0] < 128) {
+                Some(grace) => Kind::RotateToken { hash, spec, grace },
+                None => Kind::CreateToken { hash, spec },
+            }
         }),
         "[a-z]{1,5}".prop_map(|name| Kind::RevokeToken { name }),
         (0u64..3, 0u64..9, vec(any::<u8>(), 0..9)).prop_map(|(upload, offset, data)| Kind::RestoreChunk {

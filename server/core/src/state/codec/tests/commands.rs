@@ -310,6 +310,7 @@ fn settings() -> impl Strategy<Value = Settings> {
                 mass_loss_threshold,
                 reschedule_pause,
                 lost_run_timeout: timeout,
+                maintenance_timeout: timeout,
                 dead_server_timeout: timeout,
                 public_url: format!("https://example.com:{mass_loss_threshold}"),
             }
@@ -377,8 +378,11 @@ fn kind() -> impl Strategy<Value = Kind> {
 
 fn drain_step() -> impl Strategy<Value = DrainStep> {
     prop_oneof![
-        (option::of(millis()), "\\PC{0,9}")
-            .prop_map(|(deadline, message)| DrainStep::Begin { deadline, message }),
+        (option::of(millis()), "\\PC{0,9}").prop_map(|(deadline, message)| DrainStep::Begin {
+            deadline,
+            maintenance_timeout: deadline,
+            message
+        }),
         Just(DrainStep::Cancel),
         Just(DrainStep::Advance),
     ]

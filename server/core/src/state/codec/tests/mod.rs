@@ -76,7 +76,11 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 fn drain_step() -> impl Strategy<Value = DrainStep> {
     let deadline = proptest::option::of((0u64..20_000).prop_map(std::time::Duration::from_millis));
     prop_oneof![
-        deadline.prop_map(|deadline| DrainStep::Begin { deadline, message: "why not".into() }),
+        deadline.prop_map(|deadline| DrainStep::Begin {
+            deadline,
+            maintenance_timeout: None,
+            message: "why not".into()
+        }),
         Just(DrainStep::Cancel),
         Just(DrainStep::Advance),
     ]
