@@ -12,6 +12,7 @@ pub mod alloc_status;
 pub mod assignments;
 pub mod checks;
 pub mod fence;
+pub mod foreign_writers;
 pub mod hold;
 pub mod identity;
 pub mod images;

@@ -26,6 +26,7 @@ const MAX_MESSAGE_CHARS: usize = 400;
 /// A problem and how to report it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
+    kind: MonitoredKind,
     message: String,
     blocks: Option<BlockedStarts>,
     allocs: BTreeSet<AllocId>,
@@ -42,7 +43,15 @@ impl Problem {
         let printable = |c: char| if c.is_control() { ' ' } else { c };
         let message = message.as_ref().trim().chars().take(MAX_MESSAGE_CHARS).map(printable).collect();
         let (allocs, delay) = (BTreeSet::new(), DEFAULT_DELAY);
-        Self { message, blocks: None, allocs, delay, is_one_time: false, is_expected: false }
+        Self {
+            kind: MonitoredKind::Agent,
+            message,
+            blocks: None,
+            allocs,
+            delay,
+            is_one_time: false,
+            is_expected: false,
+        }
     }
 
     /// Creates a problem that nothing clears. It is reported at once and for [`ONE_TIME_DURATION`].
@@ -67,6 +76,12 @@ impl Problem {
     #[must_use]
     pub fn after(self, delay: Duration) -> Self {
         Self { delay, ..self }
+    }
+
+    /// Reports the problem as a condition of this kind, which selects its alert.
+    #[must_use]
+    pub fn of_kind(self, kind: MonitoredKind) -> Self {
+        Self { kind, ..self }
     }
 
     /// Keeps new work of this kind off the node while the problem is reported.
@@ -130,7 +145,7 @@ impl Problems {
         for ((name, owner, _), entry) in self.0.iter().filter(|(_, entry)| entry.report_at <= now) {
             let Entry { problem, since, .. } = entry;
             let mut condition = conditions.pop_if(|last| last.name == *name).unwrap_or_else(|| {
-                let (kind, state) = (MonitoredKind::Agent, MonitoredState::Down);
+                let (kind, state) = (problem.kind, MonitoredState::Down);
                 MonitoredResource::new(kind, name.clone(), state, problem.message.clone(), *since)
             });
             condition.since = condition.since.min(*since);

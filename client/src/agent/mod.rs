@@ -21,6 +21,7 @@ use crate::drivers::{Driver, docker};
 use crate::enrollment::{EnrollmentError, Membership};
 use crate::node::{Observations, conditions, external_services, fingerprint};
 use crate::runner::allocs::alloc::Shared;
+use crate::runner::allocs::foreign_writers;
 use crate::runner::allocs::manager::{self, AgentStopping, ManagerConfig};
 use crate::runner::allocs::orphans::Orphans;
 use crate::runner::allocs::outbox::Outbox;
@@ -148,7 +149,7 @@ impl Agent {
             orphans: Orphans { discarded, ..found.orphans },
         };
         let manager = manager::spawn(parts, exits);
-        let monitored = spawn_monitors(&config, membership.as_ref(), &tasks, &cancel);
+        let monitored = spawn_monitors(&config, membership.as_ref(), (&tasks, &manager), &cancel);
         // The services of all restored allocations are published by now, so the first sync does not
         // deregister them.
         let replaced =
@@ -221,7 +222,7 @@ fn consul_config(config: &Config) -> Option<discovery::consul::Config> {
 fn spawn_monitors(
     config: &Config,
     membership: Option<&Membership>,
-    tasks: &Context,
+    (tasks, manager): (&Arc<Context>, &manager::Handle),
     stop: &CancellationToken,
 ) -> Observations {
     let (monitored, tracker) = (Observations::default(), &tasks.tracker);
@@ -237,6 +238,8 @@ fn spawn_monitors(
     };
     let driver = tasks.driver.clone();
     tracker.spawn(stop.clone().run_until_cancelled_owned(async move { driver.monitor().await }));
+    let writers = foreign_writers::monitor(tasks.clone(), manager.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(writers));
     let credentials = membership.map(|membership| membership.credentials().clone());
     let monitor = conditions::monitor(
         paths,

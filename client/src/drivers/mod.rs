@@ -24,6 +24,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
+use client_core::foreign_writers::ForeignContainer;
 pub use container::Container;
 use docker::exec::{Exec, ExecRequest};
 pub use executor::credentials::UserIds;
@@ -407,6 +408,11 @@ pub trait Driver: Send + Sync {
     fn kept_volumes(&self, alloc: AllocId, task: &str) -> Vec<String> {
         let _ = (alloc, task);
         Vec::new()
+    }
+
+    /// Lists the running containers that minijob did not start and that have a writable mount.
+    fn foreign_containers(&self) -> BoxFuture<'_, Result<Vec<ForeignContainer>, Unavailable>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     /// Deletes a Docker volume and its data, unless a container mounts it.

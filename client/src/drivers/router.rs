@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_core::foreign_writers::ForeignContainer;
 use executor::leftovers::TaskFacts;
 use proto::ids::AllocId;
 use proto::model::Auth;
@@ -138,6 +139,10 @@ impl Driver for DriverRouter {
 
     fn kept_volumes(&self, alloc: AllocId, task: &str) -> Vec<String> {
         self.containers.kept_volumes(alloc, task)
+    }
+
+    fn foreign_containers(&self) -> BoxFuture<'_, Result<Vec<ForeignContainer>, Unavailable>> {
+        self.containers.foreign_containers()
     }
 
     fn remove_volume(&self, name: String) -> BoxFuture<'_, Result<(), proto::error::Error>> {

@@ -112,6 +112,8 @@ kinds! {
     ClockSkew = "clock_skew", Warning;
     /// Notifications cannot be delivered to a channel.
     ChannelDown = "channel_down", Critical;
+    /// A container that minijob did not start can write to a job's volume.
+    ForeignWriter = "foreign_writer", Critical;
 }
 
 impl AlertKind {

@@ -273,6 +273,14 @@ impl Group {
         self.volumes.iter().filter(has_data).map(|(_, volume)| volume)
     }
 
+    /// Returns the volumes that a task writes to, and that a second writer could corrupt. A shared volume counts
+    /// only if the group is fenced.
+    pub fn exclusive_volumes(&self) -> impl Iterator<Item = &Volume> {
+        let mounts = self.tasks.values().flat_map(|task| &task.mounts).filter(|mount| !mount.read_only);
+        let volumes = mounts.filter_map(|mount| self.volumes.get(&mount.volume));
+        volumes.filter(|volume| !volume.read_only && (!volume.shared || self.has_fence()))
+    }
+
     /// The implicit constraint of groups that have containers.
     pub const DOCKER_CONSTRAINT: &'static str = "driver.docker";
 

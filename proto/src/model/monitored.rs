@@ -51,6 +51,8 @@ named_enum! {
         Certificate = "certificate",
         /// Any other problem that the agent detects, such as an unreachable registry. Reported only while it lasts.
         Agent = "agent",
+        /// A container that minijob did not start, and that can write to a job's volume. Reported only while it runs.
+        Writer = "writer",
     }
 }
 
@@ -88,6 +90,7 @@ impl MonitoredResource {
             MonitoredKind::Disk => format!("disk {name} on {node}: {message}"),
             MonitoredKind::Certificate => format!("the certificate of node {node} {message}"),
             MonitoredKind::Agent => format!("{name} on {node}: {message}"),
+            MonitoredKind::Writer => format!("second writer on {node}: {message}"),
         }
     }
 
@@ -105,6 +108,7 @@ impl MonitoredResource {
             MonitoredKind::Disk => format!("disk {name} on {node} has free space again"),
             MonitoredKind::Certificate => format!("the certificate of node {node} was renewed"),
             MonitoredKind::Agent => format!("{name} on {node}: the problem has ended"),
+            MonitoredKind::Writer => format!("the second writer {name} on {node} has ended"),
         }
     }
 }
@@ -126,6 +130,6 @@ impl MonitoredKind {
     /// Returns whether this is a node condition, which is reported only while there is a problem.
     #[must_use]
     pub const fn is_node_condition(self) -> bool {
-        matches!(self, Self::Disk | Self::Certificate | Self::Agent)
+        matches!(self, Self::Disk | Self::Certificate | Self::Agent | Self::Writer)
     }
 }

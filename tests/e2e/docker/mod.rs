@@ -8,6 +8,7 @@ mod digests;
 mod load;
 mod networks;
 mod registry_auth;
+mod second_writers;
 mod take_over;
 mod test_daemon;
 mod volumes;

@@ -338,6 +338,12 @@ impl Takeover<'_> {
             progress.text("keep them if you may return to docker-compose, which finds its anonymous volumes only through them");
         }
         progress.text("to update the job, run the same command without `--take-over`");
+        let warning = format!(
+            "do not use `docker compose run` or `up` for this project any more, because a second writer can corrupt its volumes; \
+             run one-off commands with `minijob exec --new {}/SERVICE -- COMMAND`",
+            self.job.key
+        );
+        progress.line(&Line::new(Tone::Warn, warning));
         Ok(())
     }
 }

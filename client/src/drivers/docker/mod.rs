@@ -47,6 +47,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::query_parameters::KillContainerOptions;
+use client_core::foreign_writers::ForeignContainer;
 pub use config::{Config, DEFAULT_SOCKET};
 use daemon::Daemon;
 pub use daemon::Status;
@@ -342,6 +343,10 @@ impl Driver for DockerDriver {
         let tracked = self.shared.tracked();
         let attempts = tracked.iter().filter(|(id, _)| id.alloc == alloc.0 && id.task == task);
         attempts.max_by_key(|(id, _)| id.attempt).map(|(_, it)| it.kept_volumes.clone()).unwrap_or_default()
+    }
+
+    fn foreign_containers(&self) -> BoxFuture<'_, Result<Vec<ForeignContainer>, Unavailable>> {
+        Box::pin(async { self.shared.foreign_containers().await.map_err(unavailable) })
     }
 
     fn remove_volume(&self, name: String) -> BoxFuture<'_, Result<(), proto::error::Error>> {

@@ -4,6 +4,7 @@ mod additions;
 pub mod alloc;
 mod effects;
 mod fence;
+pub mod foreign_writers;
 mod gc;
 mod handle;
 mod health;

@@ -300,11 +300,12 @@ fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl It
             MonitoredKind::Disk => AlertKind::DiskPressure,
             MonitoredKind::Certificate => AlertKind::CertificateExpiring,
             MonitoredKind::Agent => AlertKind::NodeCondition,
+            MonitoredKind::Writer => AlertKind::ForeignWriter,
         };
         let mut alert = new_alert(kind, subject, resource.since, resource.down_message(name));
         alert.node = Some(name.clone());
         alert.next = match resource.kind {
-            MonitoredKind::Agent => format!("minijob node status {name}"),
+            MonitoredKind::Agent | MonitoredKind::Writer => format!("minijob node status {name}"),
             _ => format!("minijob status {}", resource.name),
         };
         let allocs = resource.allocs.iter().filter_map(|id| state.allocs.get(*id));

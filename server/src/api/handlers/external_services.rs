@@ -57,6 +57,7 @@ pub(super) fn why(state: &State, name: &str) -> Option<Explanation> {
         proto::model::MonitoredKind::Container => format!("`docker logs {name}`"),
         proto::model::MonitoredKind::Unit => format!("`journalctl -u {name}`"),
         proto::model::MonitoredKind::Disk => format!("`df -h {name}`"),
+        proto::model::MonitoredKind::Writer => "`docker ps`".to_owned(),
         proto::model::MonitoredKind::Certificate | proto::model::MonitoredKind::Agent => {
             "`journalctl -u minijob-agent`".to_owned()
         }

@@ -32,6 +32,9 @@ pub fn headline(message: &Message, alert: &Alert) -> String {
                     format!("{name} was purged after being lost for {duration}")
                 }
                 (AlertKind::NodeLost, _) => format!("{name} is back after {duration}"),
+                (AlertKind::ForeignWriter, _) => {
+                    format!("the second {name} has ended after {duration}; check the job's data")
+                }
                 (_, how) if how.is_final() => {
                     format!("{name} is {how} after failing for {duration}")
                 }
