@@ -13,8 +13,9 @@ use pki::{purpose, seal};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{AllocId, NodeId, random_u64};
 use proto::key::ClusterKey;
+use proto::model::Group;
 use proto::wire::v1;
-use server_core::state::secrets::{DataKey, RestoredSecrets, SealedValue, SecretId, SecretVersion};
+use server_core::state::secrets::{DataKey, RestoredSecrets, SealedValue, SecretId, SecretVersion, pins};
 use server_core::state::{Kind, State};
 
 use crate::cluster::Cluster;
@@ -97,25 +98,43 @@ impl SecretStore {
         for assignment in assignments {
             let alloc = state.allocs.get(AllocId(assignment.alloc_id));
             let Some(alloc) = alloc.filter(|alloc| alloc.node == node) else { continue };
-            let mut bytes = 0;
-            for (name, version) in state.secrets_of(alloc) {
-                let value = self.value(state, &SecretId::new(&alloc.job.namespace, name), version);
-                bytes += value.as_ref().map_or(0, Bytes::len);
-                let reason = match value {
-                    // Without a reason, a poststop task would wait for the value until its deadline.
-                    _ if alloc.is_terminal() => "the servers have recorded the allocation's end".to_owned(),
-                    Ok(value) if bytes <= BYTES_PER_ALLOC => {
-                        assignment.secrets.insert(name.to_owned(), value);
-                        continue;
-                    }
-                    Ok(_) => {
-                        format!("the secrets of the group exceed the limit of {} MiB", BYTES_PER_ALLOC >> 20)
-                    }
-                    Err(error) if error.hint.is_empty() => error.message,
-                    Err(error) => format!("{}; {}", error.message, error.hint),
-                };
-                assignment.secret_errors.insert(name.to_owned(), reason);
+            let Some(group) = state.jobs.get(&alloc.job).and_then(|job| job.spec_of(alloc)) else { continue };
+            if alloc.is_terminal() {
+                // Without a reason, a poststop task would wait for the value until its deadline.
+                let reason = || "the servers have recorded the allocation's end".to_owned();
+                assignment
+                    .secret_errors
+                    .extend(pins(group).into_keys().map(|name| (name.to_owned(), reason())));
+            } else {
+                self.fill_for(state, (&alloc.job.namespace, group), assignment);
             }
+        }
+    }
+
+    /// Adds the secrets that a group pins to an assignment, or the reasons why they are unavailable.
+    pub fn fill_for(
+        &self,
+        state: &State,
+        (namespace, group): (&str, &Group),
+        assignment: &mut v1::Assignment,
+    ) {
+        let mut bytes = 0;
+        for (name, pin) in pins(group) {
+            let version = state.secrets.get(namespace, name).and_then(|secret| secret.resolve(pin));
+            let value = self.value(state, &SecretId::new(namespace, name), version);
+            bytes += value.as_ref().map_or(0, Bytes::len);
+            let reason = match value {
+                Ok(value) if bytes <= BYTES_PER_ALLOC => {
+                    assignment.secrets.insert(name.to_owned(), value);
+                    continue;
+                }
+                Ok(_) => {
+                    format!("the secrets of the group exceed the limit of {} MiB", BYTES_PER_ALLOC >> 20)
+                }
+                Err(error) if error.hint.is_empty() => error.message,
+                Err(error) => format!("{}; {}", error.message, error.hint),
+            };
+            assignment.secret_errors.insert(name.to_owned(), reason);
         }
     }
 

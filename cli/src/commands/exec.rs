@@ -1,4 +1,4 @@
-//! `minijob exec`: runs a command in the environment of a running task.
+//! `minijob exec`: runs a command in the environment of a running task, or as a one-off task.
 
 use std::io::{self, IsTerminal, Read, Write};
 use std::pin::Pin;
@@ -18,6 +18,7 @@ use crate::api_client::{self, Client, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::terminal::{self, RawMode};
+use crate::output::{Stderr, printable};
 use crate::runtime;
 
 /// Maximum bytes of standard input per message. This is the servers' limit.
@@ -30,9 +31,16 @@ Examples:
   minijob exec web -- ls -l               Run in a job's only task
   minijob exec -it web.api.0 nginx -- sh  Open a shell in task nginx
   minijob exec -i db -- psql < dump.sql   Pipe standard input to a command
+  minijob exec --new shop/web -- migrate  Run a one-off task
+  minijob exec --new shop/backup          Run a group's own command once
 
 The command runs with the task's user, environment, working directory and
 limits, and is terminated when the task exits.
+
+With --new, the command runs as a new task with the group's image,
+environment, secrets, networks and volumes, even if the job is not running. It
+replaces the image's command but not its entrypoint. Volumes that another task
+may write to are mounted read-only.
 
 minijob exits with the command's exit code, or with 126 if the command cannot
 be executed, 127 if it is not found, and 128+N if it is killed by signal N.";
@@ -49,13 +57,28 @@ pub struct Args {
     /// Run as this user [default: the task's user]
     #[arg(short, long, value_name = "USER")]
     pub user: Option<String>,
+    /// Run a one-off task with the settings of a job or group (shop/api), like `docker compose run --rm`
+    #[arg(long)]
+    pub new: bool,
+    /// Leave the volumes of the one-off task writable, although other tasks may write to them
+    #[arg(long, requires = "new")]
+    pub writable: bool,
+    /// Replace the entrypoint of the one-off task; an empty string removes it
+    #[arg(long, requires = "new", value_name = "PROGRAM")]
+    pub entrypoint: Option<String>,
+    /// Run the one-off task on this node [default: the node with the volumes]
+    #[arg(long, requires = "new", value_name = "NODE")]
+    pub node: Option<String>,
+    /// Do not ask for confirmation before running a one-off task beside a fenced group
+    #[arg(short, long, requires = "new")]
+    pub yes: bool,
     /// Allocation (web.0, shop.api.0 or ID prefix), or a job or service (shop/api) with one allocation
     #[arg(value_name = "ALLOC")]
     pub alloc: String,
     /// Task name [default: the only task]
     pub task: Option<String>,
     /// Command and arguments
-    #[arg(last = true, required = true, value_name = "CMD")]
+    #[arg(last = true, required_unless_present = "new", value_name = "CMD")]
     pub command: Vec<String>,
 }
 
@@ -72,8 +95,17 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let has_input = args.interactive;
     runtime::single_threaded(async move {
         let servers = Servers::new(global)?;
-        let task = target::find_task(&servers, global, &args.alloc, args.task.as_deref()).await?;
-        let (input, mut output) = open(&servers, start(args, task)).await?;
+        let (input, mut output) = if args.new {
+            let (input, mut output) = open_one_off(&servers, args, global).await?;
+            // The terminal is not raw yet, so Ctrl-C can interrupt an image pull.
+            if let Some(end) = wait_for_start(&mut output, Stderr::new(global)).await? {
+                return exit_status(end);
+            }
+            (input, output)
+        } else {
+            let task = target::find_task(&servers, global, &args.alloc, args.task.as_deref()).await?;
+            open(&servers, start(args, task)).await?
+        };
         // From here on, every exit path must drop `raw` to restore the terminal.
         let raw = (args.tty && has_input).then(RawMode::enter).transpose().map_err(raw_mode_error)?;
         if has_input {
@@ -100,7 +132,50 @@ fn start(args: &Args, TaskName { namespace, alloc, task }: TaskName) -> v1::Exec
         stdin: args.interactive,
         terminal,
     };
-    v1::ExecStart { namespace, alloc, task, command: Some(command) }
+    v1::ExecStart { namespace, alloc, task, command: Some(command), one_off: None }
+}
+
+/// Opens the stream of a one-off task. At a terminal, it asks for the confirmation that a fenced group needs.
+async fn open_one_off(servers: &Servers, args: &Args, global: &Global) -> Result<(Input, Output), Error> {
+    let (task, group) = target::find_group(servers, global, &args.alloc, args.task.as_deref()).await?;
+    let start = start(args, task);
+    let request = |confirmed| {
+        let (node, entrypoint) = (args.node.clone().unwrap_or_default(), args.entrypoint.clone());
+        let options =
+            v1::OneOffOptions { group: group.clone(), node, writable: args.writable, confirmed, entrypoint };
+        v1::ExecStart { one_off: Some(options), ..start.clone() }
+    };
+    match open(servers, request(args.yes)).await {
+        Err(error) if error.kind == Kind::Conflict && is_confirmed(&error.message) => {
+            open(servers, request(true)).await
+        }
+        opened => opened,
+    }
+}
+
+fn is_confirmed(question: &str) -> bool {
+    let mut answer = String::new();
+    io::stdin().is_terminal()
+        && write!(io::stderr(), "{}; continue? [y/N] ", printable(question)).is_ok()
+        && io::stdin().read_line(&mut answer).is_ok()
+        && matches!(answer.trim(), "y" | "yes")
+}
+
+/// Prints the notices that precede the start of a one-off task. Returns its result if it does not start.
+async fn wait_for_start(output: &mut Output, stderr: Stderr) -> Result<Option<v1::ExecEnd>, Error> {
+    loop {
+        match next(output).await? {
+            Some(exec_output::Kind::Notice(text)) => stderr.notice(&text),
+            Some(exec_output::Kind::End(end)) => return Ok(Some(end)),
+            _ => return Ok(None),
+        }
+    }
+}
+
+async fn next(output: &mut Output) -> Result<Option<exec_output::Kind>, Error> {
+    let message = "the server closed the stream before reporting the command's exit code";
+    let received = output.next().await.ok_or_else(|| Error::new(Kind::Unavailable, message))?;
+    Ok(received.map_err(|status| stream_error(&status))?.kind)
 }
 
 type Input = mpsc::Sender<v1::ExecRequest>;
@@ -206,17 +281,13 @@ async fn termination_signal() -> u8 {
 async fn receive(from: &mut Output) -> Result<Exit, Failure> {
     let (writer, written) = writer()?;
     let end = loop {
-        let Some(received) = from.next().await else {
-            let message = "the server closed the stream before reporting the command's exit code";
-            break Err(Error::new(Kind::Unavailable, message).into());
-        };
-        let chunk = match received {
-            Err(status) => break Err(stream_error(&status).into()),
-            Ok(v1::ExecOutput { kind: Some(exec_output::Kind::Stdout(bytes)) }) => (false, bytes),
-            Ok(v1::ExecOutput { kind: Some(exec_output::Kind::Stderr(bytes)) }) => (true, bytes),
-            Ok(v1::ExecOutput { kind: Some(exec_output::Kind::End(end)) }) => break exit_status(end),
+        let chunk = match next(from).await {
+            Err(error) => break Err(error.into()),
+            Ok(Some(exec_output::Kind::Stdout(bytes))) => (false, bytes),
+            Ok(Some(exec_output::Kind::Stderr(bytes))) => (true, bytes),
+            Ok(Some(exec_output::Kind::End(end))) => break exit_status(end),
             // Ignore message kinds added by newer servers.
-            Ok(v1::ExecOutput { kind: None }) => continue,
+            Ok(_) => continue,
         };
         if writer.send(chunk).await.is_err() {
             // The writer failed. Its error is returned below.

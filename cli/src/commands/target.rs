@@ -183,6 +183,28 @@ pub async fn find_task(
     }
 }
 
+/// Splits `JOB/SERVICE` into the job and the group. Any other name is passed on unchanged, with an empty group.
+///
+/// # Errors
+/// As for [`find_with_service`].
+pub async fn find_group(
+    servers: &Servers,
+    global: &Global,
+    text: &str,
+    task: Option<&str>,
+) -> Result<(TaskName, String), Error> {
+    let found = if text.contains('/') { Some(find_with_service(servers, global, text).await?) } else { None };
+    let ((namespace, name), service) = match &found {
+        Some((Target::Job(job), service)) => {
+            ((job.view.summary.namespace.as_str(), job.view.summary.name.as_str()), service.as_ref())
+        }
+        _ => (global.qualify(text), None),
+    };
+    let task = task.or(service.and_then(|it| it.task.as_deref())).unwrap_or("").to_owned();
+    let group = service.map(|it| it.group.clone()).unwrap_or_default();
+    Ok((TaskName { namespace: namespace.to_owned(), alloc: name.to_owned(), task }, group))
+}
+
 fn may_be_id(text: &str) -> bool {
     (MIN_ID_PREFIX_LEN..=ID_LEN).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric())

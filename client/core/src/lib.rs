@@ -18,6 +18,7 @@ pub mod identity;
 pub mod images;
 pub mod lifecycle;
 pub mod node_conditions;
+pub mod one_off;
 pub mod ports;
 pub mod problems;
 pub mod registry;

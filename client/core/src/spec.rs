@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use proto::ids::{JobKey, JobVersion};
+use proto::ids::{AllocId, JobKey, JobVersion};
 use proto::model::{AllocOrigin, Group, JOB_UIDS, JobType};
 use proto::time::{Timestamp, millis};
 use proto::wire::{BadMessage, job, v1};
@@ -36,6 +36,18 @@ pub struct Spec {
     pub uid: Option<u32>,
     /// Present if the job is periodic or parameterized. A later assignment never changes it.
     pub run: Option<RunSpec>,
+    /// Present if the servers do not know the allocation. See [`crate::one_off`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub one_off: Option<OneOff>,
+}
+
+/// The settings of a one-off task that a group cannot express.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OneOff {
+    /// Whether the slot's kept volumes are mounted writable.
+    pub writes_kept_volumes: bool,
+    /// The running allocation whose private network or sandbox the container joins.
+    pub network_of: Option<AllocId>,
 }
 
 /// The run that an allocation performs.
@@ -79,8 +91,12 @@ impl Spec {
     /// Returns whether both specs belong to the same slot of the same job, ignoring the job version.
     #[must_use]
     pub fn same_slot(&self, other: &Self) -> bool {
-        (&self.namespace, &self.job, &self.group_name, self.index)
-            == (&other.namespace, &other.job, &other.group_name, other.index)
+        self.same_group(other) && self.index == other.index
+    }
+
+    #[must_use]
+    pub fn same_group(&self, other: &Self) -> bool {
+        (&self.namespace, &self.job, &self.group_name) == (&other.namespace, &other.job, &other.group_name)
     }
 
     /// Applies the settings that can change while tasks run: restart, reschedule and logs. Ignores a spec
@@ -154,6 +170,7 @@ pub fn from_wire(spec: v1::AllocSpec) -> Result<Spec, BadMessage> {
         group,
         dependencies: spec.dependencies.into_iter().collect(),
         ports: BTreeMap::new(),
+        one_off: None,
     };
     if !spec.has_valid_tasks() {
         return Err(BadMessage { field: "tasks" });

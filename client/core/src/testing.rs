@@ -27,6 +27,7 @@ pub fn spec(kind: JobType, tasks: &[&str]) -> Spec {
         dependencies: Default::default(),
         uid: None,
         run: None,
+        one_off: None,
         hold: false,
     }
 }

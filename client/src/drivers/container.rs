@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use client_core::spec::OneOff;
 use proto::model::{self, Protocol, Pull};
 
 use super::volume_policy::VolumePolicy;
@@ -34,6 +35,8 @@ pub struct Container {
     pub allow_root: bool,
     /// The host paths that the job's namespace may mount.
     pub volume_policy: VolumePolicy,
+    /// Present for a one-off task. Its output goes only to its caller.
+    pub one_off: Option<OneOff>,
 }
 
 /// A container's connection to a named network. The endpoint lists all host names.
@@ -119,6 +122,7 @@ impl Container {
             sandbox: None,
             allow_root: false,
             volume_policy: VolumePolicy::default(),
+            one_off: None,
         }
     }
 }

@@ -38,6 +38,7 @@ use proto::ids::AllocId;
 pub use proto::model::Limits;
 use proto::model::{Auth, ExitReason};
 use proto::view::ImagePull;
+use tokio::sync::oneshot;
 
 use crate::node::problems::Conditions;
 
@@ -462,6 +463,12 @@ pub trait Driver: Send + Sync {
     fn exec(&self, id: AttemptId, request: ExecRequest) -> BoxFuture<'_, Reply<Exec, StartFailure>> {
         let _ = (id, request);
         Box::pin(async { Err(Unavailable { message: "Docker is not available on this node".into() }) })
+    }
+
+    /// Requests the standard streams of a container's main process. Call it before the start, which delivers them.
+    fn attach(&self, id: AttemptId) -> oneshot::Receiver<Exec> {
+        let _ = id;
+        oneshot::channel().1
     }
 
     /// Returns the result of the attempt's built-in health check.

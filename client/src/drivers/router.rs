@@ -177,6 +177,10 @@ impl Driver for DriverRouter {
         self.containers.exec(id, request)
     }
 
+    fn attach(&self, id: AttemptId) -> tokio::sync::oneshot::Receiver<Exec> {
+        self.containers.attach(id)
+    }
+
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {
         self.driver_for(&id).health(id)
     }

@@ -1,6 +1,7 @@
 //! Volumes, mounts and files that are available to a task.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +80,17 @@ impl VolumeSource {
     pub fn name(&self) -> &str {
         let (Self::Host(name) | Self::Path(name) | Self::Docker(name)) = self;
         name
+    }
+
+    /// Returns whether both are the same volume, or one path contains the other.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Path(own), Self::Path(other)) => {
+                Path::new(own).starts_with(other) || Path::new(other).starts_with(own)
+            }
+            _ => self == other,
+        }
     }
 }
 

@@ -281,6 +281,12 @@ impl Group {
         volumes.filter(|volume| !volume.read_only && (!volume.shared || self.has_fence()))
     }
 
+    /// Returns whether one of the [exclusive volumes](Self::exclusive_volumes) overlaps `source`.
+    #[must_use]
+    pub fn writes_to(&self, source: &VolumeSource) -> bool {
+        self.exclusive_volumes().any(|volume| volume.source.overlaps(source))
+    }
+
     /// The implicit constraint of groups that have containers.
     pub const DOCKER_CONSTRAINT: &'static str = "driver.docker";
 
@@ -294,6 +300,15 @@ impl Group {
     #[must_use]
     pub fn has_containers(&self) -> bool {
         self.tasks.values().any(|task| task.container().is_some())
+    }
+
+    /// Returns whether the group has more than one container address, so that its containers need name
+    /// resolution.
+    #[must_use]
+    pub fn has_siblings(&self) -> bool {
+        let containers = || self.tasks.values().filter_map(|task| task.container());
+        let on = |network| containers().filter(|it| it.network == network && it.networks.is_empty()).count();
+        on(Network::Bridge) + on(Network::Shared).min(1) > 1
     }
 
     /// Returns the task that listens on `port`: the container that lists the port, or else the only main

@@ -1,6 +1,5 @@
 //! Connects an `exec` request to the reverse connection that the agent opens for it.
 
-use proto::ids::AllocId;
 use proto::wire::v1::{self, exec_output, exec_up};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -8,20 +7,6 @@ use tonic::{Status, Streaming};
 
 use super::FIRST_MESSAGE_TIMEOUT;
 use super::reverse_conn::ReverseConns;
-
-/// A request to run a command in a task's environment.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ExecSpec {
-    pub alloc: AllocId,
-    pub task: String,
-    pub command: v1::ExecCommand,
-}
-
-impl ExecSpec {
-    pub(super) fn message(self, ticket: u64) -> v1::OpenExec {
-        v1::OpenExec { ticket, alloc_id: self.alloc.0, task: self.task, command: Some(self.command) }
-    }
-}
 
 /// The input and output of a running command. Dropping either channel hangs up the command.
 #[derive(Debug)]

@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::agent_rpc::{self, AgentRequest, PendingCalls};
 use super::duplicates::Duplicates;
-use super::exec::{ExecAgentSide, ExecChannels, ExecSpec};
+use super::exec::{ExecAgentSide, ExecChannels};
 use super::leases::LeaseTable;
 use super::logs::{self, LogsSpec};
 use super::node_reports::ExternalServiceReports;
@@ -156,11 +156,11 @@ impl Hub {
     /// # Errors
     /// `unavailable` if the agent has no session here, does not connect within 10 s, or too many requests are
     /// pending.
-    pub async fn open_exec(&self, node: NodeId, spec: ExecSpec) -> Result<ExecChannels, Error> {
+    pub async fn open_exec(&self, node: NodeId, request: v1::OpenExec) -> Result<ExecChannels, Error> {
         let (output_in, output) = mpsc::channel(EXEC_QUEUED);
         let (input, input_out) = mpsc::channel(EXEC_QUEUED);
         let conn = self.shared.exec_conns.register(ExecAgentSide { output: output_in, input: input_out })?;
-        let message = server_message::Kind::OpenExec(spec.message(conn.ticket));
+        let message = server_message::Kind::OpenExec(v1::OpenExec { ticket: conn.ticket, ..request });
         self.open_reverse_conn(node, conn, message).await?;
         Ok(ExecChannels { input, output })
     }

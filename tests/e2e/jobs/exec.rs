@@ -266,14 +266,14 @@ fn concurrent_exec_commands_are_limited() {
     }
 }
 
-fn exec(cluster: &Cluster, args: &[&str]) -> Child {
+pub(super) fn exec(cluster: &Cluster, args: &[&str]) -> Child {
     let mut command = cluster.command(&[&["exec"], args].concat());
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().expect("the program runs")
 }
 
 /// Reads the two PIDs on the command's first output line, and leaves the rest unread.
-fn read_pids(client: &mut Child) -> Vec<u32> {
+pub(super) fn read_pids(client: &mut Child) -> Vec<u32> {
     let stdout = client.stdout.as_mut().expect("piped");
     let mut line = Vec::new();
     while !line.ends_with(b"\n") {
@@ -288,7 +288,7 @@ fn read_pids(client: &mut Child) -> Vec<u32> {
     String::from_utf8_lossy(&line).split_whitespace().map(|pid| pid.parse().expect("a number")).collect()
 }
 
-fn wait_for_exit(pids: &[u32], description: &str) {
+pub(super) fn wait_for_exit(pids: &[u32], description: &str) {
     until(DEFAULT_TIMEOUT, description, || match pids.iter().find(|pid| process::is_alive(**pid)) {
         None => Ok(()),
         Some(pid) => Err(format!(
@@ -319,7 +319,7 @@ fn post(cluster: &Cluster, path: &str, body: &str) -> serde_json::Value {
 
 /// Runs minijob in a terminal of 41 rows and 83 columns, performs `steps`, and asserts that the terminal is
 /// restored.
-fn in_terminal(cluster: &Cluster, args: &[&str], steps: &str) -> CommandOutput {
+pub(super) fn in_terminal(cluster: &Cluster, args: &[&str], steps: &str) -> CommandOutput {
     let driver = Path::new(env!("CARGO_MANIFEST_DIR")).join("jobs/terminal.py");
     let minijob = cluster.command(args);
     let mut command = std::process::Command::new("python3");

@@ -11,6 +11,7 @@ mod exit_reasons;
 mod failed_start;
 mod hooks;
 mod invalid_file;
+mod one_off;
 mod prune;
 mod replicas;
 mod restart_command;

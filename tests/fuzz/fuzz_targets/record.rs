@@ -41,6 +41,7 @@ fn seeds() -> Vec<Vec<u8>> {
         dependencies: Default::default(),
         uid: Default::default(),
         run: None,
+        one_off: None,
     };
     let fresh = Record::new(AllocId(1), ClusterEpoch(5), spec, "boot".into());
     let mut released = fresh.clone();

@@ -113,6 +113,7 @@ fn enabled_services<'n>(
     for (key, node) in all {
         let profiles = node.get("profiles").map(|node| project.texts(node, "profiles")).unwrap_or_default();
         if profiles.is_empty()
+            || project.forced_service == Some(key.text.as_str())
             || enabled_profiles.contains("*")
             || profiles.iter().any(|name| enabled_profiles.contains(name))
         {

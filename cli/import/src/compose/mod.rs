@@ -27,6 +27,7 @@ mod registration;
 mod restart;
 mod scalars;
 mod service;
+mod standby;
 mod storage;
 mod update;
 mod value;
@@ -39,6 +40,7 @@ use std::path::PathBuf;
 use environment::Environment;
 use jobspec::yaml::{Inputs, Mark, Node, Value};
 use project::Project;
+use proto::model::Group;
 
 use super::mapping::entry;
 use super::{Converted, Note, round_trip, truncate_notes};
@@ -88,6 +90,8 @@ pub struct ProjectInfo {
     pub copied_directories: BTreeSet<String>,
     /// The group names of the services whose profiles are not enabled.
     pub skipped_services: BTreeSet<String>,
+    /// Those services as groups with a count of 0, as far as they can be converted. They are not part of the job.
+    pub standby_groups: BTreeMap<String, Box<Group>>,
 }
 
 /// A mounted path that exists on only one host.
@@ -153,14 +157,18 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
         );
     }
     project.is_complete = !project.has_errors();
-    let converted = root.and_then(|root| job::job(&mut project, &root, &env));
+    let loaded = project.clone();
+    let converted = root.as_ref().and_then(|root| job::job(&mut project, root, &env));
     if let Some((job, spans)) = converted.as_ref().filter(|_| !project.has_errors()) {
         for error in round_trip::check(job) {
             let at = error.group.and_then(|name| spans.get(&name)).copied().unwrap_or(Project::start());
             project.error(at, error.message, error.hint);
         }
     }
+    let valid = root.as_ref().zip(converted.as_ref()).filter(|_| !project.has_errors());
+    let standby = valid.map(|(root, (job, _))| standby::groups((&mut project, &loaded), (root, &env), job));
     let info = ProjectInfo {
+        standby_groups: standby.unwrap_or_default(),
         name: std::mem::take(&mut project.name),
         has_derived_name: project.has_derived_name,
         builds: std::mem::take(&mut project.builds),

@@ -11,6 +11,7 @@ use super::value::{Node, Span};
 use super::{Build, LocalPath, Note, Options};
 
 /// A file that was read.
+#[derive(Clone)]
 struct File {
     name: String,
     text: String,
@@ -18,6 +19,7 @@ struct File {
 }
 
 /// The state of a conversion. File 0 is the main file.
+#[derive(Clone)]
 pub(super) struct Project<'g> {
     pub given: &'g Inputs<'g>,
     pub options: &'g Options,
@@ -33,6 +35,8 @@ pub(super) struct Project<'g> {
     pub copied_directories: BTreeSet<String>,
     /// See [`super::ProjectInfo::skipped_services`].
     pub skipped_services: BTreeSet<String>,
+    /// A service that is converted regardless of its profiles.
+    pub forced_service: Option<&'g str>,
     /// The path on the node of each writable mount, except for system paths.
     pub writable_paths: Vec<PathBuf>,
     /// Whether all files were loaded. If not, an undefined name may be defined in an unreadable file.
@@ -60,6 +64,7 @@ impl<'g> Project<'g> {
             local_paths: Vec::new(),
             copied_directories: BTreeSet::new(),
             skipped_services: BTreeSet::new(),
+            forced_service: None,
             writable_paths: Vec::new(),
             is_complete: true,
             files: Vec::new(),
@@ -69,6 +74,16 @@ impl<'g> Project<'g> {
             embedded_bytes: 0,
             loaded_bytes: 0,
         }
+    }
+
+    /// Returns a copy that has other options and also converts `service`.
+    pub fn trial<'t>(&'t self, options: &'t Options, service: &'t str) -> Project<'t> {
+        let copy: Project<'t> = self.clone();
+        Project { options, forced_service: Some(service), ..copy }
+    }
+
+    pub fn first_error(&self) -> Option<String> {
+        self.errors.first().map(|(_, message, _)| message.clone())
     }
 
     /// Counts loaded data. Records an error and returns `None` once the project is too large, because `include`,

@@ -107,7 +107,8 @@ impl LocalDocker {
     pub async fn network_blockers(&self, job: &Job) -> Result<BTreeSet<String>, Error> {
         let existing =
             self.client().await?.list_networks(None).await.map_err(|error| self.to_error(error))?;
-        let networks = job.groups.values().flat_map(|group| group.networks.values());
+        let networks =
+            job.groups.values().filter(|it| it.count > 0).flat_map(|group| group.networks.values());
         let messages = networks.filter_map(|wanted| {
             let name = &wanted.name;
             let Some(found) = existing.iter().find(|it| it.name.as_ref() == Some(name)) else {

@@ -64,7 +64,7 @@ impl<'j> Service<'j> {
 }
 
 fn services(job: &Job) -> impl Iterator<Item = Service<'_>> {
-    job.groups.iter().flat_map(|(group_name, group)| {
+    job.groups.iter().filter(|(_, group)| group.count > 0).flat_map(|(group_name, group)| {
         group.tasks.iter().filter_map(move |(task_name, task)| {
             Some(Service { group_name, group, task_name, task, container: task.container()? })
         })

@@ -239,7 +239,7 @@ fn require_batch_job(jobs: &[Job]) -> Result<(), Error> {
 
 /// Warns about tasks whose health checks are disabled.
 fn warn_unchecked_tasks(job: &Job, stderr: Stderr) {
-    for task in job.groups.values().flat_map(|group| group.unchecked_tasks()) {
+    for task in job.groups.values().filter(|it| it.count > 0).flat_map(|group| group.unchecked_tasks()) {
         let name = &job.key.name;
         stderr.notice(&format!("{name}: task `{task}` has no health check, so a hang would go undetected"));
     }

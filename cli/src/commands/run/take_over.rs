@@ -178,7 +178,8 @@ impl Takeover<'_> {
             let message = format!("cannot place {} on {}: {}", self.job.key, self.node, waiting.message);
             return Err(Error::new(Kind::Refused, message).hint(waiting.advice.clone()).into());
         }
-        for task in self.job.groups.values().flat_map(|group| group.tasks.values()) {
+        for task in self.job.groups.values().filter(|it| it.count > 0).flat_map(|group| group.tasks.values())
+        {
             let Program::Container(container) = &task.program else { continue };
             let image = &container.image;
             let live = |status: String| [Line::new(Tone::Plain, format!("pulling {image}: {status}"))];

@@ -56,6 +56,7 @@ pub fn slots(jobs: &[Job], version: JobVersion) -> BTreeMap<Slot, Spec> {
                     hold: false,
                     uid: None,
                     run: None,
+                    one_off: None,
                 };
                 slots.insert(Slot::of(&spec), spec);
             }

@@ -43,6 +43,8 @@ pub(super) fn create_body(spec: &StartSpec, container: &Container, owner: &Owner
         working_dir: spec.workdir.as_ref().map(|path| path.display().to_string()),
         tty: Some(settings.tty),
         open_stdin: Some(settings.stdin_open),
+        // The end of the caller's input closes that of the container.
+        stdin_once: container.one_off.map(|_| true),
         stop_signal: (spec.stop_signal != 0).then(|| spec.stop_signal.to_string()),
         healthcheck: settings.healthcheck.as_ref().map(health_config),
         labels: Some(label::for_attempt(spec, container, owner)),
@@ -69,7 +71,7 @@ fn health_config(check: &Healthcheck) -> HealthConfig {
 fn networking_config(spec: &StartSpec, container: &Container, owner: &Owner) -> Option<NetworkingConfig> {
     let endpoint = match container.networks.first() {
         Some(first) => super::network_settings::endpoint(&first.endpoint),
-        None if has_own_network(container) => {
+        None if has_own_network(container) && container.one_off.is_none() => {
             let names = std::iter::once(&spec.id.task).chain(&container.settings.aliases).cloned().collect();
             EndpointSettings { aliases: Some(names), ..EndpointSettings::default() }
         }
@@ -117,7 +119,7 @@ fn host_config(spec: &StartSpec, container: &Container, owner: &Owner) -> HostCo
         pids_limit: spec.limits.pids.map(i64::from),
         mounts: Some(mounts(spec, container)),
         binds: Some(mounts_with_options(spec, container)),
-        log_config: Some(log_config(settings)),
+        log_config: Some(log_config(container)),
         network_mode: Some(network_mode(spec, container, owner)),
         port_bindings: Some(bindings),
         init: Some(settings.init),
@@ -152,12 +154,13 @@ fn host_config(spec: &StartSpec, container: &Container, owner: &Owner) -> HostCo
 }
 
 fn network_mode(spec: &StartSpec, container: &Container, owner: &Owner) -> String {
+    let alloc = container.one_off.and_then(|it| it.network_of).map_or(spec.id.alloc, |other| other.0);
     match container.settings.network {
-        Network::Bridge if has_own_network(container) => owner.network(spec.id.alloc),
+        Network::Bridge if has_own_network(container) => owner.network(alloc),
         Network::Bridge => {
             container.networks.first().map_or(DEFAULT_NETWORK, |it| &it.network.name).to_owned()
         }
-        Network::Shared => format!("container:{}", owner.sandbox(spec.id.alloc)),
+        Network::Shared => format!("container:{}", owner.sandbox(alloc)),
         Network::Host => "host".to_owned(),
         Network::None => {
             let other = container.settings.network_of.as_ref();
@@ -203,8 +206,11 @@ fn mounts_with_options(spec: &StartSpec, container: &Container) -> Vec<String> {
 
 /// Returns the log configuration. The agent reads output from Docker, which keeps a local copy even for
 /// remote logging drivers.
-fn log_config(settings: &model::Container) -> HostConfigLogConfig {
-    match &settings.logging {
+fn log_config(container: &Container) -> HostConfigLogConfig {
+    match &container.settings.logging {
+        _ if container.one_off.is_some() => {
+            HostConfigLogConfig { typ: Some("none".to_owned()), config: None }
+        }
         Some(logging) => HostConfigLogConfig {
             typ: Some(logging.driver.clone()),
             config: Some(logging.options.clone().into_iter().collect()),

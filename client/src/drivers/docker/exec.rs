@@ -13,6 +13,7 @@ use bollard::Docker;
 use bollard::container::LogOutput;
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::{ExecConfig, ExecInspectResponse};
+use bollard::query_parameters::ResizeContainerTTYOptions;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -37,7 +38,7 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Docker ends a terminal session at these keys and cannot turn that off. Its default, Ctrl-P Ctrl-Q, would delay
 /// every Ctrl-P.
-const DETACH_KEYS: &str = "ctrl-^,ctrl-],ctrl-^,ctrl-_,ctrl-]";
+pub(super) const DETACH_KEYS: &str = "ctrl-^,ctrl-],ctrl-^,ctrl-_,ctrl-]";
 
 /// Fragments of Docker errors which mean that the command or the container is at fault, and not Docker.
 const REFUSAL_PATTERNS: [&str; 4] =
@@ -65,12 +66,19 @@ pub struct Exec {
     pub input: Pin<Box<dyn AsyncWrite + Send>>,
 }
 
+impl std::fmt::Debug for Exec {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.process.fmt(out)
+    }
+}
+
 /// A command in a container. Dropping it kills the command's session, unless it was released.
 #[derive(Debug)]
 pub struct ExecProcess {
     client: Docker,
     runtime: tokio::runtime::Handle,
-    exec_id: String,
+    /// `None` for the container's main process.
+    exec_id: Option<String>,
     container: String,
     user: Option<String>,
     /// The PID on the node, which is also the session ID.
@@ -148,7 +156,7 @@ impl Shared {
             user: request.user.clone(),
             is_released: is_main.into(),
             client,
-            exec_id,
+            exec_id: Some(exec_id),
             container,
             pid,
         };
@@ -171,7 +179,7 @@ fn config(request: &ExecRequest) -> ExecConfig {
     }
 }
 
-fn failure(message: impl Into<String>) -> DockerError {
+pub(super) fn failure(message: impl Into<String>) -> DockerError {
     super::daemon::ApiError { status: 500, message: message.into() }.into()
 }
 
@@ -196,6 +204,15 @@ async fn poll_until(
 }
 
 impl ExecProcess {
+    /// Describes the main process of a container, which the driver stops. `pid` is 0 if it has exited.
+    pub(super) fn main(client: Docker, container: String, pid: u32) -> Self {
+        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
+        let pidfd = pid
+            .and_then(|pid| register(pidfd_open(pid, PidfdFlags::NONBLOCK).ok()?, Interest::READABLE).ok());
+        let (runtime, pid) = (tokio::runtime::Handle::current(), pid.unwrap_or(Pid::INIT));
+        Self { client, runtime, exec_id: None, container, user: None, pid, pidfd, is_released: true.into() }
+    }
+
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.pid.as_raw_nonzero().get().unsigned_abs()
@@ -217,18 +234,30 @@ impl ExecProcess {
 
     /// Returns whether the command runs and Docker responds. Otherwise a missing result may be Docker's fault.
     pub async fn is_running(&self) -> bool {
-        let state = timeout(DOCKER_TIMEOUT, self.client.inspect_exec(&self.exec_id)).await;
+        let Some(exec_id) = &self.exec_id else { return !self.has_exited() };
+        let state = timeout(DOCKER_TIMEOUT, self.client.inspect_exec(exec_id)).await;
         matches!(state, Ok(Ok(_))) && !self.has_exited()
     }
 
     /// Waits for the exit code, which is 128 + N after signal N. Returns `None` if Docker does not report it.
+    /// For a main process it returns 0 once that has exited, because the driver reports the real code.
     pub async fn exit_code(&self) -> Option<u32> {
-        let state = poll_until(&self.client, &self.exec_id, |state| state.exit_code.is_some()).await;
+        let Some(exec_id) = &self.exec_id else {
+            // A process that outlasts its streams has lost output, as during a restart of Docker.
+            return timeout(DOCKER_TIMEOUT, self.exited()).await.ok().map(|()| 0);
+        };
+        let state = poll_until(&self.client, exec_id, |state| state.exit_code.is_some()).await;
         u32::try_from(state.ok()?.exit_code?).ok()
     }
 
     pub async fn resize(&self, height: u16, width: u16) {
-        let resize = self.client.resize_exec(&self.exec_id, ResizeExecOptions { height, width });
+        let resize = async {
+            let size = ResizeContainerTTYOptions { h: height.into(), w: width.into() };
+            match &self.exec_id {
+                Some(id) => self.client.resize_exec(id, ResizeExecOptions { height, width }).await,
+                None => self.client.resize_container_tty(&self.container, size).await,
+            }
+        };
         timeout(DOCKER_TIMEOUT, resize).await.ok();
     }
 

@@ -4,6 +4,7 @@
 //! process like any other task. Signals, stops, fences and exit detection therefore work even while the agent
 //! or Docker is down.
 
+mod attach;
 mod body;
 mod config;
 mod containers;
@@ -23,7 +24,7 @@ mod network_settings;
 mod networks;
 mod orphans;
 mod output;
-mod pause;
+pub(crate) mod pause;
 mod pinned_mounts;
 mod ports;
 mod program;
@@ -58,6 +59,7 @@ pub use network_settings::difference as network_difference;
 use networks::Networks;
 use proto::ids::AllocId;
 use proto::model::{Auth, ImageName};
+use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 pub use volume_conflicts::COMPOSE_ONE_OFF_LABEL;
 
@@ -102,6 +104,8 @@ struct Shared {
     starting: Mutex<HashMap<AttemptId, CancellationToken>>,
     /// Progress of the image pulls that starts are waiting for.
     pulling: Mutex<HashMap<AttemptId, tokio::sync::watch::Receiver<images::Progress>>>,
+    /// The callers that wait for the streams of one-off tasks.
+    callers: Mutex<HashMap<AttemptId, oneshot::Sender<Exec>>>,
     networks: Networks,
     images: Images,
     volume_claims: volumes::Claims,
@@ -158,6 +162,7 @@ impl DockerDriver {
             reattach_lock: tokio::sync::Mutex::default(),
             starting: Mutex::default(),
             pulling: Mutex::default(),
+            callers: Mutex::default(),
             networks: Networks::default(),
             images: Images::new(images),
             volume_claims: Mutex::default(),
@@ -375,6 +380,10 @@ impl Driver for DockerDriver {
 
     fn exec(&self, id: AttemptId, request: ExecRequest) -> BoxFuture<'_, Reply<Exec, StartFailure>> {
         Box::pin(self.shared.clone().exec(id, request))
+    }
+
+    fn attach(&self, id: AttemptId) -> oneshot::Receiver<Exec> {
+        self.shared.attach(id)
     }
 
     fn health(&self, id: AttemptId) -> BoxFuture<'_, Reply<Health>> {

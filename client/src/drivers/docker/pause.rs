@@ -1,5 +1,5 @@
 //! A minimal executable that sleeps until it is killed. The sandbox container runs it, so that it works with
-//! any image.
+//! any image. A one-off process runs beside it.
 
 /// The ELF machine type and the machine code of the sleep loop. `None` on unsupported architectures.
 #[cfg(target_arch = "x86_64")]
@@ -20,8 +20,18 @@ const SLEEP_CODE: Option<(u16, &[u8])> = Some((
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 const SLEEP_CODE: Option<(u16, &[u8])> = None;
 
+/// Writes the executable, unless the file already has that content.
+pub(crate) fn write(path: &std::path::Path) -> std::io::Result<()> {
+    let unknown = || std::io::Error::other("not supported on this CPU architecture");
+    let program = program().ok_or_else(unknown)?;
+    if std::fs::read(path).is_ok_and(|existing| existing == program) {
+        return Ok(());
+    }
+    proto::fs::write_atomic(path, &program, 0o755)
+}
+
 /// Returns the executable as an ELF file (elf(5)): the header, one segment and the code.
-pub(super) fn program() -> Option<Vec<u8>> {
+fn program() -> Option<Vec<u8>> {
     const BASE: u64 = 0x40_0000;
     const HEADERS: u64 = 64 + 56;
     let (machine, code) = SLEEP_CODE?;

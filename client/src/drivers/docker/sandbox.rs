@@ -86,19 +86,10 @@ impl Shared {
         let path = Path::new(&self.owner.dir).join("pause");
         let target = path.clone();
         let written =
-            tokio::task::spawn_blocking(move || write(&target)).await.map_err(std::io::Error::other);
+            tokio::task::spawn_blocking(move || pause::write(&target)).await.map_err(std::io::Error::other);
         let to_api_error =
             |error: std::io::Error| ApiError { status: 500, message: format!("network: shared: {error}") };
         written.and_then(|written| written).map_err(to_api_error)?;
         Ok(path)
     }
-}
-
-fn write(path: &Path) -> std::io::Result<()> {
-    let unknown = || std::io::Error::other("not supported on this CPU architecture");
-    let program = pause::program().ok_or_else(unknown)?;
-    if std::fs::read(path).is_ok_and(|existing| existing == program) {
-        return Ok(());
-    }
-    proto::fs::write_atomic(path, &program, 0o755)
 }

@@ -16,6 +16,7 @@ use super::body::{create_body, has_own_network};
 use super::containers::{TaskContainer, is_running, last_start, name_of};
 use super::daemon::ApiError;
 use super::error::DockerError;
+use super::exec::ExecProcess;
 use super::output::OutputTarget;
 use super::{Shared, TrackedContainer, cursor, health, label, lock, output, state};
 use crate::drivers::{
@@ -106,7 +107,7 @@ impl Shared {
         // The sandbox whose network namespace the container joins, if any.
         let sandbox = container.sandbox.as_deref();
         self.check_networks(client, container).await?;
-        if has_own_network(sandbox.unwrap_or(container)) {
+        if has_own_network(sandbox.unwrap_or(container)) && container.one_off.is_none() {
             self.networks.ensure(&self.daemon, client, spec.id.alloc, &container.job, &self.owner).await?;
         }
         let mut removed = None;
@@ -153,7 +154,7 @@ impl Shared {
             match self.create(client, &name, container, body).await {
                 Ok(docker_id) => {
                     cursor::remove(&spec.log_dir, &spec.id);
-                    let started = self.run(client, &docker_id, container, token).await;
+                    let started = self.run(client, &docker_id, (&spec.id, container), token).await;
                     if started.is_err() {
                         self.remove(client, spec.id.alloc, &docker_id).await?;
                     }
@@ -200,7 +201,7 @@ impl Shared {
             self.wait_for_output(previous, RESTART_OUTPUT_TIMEOUT).await;
         }
         self.runs.begin(spec, docker_id, Some(earlier_start)).await?;
-        match self.run(client, docker_id, container, token).await {
+        match self.run(client, docker_id, (id, container), token).await {
             Ok(inspected) => Ok(Some(inspected)),
             // The container, one of its networks, or the container of `network_of` no longer exists.
             Err(DockerError::Api(it)) if it.is_not_found() || it.message.contains("No such container") => {
@@ -226,19 +227,26 @@ impl Shared {
         &self,
         client: &Docker,
         docker_id: &str,
-        container: &Container,
+        (id, container): (&AttemptId, &Container),
         token: &CancellationToken,
     ) -> Result<ContainerInspectResponse, DockerError> {
         if token.is_cancelled() {
             return Err(DockerError::Canceled);
         }
         self.connect_networks(client, docker_id).await?;
+        let streams = self.connect_caller(id, docker_id).await?;
         let requested_ms = clock::wall_ms();
         self.daemon.check(client.start_container(docker_id, None).await)?;
         let missing = || ApiError { status: 500, message: "the container was removed while starting".into() };
         let inspected = self.inspect_container(client, docker_id).await?.ok_or_else(missing)?;
         let pid = inspected.state.as_ref().and_then(|state| u32::try_from(state.pid?).ok()).unwrap_or(0);
-        if container.settings.init {
+        if let Some(streams) = streams {
+            // The caller sees the error of an init that cannot execute the program.
+            streams.hand_over(
+                ExecProcess::main(client.clone(), docker_id.to_owned(), pid),
+                container.settings.tty,
+            );
+        } else if container.settings.init {
             self.wait_for_exec(client, docker_id, pid, requested_ms).await?;
         }
         Ok(inspected)
@@ -297,14 +305,21 @@ impl Shared {
             address: self.address_of(inspected).await,
         };
         self.tracked().insert(id.clone(), tracked);
-        tokio::spawn(output::follow(
-            self.daemon.clone(),
-            self.executor.conditions(),
-            output::Source { docker_id, pid },
-            id.clone(),
-            target,
-            done,
-        ));
+        let logging =
+            inspected.host_config.as_ref().and_then(|host| host.log_config.as_ref()?.typ.as_deref());
+        if logging == Some("none") {
+            done.send_replace(true);
+        } else {
+            let (daemon, source) = (self.daemon.clone(), output::Source { docker_id, pid });
+            tokio::spawn(output::follow(
+                daemon,
+                self.executor.conditions(),
+                source,
+                id.clone(),
+                target,
+                done,
+            ));
+        }
         if !is_supervised && spec.is_some() {
             tokio::spawn(self.clone().publish_exit(id, None));
         }

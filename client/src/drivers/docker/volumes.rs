@@ -95,9 +95,11 @@ impl Shared {
                     let target = format!("{ALIAS_DIR}/{own}");
                     prepared.volumes.push(DockerVolume { read_only: true, ..DockerVolume::new(own, target) });
                 }
-                kept.push(name.clone());
+                // The runner keeps a one-off task and the slot's allocation apart.
+                kept.extend(container.one_off.is_none().then(|| name.clone()));
             }
-            prepared.volumes.push(DockerVolume::new(name, path));
+            let read_only = !name.is_empty() && container.one_off.is_some_and(|it| !it.writes_kept_volumes);
+            prepared.volumes.push(DockerVolume { read_only, ..DockerVolume::new(name, path) });
         }
         // Set even if empty, because an image from `docker commit` has the label too.
         prepared.settings.labels.insert(KEPT_LABEL.to_owned(), kept.join(","));

@@ -429,7 +429,8 @@ impl Alloc {
         if self.reported.as_ref().is_none_or(|before| differs(before, &status)) {
             self.seq += 1;
             self.reported = Some(AllocStatus { seq: self.seq, ..status.clone() });
-            if self.record.released_at.is_none() && !self.record.flags.node_shutdown {
+            let is_assigned = self.record.released_at.is_none() && self.spec.one_off.is_none();
+            if is_assigned && !self.record.flags.node_shutdown {
                 self.shared.outbox.put(AllocStatus { seq: self.seq, ..status });
             }
         }

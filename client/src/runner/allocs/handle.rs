@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client_core::assignments::{AssignmentUpdate, ForeignClusterError, Position};
+use proto::error::{Error, Kind};
 use proto::ids::{AllocId, ClusterEpoch, Revision};
 use proto::time::BootTime;
 use proto::wire::v1;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::one_off::OneOffAlloc;
 use super::shutdown::ShutdownReason;
 use super::view::View;
 use crate::drivers::{AttemptId, AttemptInfo};
@@ -47,6 +49,8 @@ pub(super) enum Message {
     Views(oneshot::Sender<BTreeMap<AllocId, View>>),
     Watch(AllocId, oneshot::Sender<Option<watch::Receiver<View>>>),
     StopAll(ShutdownReason, oneshot::Sender<()>),
+    StartOneOff(Box<v1::OpenExec>, oneshot::Sender<Result<OneOffAlloc, Error>>),
+    OneOffEnded(AllocId),
     Swept(Sweep),
     OrphansStopped(BTreeSet<AllocId>),
     EarlierExecutors(Vec<String>),
@@ -159,6 +163,15 @@ impl Handle {
     /// If the agent is stopping.
     pub async fn watch(&self, id: AllocId) -> Result<Option<watch::Receiver<View>>, AgentStopping> {
         self.call(|reply| Message::Watch(id, reply)).await
+    }
+
+    /// Creates the allocation of a one-off task.
+    ///
+    /// # Errors
+    /// If the agent is stopping or cannot decode the request.
+    pub async fn start_one_off(&self, request: v1::OpenExec) -> Result<OneOffAlloc, Error> {
+        let started = self.call(|reply| Message::StartOneOff(Box::new(request), reply)).await;
+        started.map_err(|error| Error::new(Kind::Unavailable, error.to_string()).hint("try again"))?
     }
 
     /// Stops all tasks without involving the servers, and waits for them to exit. No new task starts

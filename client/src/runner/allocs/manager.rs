@@ -19,7 +19,7 @@ use super::handle::{Message, Sweep};
 use super::orphans::{Orphans, UNIDENTIFIED};
 use super::shutdown::ShutdownReason;
 use super::view;
-use super::{additions, orphans, reattach};
+use super::{additions, one_off, orphans, reattach};
 use crate::drivers::{AttemptId, ExitStream, Exited};
 use crate::node::disk_usage::DiskUsage;
 use crate::node::problems::Problem;
@@ -69,7 +69,7 @@ pub(super) struct Manager {
     /// Set until the first complete set of assignments if a record is from an earlier boot.
     has_rebooted: bool,
     dir: Arc<DataDir>,
-    newest: Option<Position>,
+    pub(super) newest: Option<Position>,
     /// Whether `newest` has been saved to disk.
     durable: watch::Sender<bool>,
     /// Unknown allocations to report as stopped once `newest` is saved. Bounded by the assignments received
@@ -114,9 +114,10 @@ pub fn spawn(parts: ManagerConfig, exits: ExitStream) -> Handle {
         boot_id,
         disk_usage,
         sweep_interval,
-        restored,
+        mut restored,
         orphans,
     } = parts;
+    let one_offs = one_off::stop_restored(&shared, restored.iter_mut().map(|(record, _)| record));
     for (record, _) in restored.iter().filter(|(record, _)| record.flags.stop_requested) {
         shared.stopping.add(record.id, &record.spec);
     }
@@ -155,6 +156,7 @@ pub fn spawn(parts: ManagerConfig, exits: ExitStream) -> Handle {
     let tracker = manager.shared.tracker.clone();
     let poller = additions::poll(manager.shared.clone());
     tracker.spawn(manager.shared.token.clone().run_until_cancelled_owned(poller));
+    one_offs.into_iter().for_each(|id| manager.remove_one_off_after(id, async {}));
     manager.stop_orphans(orphans);
     manager.sync_gate();
     manager.publish_min_fence();
@@ -224,7 +226,8 @@ impl Manager {
             Message::Registration(_) if self.shutdown == Some(ShutdownReason::HostShutdown) => {}
             Message::Registration(reply) => {
                 let allocs = self.allocs.values().map(alloc::Handle::view);
-                let allocs = allocs.filter(|view| view.released_at.is_none()).map(|view| view.to_wire());
+                let allocs = allocs.filter(|view| view.released_at.is_none() && view.spec.one_off.is_none());
+                let allocs = allocs.map(|view| view.to_wire());
                 let orphans = self.orphans.borrow().clone();
                 let unrecorded =
                     orphans.into_iter().filter(|id| *id != UNIDENTIFIED && !self.allocs.contains_key(id));
@@ -239,6 +242,8 @@ impl Manager {
             Message::Watch(id, reply) => {
                 let _ = reply.send(self.allocs.get(&id).map(alloc::Handle::watch));
             }
+            Message::StartOneOff(request, reply) => drop(reply.send(self.start_one_off(*request).await)),
+            Message::OneOffEnded(id) => self.remove_one_off(id).await,
             Message::Swept(sweep) => self.reconcile(sweep).await,
             Message::OrphansStopped(ids) => {
                 self.orphans.send_modify(|stopping| stopping.retain(|id| !ids.contains(id)));
@@ -370,7 +375,7 @@ impl Manager {
         }
     }
 
-    async fn act(&mut self, action: Action, cluster_epoch: ClusterEpoch) {
+    pub(super) async fn act(&mut self, action: Action, cluster_epoch: ClusterEpoch) {
         match action {
             Action::Start(id, _) if self.shutdown.is_some() => {
                 tracing::debug!(alloc = %id, "allocation not started: agent is shutting down");

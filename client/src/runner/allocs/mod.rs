@@ -11,6 +11,7 @@ mod health;
 mod hold;
 mod log;
 pub mod manager;
+pub mod one_off;
 pub mod orphans;
 pub mod outbox;
 mod ports;

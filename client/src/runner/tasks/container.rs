@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use client_core::spec::Spec;
+use client_core::spec::{OneOff, Spec};
 use proto::model::{self, Endpoint, Group, Mount, Network, Task, TaskFile, VolumeSource};
 
 use super::dirs::TaskDirs;
@@ -45,7 +45,7 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
     let task = &group.tasks[task_name];
     let is_shared = settings.network == Network::Shared;
     let publish = if settings.network == Network::Bridge { publish(spec, task_name) } else { Vec::new() };
-    let container = Container {
+    let mut container = Container {
         user: task.user.clone(),
         publish,
         volumes: task.mounts.iter().filter_map(|mount| docker_volume(group, mount)).collect(),
@@ -54,14 +54,30 @@ pub fn container(spec: &Spec, task_name: &str, settings: &model::Container, labe
             group: spec.group_name.clone(),
             index: (!group.kind.is_per_node()).then_some(spec.index),
         }),
-        has_siblings: has_siblings(group),
+        has_siblings: group.has_siblings(),
         job: format!("{}/{}", spec.namespace, spec.job),
         networks: if is_shared { Vec::new() } else { attachments(group, [task_name]) },
         sandbox: is_shared.then(|| Box::new(sandbox(spec, settings, label.clone()))),
         label,
         ..Container::from_settings(settings.clone())
     };
+    if let Some(one_off) = spec.one_off {
+        adapt_to_one_off(&mut container, one_off);
+    }
     leave_default_bridge(container, &spec.namespace, task_name)
+}
+
+/// Removes the published ports and the network aliases, and joins the network of the running allocation.
+fn adapt_to_one_off(container: &mut Container, one_off: OneOff) {
+    let hide = |container: &mut Container| {
+        container.one_off = Some(one_off);
+        container.publish.clear();
+        container.networks.iter_mut().for_each(|attachment| attachment.endpoint.aliases.clear());
+    };
+    hide(container);
+    container.sandbox.take_if(|_| one_off.network_of.is_some());
+    container.sandbox.as_deref_mut().into_iter().for_each(hide);
+    container.has_siblings = one_off.network_of.is_some();
 }
 
 /// Passes the permissions of the job's namespace to the driver.
@@ -87,18 +103,6 @@ fn leave_default_bridge(mut container: Container, namespace: &str, hostname: &st
         }
     }
     container
-}
-
-/// Returns whether the group has more than one container address, so that its containers need name
-/// resolution.
-fn has_siblings(group: &Group) -> bool {
-    let on = |network: Network| {
-        let is_on = move |task: &Task| {
-            task.container().is_some_and(|it| it.network == network && it.networks.is_empty())
-        };
-        group.tasks.values().filter(|task| is_on(task)).count()
-    };
-    on(Network::Bridge) + on(Network::Shared).min(1) > 1
 }
 
 /// Returns the named networks of tasks that share a network namespace. On each network, all their names resolve.
@@ -163,7 +167,7 @@ fn sandbox(spec: &Spec, base: &model::Container, label: String) -> Container {
     }
     let sandbox = Container {
         publish: names().flat_map(|name| publish(spec, name)).collect(),
-        has_siblings: has_siblings(group),
+        has_siblings: group.has_siblings(),
         job: format!("{}/{}", spec.namespace, spec.job),
         networks,
         label,

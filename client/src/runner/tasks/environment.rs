@@ -5,9 +5,10 @@ use std::sync::Arc;
 use client_core::spec::Spec;
 use executor::logs::redact::Redactor;
 use proto::ids::AllocId;
+use proto::model::ExitReason;
 
 use super::perform::{Context, with_node};
-use super::prepare::with_task_context;
+use super::prepare::{resolve, with_task_context};
 use crate::drivers::AttemptId;
 
 /// The inputs from which the environments of an allocation's tasks are built.
@@ -41,6 +42,20 @@ impl TaskEnvironment {
             true => super::secrets::redactor(&self.context.store.alloc_dir(AllocId(id.alloc)), &id.task),
             false => Redactor::default(),
         }
+    }
+
+    /// Returns the program of a process task and its interpolated arguments.
+    ///
+    /// # Errors
+    /// If the task could not start now.
+    pub async fn argv(&self, id: &AttemptId) -> Result<Vec<String>, ExitReason> {
+        let (alloc, id, spec) = (AllocId(id.alloc), id.clone(), self.spec.clone());
+        with_node(&self.context, alloc, spec.namespace.clone(), move |node_settings, dir| {
+            let start = resolve(alloc, &spec, &id.task, id.attempt, node_settings, dir);
+            let start = start.map_err(|error| error.reason())?;
+            Ok([start.program.name().to_owned()].into_iter().chain(start.args).collect())
+        })
+        .await
     }
 
     /// Returns the environment that the task would get if it started now, or `None` if it could not start.

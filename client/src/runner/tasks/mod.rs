@@ -11,6 +11,7 @@ pub mod env_files;
 pub mod environment;
 pub mod files;
 pub mod node_settings;
+mod one_off;
 pub mod perform;
 pub mod preflight;
 pub mod prepare;

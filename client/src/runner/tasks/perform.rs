@@ -1,7 +1,7 @@
 //! Sends requests to the driver and retries until it answers. Every request names its attempt, so retries are
 //! safe.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use super::node_settings::NodeSettings;
 use super::prepare::prepare;
 use super::secrets::{self, TaskSecrets};
-use super::{artifacts, templates};
+use super::{artifacts, one_off, templates};
 use crate::artifacts::Cache;
 use crate::discovery::lookup::Resolver;
 use crate::drivers::RefusalKind;
@@ -54,6 +54,8 @@ pub struct Context {
     pub conditions: Conditions,
     /// The allocations whose secrets this agent process has received, even if it could not store them.
     pub secrets_received: watch::Sender<BTreeSet<AllocId>>,
+    /// The one-off tasks that may still run.
+    pub one_offs: watch::Sender<BTreeMap<AllocId, Arc<Spec>>>,
 }
 
 impl Context {
@@ -66,9 +68,20 @@ impl Context {
         lookup: Resolver,
     ) -> Self {
         let (disk, conditions) = (Semaphore::new(MAX_DISK_OPS), driver.conditions());
-        let secrets_received = watch::Sender::default();
+        let (secrets_received, one_offs) = Default::default();
         let artifacts = Cache::new(store.root().with_file_name("artifacts"));
-        Self { driver, store, settings, tracker, artifacts, lookup, disk, conditions, secrets_received }
+        Self {
+            driver,
+            store,
+            settings,
+            tracker,
+            artifacts,
+            lookup,
+            disk,
+            conditions,
+            secrets_received,
+            one_offs,
+        }
     }
 
     /// Runs blocking disk I/O on another thread, with limited concurrency.
@@ -114,10 +127,14 @@ pub async fn start(
             return TaskEvent::StartFailed { attempt, reason };
         }
     }
-    match cancel.run_until_cancelled(artifacts::install(&context, &spec, &id)).await {
+    let slow_steps = async {
+        let has_downloaded = artifacts::install(&context, &spec, &id).await?;
+        Ok(one_off::wait_for_volumes(&context, &spec, AllocId(id.alloc), &id.task).await || has_downloaded)
+    };
+    match cancel.run_until_cancelled(slow_steps).await {
         Some(Err(reason)) => return TaskEvent::StartFailed { attempt, reason },
         Some(Ok(has_waited)) if !has_waited || deadline.is_none() => {}
-        // A download can outlast the fence deadline. The start is requested again, with the current one.
+        // A wait can outlast the fence deadline. The start is requested again, with the current one.
         _ => {
             cancel.cancel();
             return find(&context, &id).await;

@@ -141,7 +141,7 @@ pub(super) fn hold_capacity(
 }
 
 /// Returns the number of slots that have neither completed nor failed permanently.
-fn unfinished(record: &JobRecord, name: &str, spec: &Group) -> u32 {
+pub(super) fn unfinished(record: &JobRecord, name: &str, spec: &Group) -> u32 {
     let ended = record.group(name).map_or(0, |group| {
         group.done.len() + group.failed.values().filter(|slot| slot.due.is_none()).count()
     });

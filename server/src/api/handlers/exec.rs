@@ -5,35 +5,45 @@ use proto::error::{Error, Kind};
 use proto::wire::v1;
 
 use super::signal::{TaskQuery, running_task};
-use super::{Caller, logs};
+use super::{Caller, logs, one_off};
 use crate::cluster::Cluster;
-use crate::sessions::{ExecChannels, ExecSpec, Hub};
+use crate::sessions::{ExecChannels, Hub};
 
 /// Maximum size of a command and its arguments. Equals the kernel's limit for one argument.
 const EXEC_COMMAND_BYTES: usize = 128 << 10;
 
-/// Runs a command in a running task, and returns its input and output channels once the agent has connected.
+/// Runs a command in a running task or, with `options`, as a one-off task. Returns its input and output channels
+/// once the agent has connected.
+///
 /// The output reports whether the command started and how it exited. Dropping either channel hangs up the
 /// command. The call is not idempotent.
 ///
 /// # Errors
 /// `forbidden`, `invalid` for an empty command, `too_large` above 128 KiB, `not_leader`, `refused` if the
-/// task is not running, or `unavailable` if the node is not connected.
+/// task is not running, `conflict` if a one-off task needs a confirmation, or `unavailable` if the node is not connected.
 pub async fn exec(
     cluster: &Cluster,
     hub: &Hub,
     caller: &Caller,
     query: &TaskQuery,
-    command: v1::ExecCommand,
+    (command, options): (v1::ExecCommand, Option<v1::OneOffOptions>),
 ) -> Result<ExecChannels, Error> {
     caller.require(Capability::Exec)?;
-    check(&command)?;
+    // A one-off task has a command of its own.
+    if options.is_none() || !command.argv.is_empty() {
+        check(&command)?;
+    }
     logs::require_leader(cluster, "task operations")?;
+    if let Some(options) = options {
+        return one_off::start((cluster, hub), caller, query, (command, options)).await;
+    }
     let target = running_task(&cluster.snapshot(), caller, query)?;
     cluster
         .audit(caller, "exec", target.describe(&cluster.snapshot(), &format!("{:?}", command.argv)))
         .await?;
-    hub.open_exec(target.node, ExecSpec { alloc: target.alloc, task: target.task, command }).await
+    let (alloc_id, command) = (target.alloc.0, Some(command));
+    hub.open_exec(target.node, v1::OpenExec { alloc_id, task: target.task, command, ..Default::default() })
+        .await
 }
 
 fn check(command: &v1::ExecCommand) -> Result<(), Error> {
@@ -76,9 +86,12 @@ mod tests {
         let live = LiveCluster::leading().await;
         let reader = Caller::token("ci", proto::model::access::Role::Deployer, Vec::new());
         let query = TaskQuery { alloc: "nothing".into(), ..TaskQuery::default() };
-        let error = exec(&live.cluster, &live.hub, &reader, &query, command(&["ls"])).await;
-        assert_eq!(error.err().map(|error| error.kind), Some(Kind::Forbidden));
-        let missing = exec(&live.cluster, &live.hub, &Caller::admin(), &query, command(&["ls"])).await;
-        assert_eq!(missing.err().map(|error| error.kind), Some(Kind::NotFound));
+        for options in [None, Some(v1::OneOffOptions::default())] {
+            let request = (command(&["ls"]), options);
+            let error = exec(&live.cluster, &live.hub, &reader, &query, request.clone()).await;
+            assert_eq!(error.err().map(|error| error.kind), Some(Kind::Forbidden));
+            let missing = exec(&live.cluster, &live.hub, &Caller::admin(), &query, request).await;
+            assert_eq!(missing.err().map(|error| error.kind), Some(Kind::NotFound));
+        }
     }
 }

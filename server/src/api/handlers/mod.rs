@@ -22,6 +22,7 @@ mod loss;
 mod loss_cache;
 mod members;
 mod nodes;
+mod one_off;
 mod reschedule_pause;
 mod resolve;
 mod runs;

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::ids::{AllocId, ClusterEpoch, JobVersion, NodeId};
-use proto::model::{AllocStatus, Desired, Group, StopReason};
+use proto::model::{AllocStatus, Desired, Group, Job, StopReason};
 use proto::time::millis;
 use proto::wire::{job, v1};
-use server_core::state::{Alloc, Role, State, Touched};
+use server_core::state::{Alloc, Role, State, Touched, VersionRecord};
 
 /// Tracks the allocations that an agent has reported and the assignments sent to it in one session.
 #[derive(Clone, Debug)]
@@ -237,37 +237,51 @@ pub(super) fn stops_for_refused(
 /// Builds the spec of an allocation for its agent. Returns `None` if its job version or run is no longer stored.
 fn spec(state: &State, alloc: &Alloc) -> Option<v1::AllocSpec> {
     let record = state.jobs.get(alloc.job.as_ref())?;
-    let described = &record.version(alloc.version)?.job;
-    let group = described.groups.get(alloc.group.as_ref())?;
+    let version = record.version(alloc.version)?;
+    let group = version.job.groups.get(alloc.group.as_ref())?;
     let run = match alloc.run {
         Some(id) => Some(record.runs.get(id)?),
         None => None,
     };
     // A version that is newer than the run may have added parameters.
-    let defaults = described
-        .parameters
-        .iter()
-        .flatten()
-        .filter_map(|(name, it)| Some((name.clone(), it.default.clone()?)));
+    let defaults = default_parameters(&version.job);
     Some(v1::AllocSpec {
         run: run.map(|run| v1::RunSpec {
             id: run.id,
             scheduled_at_ms: run.scheduled_at.unwrap_or(run.created_at).0,
             parameters: defaults.chain(run.parameters.clone()).collect(),
         }),
-        namespace: alloc.job.namespace.clone(),
-        job: alloc.job.name.clone(),
-        version: alloc.version.0,
-        group: alloc.group.to_string(),
-        index: alloc.index,
-        meta: described.meta.clone(),
-        spec: Some(job::group_to_wire(&with_canary_tags(group, alloc))),
         fence_ms: alloc.fence.map_or(0, millis),
         fence_token: alloc.created.0,
         hold: alloc.is_held(),
-        uid: state.job_uids.get(&alloc.job).unwrap_or(0),
-        dependencies: described.dependencies_of(&alloc.group).into_iter().collect(),
+        ..group_spec(state, version, (&alloc.group, &with_canary_tags(group, alloc)), alloc.index)
     })
+}
+
+/// Builds the part of a spec that follows from the job version and the slot.
+pub(crate) fn group_spec(
+    state: &State,
+    version: &VersionRecord,
+    (name, group): (&str, &Group),
+    index: u32,
+) -> v1::AllocSpec {
+    let key = &version.job.key;
+    v1::AllocSpec {
+        namespace: key.namespace.clone(),
+        job: key.name.clone(),
+        version: version.version.0,
+        group: name.to_owned(),
+        index,
+        meta: version.job.meta.clone(),
+        spec: Some(job::group_to_wire(group)),
+        uid: state.job_uids.get(key).unwrap_or(0),
+        dependencies: version.job.dependencies_of(name).into_iter().collect(),
+        ..v1::AllocSpec::default()
+    }
+}
+
+pub(crate) fn default_parameters(job: &Job) -> impl Iterator<Item = (String, String)> {
+    job.parameters.iter().flatten().filter_map(|(name, it)| Some((name.clone(), it.default.clone()?)))
 }
 
 /// Gives the services of a canary their `canary_tags`.

@@ -48,6 +48,7 @@ pub fn load(
                 let reading = kept.as_ref().unwrap_or(&reading);
                 place(file, &Context { reading, nodes: &nodes, existing, is_local, is_this_host })
                     .map_err(|error| with_source(error, existing))?;
+                add_standby_groups(file);
             }
             Ok(())
         })?;
@@ -61,6 +62,16 @@ fn with_source(mut error: Error, existing: Option<&Existing>) -> Error {
         format!("the job was submitted from {source}; if this is another project, rename it with `--project-name NAME`")
     }));
     error
+}
+
+/// Adds the services of inactive profiles for `exec --new`. This follows [`place`], so that they pin no job to a node.
+fn add_standby_groups(file: &mut CheckedFile) {
+    let (Ok([job]), Some(project)) = (file.result.as_deref_mut(), &file.project) else { return };
+    // A job with a service group never completes.
+    let is_batch = job.is_batch();
+    for (name, group) in project.standby_groups.iter().filter(|(_, it)| !is_batch || it.kind.is_batch()) {
+        job.groups.entry(name.clone()).or_insert_with(|| group.clone());
+    }
 }
 
 /// The current version of a job that is submitted again.
@@ -209,11 +220,12 @@ fn keep_pins(
         return None;
     }
     // A new or renamed service inherits a pin that all services have.
-    let mut pins = existing.job.groups.values().map(|old| old.placement.node.clone());
+    let mut pins =
+        existing.job.groups.values().filter(|old| old.count > 0).map(|old| old.placement.node.clone());
     let common_pin = pins.next().flatten().filter(|_| pins.all(|pin| pin.is_some()));
     let mut kept = None;
     for (name, group) in job.groups.iter_mut().filter(|(_, group)| group.placement.node.is_none()) {
-        let old = existing.job.groups.get(name);
+        let old = existing.job.groups.get(name).filter(|old| old.count > 0 || old.placement.node.is_some());
         let pin = old.map_or_else(|| common_pin.clone(), |old| old.placement.node.clone());
         group.placement.node =
             pin.filter(|pin| Some(pin) == target.chosen.as_ref() && !group.kind.is_per_node());
@@ -268,7 +280,8 @@ fn pin_paths(
 /// Pins the groups that have a [`host_need`]. Returns a note with the reason, or on how to select the node.
 fn pin_needs(job: &mut Job, target: &Target<'_>, context: &Context<'_>) -> Option<String> {
     let running = context.existing.filter(|it| !it.is_stopped).map(|it| &it.job.groups);
-    let with_needs = running.into_iter().flatten().filter(|(_, old)| host_need(old).is_some());
+    let with_needs =
+        running.into_iter().flatten().filter(|(_, old)| old.count > 0 && host_need(old).is_some());
     // A pin would replace these groups, although their node already meets their needs.
     let settled: Vec<&String> = with_needs.map(|(name, _)| name).collect();
     let node = target.node().filter(|_| settled.is_empty() || target.chosen.is_some());

@@ -27,19 +27,27 @@ const READ_AHEAD_AFTER_EXIT_BYTES: usize = 4 << 20;
 /// # Errors
 /// See [`SpawnError`]. A command that Docker starts after the timeout is killed.
 pub async fn spawn(driver: &dyn Driver, id: AttemptId, request: ExecRequest) -> Result<Running, SpawnError> {
-    let (stdin_out, stdin) = pipe()?;
-    let (stdout, stdout_in) = pipe()?;
-    let (stderr, stderr_in) = pipe()?;
     let reply = driver.exec(id, request.clone()).await;
     let reply = reply.map_err(|error| SpawnError::DockerUnavailable(error.message))?;
-    let Exec { process, output, mut input } = reply.map_err(|failure| match failure.errno {
+    let exec = reply.map_err(|failure| match failure.errno {
         Some(errno) => SpawnError::Exec {
             program: request.argv.first().cloned().unwrap_or_default(),
             source: io::Error::from_raw_os_error(errno),
         },
         None => SpawnError::Container(failure.message),
     })?;
-    let has_stdin = request.stdin || request.terminal.is_some();
+    connect(exec, request.stdin || request.terminal.is_some(), request.is_check)
+}
+
+/// Connects a process that Docker has started to pipes.
+///
+/// # Errors
+/// If the pipes cannot be created.
+pub fn connect(exec: Exec, has_stdin: bool, is_check: bool) -> Result<Running, SpawnError> {
+    let Exec { process, output, mut input } = exec;
+    let (stdin_out, stdin) = pipe()?;
+    let (stdout, stdout_in) = pipe()?;
+    let (stderr, stderr_in) = pipe()?;
     let copy_input = async move {
         let mut buffer = vec![0; if has_stdin { 32 << 10 } else { 0 }];
         while has_stdin && let Ok(count) = stdin_out.read(&mut buffer).await {
@@ -62,7 +70,7 @@ pub async fn spawn(driver: &dyn Driver, id: AttemptId, request: ExecRequest) -> 
     };
     tokio::spawn(async move {
         tokio::select! {
-            exit = copy_output(&process, output, [stdout_in, stderr_in], request.is_check) => {
+            exit = copy_output(&process, output, [stdout_in, stderr_in], is_check) => {
                 exit_tx.send(exit).ok();
             }
             () = exit_tx.closed() => {}

@@ -165,7 +165,7 @@ pub fn prepare(
     alloc_root: &Path,
     rendered: &[TaskFile],
 ) -> Result<StartSpec, PrepareError> {
-    let start = resolve(alloc, spec, task_name, attempt, node_settings, alloc_root)?;
+    let mut start = resolve(alloc, spec, task_name, attempt, node_settings, alloc_root)?;
     dirs::restrict(alloc_root, spec)
         .map_err(|source| PrepareError::CreateDir { path: alloc_root.into(), source })?;
     // The executor does this check for a process.
@@ -181,6 +181,10 @@ pub fn prepare(
         start.user.as_ref(),
         rendered,
     )?;
+    if spec.one_off.is_some() {
+        super::one_off::substitute_pause(&mut start, alloc_root)
+            .map_err(|source| PrepareError::CreateDir { path: alloc_root.into(), source })?;
+    }
     Ok(start)
 }
 

@@ -67,7 +67,8 @@ async fn exec_start_failure_is_reported_on_its_connection() {
     let mut fixture = fixture().await;
     let (peer, _) = fixture.server.registered(1, 10).await;
     let command = v1::ExecCommand { argv: vec!["true".into()], ..Default::default() };
-    let open = v1::OpenExec { ticket: 42, alloc_id: 99, task: "web".into(), command: Some(command) };
+    let open =
+        v1::OpenExec { ticket: 42, alloc_id: 99, task: "web".into(), command: Some(command), one_off: None };
     peer.send(Down::OpenExec(open)).await;
     let (mut up, _down) =
         with_timeout(fixture.server.execs.recv(), "a command").await.expect("server is running");

@@ -148,8 +148,12 @@ impl Samples {
         let mut message = self.0.get(method).map(|request| request.encode_to_vec()).unwrap_or_default();
         if method == "Exec" {
             let command = Some(v1::ExecCommand { argv: vec!["ls".into()], ..Default::default() });
-            let start =
-                v1::ExecStart { namespace: "shop".into(), alloc: "web".into(), task: String::new(), command };
+            let start = v1::ExecStart {
+                namespace: "shop".into(),
+                alloc: "web".into(),
+                command,
+                ..Default::default()
+            };
             message = v1::ExecRequest { kind: Some(v1::exec_request::Kind::Start(start)) }.encode_to_vec();
         }
         [&[0], &u32::try_from(message.len()).unwrap().to_be_bytes()[..], &message].concat()

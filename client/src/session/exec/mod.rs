@@ -1,6 +1,8 @@
 //! Runs an exec command for a server. It uses a separate connection, so that its output never delays a
 //! heartbeat.
 
+mod one_off;
+
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +12,8 @@ use client_core::spec::Spec;
 use proto::error::{Error, Kind};
 use proto::ids::AllocId;
 use proto::wire::v1::{
-    ExecCommand, ExecEnd, ExecInput, ExecOutput, ExecUp, NotStarted, OpenExec, Terminal, Window, exec_end,
-    exec_input, exec_output, exec_up,
+    ExecCommand, ExecEnd, ExecInput, ExecOutput, ExecUp, NotStarted, OpenExec, Window, exec_end, exec_input,
+    exec_output, exec_up,
 };
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -76,7 +78,7 @@ pub(super) async fn serve(
     };
     let end = match slot {
         Ok(_slot) => tokio::select! {
-            end = run(&ops, request, &mut down, &up) => end,
+            end = run(&ops, request, &mut down, &up) => end.unwrap_or_else(|failure| failure),
             () = up.closed() => return,
             () = cancel.cancelled() => aborted("the agent on its node is shutting down"),
         },
@@ -87,8 +89,7 @@ pub(super) async fn serve(
         ),
     };
     let send_exit = async {
-        let output = ExecOutput { kind: Some(exec_output::Kind::End(ExecEnd { kind: Some(end) })) };
-        let _ = up.send(ExecUp { kind: Some(exec_up::Kind::Output(output)) }).await;
+        send(&up, exec_output::Kind::End(ExecEnd { kind: Some(end) })).await;
         drop(up);
         // The server closes the stream once it has received everything.
         while let Ok(Some(_)) = down.message().await {}
@@ -98,17 +99,39 @@ pub(super) async fn serve(
     }
 }
 
+/// Returns whether the server still reads the output.
+async fn send(up: &OutputSender, output: exec_output::Kind) -> bool {
+    let output = ExecOutput { kind: Some(output) };
+    up.send(ExecUp { kind: Some(exec_up::Kind::Output(output)) }).await.is_ok()
+}
+
+/// Runs the command and returns its exit status. An error means that it did not start or was aborted.
 async fn run(
     ops: &TaskOps,
     request: OpenExec,
     down: &mut Streaming<ExecInput>,
     up: &OutputSender,
-) -> exec_end::Kind {
+) -> Result<exec_end::Kind, exec_end::Kind> {
+    if request.one_off.is_some() {
+        return one_off::run(ops, request, down, up).await;
+    }
     let has_terminal = request.command.as_ref().is_some_and(|command| command.terminal.is_some());
-    let (task_exit, mut running) = match start(ops, request).await {
-        Ok(started) => started,
-        Err(failure) => return failure,
+    let (task_exit, mut running) = start(ops, request).await?;
+    let end = tokio::select! {
+        end = relay(&mut running, has_terminal, down, up) => end?,
+        _ = task_exit.readable() => return Err(aborted("the task exited")),
     };
+    running.release();
+    Ok(end)
+}
+
+/// Forwards the streams of a command until it exits, and returns its exit status.
+async fn relay(
+    running: &mut Running,
+    has_terminal: bool,
+    down: &mut Streaming<ExecInput>,
+    up: &OutputSender,
+) -> Result<exec_end::Kind, exec_end::Kind> {
     let (exited, in_container) = (CancellationToken::new(), running.in_container());
     let Streams { stdin, stdout, stderr, exit: exit_rx } = running.streams();
     let output = async {
@@ -127,18 +150,15 @@ async fn run(
     let end = tokio::select! {
         (end, ()) = async { futures::join!(exit, output) } => end,
         () = forward_input(stdin, has_terminal, in_container.as_deref(), down) => {
-            return aborted("the caller disconnected");
+            return Err(aborted("the caller disconnected"));
         }
-        _ = task_exit.readable() => return aborted("the task exited"),
     };
-    let end = match end {
-        CommandExit::Code(code) => exec_end::Kind::Code(code),
-        CommandExit::Signal(signal) => exec_end::Kind::Signal(signal),
-        CommandExit::Unknown if in_container.is_some() => return aborted("the connection to Docker broke"),
-        CommandExit::Unknown => return aborted("the exit status is unknown"),
-    };
-    running.release();
-    end
+    match end {
+        CommandExit::Code(code) => Ok(exec_end::Kind::Code(code)),
+        CommandExit::Signal(signal) => Ok(exec_end::Kind::Signal(signal)),
+        CommandExit::Unknown if in_container.is_some() => Err(aborted("the connection to Docker broke")),
+        CommandExit::Unknown => Err(aborted("the exit status is unknown")),
+    }
 }
 
 /// Starts the command. Also returns a descriptor that becomes readable when the task exits.
@@ -152,8 +172,7 @@ async fn start(ops: &TaskOps, request: OpenExec) -> Result<(AsyncFd<OwnedFd>, Ru
     let task_exit = pidfd.try_clone().and_then(|pidfd| register(pidfd, Interest::READABLE));
     let task_exit = task_exit
         .map_err(|error| refuse(Error::new(Kind::Internal, format!("cannot watch the task: {error}"))))?;
-    let size = |terminal: &Terminal| terminal.window.as_ref().map_or(TERMINAL_SIZE, window_size);
-    let (argv, stdin, terminal) = (command.argv.clone(), command.stdin, command.terminal.as_ref().map(size));
+    let (argv, stdin, terminal) = (command.argv.clone(), command.stdin, terminal_size(&command));
     let started = if TaskEnvironment::new(&ops.tasks, &view.spec).is_container(&attempt) {
         let env = term(&command).map(|term| format!("TERM={term}")).into_iter().collect();
         let user = Some(command.user).filter(|user| !user.is_empty());
@@ -262,8 +281,7 @@ async fn forward_output(
         // A read error ends the output too.
         let Ok(count @ 1..) = read else { return };
         bytes_after_exit += if has_exited { count } else { 0 };
-        let output = ExecOutput { kind: Some(kind(Bytes::copy_from_slice(&buffer[..count]))) };
-        if up.send(ExecUp { kind: Some(exec_up::Kind::Output(output)) }).await.is_err() {
+        if !send(up, kind(Bytes::copy_from_slice(&buffer[..count]))).await {
             return;
         }
     }
@@ -301,6 +319,10 @@ async fn forward_input(
             *stdin = None;
         }
     }
+}
+
+fn terminal_size(command: &ExecCommand) -> Option<(u16, u16)> {
+    command.terminal.as_ref().map(|terminal| terminal.window.as_ref().map_or(TERMINAL_SIZE, window_size))
 }
 
 fn window_size(window: &Window) -> (u16, u16) {

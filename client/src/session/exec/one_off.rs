@@ -1,0 +1,112 @@
+//! Runs the command of `exec --new` in an allocation of its own.
+
+use std::io;
+
+use proto::error::{Error, Kind};
+use proto::ids::AllocId;
+use proto::model::ExitReason;
+use proto::wire::v1::{ExecCommand, ExecInput, ExecStarted, OpenExec, exec_end, exec_output};
+use tokio::sync::watch;
+use tonic::Streaming;
+
+use super::{OutputSender, aborted, not_started, relay, send, terminal_size};
+use crate::runner::allocs::view::View;
+use crate::runner::exec::spawn::container;
+use crate::runner::tasks::environment::TaskEnvironment;
+use crate::runner::tasks::perform::attempt_id;
+use crate::session::task_ops::TaskOps;
+
+/// Starts the task, relays its streams and returns its result. The task is removed when the future ends or is
+/// dropped.
+pub(super) async fn run(
+    ops: &TaskOps,
+    request: OpenExec,
+    down: &mut Streaming<ExecInput>,
+    up: &OutputSender,
+) -> Result<exec_end::Kind, exec_end::Kind> {
+    let (id, task) = (AllocId(request.alloc_id), request.task.clone());
+    let (attempt, command) = (attempt_id(id, &task, 1), request.command.clone().unwrap_or_default());
+    let attached = ops.driver().attach(attempt.clone());
+    let mut alloc = ops.manager.start_one_off(request).await.map_err(|error| not_started(0, error))?;
+    if !alloc.read_only.is_empty() {
+        let names = alloc.read_only.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let text =
+            format!("read-only, because other tasks may write there: {names}; `--writable` overrides this");
+        send(up, exec_output::Kind::Notice(text)).await;
+    }
+    let spec = alloc.view.borrow().spec.clone();
+    let (environment, has_terminal) = (TaskEnvironment::new(&ops.tasks, &spec), command.terminal.is_some());
+    wait_for_start(ops, &mut alloc.view, up).await?;
+    let is_container = environment.is_container(&attempt);
+    let mut running = if is_container {
+        let exec = attached.await.map_err(|_| aborted("the container has no streams"))?;
+        if let Some((rows, columns)) = terminal_size(&command) {
+            exec.process.resize(rows, columns).await;
+        }
+        let running = container::connect(exec, command.stdin || has_terminal, false);
+        running.map_err(|error| aborted(&error.to_string()))?
+    } else {
+        let argv = environment.argv(&attempt).await.map_err(to_end)?;
+        let command = Some(ExecCommand { argv, user: String::new(), ..command });
+        let request = OpenExec { alloc_id: id.0, task, command, ..OpenExec::default() };
+        super::start(ops, request).await?.1
+    };
+    send(up, exec_output::Kind::Started(ExecStarted {})).await;
+    let end = relay(&mut running, has_terminal, down, up).await?;
+    if !is_container {
+        running.release();
+        return Ok(end);
+    }
+    let end = to_end(wait_for_exit(&mut alloc.view).await);
+    ops.driver().release(id).await;
+    Ok(end)
+}
+
+/// Waits until the task has started, and tells the caller if that needs a download.
+async fn wait_for_start(
+    ops: &TaskOps,
+    view: &mut watch::Receiver<View>,
+    up: &OutputSender,
+) -> Result<(), exec_end::Kind> {
+    let id = view.borrow().status.id;
+    let announce_pull = async {
+        while ops.driver().pulls(id).is_empty() {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        }
+        send(up, exec_output::Kind::Notice("pulling the image".to_owned())).await;
+        std::future::pending().await
+    };
+    let has_started = |view: &View| view.status.tasks.iter().any(|task| task.started_at.is_some());
+    let is_decided = |view: &View| has_started(view) || view.status.state.is_terminal();
+    let started = tokio::select! {
+        started = async { view.wait_for(is_decided).await.is_ok_and(|view| has_started(&view)) } => started,
+        never = announce_pull => never,
+    };
+    if started {
+        return Ok(());
+    }
+    match wait_for_exit(view).await {
+        // The exit of a short task can arrive before its start.
+        ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom => Ok(()),
+        reason => Err(to_end(reason)),
+    }
+}
+
+async fn wait_for_exit(view: &mut watch::Receiver<View>) -> ExitReason {
+    let ended = view.wait_for(|view| view.status.state.is_terminal()).await;
+    let exit = ended.ok().and_then(|view| view.status.tasks.first()?.last_exit.clone());
+    exit.map_or(ExitReason::Unknown, |exit| exit.reason)
+}
+
+fn to_end(reason: ExitReason) -> exec_end::Kind {
+    match reason {
+        ExitReason::Exit(code) => exec_end::Kind::Code(code.unsigned_abs()),
+        ExitReason::Signal(signal) => exec_end::Kind::Signal(signal.unsigned_abs()),
+        ExitReason::StartFailed { step, errno, message, .. } => {
+            let is_missing = io::Error::from_raw_os_error(errno).kind() == io::ErrorKind::NotFound;
+            let code = if step != "exec" { 0 } else { 126 + u32::from(is_missing) };
+            not_started(code, Error::new(Kind::Refused, format!("cannot start the one-off task: {message}")))
+        }
+        reason => aborted(&reason.to_string()),
+    }
+}

@@ -1,0 +1,121 @@
+//! Resolves the target of `exec --new`, and describes the one-off task for its agent.
+
+use std::collections::BTreeMap;
+
+use proto::error::{Error, Kind};
+use proto::ids::random_u64;
+use proto::model::{Group, Lifecycle};
+use proto::wire::v1;
+use server_core::format::node_name;
+use server_core::scheduler::{active_groups, place_one_off};
+use server_core::state::{JobRecord, State};
+
+use super::resolve::{self, Target};
+use super::{Caller, TaskQuery};
+use crate::cluster::Cluster;
+use crate::sessions::{ExecChannels, Hub, desired};
+
+/// Audits the request, and asks the agent to start the task.
+pub(super) async fn start(
+    (cluster, hub): (&Cluster, &Hub),
+    caller: &Caller,
+    query: &TaskQuery,
+    (command, options): (v1::ExecCommand, v1::OneOffOptions),
+) -> Result<ExecChannels, Error> {
+    let state = cluster.snapshot();
+    let (record, group, index) = find_group(&state, caller, query, &options.group)?;
+    let (current, name) = (record.current(), format!("{}/{group}", record.key));
+    let spec = &current.job.groups[&group];
+    let task = choose("task", &query.task, &name, &spec.tasks, |task| task.lifecycle == Lifecycle::Main)?;
+    let node = (!options.node.is_empty()).then(|| resolve::node(&state, &options.node)).transpose()?;
+    let placed = place_one_off(&state, record, (&group, spec), (index, node.map(|it| it.identity.id)))?;
+    if !options.confirmed {
+        check_fences(&state, record, (&group, spec), options.writable)?;
+    }
+    let writable = if options.writable { " with writable volumes" } else { "" };
+    let argv: Vec<&String> = options.entrypoint.iter().chain(&command.argv).collect();
+    let node = node_name(&state, placed.node);
+    cluster.audit(caller, "exec", format!("{name} one-off task {task} on {node}{writable} {argv:?}")).await?;
+
+    // The servers count their IDs upward from 1.
+    let mut assignment = v1::Assignment { alloc_id: random_u64() | 1 << 63, ..Default::default() };
+    let only = Group { tasks: [(task.clone(), spec.tasks[&task].clone())].into(), ..(**spec).clone() };
+    hub.secret_store().fill_for(&state, (&record.key.namespace, &only), &mut assignment);
+    let run = current.job.has_runs().then(|| v1::RunSpec {
+        id: 0,
+        scheduled_at_ms: proto::time::now().0,
+        parameters: desired::default_parameters(&current.job).collect(),
+    });
+    let base = desired::group_spec(&state, current, (&group, spec), placed.index);
+    assignment.spec = Some(v1::AllocSpec { run, ..base });
+    let alloc_id = assignment.alloc_id;
+    let one_off = v1::OneOffTask {
+        assignment: Some(assignment),
+        options: Some(options),
+        is_active: placed.is_active,
+        busy_volumes: placed.busy_volumes,
+        has_kept_volumes: placed.has_kept_volumes,
+    };
+    let request = v1::OpenExec { ticket: 0, alloc_id, task, command: Some(command), one_off: Some(one_off) };
+    hub.open_exec(placed.node, request).await
+}
+
+/// Returns the job, a group of its current version, and the slot if the query names one.
+fn find_group<'s>(
+    state: &'s State,
+    caller: &Caller,
+    query: &TaskQuery,
+    group: &str,
+) -> Result<(&'s JobRecord, String, Option<u32>), Error> {
+    let (key, group, index) = match resolve::target(state, caller, &query.namespace, &query.alloc)? {
+        Target::Job(key) => (key, group.to_owned(), None),
+        Target::Slot(key, group, index) => (key, group, Some(index)),
+        Target::Alloc(_) => {
+            let alloc = resolve::one_alloc(state, caller, &query.namespace, &query.alloc)?;
+            (alloc.job.as_ref().clone(), alloc.group.to_string(), Some(alloc.index))
+        }
+    };
+    let record = resolve::job(state, caller, &key)?;
+    let group = choose("group", &group, &key.to_string(), &record.current().job.groups, |it| it.count > 0)?;
+    Ok((record, group, index))
+}
+
+/// Returns `requested` if it exists. If it is empty, returns the only entry, or the only one that `is_default`.
+fn choose<T>(
+    noun: &str,
+    requested: &str,
+    owner: &str,
+    all: &BTreeMap<String, T>,
+    is_default: impl Fn(&T) -> bool,
+) -> Result<String, Error> {
+    let matches = |(name, entry): &(&String, &T)| match requested {
+        "" => all.len() == 1 || is_default(entry),
+        requested => *name == requested,
+    };
+    let error = match all.iter().filter(matches).collect::<Vec<_>>().as_slice() {
+        [(name, _)] => return Ok((*name).clone()),
+        _ if requested.is_empty() => {
+            Error::new(Kind::Invalid, format!("`{owner}` has several {noun}s: name one"))
+        }
+        _ => Error::new(Kind::NotFound, format!("`{owner}` has no {noun} `{requested}`")),
+    };
+    Err(error.hint(format!("available {noun}s: {}", all.keys().cloned().collect::<Vec<_>>().join(", "))))
+}
+
+/// Fails with `conflict` if the task would be a second copy of a fenced group, or would write to its volumes.
+fn check_fences(
+    state: &State,
+    record: &JobRecord,
+    (group, spec): (&str, &Group),
+    is_writable: bool,
+) -> Result<(), Error> {
+    let writes_to_same = |other: &Group| spec.exclusive_volumes().any(|it| other.writes_to(&it.source));
+    let mut fenced = active_groups(state, record).filter(|(_, other)| other.has_fence());
+    let found = fenced.find(|(name, other)| *name == group || (is_writable && writes_to_same(other)));
+    let Some((name, _)) = found else { return Ok(()) };
+    let key = &record.key;
+    let message =
+        format!("{key}/{name} is fenced so that it never runs twice, and the task would run beside it");
+    let hint = format!("pass `--yes` to confirm, or first run `minijob stop --wait {key}`");
+    Err(Error::new(Kind::Conflict, message).hint(hint))
+}
