@@ -11,10 +11,13 @@ use super::{Alloc, State};
 /// Registry digests (`sha256:...`), keyed by the image name in the job.
 pub type Digests = BTreeMap<String, String>;
 
-/// Returns the images whose tags should be pinned to a digest, with their registry credentials.
+/// Returns the images whose tags should be pinned to a digest, with their registry credentials. A group with a
+/// count of 0, such as a service of an inactive profile, never makes the other groups depend on its registry.
 #[must_use]
 pub fn pinnable(job: &Job) -> BTreeMap<String, Option<Auth>> {
-    let pinnable = containers(job).filter(|container| container.is_pinnable());
+    let is_idle = job.groups.values().all(|group| group.count == 0);
+    let tasks = job.groups.values().filter(|it| it.count > 0 || is_idle).flat_map(|it| it.tasks.values());
+    let pinnable = tasks.filter_map(|task| task.container()).filter(|container| container.is_pinnable());
     pinnable.map(|container| (container.image.clone(), container.auth.clone())).collect()
 }
 
