@@ -149,19 +149,19 @@ fn parse_short(project: &mut Project<'_>, node: &Node) -> Option<VolumeEntry> {
     let (mut read_only, mut options) = (false, Vec::new());
     for option in mode.split(',').filter(|option| !option.is_empty()) {
         match option {
-            "ro" => read_only = true,
+            "ro" | "rw" => read_only = option == "ro",
             // These options are defaults or apply only to other platforms.
-            "rw" | "cached" | "delegated" | "consistent" | "rprivate" => {}
+            "cached" | "delegated" | "consistent" | "rprivate" => {}
             "z" | "Z" | "nocopy" | "private" | "shared" | "rshared" | "slave" | "rslave" => {
                 options.push(option.to_owned());
             }
             _ => {
-                return project.expected(
-                    node,
-                    "volumes",
-                    EXPECTED,
-                    "the mode after the path must be `ro` or `rw`",
+                let text = format!(
+                    "the mode {} of {} is ignored, as in Compose; for a read-only mount, write `ro` or `ro,z`",
+                    quote(option),
+                    quote(to)
                 );
+                project.inform(node.at, text);
             }
         }
     }

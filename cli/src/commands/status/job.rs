@@ -264,7 +264,10 @@ fn rows(alloc: &AllocView, now: Timestamp) -> Vec<Vec<Cell>> {
 
 /// Formats the host ports, such as `http 23451, metrics 23452`.
 pub(super) fn ports(alloc: &AllocView) -> String {
-    let ports: Vec<String> = alloc.ports.iter().map(|(name, port)| format!("{name} {port}")).collect();
+    const SHOWN: usize = 10;
+    let mut ports: Vec<String> =
+        alloc.ports.iter().take(SHOWN).map(|(name, port)| format!("{name} {port}")).collect();
+    ports.extend((alloc.ports.len() > SHOWN).then(|| format!("and {} more", alloc.ports.len() - SHOWN)));
     ports.join(", ")
 }
 

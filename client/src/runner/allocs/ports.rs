@@ -217,7 +217,16 @@ impl Alloc {
             };
             let checked =
                 spec.group.ports.iter().filter(|(_, port)| ports::must_be_free(&spec.group, &task, port));
-            checked.filter_map(conflict).collect::<Vec<_>>()
+            // Finding a holder is slow, a range can have a thousand, and one static conflict fails the start.
+            let mut conflicts = Vec::new();
+            for found in checked.filter_map(conflict) {
+                let is_static = found.is_static;
+                conflicts.push(found);
+                if is_static {
+                    break;
+                }
+            }
+            conflicts
         };
         self.shared.tasks.run_blocking(find).await.unwrap_or_default()
     }

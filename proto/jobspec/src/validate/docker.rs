@@ -89,9 +89,8 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, container: &Container, gr
 
     let at = at.key("docker");
     for (key, list) in container.lists() {
-        report.list(at.key(key), list, CONTAINER_ENTRIES, |report, at, value| {
-            check_text(report, at, key, value, group)
-        });
+        let max = if key == "ports" { super::PORTS_PER_GROUP } else { CONTAINER_ENTRIES };
+        report.list(at.key(key), list, max, |report, at, value| check_text(report, at, key, value, group));
     }
     for (key, value) in container.strings() {
         value.iter().for_each(|value| check_text(report, at.key(key), key, value, group));

@@ -44,7 +44,7 @@ pub const GROUPS_PER_JOB: usize = 100;
 /// Maximum number of tasks in a group, all of which run on one node.
 pub const TASKS_PER_GROUP: usize = 100;
 /// Maximum number of ports in a group. Each takes an entry in the node's port table for every allocation.
-pub const PORTS_PER_GROUP: usize = 100;
+pub const PORTS_PER_GROUP: usize = 2048;
 /// Maximum number of environment variables. The kernel limits their total size, and every start copies them.
 pub const ENV_PER_TASK: usize = 1000;
 /// Maximum number of words in a command.

@@ -351,8 +351,8 @@ fn collection_sizes_are_limited() {
             "too many entries in `meta`: 101 (limit 100)",
         ),
         (
-            format!("{head}ports: {{{}}}", many(101, &|n| format!("k{n}: {{}}"))),
-            "too many ports in a group: 101 (limit 100)",
+            format!("{head}ports: {{{}}}", many(2049, &|n| format!("k{n}: {{}}"))),
+            "too many ports in a group: 2049 (limit 2048)",
         ),
         (
             format!("name: a\ntasks: {{{}}}", many(101, &|n| format!("k{n}: {{command: b}}"))),
