@@ -11,6 +11,7 @@ mod config;
 mod daemon;
 mod exit;
 mod files;
+mod flags;
 mod follow;
 mod global;
 mod habits;
@@ -40,7 +41,8 @@ pub fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(code) => return code,
     };
-    match commands::dispatch(cli.command, &cli.global) {
+    let checked = cli.flags.check().map_err(exit::Failure::from);
+    match checked.and_then(|()| commands::dispatch(cli.command, &cli.global)) {
         Ok(exit) => ExitCode::from(exit.0),
         Err(failure) => {
             let (error, code) = failure.error_and_exit_code();

@@ -373,8 +373,9 @@ fn reschedule_pauses(history: &mut History) {
 fn remaining_commands(history: &mut History) {
     runs::periodic_job(history);
     let (key, node, since) = (JobKey::new("default", "web"), NodeId(100), Timestamp(history.now));
-    let digests = BTreeMap::from([("nginx:1".into(), "sha256:00".into())]);
-    history.apply(25, Kind::RenewImages { key: key.clone(), at_once: false, digests });
+    let pin = server_core::state::images::Pin { digest: Some("sha256:00".into()), local: None };
+    let pins = BTreeMap::from([("nginx:1".into(), pin)]);
+    history.apply(25, Kind::RenewImages { key: key.clone(), at_once: false, pins, restart: None });
     history.apply(
         26,
         Kind::RebindVolume { key: key.clone(), group: Some("web".into()), index: Some(0), to: Some(node) },

@@ -38,10 +38,6 @@ pub enum Shell {
 /// # Errors
 /// [`Kind::Invalid`] with `--json`, and [`Failure::Output`] if the script cannot be written.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    if global.json {
-        let error = Error::new(Kind::Invalid, "completion scripts cannot be printed as JSON");
-        return Err(error.hint("remove --json").into());
-    }
     Out::new(global).bytes(&script(args.shell)?)?;
     Ok(Exit::SUCCESS)
 }

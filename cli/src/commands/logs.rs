@@ -87,8 +87,7 @@ struct JsonLine<'a> {
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     let (read, found) = runtime::single_threaded(async {
-        // Only the leader can reach the agents, so a follower must forward the request in spite of `--stale`.
-        let servers = Servers::new(&Global { stale: false, ..global.clone() })?;
+        let servers = Servers::new(global)?;
         let (mut found, service) = target::find_with_service(&servers, global, &args.target).await?;
         if let (Target::Job(job), Some(service)) = (&mut found, &service) {
             job.view.allocs.retain(|alloc| alloc.group == service.group);

@@ -58,6 +58,7 @@ use clap::{CommandFactory as _, Parser, Subcommand};
 pub use run::{FollowResult, Report};
 
 use crate::exit::{Exit, Failure};
+use crate::flags::Flags;
 use crate::global::Global;
 
 const AFTER_HELP: &str = "\
@@ -90,6 +91,8 @@ pub struct Cli {
     pub global: Global,
     #[command(subcommand)]
     pub command: Command,
+    #[arg(skip)]
+    pub flags: Flags,
 }
 
 /// The headings of the top-level help, with their commands.

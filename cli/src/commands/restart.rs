@@ -5,13 +5,13 @@ use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::view::WriteResult;
 
-use super::run::{FollowArgs, Submitted};
+use super::run::{FollowArgs, Submitted, image_lines};
 use super::target::{self, Service, Target};
 use super::write_result;
 use crate::api_client::Servers;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::Out;
+use crate::output::{Out, Progress};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
@@ -52,6 +52,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 let summary = &job.view.summary;
                 let key = JobKey::new(&summary.namespace, &summary.name);
                 let written = restart_job(&servers, &key, service.as_ref(), args).await?;
+                let mut progress = Progress::new(global);
+                image_lines(&key, &written.image_notes).for_each(|line| progress.line(&line));
                 if !written.changed {
                     let summary = format!("{key}: not restarted, images are up to date");
                     return write_result::show(&mut out, &written, None, &summary);
@@ -65,13 +67,16 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 let summary = format!("{key}: {action}{what} {pace}, version {}", written.version);
                 args.follow.follow_write(&servers, Submitted { key, written }, &summary, global).await
             }
-            Target::Alloc(alloc) if args.pull => {
-                let message =
-                    format!("`--pull` applies to the whole job {}, not to one allocation", alloc.view.job);
-                let hint = format!("minijob restart {} --pull", alloc.view.job);
-                Err(Failure::from(Error::new(Kind::Invalid, message).hint(hint)))
-            }
             Target::Alloc(alloc) => {
+                let has_timeout = args.follow.timeout.is_some();
+                let flags = [("--pull", args.pull), ("--at-once", args.at_once), ("--timeout", has_timeout)];
+                if let Some((flag, _)) = flags.iter().find(|(_, is_given)| *is_given) {
+                    let job = &alloc.view.job;
+                    let message = format!("`{flag}` applies to the whole job {job}, not to one allocation");
+                    let value = if *flag == "--timeout" { " DURATION" } else { "" };
+                    let hint = format!("minijob restart {job} {flag}{value}");
+                    return Err(Error::new(Kind::Invalid, message).hint(hint).into());
+                }
                 // Use the ID, because on a retry the slot may hold a different allocation.
                 let request = RestartAlloc { id: alloc.view.id.to_string(), namespace: String::new() };
                 let result = servers.send(&request).await?;

@@ -65,7 +65,7 @@ impl LogLevelHandle {
 /// Fails if the log level is invalid.
 pub fn init(level: &str, json: bool, global: &Global) -> Result<LogLevelHandle, Error> {
     let builder = tracing_subscriber::fmt().with_env_filter(filter(level)?);
-    if json {
+    if json || global.json {
         let builder = builder.json().with_writer(LogOutput::new(Format::Json)).with_filter_reloading();
         let handle = builder.reload_handle();
         install(builder.finish());

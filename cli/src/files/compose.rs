@@ -1,8 +1,11 @@
-//! Command-line options for Compose files: override files, profiles, project name and bind mounts.
+//! Command-line options for Compose files: override files, variables, profiles, project name and bind mounts.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use import::compose::Options;
+use import::compose::{EnvFile, Options};
+
+use super::disk;
 
 /// The file names that `docker compose` looks for, in order of precedence.
 const NAMES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
@@ -14,6 +17,10 @@ pub struct ComposeArgs {
     /// Merge this file over the previous ones, as in `docker compose -f`; can be repeated
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     pub files: Vec<PathBuf>,
+    /// Read variables from this file instead of .env, as in `docker compose --env-file`; can be repeated. For
+    /// `-- COMMAND`, set the command's environment
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Vec<PathBuf>,
     /// Also run the services in this profile; can be repeated
     #[arg(long, value_name = "NAME")]
     pub profile: Vec<String>,
@@ -61,12 +68,21 @@ impl ComposeArgs {
     }
 
     /// Builds the converter's options. Override files are resolved relative to the working directory.
-    pub(super) fn to_options(&self, overrides: &[PathBuf], has_node: bool) -> Options {
-        let variables = std::env::vars_os()
-            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    ///
+    /// # Errors
+    /// Returns the name of an environment file that cannot be read, and the reason.
+    pub(super) fn to_options(
+        &self,
+        overrides: &[PathBuf],
+        has_node: bool,
+    ) -> Result<Options, (String, String)> {
+        let environment: BTreeMap<String, String> = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+            .collect();
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-        Options {
-            environment: variables.collect(),
+        Ok(Options {
+            env_files: self.read_env_files(&environment)?,
+            environment,
             overrides: overrides.iter().map(|path| absolute(path)).collect(),
             skip_default_override: !self.files.is_empty(),
             profiles: self.profile.clone(),
@@ -77,7 +93,24 @@ impl ComposeArgs {
             traefik_consul: self.traefik_consul,
             builds: self.builds,
             hostname: (!has_node && !self.has_node).then(crate::host::host_name),
-        }
+        })
+    }
+
+    /// Reads the files that replace `.env`. They may be pipes, as in `--env-file <(sops -d prod.env)`.
+    fn read_env_files(
+        &self,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<Vec<EnvFile>, (String, String)> {
+        let listed = environment.get("COMPOSE_ENV_FILES").filter(|_| self.env_file.is_empty());
+        let listed = listed.iter().flat_map(|names| names.split(',')).filter(|name| !name.is_empty());
+        let read = |path: &Path| {
+            let name = path.display().to_string();
+            match disk::read_text(path) {
+                Ok(text) => Ok(EnvFile { name, text }),
+                Err(reason) => Err((name, reason)),
+            }
+        };
+        self.env_file.iter().map(PathBuf::as_path).chain(listed.map(Path::new)).map(read).collect()
     }
 }
 

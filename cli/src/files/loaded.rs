@@ -24,6 +24,8 @@ pub struct Loaded {
     pub consul: Vec<(String, ConsulSection)>,
     /// The notification sections of the monexec files, each with the name of its file.
     pub notifications: Vec<(String, Result<Notifications, Diagnostics>)>,
+    /// The jobs that come from Compose files.
+    pub compose_jobs: BTreeSet<JobKey>,
     formats: BTreeSet<Format>,
     monexec_jobs: BTreeSet<JobKey>,
     /// Each formatted note, and whether it applies only to a cluster.
@@ -44,6 +46,9 @@ impl Loaded {
             let Ok(jobs) = file.result else { continue };
             if file.format == Format::Monexec {
                 loaded.monexec_jobs.extend(jobs.iter().map(|job| job.key.clone()));
+            }
+            if file.format == Format::Compose {
+                loaded.compose_jobs.extend(jobs.iter().map(|job| job.key.clone()));
             }
             loaded.jobs.extend(jobs);
             loaded.projects.extend(file.project);

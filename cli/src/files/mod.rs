@@ -1,6 +1,7 @@
 //! Loads the job files named on the command line. All files are read and validated before any of them is
 //! used.
 
+mod applicable;
 mod compose;
 mod disk;
 mod loaded;
@@ -117,7 +118,10 @@ pub fn check_separately(
         Ok(split) => split,
         Err(reason) => return vec![CheckedFile::failed("-f".to_owned(), FileError::Unreadable(reason))],
     };
-    let compose = options.compose.to_options(overrides, options.node.is_some());
+    let compose = match options.compose.to_options(overrides, options.node.is_some()) {
+        Ok(compose) => compose,
+        Err((name, reason)) => return vec![CheckedFile::failed(name, FileError::Unreadable(reason))],
+    };
     let import_options = import::Options { format: format.map(Into::into), compose };
     let context =
         ReadContext { values: &values.by_name, import_options: &import_options, options, namespace };
@@ -129,6 +133,7 @@ pub fn check_separately(
             }
         }
     }
+    checked.extend(applicable::refusal(&checked, options, overrides.len(), namespace));
     // An unreadable file might declare any variable, so do not report undeclared ones in that case.
     if !checked.iter().any(|file| matches!(file.result, Err(FileError::Unreadable(_)))) {
         values.report_undeclared(&mut checked);

@@ -4,6 +4,7 @@ use clap::ValueEnum;
 use proto::model::Job;
 
 use super::{ComposeArgs, Variables};
+use crate::flags::Flags;
 
 /// The flags shared by all commands that read job files.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -13,11 +14,14 @@ pub struct ReadOptions {
     /// Format of the files [default: detected from the contents]
     #[arg(long, value_enum, value_name = "FORMAT")]
     pub format: Option<Format>,
-    /// Run only on this node, given by name or ID; has no effect in standalone mode
+    /// Run only on this node, given by name or ID
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
     #[command(flatten)]
     pub compose: ComposeArgs,
+    /// The whole command line, to refuse the flags that do not apply to the files.
+    #[arg(skip)]
+    pub flags: Flags,
 }
 
 impl ReadOptions {

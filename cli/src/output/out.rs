@@ -71,6 +71,14 @@ impl Out {
         self.bytes(format!("{}\n", printable(text)).as_bytes())
     }
 
+    /// Writes a value by itself, or with `--json` as the only field of an object.
+    ///
+    /// # Errors
+    /// See [`Out::line`].
+    pub fn value(&mut self, field: &str, text: &str) -> Result<(), Failure> {
+        if self.json { self.write_json(&serde_json::json!({ field: text })) } else { self.verbatim(text) }
+    }
+
     /// Writes a JSON or YAML document. Control characters are escaped, so its values stay the same.
     ///
     /// # Errors

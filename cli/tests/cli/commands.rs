@@ -306,6 +306,7 @@ fn plan(changed: bool) -> Plan {
         changes_omitted: 0,
         groups: BTreeMap::from([("web".to_owned(), group)]),
         preempted: BTreeMap::new(),
+        image_notes: Vec::new(),
         runs: None,
         revision: Revision(10),
     }

@@ -382,6 +382,7 @@ fn sleep_plan(changes: Vec<Change>) -> serde_json::Value {
         changes_omitted: 0,
         groups: BTreeMap::new(),
         preempted: BTreeMap::new(),
+        image_notes: Vec::new(),
         runs: None,
         revision: Revision(10),
     };

@@ -8,6 +8,7 @@ mod convert;
 mod deployments;
 mod dev;
 mod drain;
+mod flags;
 mod jobs;
 mod reading;
 mod safety;

@@ -38,6 +38,7 @@ use proto::ids::AllocId;
 pub use proto::model::Limits;
 use proto::model::{Auth, ExitReason};
 use proto::view::ImagePull;
+use proto::wire::v1::LocalTag;
 use tokio::sync::oneshot;
 
 use crate::node::problems::Conditions;
@@ -399,6 +400,12 @@ pub trait Driver: Send + Sync {
     fn digest(&self, image: String, auth: Option<Auth>) -> BoxFuture<'_, Result<String, String>> {
         let _ = (image, auth);
         Box::pin(async { Err("Docker is not available on this node".to_owned()) })
+    }
+
+    /// Returns what an image tag refers to on this node, or `None` if Docker does not respond.
+    fn local_tag(&self, image: String) -> BoxFuture<'_, Option<LocalTag>> {
+        let _ = image;
+        Box::pin(async { None })
     }
 
     /// Measures the current resource usage of an attempt. For an exited attempt, returns the last

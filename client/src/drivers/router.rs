@@ -133,6 +133,10 @@ impl Driver for DriverRouter {
         self.containers.digest(image, auth)
     }
 
+    fn local_tag(&self, image: String) -> BoxFuture<'_, Option<proto::wire::v1::LocalTag>> {
+        self.containers.local_tag(image)
+    }
+
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>> {
         self.driver_for(&id).stats(id)
     }

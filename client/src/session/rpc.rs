@@ -20,10 +20,10 @@ use crate::runner::tasks::perform::attempt_id;
 
 /// Timeout for resolving image tags to digests. A job submission waits for this, and continues without the
 /// digests.
-pub const DIGEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub const DIGEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Maximum number of concurrent digest lookups.
-const MAX_DIGEST_LOOKUPS: usize = 8;
+const MAX_DIGEST_LOOKUPS: usize = 32;
 
 /// Handles one request in the background. A request with a known request ID gets the cached response and is
 /// not executed again.
@@ -97,15 +97,21 @@ async fn digests(ops: &TaskOps, images: Vec<v1::read_digests::Image>) -> agent_r
     let until = Instant::now() + DIGEST_TIMEOUT;
     let lookups = images.into_iter().map(|image| async move {
         let auth = image.auth.map(|v1::Auth { username, password }| Auth { username, password });
+        let local = timeout_at(until, ops.driver().local_tag(image.name.clone())).await.ok().flatten();
+        if image.local_only {
+            return (image.name, local, None);
+        }
         let result = timeout_at(until, ops.driver().digest(image.name.clone(), auth)).await;
-        (image.name, result.unwrap_or_else(|_| Err("the registry did not respond".to_owned())))
+        (image.name, local, Some(result.unwrap_or_else(|_| Err("the registry did not respond".to_owned()))))
     });
     let mut results = stream::iter(lookups).buffer_unordered(MAX_DIGEST_LOOKUPS);
     let mut found = v1::Digests::default();
-    while let Some((image, result)) = results.next().await {
+    while let Some((image, local, result)) = results.next().await {
+        found.local.extend(local.map(|local| (image.clone(), local)));
         match result {
-            Ok(digest) => found.resolved.insert(image, digest),
-            Err(message) => found.failed.insert(image, message),
+            Some(Ok(digest)) => found.resolved.insert(image, digest),
+            Some(Err(message)) => found.failed.insert(image, message),
+            None => None,
         };
     }
     agent_response::Kind::Digests(found)

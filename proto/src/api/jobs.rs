@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
 use super::fields::switch;
 use super::{DurationParam, EncodedJob};
 use crate::ids::{JobVersion, Revision};
@@ -10,6 +13,18 @@ use crate::view::{
     PutItem, RunList, RunView, ScrapeGroup, ServiceView, SignalResult, StartedRun, UptimeList, VolumeList,
     WriteResult,
 };
+
+/// When a submission moves a job to the images that its tags now refer to. By default, only `pull: always` does.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ImageUpdate {
+    /// Resolves all tags in their registries.
+    pub pull: bool,
+    /// Follows a tag that has moved on the job's node, as Compose does.
+    pub follows_local: bool,
+    /// The digests that the tags have on the client's host. The job gets those that the registry confirms.
+    pub client_digests: BTreeMap<String, String>,
+}
 
 operations! {
     /// List jobs, with unhealthy jobs first
@@ -32,6 +47,7 @@ operations! {
             expected_version: Option<JobVersion>,
             /// A comment that is stored with the version.
             #[serde(default)] message: String,
+            #[serde(default)] images: ImageUpdate,
         }
     }
 
@@ -44,12 +60,14 @@ operations! {
             file: Option<String>,
             #[serde(default)] message: String,
             expected_version: Option<JobVersion>,
+            /// Deploys the images that the tags now refer to in their registries.
+            #[serde(default)] pull: bool,
         }
     }
 
     /// Show what submitting a parsed job would change
     PlanJob -> Plan, Needs(Submit), LeaderRead {
-        body { job: EncodedJob }
+        body { job: EncodedJob, #[serde(default)] images: ImageUpdate }
     }
 
     /// Show what submitting a job file would change
@@ -59,6 +77,8 @@ operations! {
             job_file: String,
             /// The file name to use in error messages.
             file: Option<String>,
+            /// Previews a submission with `pull`.
+            #[serde(default)] pull: bool,
         }
     }
 

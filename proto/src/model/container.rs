@@ -21,6 +21,9 @@ pub struct Container {
     /// it, and it is only set if [`Self::is_pinnable`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub digest: Option<String>,
+    /// What the tag referred to on the job's node when `digest` was chosen. Job files cannot set it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub local: Option<LocalImage>,
     /// The program that receives the task's `args`. `None` uses the image's entrypoint. An empty list means
     /// that `args` is the whole command.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -172,6 +175,17 @@ pub struct Container {
     pub logging: Option<Logging>,
 }
 
+/// The image that a tag refers to on one node.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LocalImage {
+    /// The node's name.
+    pub node: String,
+    /// Docker's image ID. `None` if the node has no image with the tag.
+    pub id: Option<String>,
+    /// Whether the node runs this image even after the tag has moved. Other nodes run their own.
+    pub is_pinned: bool,
+}
+
 named_enum! {
     /// The image pull policy.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -179,7 +193,7 @@ named_enum! {
         /// Pull only if the node does not have the image.
         #[default]
         Missing = "missing",
-        /// Pull before the first start of each allocation.
+        /// Resolve the tag again at each submission and restart. Without a digest, pull before each allocation starts.
         Always = "always",
         /// Never pull. The image must already be on the node.
         Never = "never",
@@ -250,6 +264,7 @@ impl Container {
         Self {
             image: image.into(),
             digest: None,
+            local: None,
             entrypoint: None,
             pull: Pull::default(),
             auth: None,
@@ -302,11 +317,10 @@ impl Container {
         }
     }
 
-    /// Returns whether the image should be pinned to a digest when the job is submitted. This is the case if
-    /// the name has no digest and the pull policy is `missing`.
+    /// Returns whether the image is named by a tag, which a submission can pin to one image.
     #[must_use]
     pub fn is_pinnable(&self) -> bool {
-        self.pull == Pull::Missing && ImageName::parse(&self.image).is_ok_and(|name| name.digest.is_none())
+        ImageName::parse(&self.image).is_ok_and(|name| name.digest.is_none())
     }
 
     /// Returns the image reference to pass to Docker: the name as written, plus the pinned digest if there is

@@ -51,7 +51,7 @@ pub use anonymous_volume::{
 };
 pub use artifact::{Artifact, ArtifactFormat, ArtifactHeader};
 pub use check_result::{CheckResult, CheckStatus};
-pub use container::{Auth, Container, Healthcheck, Logging, Network, Pull};
+pub use container::{Auth, Container, Healthcheck, LocalImage, Logging, Network, Pull};
 pub use dependency::{Condition, Dependency};
 pub use event::{Event, EventKind, Severity, Subject, SubjectJob};
 pub use files::{DockerVolumeOptions, Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};

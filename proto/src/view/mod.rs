@@ -41,7 +41,10 @@ pub use settings::{SettingList, SettingView};
 pub use tasks::{ImagePull, ServiceView, SignalResult, TaskUsage};
 pub use tokens::{LoginCode, NewToken, TokenList, TokenView};
 pub use uptime::{UptimeDay, UptimeList, UptimeView};
-pub use versions::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, RunsPreview, VersionView};
+pub use versions::{
+    Candidate, Change, Choice, Export, GroupPlan, History, ImageNote, ImageState, Plan, RunsPreview,
+    VersionView,
+};
 
 use crate::ids::{AllocId, JobVersion, NodeId, Revision};
 pub use crate::model::Health;
@@ -444,6 +447,9 @@ pub struct WriteResult {
     /// For `run`: images that could not be pinned to a digest and run by tag instead, each with the reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unpinned_images: BTreeMap<String, String>,
+    /// The image tags that have moved or could not be checked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub image_notes: Vec<ImageNote>,
 }
 
 /// The result for one job of a job file.

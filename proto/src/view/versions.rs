@@ -91,6 +91,9 @@ pub struct Plan {
     /// Number of allocations of other jobs that would be preempted, by `namespace/name`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub preempted: BTreeMap<String, u32>,
+    /// The image tags that have moved or could not be checked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub image_notes: Vec<ImageNote>,
     /// Present for a job with a schedule or parameters. Submitting it starts and stops nothing: the placements and
     /// preemptions are those of one run that starts after the runs in progress have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -171,4 +174,25 @@ pub struct Candidate {
     /// Why the node ranks below the selected one. Empty for the selected node.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub behind: String,
+}
+
+/// What a submission found out about an image tag that the job already had.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ImageNote {
+    /// The image as named in the job.
+    pub image: String,
+    pub state: ImageState,
+    pub message: String,
+}
+
+/// How a job's image relates to its tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ImageState {
+    /// The tag has moved, and the job gets the new image.
+    Updated,
+    /// The tag has moved, and the job keeps its image.
+    Moved,
+    /// The registry or the node did not answer, and the job keeps its image.
+    Unchecked,
 }

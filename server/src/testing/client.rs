@@ -67,7 +67,12 @@ impl Client {
 }
 
 pub(crate) fn put_request(job: Job) -> PutJob {
-    PutJob { job: EncodedJob(job), expected_version: None, message: String::new() }
+    PutJob {
+        job: EncodedJob(job),
+        expected_version: None,
+        message: String::new(),
+        images: Default::default(),
+    }
 }
 
 pub(crate) fn stop_request(name: &str) -> StopJob {

@@ -41,7 +41,8 @@ fn audit_stream_has_changes_exec_and_denials_once_each_across_a_leader_crash() {
         output
     };
     run(&cluster, &["run", "-"], &job::shell("web", 1, "exec sleep 1000"), 0);
-    run(&cluster, &["--stale", "logs", "web"], "", 0);
+    run(&cluster, &["--stale", "logs", "web"], "", 2);
+    run(&cluster, &["logs", "web"], "", 0);
     assert!(run(&cluster, &["audit", "--actor", "nobody"], "", 0).stderr.contains("no audit entry matches"));
     let create = ["token", "create", "ci", "--role", "deployer", "--scope", "shop"];
     let token = run(&cluster, &create, "", 0).stdout.trim().to_owned();

@@ -224,15 +224,15 @@ fn pull(project: &mut Project<'_>, node: &Node) -> Pull {
         "build" => {
             project.note(
                 policy.at,
-                "`pull_policy: build` is ignored: nodes only pull images and do not build them",
+                "`pull_policy: build` is ignored: nodes do not build images; use `minijob run --build`",
             );
             Pull::Missing
         }
-        text if ["daily", "weekly", "every_"].iter().any(|word| text.starts_with(word)) => {
+        text if ["daily", "weekly", "every_", "refresh"].iter().any(|word| text.starts_with(word)) => {
             project.note(
                 policy.at,
                 format!(
-                    "`pull_policy: {text}` becomes `always`: the image is pulled for every new allocation"
+                    "`pull_policy: {text}` becomes `always`: each `minijob run` deploys the newest image"
                 ),
             );
             Pull::Always

@@ -37,14 +37,24 @@ impl Environment {
 /// # Errors
 /// Returns a message with the line number. It never contains the value, which may be a secret.
 pub(super) fn parse_env_file(text: &str, env: &Environment) -> Result<BTreeMap<String, String>, String> {
-    let (mut variables, mut bytes) = (BTreeMap::new(), 0);
+    let mut variables = BTreeMap::new();
+    add_env_file(text, env, &mut variables).map(|()| variables)
+}
+
+/// Like [`parse_env_file`], but the file can use and override the `variables` of earlier files.
+pub(super) fn add_env_file(
+    text: &str,
+    env: &Environment,
+    variables: &mut BTreeMap<String, String>,
+) -> Result<(), String> {
+    let mut bytes = 0;
     let mut rest = text.trim_start_matches('\u{feff}').trim_start();
     while !rest.is_empty() {
         let line = || 1 + text[..text.len() - rest.len()].matches('\n').count();
-        let after = parse_definition(rest, env, &mut variables, &mut bytes);
+        let after = parse_definition(rest, env, variables, &mut bytes);
         rest = after.map_err(|reason| format!("line {}: {reason}", line()))?.trim_start();
     }
-    Ok(variables)
+    Ok(())
 }
 
 /// Adds the definition at the start of `text` to `variables`, and returns the remaining text. `bytes`

@@ -85,7 +85,9 @@ fn enabled_services<'n>(
     root: &'n Node,
     env: &Environment,
 ) -> Option<Vec<(String, &'n Node)>> {
-    let from_env = env.get("COMPOSE_PROFILES").unwrap_or_default();
+    // As in Compose, `--profile` replaces the variable.
+    let from_env = env.get("COMPOSE_PROFILES").filter(|_| project.options.profiles.is_empty());
+    let from_env = from_env.unwrap_or_default();
     let enabled_profiles: BTreeSet<String> = project
         .options
         .profiles

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use jobspec::validate::{EMBEDDED_FILE_BYTES, TASKS_PER_GROUP};
+use jobspec::validate::TASKS_PER_GROUP;
 use jobspec::yaml::{self, JOB_FILE_BYTES, Mark, PathKind, did_you_mean, nearest, quote};
 
-use super::environment::{self, Environment};
+use super::dotenv;
+use super::environment::Environment;
 use super::interpolate::{Scope, interpolate};
 use super::merge::{apply_resets, merge, normalize};
 use super::project::Project;
@@ -411,10 +412,10 @@ fn load_include(
                 .iter()
                 .filter_map(|file| Some((file.at, local_path(project, file, "env_file")?)))
                 .collect();
-            paths.iter().fold(env.clone(), |env, (at, path)| dotenv(project, *at, path, &env, true))
+            dotenv::read(project, &paths, env, true)
         }
         (None, Some(base)) if project.base(from) != Some(base) => {
-            dotenv(project, item.at, &base.join(".env"), env, false)
+            dotenv::read(project, &[(item.at, base.join(".env"))], env, false)
         }
         _ => env.clone(),
     };
@@ -439,35 +440,6 @@ fn load_include(
         };
     }
     merged
-}
-
-/// Returns `env` with the variables of a file as a fallback layer. A missing file is an error only if it is
-/// required.
-pub(super) fn dotenv(
-    project: &mut Project<'_>,
-    at: Span,
-    path: &Path,
-    env: &Environment,
-    is_required: bool,
-) -> Environment {
-    let shown = quote(&project.display_path(path));
-    let read = match project.read(path, EMBEDDED_FILE_BYTES) {
-        Ok(None) if !is_required => return env.clone(),
-        Ok(None) => Err("no such file".to_owned()),
-        Err(_) if !is_required && project.given.files.is_none() => return env.clone(),
-        Err(reason) => Err(reason),
-        Ok(Some(bytes)) => match String::from_utf8(bytes) {
-            Ok(text) => environment::parse_env_file(&text, env),
-            Err(_) => Err("not valid UTF-8".to_owned()),
-        },
-    };
-    match read {
-        Ok(variables) => env.with_fallback(variables),
-        Err(reason) => {
-            project.error(at, format!("{shown}: {reason}"), "");
-            env.clone()
-        }
-    }
 }
 
 /// Adds the sections of an included file. A duplicate service name is an error, because included files do not

@@ -10,6 +10,7 @@ mod build;
 mod configs;
 mod container;
 mod deploy;
+mod dotenv;
 mod environment;
 mod group;
 mod interpolate;
@@ -51,6 +52,8 @@ use crate::image_build::Build;
 pub struct Options {
     /// The environment variables of the calling process.
     pub environment: BTreeMap<String, String>,
+    /// The files that replace the project's `.env`. Later files take precedence.
+    pub env_files: Vec<EnvFile>,
     /// Absolute paths of override files to merge over the first file.
     pub overrides: Vec<PathBuf>,
     /// Whether to skip the default override file, which `docker compose up` merges unless `-f` is given.
@@ -71,6 +74,14 @@ pub struct Options {
     pub hostname: Option<String>,
     /// Whether `build` sections are built before the job runs. Otherwise the images must be in a registry.
     pub builds: bool,
+}
+
+/// A file with variables for interpolation.
+#[derive(Clone, Debug)]
+pub struct EnvFile {
+    /// The name to show in errors.
+    pub name: String,
+    pub text: String,
 }
 
 /// Information about a Compose project that is not part of its job.
@@ -143,10 +154,7 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
     let env = Environment::default()
         .with_fallback(given.variables.clone())
         .with_fallback(options.environment.clone());
-    let env = match given.base {
-        Some(base) => load::dotenv(&mut project, Project::start(), &base.join(".env"), &env, false),
-        None => env,
-    };
+    let env = dotenv::for_project(&mut project, &env);
     let env = load::name_project(&mut project, file, text, &env);
     let root = load::load(&mut project, file, text, &env);
     if root.is_none() && !project.has_errors() {

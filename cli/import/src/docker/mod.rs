@@ -10,7 +10,7 @@ use std::path::Path;
 use bollard::Docker;
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptions};
 use client::drivers::docker::daemon::Daemon;
-use client::drivers::docker::images::{Config, Images, PullRequest, registry_digest};
+use client::drivers::docker::images::{Config, Images, PullRequest, registry_digests};
 use proto::error::{Error, Kind};
 use proto::model::{Container, ImageName, Pull};
 
@@ -78,7 +78,7 @@ impl LocalDocker {
     pub async fn digest(&self, container: &Container) -> Result<Option<String>, Error> {
         let found = self.client().await?.inspect_image(&container.image).await;
         let found = found.map_err(|error| self.to_error(error))?;
-        Ok(registry_digest(&found, &parse_image(&container.image)?))
+        Ok(registry_digests(&found, &parse_image(&container.image)?).pop())
     }
 
     /// Builds an image and returns its ID (`sha256:..`). `on_progress` receives each line of output.

@@ -41,7 +41,10 @@ pub(super) fn apply(path: &Path, check: bool, global: &Global) -> Result<Exit, F
     }
     if check {
         let summary = format!("{display_path}: ok, {}", count(file.channels.len(), "channel"));
-        return Out::new(global).line(&summary).map(|()| Exit::SUCCESS);
+        let mut out = Out::new(global);
+        let report =
+            serde_json::json!({"file": display_path, "valid": true, "channels": file.channels.len()});
+        return if out.json { out.write_json(&report) } else { out.line(&summary) }.map(|()| Exit::SUCCESS);
     }
     let secrets = read_secrets(&file, path)?;
     let mut out = Out::new(global);

@@ -88,6 +88,10 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             return Err(unsupported_format("Nomad", "support is planned for a later version").into());
         }
     };
+    if args.reading.format.is_some_and(|flag| Some(flag) != format) {
+        let error = Error::new(Kind::Invalid, "`--format` differs from the format before the files");
+        return Err(error.hint("remove one of the two").into());
+    }
     if paths.is_empty() && args.reading.compose.files.is_empty() {
         let error = Error::new(Kind::Invalid, "no files to convert");
         return Err(error.hint("for example, run `minijob convert compose docker-compose.yml`").into());

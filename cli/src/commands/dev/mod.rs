@@ -11,8 +11,8 @@ use std::time::Duration;
 use client::drivers::docker;
 use executor::Connector;
 use proto::error::Error;
-use proto::model::Job;
 
+use super::run::ImageUpdates;
 use super::server::listen;
 use crate::api_client::dev_server;
 use crate::config::RegistratorConfig;
@@ -77,7 +77,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let data = DataDir::open(args.data_dir.as_deref())?;
     let executor_handle = daemon::executor_process::ensure(&data.agent(), Some(data.removals()))?;
     logging::init(&args.log_level, false, global)?;
-    let cluster = run_cluster(args, global, &loaded.jobs, &data, executor_handle.clone());
+    let cluster = run_cluster(args, global, &loaded, &data, executor_handle.clone());
     let result = runtime::multi_threaded(cluster);
     executor::shut_down(&executor_handle);
     // Remove the temporary data even after a failure.
@@ -90,12 +90,13 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 async fn run_cluster(
     args: &Args,
     global: &Global,
-    jobs: &[Job],
+    loaded: &files::Loaded,
     data: &DataDir,
     executor_handle: Connector,
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::new()?;
     let stderr = Stderr::new(global);
+    let images = ImageUpdates::new(loaded, false, &args.docker).await?;
     let listener = listener(args.listen, stderr)?;
     let mut cluster = Cluster::start(listener, data, executor_handle, &args.docker.path()).await?;
     // Without the discovery file, other terminals need the address and token. That is not fatal.
@@ -108,7 +109,7 @@ async fn run_cluster(
     let mut progress = Progress::new(global);
     let endpoint = show::Endpoint { url: cluster.url.clone(), token: cluster.token.clone() };
     let (result, interrupted) = tokio::select! {
-        result = show::run_and_follow(&endpoint, jobs, &mut progress, global) => (result, false),
+        result = show::run_and_follow(&endpoint, &loaded.jobs, &images, &mut progress, global) => (result, false),
         error = cluster.wait_for_exit() => (Err(error.into()), false),
         () = signals.next() => (Ok(()), true),
     };

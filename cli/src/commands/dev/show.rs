@@ -36,6 +36,7 @@ pub(super) struct Endpoint {
 pub(super) async fn run_and_follow(
     endpoint: &Endpoint,
     jobs: &[Job],
+    images: &run::ImageUpdates,
     progress: &mut Progress,
     global: &Global,
 ) -> Result<(), Failure> {
@@ -46,7 +47,7 @@ pub(super) async fn run_and_follow(
         Tone::Strong,
         format!("minijob dev is listening on {url}; press Ctrl-C to stop the cluster and its tasks"),
     ));
-    let reported = run_all(&servers, jobs, progress, stderr).await?;
+    let reported = run_all(&servers, jobs, images, progress, stderr).await?;
     match ui::login_link(&servers, None).await {
         Ok(link) => progress.text(&format!("web UI: {}", link.url)),
         Err(error) => stderr.error(&error),
@@ -91,13 +92,15 @@ fn stopping_text(jobs: &[&str]) -> String {
 async fn run_all(
     servers: &Servers,
     jobs: &[Job],
+    images: &run::ImageUpdates,
     progress: &mut Progress,
     stderr: Stderr,
 ) -> Result<Revision, Failure> {
     if !jobs.is_empty() && tokio::time::timeout(NODE_TIMEOUT, wait_for_node(servers)).await.is_err() {
         stderr.notice("the node is not up yet; submitting the jobs anyway");
     }
-    let submitted = run::submit(servers, jobs, run::OnExisting::Update, "minijob dev", progress).await?;
+    let submitted =
+        run::submit(servers, jobs, images, run::OnExisting::Update, "minijob dev", progress).await?;
     let mut reported = Revision(0);
     for report in run::watch(servers, &submitted, run::FollowOptions::default(), progress, stderr).await? {
         if let Some(line) = report.success_line() {

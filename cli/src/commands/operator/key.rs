@@ -77,7 +77,7 @@ fn generate(file: &str, global: &Global) -> Result<Exit, Failure> {
     let key = ClusterKey::generate().map_err(refused)?;
     let mut out = Out::new(global);
     if file == "-" {
-        out.verbatim(&key.reveal())?;
+        out.value("key", &key.reveal())?;
         return Ok(Exit::SUCCESS);
     }
     key.write_new(Path::new(file)).map_err(refused)?;

@@ -77,7 +77,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
     // Write the token first. If the servers accepted a token that was then lost, everyone would be locked out.
     if to_stdout {
-        out.verbatim(&secret)?;
+        out.value("token", &secret)?;
     } else if staged.exists() {
         let message =
             format!("{} is left from an earlier rotation and may hold the valid token", staged.display());

@@ -14,8 +14,9 @@ use proto::model::Job;
 use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan, RunsPreview};
 use similar::{ChangeTag, TextDiff};
 
-use super::run::{ownership, prune};
+use super::run::{ImageUpdates, image_lines, ownership, prune};
 use crate::api_client::Servers;
+use crate::config::docker_socket::DockerSocket;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Cell, Out, Stderr, Table, Tone, count};
@@ -54,6 +55,11 @@ pub struct Args {
     /// Simulate losing all nodes in this failure domain (repeatable)
     #[arg(long, value_name = "DOMAIN")]
     pub lose_domain: Vec<String>,
+    /// Preview `minijob run --pull`
+    #[arg(long)]
+    pub pull: bool,
+    #[command(flatten)]
+    pub docker: DockerSocket,
     #[command(flatten)]
     pub reading: files::ReadOptions,
 }
@@ -71,26 +77,35 @@ struct JsonOutput {
 const EXIT_CHANGED: Exit = Exit(10);
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let mut jobs = if args.paths.is_empty() && args.reading.compose.files.is_empty() {
-        Vec::new()
+    let mut loaded = if args.paths.is_empty() && args.reading.compose.files.is_empty() {
+        files::Loaded::default()
     } else {
         let loaded = super::run::target::load(&args.paths, args.reading.clone(), false, global)??;
         loaded.print_notes(Stderr::new(global), true);
-        loaded.jobs
+        loaded
     };
     if !args.lose.is_empty() || !args.lose_domain.is_empty() {
-        return loss::main(&args.lose, &args.lose_domain, &jobs, global);
+        return loss::main(&args.lose, &args.lose_domain, &loaded.jobs, global);
     }
     let mut out = Out::new(global);
     let sets = if args.prune { prune::sets(&args.paths)? } else { prune::Sets::new() };
     let (plans, pruned) = runtime::single_threaded(async {
         let (servers, stderr) = (Servers::new(global)?, Stderr::new(global));
-        ownership::check(&servers, &mut jobs, args.reading.node.as_deref(), args.replace, stderr).await?;
+        let images = ImageUpdates::new(&loaded, args.pull, &args.docker).await?;
+        ownership::check(
+            &servers,
+            &mut loaded.jobs,
+            &images,
+            args.reading.node.as_deref(),
+            args.replace,
+            stderr,
+        )
+        .await?;
         let mut plans = Vec::new();
-        for job in &jobs {
-            plans.push(fetch_plan(&servers, job).await?);
+        for job in &loaded.jobs {
+            plans.push(fetch_plan(&servers, job, &images).await?);
         }
-        Ok((plans, prune::find(&servers, &sets, &jobs, args.replace, stderr).await?))
+        Ok((plans, prune::find(&servers, &sets, &loaded.jobs, args.replace, stderr).await?))
     })?;
     let changes = !pruned.is_empty() || plans.iter().any(|plan| plan.changed);
     if out.json {
@@ -110,12 +125,14 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 ///
 /// # Errors
 /// See [`Servers::call`].
-pub async fn fetch_plan(servers: &Servers, job: &Job) -> Result<Plan, Error> {
-    servers.send(&PlanJob { job: EncodedJob(job.clone()) }).await
+pub async fn fetch_plan(servers: &Servers, job: &Job, images: &ImageUpdates) -> Result<Plan, Error> {
+    servers.send(&PlanJob { job: EncodedJob(job.clone()), images: images.of(&job.key) }).await
 }
 
 fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {
     let Plan { name, version, .. } = plan;
+    let key = JobKey::new(&plan.namespace, name);
+    image_lines(&key, &plan.image_notes).try_for_each(|line| out.toned(line.tone, &line.text))?;
     let start = if plan.runs.is_some() { "resume" } else { "start" };
     let headline = match plan.present {
         _ if !plan.changed => {

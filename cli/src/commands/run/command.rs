@@ -11,6 +11,7 @@ use proto::model::{DEFAULT_NAMESPACE, Group, Job, JobType, Port, Restart, Servic
 use proto::names;
 use proto::units::parse_duration;
 
+use crate::files::ReadOptions;
 use crate::global::Global;
 use crate::output::shell_quote;
 
@@ -24,43 +25,39 @@ const SOURCE_NAME: &str = "<command line>";
 #[group(skip)]
 pub struct Args {
     /// Job name [default: the program's name]
-    #[arg(long, value_name = "NAME", requires = "command", value_parser = parse_name)]
+    #[arg(long, value_name = "NAME", value_parser = parse_name)]
     pub name: Option<String>,
     /// Run as a batch job, which completes on exit code 0 [default: a service, which is always restarted]
-    #[arg(long, requires = "command")]
+    #[arg(long)]
     pub batch: bool,
-    /// Set an environment variable (repeatable)
-    #[arg(long, value_name = "KEY=VALUE", requires = "command", value_parser = parse_env_var)]
+    /// Set an environment variable (repeatable); takes precedence over --env-file
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_env_var)]
     pub env: Vec<(String, String)>,
-    /// Read KEY=VALUE lines from a file (repeatable); later files and --env take precedence
-    #[arg(long, value_name = "FILE", requires = "command")]
-    pub env_file: Vec<PathBuf>,
     /// Working directory
-    #[arg(long, value_name = "DIR", requires = "command")]
+    #[arg(long, value_name = "DIR")]
     pub workdir: Option<PathBuf>,
     /// User to run as
-    #[arg(long, value_name = "USER", requires = "command")]
+    #[arg(long, value_name = "USER")]
     pub user: Option<String>,
     /// Maximum restarts within 5m, or 24h for batch jobs: a number, -1 for unlimited, or `no` [default: 3]
     #[arg(
         long,
         value_name = "N",
-        requires = "command",
         value_parser = parse_restarts,
         allow_hyphen_values = true
     )]
     pub restart: Option<Restarts>,
     /// Initial restart delay, which doubles up to 30s [default: 1s, or 5s for batch jobs]
-    #[arg(long, value_name = "DURATION", requires = "command", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub restart_delay: Option<Duration>,
     /// Time between the stop signal and SIGKILL [default: 5s]
-    #[arg(long, value_name = "DURATION", requires = "command", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub stop_timeout: Option<Duration>,
     /// Reserve a dynamic or fixed port, available as ${port.NAME} and MINIJOB_PORT_NAME (repeatable)
-    #[arg(long, value_name = "NAME[=N]", requires = "command", value_parser = parse_port)]
+    #[arg(long, value_name = "NAME[=N]", value_parser = parse_port)]
     pub port: Vec<(String, Port)>,
     /// Number of allocations
-    #[arg(long, value_name = "N", requires = "command")]
+    #[arg(long, value_name = "N")]
     pub count: Option<u32>,
     /// Not supported yet
     #[arg(long, hide = true, num_args = 0..=1, value_name = "CHECK")]
@@ -69,7 +66,7 @@ pub struct Args {
     #[arg(long, hide = true, num_args = 0..=1, value_name = "NAME")]
     pub service: Option<Option<String>>,
     /// Program and arguments to run instead of job files
-    #[arg(last = true, value_name = "COMMAND", conflicts_with_all = ["var", "var_file"])]
+    #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }
 
@@ -89,6 +86,7 @@ impl Args {
     /// [`Kind::Invalid`] if the job is invalid or a flag is not supported yet.
     pub fn job(
         &self,
+        reading: &ReadOptions,
         global: &Global,
         default_workdir: Option<&Path>,
         verb: &str,
@@ -108,7 +106,7 @@ impl Args {
             Some(name) => name.clone(),
             None => default_job_name(&program)?,
         };
-        let task = self.task(&program, args, &cwd, default_workdir)?;
+        let task = self.task(&program, args, &reading.compose.env_file, &cwd, default_workdir)?;
         let kind = if self.batch { JobType::Batch } else { JobType::Service };
         let mut group = Group::new(kind, BTreeMap::from([(name.clone(), task)]));
         group.count = self.count.unwrap_or(1);
@@ -138,12 +136,13 @@ impl Args {
         &self,
         program: &Path,
         args: &[String],
+        env_files: &[PathBuf],
         cwd: &Path,
         default_workdir: Option<&Path>,
     ) -> Result<Task, Error> {
         let mut task = Task::new(path_to_string(program)?);
         task.args = args.iter().map(|arg| escape_shell_vars(arg)).collect();
-        for file in &self.env_file {
+        for file in env_files {
             task.env.extend(
                 read_env_file(file)?.into_iter().map(|(key, value)| (key, escape_shell_vars(&value))),
             );
@@ -290,18 +289,16 @@ mod tests {
     use clap::{Args as _, FromArgMatches as _};
 
     use super::*;
-    use crate::files::Variables;
 
-    fn args(given: &[&str]) -> Result<Args, clap::Error> {
-        // The command conflicts with the variable flags, so clap needs them defined.
-        let command = Variables::augment_args(clap::Command::new("run").no_binary_name(true));
-        let command = Args::augment_args(command);
-        Args::from_arg_matches(&command.try_get_matches_from(given)?)
+    fn args(given: &[&str]) -> Result<(Args, ReadOptions), clap::Error> {
+        let command = ReadOptions::augment_args(clap::Command::new("run").no_binary_name(true));
+        let matches = Args::augment_args(command).try_get_matches_from(given)?;
+        Ok((Args::from_arg_matches(&matches)?, ReadOptions::from_arg_matches(&matches)?))
     }
 
     fn job(given: &[&str]) -> Result<Job, Error> {
-        let args = args(given).expect("the arguments are valid");
-        Ok(args.job(&Global::default(), None, "run")?.expect("a command is given"))
+        let (args, reading) = args(given).expect("the arguments are valid");
+        Ok(args.job(&reading, &Global::default(), None, "run")?.expect("a command is given"))
     }
 
     fn only(job: &Job) -> (&Group, &Task) {
@@ -416,6 +413,5 @@ mod tests {
         {
             assert!(args(&[invalid[0], invalid[1], "--", "sh"]).is_err(), "{invalid:?}");
         }
-        assert!(args(&["--name", "web"]).is_err(), "a name without a command");
     }
 }

@@ -9,6 +9,7 @@ pub mod target;
 mod build;
 mod compose_conflict;
 mod following;
+mod images;
 mod local_node;
 mod report;
 mod submit;
@@ -22,6 +23,7 @@ use proto::error::{Error, Kind};
 use proto::model::Job;
 
 pub use following::FollowArgs;
+pub use images::{ImageUpdates, image_lines};
 pub use report::{FollowResult, Report};
 pub use submit::{OnExisting, Submitted, submit};
 pub use watch::{FollowOptions, Timeout, watch};
@@ -39,6 +41,7 @@ Examples:
   minijob run web.yml                         Submit and wait until healthy
   minijob run shop/                           Submit a directory of job files
   minijob run --var tag=1.5 shop.yml          Set ${var.tag}
+  minijob run --pull web.yml                  Also deploy newer images
   minijob run --prune shop/                   Also stop jobs removed from shop/
   minijob run --wait --exit-code backup.yml   Return a batch job's exit code
   minijob run --take-over docker-compose.yml  Migrate a running compose project
@@ -77,11 +80,14 @@ pub struct Args {
     /// Confirm replacing a job that may belong to another project, or pruning all jobs of a directory
     #[arg(long, conflicts_with = "generate")]
     pub replace: bool,
+    /// Deploy the images that the tags now refer to in their registries
+    #[arg(long, conflicts_with = "take_over")]
+    pub pull: bool,
     /// Exit with the task's exit code
-    #[arg(long, requires = "wait")]
+    #[arg(long)]
     pub exit_code: bool,
     /// Print a job file for -- COMMAND instead of running it
-    #[arg(long, requires = "command")]
+    #[arg(long)]
     pub generate: bool,
     #[command(flatten)]
     pub reading: files::ReadOptions,
@@ -97,7 +103,7 @@ pub struct Args {
 /// Fails before submitting anything if a file is invalid. Otherwise stops at the first job that the server
 /// rejects.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let mut command = args.command.job(global, None, "run")?;
+    let mut command = args.command.job(&args.reading, global, None, "run")?;
     command.iter_mut().for_each(|job| args.reading.pin(job));
     if let Some(job) = command.as_ref().filter(|_| args.generate) {
         return Out::new(global).document(&jobspec::jobfile::brief(job)).map(|()| Exit::SUCCESS);
@@ -122,18 +128,21 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         if is_command && args.reading.node.is_none() {
             warn_if_multiple_nodes(&servers, stderr).await;
         }
+        let images = ImageUpdates::new(&loaded, args.pull, &args.docker.socket).await?;
         let Loaded { mut jobs, projects, .. } = loaded;
-        ownership::check(&servers, &mut jobs, args.reading.node.as_deref(), args.replace, stderr).await?;
+        ownership::check(&servers, &mut jobs, &images, args.reading.node.as_deref(), args.replace, stderr)
+            .await?;
         let removed = prune::find(&servers, &sets, &jobs, args.replace, stderr).await?;
         if args.docker.needs_docker() {
             let done =
-                run_docker_steps(args, (&mut jobs, &projects), &servers, &mut progress, stderr).await?;
+                run_docker_steps(args, (&mut jobs, &projects), &images, &servers, &mut progress, stderr)
+                    .await?;
             if let Some(exit) = done {
                 return Ok(exit);
             }
         }
         compose_conflict::check(&args.docker, (&jobs, &projects), &servers).await?;
-        let submitted = submit(&servers, &jobs, on_existing, &args.message, &mut progress).await?;
+        let submitted = submit(&servers, &jobs, &images, on_existing, &args.message, &mut progress).await?;
         prune::prune(&servers, &removed, &mut progress).await?;
         let needs_alerting =
             jobs.iter().any(|job| !job.is_batch() || job.has_runs() || !job.alerts.channels.is_empty());
@@ -151,6 +160,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 async fn run_docker_steps(
     args: &Args,
     (jobs, projects): (&mut [Job], &[ProjectInfo]),
+    images: &ImageUpdates,
     servers: &Servers,
     progress: &mut Progress,
     stderr: Stderr,
@@ -166,6 +176,7 @@ async fn run_docker_steps(
         local: &local,
         project: &project.name,
         job,
+        images,
         node: &node,
         message: &args.message,
         follow: args.follow.options(),
@@ -214,7 +225,7 @@ fn validate_flags(args: &Args, loaded: &Loaded) -> Result<(), Error> {
         return Err(Error::new(Kind::Invalid, message)
             .hint("pass its file: `minijob run --take-over docker-compose.yml`"));
     }
-    if args.wait && projects.is_empty() { require_batch_job(jobs) } else { Ok(()) }
+    if args.wait && (projects.is_empty() || args.exit_code) { require_batch_job(jobs) } else { Ok(()) }
 }
 
 /// Rejects `--wait` if none of the jobs is a batch job. Services submitted alongside one are followed until

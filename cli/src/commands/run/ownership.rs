@@ -8,6 +8,7 @@ use std::path::Path;
 use proto::error::{Error, Kind};
 use proto::model::{Group, ImageName, Job, Origin, Task};
 
+use super::ImageUpdates;
 use super::local_node::is_this_host;
 use super::target::{self, Existing};
 use crate::api_client::{Servers, read};
@@ -22,6 +23,7 @@ use crate::output::Stderr;
 pub async fn check(
     servers: &Servers,
     jobs: &mut [Job],
+    images: &ImageUpdates,
     node: Option<&str>,
     replace: bool,
     stderr: Stderr,
@@ -41,7 +43,7 @@ pub async fn check(
                 && !replace
                 && is_foreign(&existing, (job, &origin), &local, node)
             {
-                if !fetch_plan(servers, job).await?.changes.is_empty() {
+                if !fetch_plan(servers, job, images).await?.changes.is_empty() {
                     return Err(refusal(&existing, &origin));
                 }
                 let (key, source) = (&job.key, source(&before).unwrap_or_else(|| "another file".to_owned()));

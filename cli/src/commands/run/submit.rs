@@ -9,7 +9,7 @@ use proto::ids::{JobKey, JobVersion};
 use proto::model::Job;
 use proto::view::{Health, WriteResult};
 
-use super::report;
+use super::{ImageUpdates, image_lines, report};
 use crate::api_client::{Servers, read};
 use crate::commands::placement::job_placement_lines;
 use crate::commands::plan::fetch_plan;
@@ -43,6 +43,7 @@ pub enum OnExisting {
 pub async fn submit(
     servers: &Servers,
     jobs: &[Job],
+    images: &ImageUpdates,
     on_existing: OnExisting,
     message: &str,
     progress: &mut Progress,
@@ -51,7 +52,7 @@ pub async fn submit(
     let keys: Vec<JobKey> = jobs.iter().map(|job| job.key.clone()).collect();
     // A missing secret or permission, or any other rejection, must be found before the first job changes.
     for job in jobs.iter().skip(1) {
-        fetch_plan(servers, job)
+        fetch_plan(servers, job, images)
             .await
             .map_err(|error| interrupted_at(error, &job.key, &keys, 0, "submitted"))?;
     }
@@ -64,6 +65,7 @@ pub async fn submit(
                 OnExisting::RequireIdentical => Some(JobVersion(0)),
             },
             message: message.to_owned(),
+            images: images.of(&job.key),
         };
         let written = match servers.send(&request).await {
             Err(error) if error.kind == Kind::Conflict && on_existing == OnExisting::RequireIdentical => {
@@ -94,7 +96,7 @@ pub async fn submit(
 /// Resubmits a job whose name exists, provided that the definitions match. Requires the compared version, so
 /// that a concurrent change is detected.
 async fn put_if_identical(servers: &Servers, job: &Job, mut request: PutJob) -> Result<WriteResult, Error> {
-    let plan = fetch_plan(servers, job).await?;
+    let plan = fetch_plan(servers, job, &ImageUpdates::default()).await?;
     if !plan.changes.is_empty() {
         return Err(name_taken(job));
     }
@@ -132,6 +134,7 @@ fn print_submission(submission: &Submitted, note: &str, progress: &mut Progress)
     let action = if written.changed { "submitted" } else { "nothing changed" };
     progress.text(&format!("{key}: {action}, version {}{note}", written.version));
     unpinned_line(key, &written.unpinned_images).iter().for_each(|line| progress.line(line));
+    image_lines(key, &written.image_notes).for_each(|line| progress.line(&line));
     if let Some(placement) = &written.placement {
         job_placement_lines(key, placement).iter().for_each(|line| progress.line(line));
     }

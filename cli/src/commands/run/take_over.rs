@@ -40,6 +40,7 @@ pub(super) struct Takeover<'a> {
     /// The compose project name.
     pub project: &'a str,
     pub job: &'a Job,
+    pub images: &'a super::ImageUpdates,
     /// The name of the node on this host.
     pub node: &'a str,
     pub message: &'a str,
@@ -109,7 +110,6 @@ impl Takeover<'_> {
     ) -> Result<Vec<Report>, Abort> {
         let prepared = interrupted.run_until_cancelled(self.prepare(is_resumed, progress)).await;
         let all = prepared.ok_or(Abort::Interrupted)??;
-        let jobs = [self.pin_local_images().await?];
         self.local.save_states(self.project, &all).await?;
         for (name, volume) in adoptions(&all, self.job) {
             self.local.add_alias(&name, &volume).await?;
@@ -133,7 +133,10 @@ impl Takeover<'_> {
         for old in all.iter().filter(|old| holds_name(old, self.job)) {
             self.local.rename(&old.id, &format!("{}-before-minijob", old.state.name)).await?;
         }
-        let submitted = submit(self.servers, &jobs, OnExisting::Update, self.message, progress).await?;
+        // The job gets this node's images, because a newer database image might modify the existing data.
+        let jobs = [self.job.clone()];
+        let submitted =
+            submit(self.servers, &jobs, self.images, OnExisting::Update, self.message, progress).await?;
         let watched = watch(self.servers, &submitted, self.follow, progress, self.stderr);
         let mut reports = interrupted.run_until_cancelled(watched).await.ok_or(Abort::Interrupted)??;
         if let Some(bad) = reports.iter().position(|report| !report.is_success()) {
@@ -173,7 +176,7 @@ impl Takeover<'_> {
         // A group that waits for its dependencies would hide any other reason that it cannot be placed.
         let mut at_once = self.job.clone();
         at_once.groups.values_mut().for_each(|group| group.depends_on.clear());
-        let plan = plan::fetch_plan(self.servers, &at_once).await?;
+        let plan = plan::fetch_plan(self.servers, &at_once, self.images).await?;
         if let Some(waiting) = plan.groups.values().find_map(|group| group.waiting.as_ref()) {
             let message = format!("cannot place {} on {}: {}", self.job.key, self.node, waiting.message);
             return Err(Error::new(Kind::Refused, message).hint(waiting.advice.clone()).into());
@@ -199,16 +202,6 @@ impl Takeover<'_> {
         let is_granted = grant.is_some_and(|value| Namespaces::from_attribute(&value).contains(namespace));
         let refusal = self.job.groups.values().find_map(|group| container::check(namespace, group).err());
         Ok(refusal.filter(|_| !is_granted).map(|refusal| refusal.to_string()))
-    }
-
-    /// Returns the job pinned to the local images, because a newer database image might modify the existing
-    /// data.
-    async fn pin_local_images(&self) -> Result<Job, Error> {
-        let mut job = self.job.clone();
-        for container in job.containers_mut().filter(|container| container.is_pinnable()) {
-            container.digest = self.local.digest(container).await?;
-        }
-        Ok(job)
     }
 
     /// Fails unless the project has running containers and no active job has the same name.

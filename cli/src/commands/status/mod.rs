@@ -5,7 +5,7 @@ pub(super) mod job;
 mod list;
 pub(super) mod monitored;
 
-use proto::error::Kind;
+use proto::error::{Error, Kind};
 use proto::time::now;
 
 use super::target::{self, Target};
@@ -68,6 +68,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             target => target?.0,
         };
         match target {
+            Target::Alloc(_) if args.all => {
+                Err(Error::new(Kind::Invalid, "`--all` applies to a job, not to one allocation").into())
+            }
             Target::Job(job) if out.json => out.write_raw_json(&job.raw),
             Target::Alloc(alloc) if out.json => out.write_raw_json(&alloc.raw),
             Target::Job(job) => job::show(&mut out, &job.view, args.all, now()),

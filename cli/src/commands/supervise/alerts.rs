@@ -80,6 +80,10 @@ impl Args {
                  package ca-certificates"
             ));
         }
+        if self.alerts_timeout.is_some() && self.alerts.is_none() && file.channels.is_empty() {
+            let message = "`--alerts-timeout` has no effect, because no alert channel is defined";
+            return Err(Error::new(Kind::Invalid, message).hint("define channels with `--alerts FILE`"));
+        }
         for job in
             loaded.jobs.iter().filter(|job| file.channels.is_empty() && !job.alerts.channels.is_empty())
         {

@@ -74,7 +74,7 @@ pub struct Args {
     #[command(flatten)]
     pub alerting: alerts::Args,
     /// Print the job file for -- COMMAND instead of running it
-    #[arg(long, requires = "command")]
+    #[arg(long)]
     pub generate: bool,
     #[command(flatten)]
     pub docker: DockerSocket,
@@ -106,6 +106,11 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         return Out::new(global).document(&(usage + &jobspec::jobfile::brief(job))).map(|()| Exit::SUCCESS);
     }
     let loaded = source.read()?;
+    let mut tasks = loaded.jobs.iter().flat_map(|job| job.groups.values()).flat_map(|it| it.tasks.values());
+    if args.inherit_env && !loaded.jobs.is_empty() && tasks.all(|task| task.container().is_some()) {
+        let error = Error::new(Kind::Invalid, "`--inherit-env` applies only to processes, not to containers");
+        return Err(error.hint("set the variables in the file").into());
+    }
     source.consul_settings = source.consul.settings(&loaded)?;
     loaded.print_notes(Stderr::new(global), false);
     warn_ignored_settings(&loaded, Stderr::new(global));
@@ -273,7 +278,7 @@ fn inherited_environment() -> BTreeMap<String, String> {
 
 fn job_source(args: &Args, global: &Global) -> Result<Source, Error> {
     let cwd = std::env::current_dir().ok();
-    let mut command = args.command.job(global, cwd.as_deref(), "supervise")?;
+    let mut command = args.command.job(&args.reading, global, cwd.as_deref(), "supervise")?;
     let (mut consul, mut files) = (args.registry.clone(), args.paths.clone());
     if command.is_none() {
         files = consul.take_file().into_iter().chain(files).collect();

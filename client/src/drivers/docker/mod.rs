@@ -340,6 +340,10 @@ impl Driver for DockerDriver {
         })
     }
 
+    fn local_tag(&self, image: String) -> BoxFuture<'_, Option<proto::wire::v1::LocalTag>> {
+        Box::pin(async move { self.shared.local_tag(&image).await })
+    }
+
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>> {
         Box::pin(self.shared.clone().measure(id))
     }

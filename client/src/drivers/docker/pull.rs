@@ -1,13 +1,18 @@
 //! Obtains the image of a container according to its pull policy.
 
 use bollard::Docker;
+use bollard::query_parameters::ListContainersOptions;
 use proto::model::{Auth, ImageName, Pull};
+use proto::wire::v1::LocalTag;
 use tokio_util::sync::CancellationToken;
 
 use super::error::DockerError;
-use super::images::{ImageError, PullRequest};
-use super::{Shared, lock, namespaces};
+use super::images::{ImageError, PullRequest, registry_digests};
+use super::{Shared, label, lock, namespaces};
 use crate::drivers::{AttemptId, Container};
+
+/// Message fragments with which a registry reports that it does not have an image.
+const GONE_PATTERNS: [&str; 3] = ["manifest unknown", "name unknown", ": not found"];
 
 /// Publishes the progress of a pull until it is dropped.
 struct ShownProgress<'a>(&'a Shared, &'a AttemptId);
@@ -26,6 +31,7 @@ impl Shared {
         container: &Container,
     ) -> Result<(), DockerError> {
         let client = self.daemon.await_client().await?;
+        let container = &self.with_pinned_image(&client, container).await?;
         // A volume that cannot be provided must fail a replacement while the old allocation still runs.
         self.create_named_volumes(&client, id.alloc, container).await?;
         self.check_networks(&client, container).await?;
@@ -34,6 +40,43 @@ impl Shared {
             return Ok(());
         }
         self.pull(&client, id, container, &CancellationToken::new()).await
+    }
+
+    /// Returns what a tag refers to on this node, or `None` if Docker does not respond.
+    pub(super) async fn local_tag(&self, image: &str) -> Option<LocalTag> {
+        let (client, name) = (self.daemon.client().await.ok()?, ImageName::parse(image).ok()?);
+        let Some(found) = self.daemon.optional(client.inspect_image(image).await).ok()? else {
+            return Some(LocalTag::default());
+        };
+        let filters = Some([("label".to_owned(), vec![label::OWNER.to_owned()])].into());
+        let running =
+            client.list_containers(Some(ListContainersOptions { filters, ..Default::default() })).await;
+        let is_running = running.ok()?.iter().any(|container| container.image_id == found.id);
+        Some(LocalTag { digests: registry_digests(&found, &name), id: found.id, is_running })
+    }
+
+    /// Replaces the tag of a container that is pinned to a local image by the image's ID, if the tag has moved.
+    pub(super) async fn with_pinned_image(
+        &self,
+        client: &Docker,
+        container: &Container,
+    ) -> Result<Container, DockerError> {
+        let (tag, mut container) = (&container.settings.image, container.clone());
+        let Some(id) = container.settings.local.as_ref().and_then(|local| local.id.clone()) else {
+            return Ok(container);
+        };
+        if self.daemon.optional(client.inspect_image(tag).await)?.and_then(|it| it.id).as_ref() == Some(&id) {
+            return Ok(container);
+        }
+        if self.daemon.optional(client.inspect_image(&id).await)?.is_none() {
+            return Err(DockerError::Image(ImageError::Rejected(format!(
+                "this version's build of {tag} ({id:.19}) has been removed from the node; build or pull the image, \
+                 and use `minijob run` again"
+            ))));
+        }
+        container.sandbox.iter_mut().for_each(|sandbox| sandbox.settings.image.clone_from(&id));
+        (container.settings.image, container.settings.pull) = (id, Pull::Never);
+        Ok(container)
     }
 
     async fn has_image(&self, client: &Docker, container: &Container) -> Result<bool, DockerError> {
@@ -92,6 +135,16 @@ impl Shared {
                 Ok(())
             }
             Err(ImageError::Unavailable(message)) => Err(self.daemon.mark_unavailable(&message).into()),
+            Err(ImageError::Rejected(text))
+                if settings.digest.is_some() && GONE_PATTERNS.iter().any(|it| text.contains(it)) =>
+            {
+                let job = container.job.strip_prefix("default/").unwrap_or(&container.job);
+                Err(rejected(format!(
+                    "the registry no longer has the pinned digest of {}; deploy the tag's current image with \
+                     `minijob restart {job} --pull` ({text})",
+                    settings.image
+                )))
+            }
             Err(error) => Err(DockerError::Image(error)),
         }
     }

@@ -24,6 +24,9 @@ use crate::drivers::{
 };
 use crate::node::problems::Problem;
 
+/// Additional time for a start per published port. Docker adds firewall rules and a proxy process for each.
+const TIME_PER_PORT: Duration = Duration::from_millis(250);
+
 /// Maximum number of attempts to create a container. Each retry follows a fix, such as pulling the image.
 const MAX_CREATE_ATTEMPTS: u32 = 5;
 
@@ -86,6 +89,7 @@ impl Shared {
             Some(client) => client?,
             None => return Err(DockerError::Canceled),
         };
+        let container = &self.with_pinned_image(&client, container).await?;
         if container.settings.pull == Pull::Always {
             self.pull(&client, &spec.id, container, token).await?;
         }
@@ -132,8 +136,11 @@ impl Shared {
                 result => result?,
             };
             let mut body = create_body(spec, container, &self.owner);
+            let mut stable = label::without_volatile(&body);
+            // The tag and the ID of a pinned image name the same image.
+            stable.image.take_if(|_| container.settings.local.is_some());
             // Docker ties a container to the ID of its sandbox, so a new sandbox requires a new container.
-            let request = label::fingerprint(&(label::without_volatile(&body), &name, sandbox_id));
+            let request = label::fingerprint(&(stable, &name, sandbox_id));
             body.labels.get_or_insert_default().insert(label::REQUEST.to_owned(), request.clone());
             if let Some(found) = found {
                 if label::has_request(&found.inspected, &request)
@@ -236,7 +243,9 @@ impl Shared {
         self.connect_networks(client, docker_id).await?;
         let streams = self.connect_caller(id, docker_id).await?;
         let requested_ms = clock::wall_ms();
-        self.daemon.check(client.start_container(docker_id, None).await)?;
+        let ports = u32::try_from(container.publish.len()).unwrap_or(u32::MAX);
+        let slow_client = client.clone().with_timeout(client.timeout() + TIME_PER_PORT * ports);
+        self.daemon.check(slow_client.start_container(docker_id, None).await)?;
         let missing = || ApiError { status: 500, message: "the container was removed while starting".into() };
         let inspected = self.inspect_container(client, docker_id).await?.ok_or_else(missing)?;
         let pid = inspected.state.as_ref().and_then(|state| u32::try_from(state.pid?).ok()).unwrap_or(0);

@@ -46,7 +46,8 @@ options:
     type: dict
     default: {}
   namespace:
-    description: The job's namespace. Defaults to the context's namespace, or else C(default).
+    description: The job's namespace. Defaults to the context's namespace, or else C(default). A job
+      file that names another namespace is refused.
     type: str
   wait:
     description:

@@ -206,7 +206,9 @@ fn healthcheck_test(reader: &mut Reader<'_>, node: &Node) -> Vec<String> {
 }
 
 pub(super) fn render_container(out: &mut YamlWriter, container: &Container) {
-    match &container.digest {
+    let local =
+        container.local.as_ref().and_then(|local| Some(format!("{} on {}", local.id.as_ref()?, local.node)));
+    match container.digest.as_ref().or(local.as_ref()) {
         Some(digest) => out.text_with_comment("image", &container.image, digest),
         None => out.text("image", &container.image),
     }
@@ -215,7 +217,8 @@ pub(super) fn render_container(out: &mut YamlWriter, container: &Container) {
         None => out.comment("entrypoint: from the image"),
     }
     let (entrypoint, digest) = (container.entrypoint.clone(), container.digest.clone());
-    let plain = Container { entrypoint, digest, ..Container::new(&container.image) };
+    let plain =
+        Container { entrypoint, digest, local: container.local.clone(), ..Container::new(&container.image) };
     if out.should_write(*container != plain) {
         let mut keys = vec!["network", "networks", "name", "anonymous_volumes", "ephemeral", "pull"];
         keys.extend(container.lists().map(|(key, _)| key));

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AlertChange, Authority, DeploymentAction, OperatorToken, Plan, Revocation, SettingChange, Settings,
 };
-use crate::state::images::{self, Digests};
+use crate::state::images::{self, Pins};
 use crate::state::secrets::{DataKey, RestoredSecrets, SealedValue, SecretId};
 
 /// Maximum size of an encoded command. A follower must receive a log entry within one heartbeat interval, and
@@ -126,7 +126,10 @@ pub enum Kind {
         /// Replace all allocations at once instead of rolling.
         at_once: bool,
         /// The current digests. Images that the job no longer uses are ignored.
-        digests: Digests,
+        pins: Pins,
+        /// Also restarts the groups whose images stay the same, like [`Self::RestartJob`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        restart: Option<images::Restart>,
     },
     /// Stops an allocation, unless it is already terminal, and places a new one in its slot.
     RestartAlloc { alloc: AllocId },
@@ -275,14 +278,16 @@ impl Kind {
     #[must_use]
     pub fn without_digests(&self) -> Cow<'_, Self> {
         match self {
-            Self::PutJob { job, expected, message } if !images::pinned_digests(job).is_empty() => {
+            Self::PutJob { job, expected, message }
+                if images::pins(job).values().any(|pin| *pin != images::Pin::default()) =>
+            {
                 let mut job = job.clone();
-                job.containers_mut().for_each(|container| container.digest = None);
+                images::unpin(&mut job);
                 Cow::Owned(Self::PutJob { job, expected: *expected, message: message.clone() })
             }
-            Self::RenewImages { key, at_once, .. } => {
-                let (key, at_once, digests) = (key.clone(), *at_once, Digests::new());
-                Cow::Owned(Self::RenewImages { key, at_once, digests })
+            Self::RenewImages { key, at_once, restart, .. } => {
+                let (key, at_once, restart) = (key.clone(), *at_once, restart.clone());
+                Cow::Owned(Self::RenewImages { key, at_once, pins: Pins::new(), restart })
             }
             Self::PutSecrets { values, no_rollback } => {
                 let mut values = values.clone();

@@ -1,127 +1,185 @@
-//! Resolves image tags to digests. Servers have no container runtime, so a node queries the registry.
+//! Resolves image tags. Servers have no container runtime, so a node queries its Docker daemon and the registry.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use proto::api::jobs::RestartJob;
+use proto::api::jobs::{ImageUpdate, RestartJob};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{AllocId, JobKey, RequestId};
 use proto::model::{Auth, ImageName, Job};
-use proto::view::WriteResult;
+use proto::view::{ImageNote, ImageState, WriteResult};
 use proto::wire::v1::{self, agent_request, agent_response, read_digests};
-use server_core::state::Kind;
-use server_core::state::images::{Digests, pinnable, pinned_digests, resolver_nodes};
+use server_core::state::images::{self, Choice, LocalTag, Lookup, Pins, Restart, Tag};
+use server_core::state::{Kind, passwords};
 
 use super::jobs::with_placement;
 use super::{Call, resolve};
-use crate::cluster::Cluster;
-use crate::sessions::{AgentRequest, Hub};
+use crate::sessions::AgentRequest;
 
 /// How long a submission waits for image digests. Slightly longer than the agent's own timeout.
-const DIGEST_TIMEOUT: Duration = Duration::from_millis(3500);
+const DIGEST_TIMEOUT: Duration = Duration::from_millis(4500);
 /// Maximum nodes asked for a digest, one after another. The first may lack registry credentials.
 const DIGEST_NODES: usize = 3;
 
-/// The result of resolving image tags.
+/// The fields of a [`WriteResult`] that describe the job's images.
 #[derive(Debug, Default)]
-pub(super) struct Resolution {
-    pub(super) resolved: Digests,
-    /// The unresolved images, each with the reason.
-    pub(super) failed: BTreeMap<String, String>,
+pub(super) struct ImageReport {
+    pub unpinned_images: BTreeMap<String, String>,
+    pub image_notes: Vec<ImageNote>,
 }
 
-impl Resolution {
-    /// Merges a node's response for the images that are still unresolved.
-    fn merge(&mut self, mut response: v1::Digests) {
-        for (image, reason) in std::mem::take(&mut self.failed) {
-            let digest = response.resolved.remove(&image);
-            match digest.filter(|digest| ImageName::parse(&format!("{image}@{digest}")).is_ok()) {
-                Some(digest) => drop(self.resolved.insert(image, digest)),
-                None => {
-                    let reason = response.failed.remove(&image).unwrap_or(reason);
-                    self.failed.insert(image, reason);
-                }
-            }
-        }
-    }
-}
-
-/// Resolves images to digests, using the job's credentials where it has any. Images that one node cannot
-/// resolve are tried on the next, which may have access to the registry. Takes at most `DIGEST_TIMEOUT` in
-/// total.
-pub(super) async fn resolve_digests(
-    cluster: &Cluster,
-    hub: &Hub,
-    job: &Job,
-    images: BTreeMap<String, Option<Auth>>,
-) -> Resolution {
-    let no_docker = "no node has a responding Docker daemon and meets the job's constraints";
-    let failed = images.keys().map(|image| (image.clone(), no_docker.to_owned())).collect();
-    let mut resolution = Resolution { resolved: Digests::new(), failed };
-    if images.is_empty() {
-        return resolution;
-    }
-    let deadline = Instant::now() + DIGEST_TIMEOUT;
-    for node in resolver_nodes(&cluster.snapshot(), job, DIGEST_NODES) {
-        let unresolved = images.iter().filter(|(image, _)| resolution.failed.contains_key(*image));
-        let requested = unresolved.map(|(name, auth)| {
-            let auth = auth.clone().map(|Auth { username, password }| v1::Auth { username, password });
-            read_digests::Image { name: name.clone(), auth }
-        });
-        let kind = agent_request::Kind::Digests(v1::ReadDigests { images: requested.collect() });
-        let agent_request = AgentRequest { alloc: AllocId(0), request: RequestId::default(), kind };
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        match tokio::time::timeout(remaining, hub.call(node, &agent_request, remaining)).await {
-            Ok(Ok(agent_response::Kind::Digests(response))) => resolution.merge(response),
-            Ok(Err(error)) => {
-                resolution.failed.values_mut().for_each(|reason| reason.clone_from(&error.message))
-            }
-            Ok(Ok(_)) | Err(_) => {}
-        }
-        if resolution.failed.is_empty() || deadline <= Instant::now() {
-            break;
-        }
-    }
-    resolution
-}
-
-/// Resolves a job's image tags again and deploys any newer images, one allocation at a time or all at once.
-/// Changes nothing if the images are current.
+/// Pins the job's new tags, and those that `update` or `pull: always` moves. The other images get no pin here,
+/// because applying the job copies their current one. Takes at most `DIGEST_TIMEOUT`.
 ///
 /// # Errors
-/// `forbidden`, `not_found`, `refused` if the job is stopped or has no pinnable image, `unavailable` if the
-/// tags cannot be resolved, or an error of [`Cluster::write`].
-pub(super) async fn renew_images(call: Call<'_>, restart: RestartJob) -> Result<WriteResult, Error> {
-    let Call { context, cluster, caller, .. } = call;
-    if let Some(group) = restart.group {
-        let key = JobKey::new(restart.namespace, restart.name);
+/// `refused` if the job must get the registry's image, and the registry does not name one.
+pub(super) async fn pin_images(
+    call: Call<'_>,
+    job: &mut Job,
+    update: &ImageUpdate,
+) -> Result<ImageReport, Error> {
+    if images::all(job).is_empty() {
+        return Ok(ImageReport::default());
+    }
+    images::unpin(job);
+    let state = call.cluster.snapshot();
+    let current = state.jobs.get(&job.key).map(|record| &*record.current().job);
+    // An exported job has its passwords hidden, so restore them for the lookup. If that fails, the write
+    // reports the error.
+    let full = passwords::unredact(job.clone(), current);
+    let tags = images::tags(current, full.as_ref().unwrap_or(job), update);
+    let (pins, report, failure) = choose(call, job, &tags).await;
+    if let Some(error) = failure {
+        return Err(error.hint("the job was not changed; check the image name and the registry"));
+    }
+    images::pin(job, &pins);
+    Ok(report)
+}
+
+/// Returns the changed pins, the report, and the error for an image that had to be resolved.
+async fn choose(call: Call<'_>, job: &Job, tags: &[Tag]) -> (Pins, ImageReport, Option<Error>) {
+    let (mut pins, mut report, mut failure) = (Pins::new(), ImageReport::default(), None);
+    for (tag, lookup) in tags.iter().zip(look_up(call, job, tags).await) {
+        let image = tag.image.clone();
+        let note = match tag.choose(&lookup) {
+            Choice::Keep(note) => note,
+            Choice::Fail(reason) => {
+                failure =
+                    Some(Error::new(ErrorKind::Refused, format!("cannot resolve image {image}: {reason}")));
+                Some((ImageState::Unchecked, format!("cannot check for a newer image: {reason}")))
+            }
+            Choice::Pin(pin) => {
+                if let (true, None, Some(registry)) = (tag.is_new(), &pin.digest, lookup.registry) {
+                    let reason = registry.err().unwrap_or_else(|| "the image was built locally".to_owned());
+                    report.unpinned_images.insert(image.clone(), reason);
+                }
+                let id = pin.digest.as_ref().or(pin.local.as_ref().and_then(|local| local.id.as_ref()));
+                let note = id.filter(|_| !tag.is_new()).map(|id| format!("updating to {id:.19}"));
+                pins.insert(image.clone(), pin);
+                note.map(|message| (ImageState::Updated, message))
+            }
+        };
+        report.image_notes.extend(note.map(|(state, message)| ImageNote { image, state, message }));
+    }
+    (pins, report, failure)
+}
+
+/// Returns what each tag refers to. Tags that one node cannot resolve are tried on the next, which may have
+/// access to the registry.
+async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
+    let no_docker = "no node has a responding Docker daemon and meets the job's constraints";
+    let unresolved =
+        |tag: &Tag| Lookup { registry: tag.needs_registry().then(|| Err(no_docker.to_owned())), local: None };
+    let mut lookups: Vec<Lookup> = tags.iter().map(unresolved).collect();
+    let (state, deadline) = (call.cluster.snapshot(), Instant::now() + DIGEST_TIMEOUT);
+    let nodes = images::resolver_nodes(&state, job, DIGEST_NODES);
+    for (number, &node) in nodes.iter().enumerate() {
+        // The tags of an arbitrary node say nothing about the job.
+        let is_own =
+            number == 0 && (nodes.len() == 1 || images::own_nodes(&state, job).any(|own| own == node));
+        let own_name = state.nodes.get(&node).filter(|_| is_own).map(|node| &node.identity.name);
+        let is_open = |lookup: &Lookup| {
+            matches!(lookup.registry, Some(Err(_))) && !lookup.local.as_ref().is_some_and(LocalTag::is_built)
+        };
+        let open: Vec<_> = tags.iter().zip(&mut lookups).filter(|(_, it)| is_own || is_open(it)).collect();
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if open.is_empty() || remaining.is_zero() {
+            break;
+        }
+        let requested = open.iter().map(|(tag, lookup)| read_digests::Image {
+            name: tag.image.clone(),
+            auth: tag.auth.clone().map(|Auth { username, password }| v1::Auth { username, password }),
+            local_only: lookup.registry.is_none(),
+        });
+        let kind = agent_request::Kind::Digests(v1::ReadDigests { images: requested.collect() });
+        let request = AgentRequest { alloc: AllocId(0), request: RequestId::default(), kind };
+        let response =
+            tokio::time::timeout(remaining, call.context.hub.call(node, &request, remaining)).await;
+        for (tag, lookup) in open {
+            match (&response, &mut lookup.registry) {
+                (Ok(Ok(agent_response::Kind::Digests(found))), _) => {
+                    merge(lookup, &tag.image, found, own_name)
+                }
+                (Ok(Err(error)), Some(Err(reason))) => reason.clone_from(&error.message),
+                _ => {}
+            }
+        }
+    }
+    lookups
+}
+
+/// Adds a node's response for one image. `own_name` is the name of that node, if it is the job's.
+fn merge(lookup: &mut Lookup, image: &str, found: &v1::Digests, own_name: Option<&String>) {
+    let is_valid = |digest: &&String| ImageName::parse(&format!("{image}@{digest}")).is_ok();
+    let resolved = found.resolved.get(image).filter(is_valid).cloned().map(Ok);
+    let answer = resolved.or_else(|| found.failed.get(image).cloned().map(Err));
+    lookup.registry = answer.or(lookup.registry.take());
+    if let (Some(node), Some(local)) = (own_name, found.local.get(image)) {
+        let id = local.id.as_ref().filter(is_valid).cloned();
+        let digests = local.digests.iter().filter(is_valid).cloned().collect();
+        lookup.local = Some(LocalTag { node: node.clone(), id, digests, is_running: local.is_running });
+    }
+}
+
+/// Performs a restart that resolves tags again. With `pull`, that applies to all tags, and only the groups with
+/// a new image restart. Otherwise it applies to the tags with `pull: always`. Returns `None` if there are none.
+///
+/// # Errors
+/// `forbidden`, `not_found`, an error of [`crate::cluster::Cluster::write`], or with `pull`, `refused` if the job
+/// is stopped, has no tag, or has one that cannot be resolved.
+pub(super) async fn renew_images(call: Call<'_>, restart: &RestartJob) -> Result<Option<WriteResult>, Error> {
+    if let (true, Some(group)) = (restart.pull, &restart.group) {
+        let key = JobKey::new(&restart.namespace, &restart.name);
         let message = format!("newer images can be pulled only for the whole job, not for group `{group}`");
         let hint =
             format!("run `minijob restart {key} --pull`; it restarts only the groups whose image changed");
         return Err(Error::new(ErrorKind::Invalid, message).hint(hint));
     }
-    let key = caller.job_key(&restart.namespace, &restart.name)?;
-    let state = cluster.snapshot();
-    let job = resolve::job(&state, caller, &key)?.current().job.clone();
-    let images = pinnable(&job);
-    if images.is_empty() {
+    let key = call.caller.job_key(&restart.namespace, &restart.name)?;
+    let job = match resolve::job(&call.cluster.snapshot(), call.caller, &key) {
+        Err(_) if !restart.pull => return Ok(None),
+        record => record?.current().job.clone(),
+    };
+    let is_pinned_locally = |pin: &images::Pin| pin.local.as_ref().is_some_and(|local| local.is_pinned);
+    let follows_local = images::pins(&job).values().any(is_pinned_locally);
+    let update = ImageUpdate { pull: restart.pull, follows_local, ..ImageUpdate::default() };
+    let mut tags = images::tags(Some(&job), &job, &update);
+    tags.retain(|tag| restart.pull || tag.is_always_pulled());
+    if tags.is_empty() && !restart.pull {
+        return Ok(None);
+    }
+    if tags.is_empty() {
         let message = format!("job `{key}` has no image tag to resolve");
-        let hint = format!(
-            "with `pull: always`, a plain `minijob restart {}` pulls the newest image; an image named by digest never changes",
-            key.name
-        );
+        let hint = "an image named by digest never changes, and with `pull: always` each run pulls its own";
         return Err(Error::new(ErrorKind::Refused, message).hint(hint));
     }
-    let Resolution { resolved: digests, failed } = resolve_digests(cluster, &context.hub, &job, images).await;
-    // Tolerate failures for images that never had a digest, such as those loaded directly on a node.
-    let pinned = pinned_digests(&job);
-    if let Some((image, reason)) =
-        failed.iter().find(|(image, _)| digests.is_empty() || pinned.contains_key(*image))
-    {
-        let message = format!("cannot resolve image {image}: {reason}");
-        return Err(Error::new(ErrorKind::Unavailable, message).hint("nothing was restarted"));
+    let (pins, ImageReport { image_notes, .. }, failure) = choose(call, &job, &tags).await;
+    // A plain restart may be urgent, so it keeps the current image if the registry is down.
+    if let Some(error) = failure.filter(|_| restart.pull) {
+        return Err(error.hint("nothing was restarted"));
     }
-    let kind = Kind::RenewImages { key: key.clone(), at_once: restart.at_once, digests };
-    let result = call.write_job(&key, kind).await?;
-    Ok(with_placement(cluster, &key, result).await)
+    let (at_once, restart) =
+        (restart.at_once, (!restart.pull).then(|| Restart { group: restart.group.clone() }));
+    let result = call.write_job(&key, Kind::RenewImages { key: key.clone(), at_once, pins, restart }).await?;
+    Ok(Some(with_placement(call.cluster, &key, WriteResult { image_notes, ..result }).await))
 }

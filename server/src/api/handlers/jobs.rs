@@ -1,26 +1,24 @@
 //! Submits, stops, lists and shows jobs.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::api::Capability;
 use proto::api::EncodedJob;
-use proto::api::jobs::{GetJob, ListJobs, PutJob, PutJobFile, StopJob};
+use proto::api::jobs::{GetJob, ImageUpdate, ListJobs, PutJob, PutJobFile, StopJob};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, RequestId};
 use proto::model::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Job};
 use proto::view::{JobList, JobStatus, List, Placement, PutItem, WriteResult};
 use server_core::scheduler::check_canaries;
-use server_core::state::{JobRecord, Kind, State, images, passwords};
+use server_core::state::{JobRecord, Kind, State};
 
 use super::blocking::run_blocking;
-use super::images::resolve_digests;
+use super::images::{ImageReport, pin_images};
 use super::stats::add_progress;
 use super::wait::wait_for;
 use super::{Call, Caller, Handler, resolve, secrets};
 use crate::api::views;
 use crate::cluster::Cluster;
-use crate::sessions::Hub;
 
 /// How long the response to a submission waits for the scheduler.
 const PLACEMENT_WAIT: Duration = Duration::from_secs(2);
@@ -54,7 +52,9 @@ impl Handler for PutJobFile {
         for (number, job) in jobs.into_iter().enumerate() {
             let JobKey { namespace, name } = job.key.clone();
             let request = RequestId(call.request.0.wrapping_add(number as u128));
-            let put = PutJob { job: EncodedJob(job), expected_version, message: self.message.clone() };
+            let images = ImageUpdate { pull: self.pull, ..ImageUpdate::default() };
+            let put =
+                PutJob { job: EncodedJob(job), expected_version, message: self.message.clone(), images };
             match put_job(Call { request, ..call }, put).await {
                 Ok(result) => items.push(PutItem { namespace, name, result }),
                 Err(error) => return Err(partial_failure(&items, &name, error)),
@@ -78,26 +78,26 @@ fn partial_failure(done: &[PutItem], name: &str, mut error: Error) -> Error {
 
 /// Submits a job. The result includes the placement if the scheduler finishes within `PLACEMENT_WAIT`.
 ///
-/// Submitting an unchanged job only starts it if it is stopped, and starts its ended services and steps. New
-/// images are pinned to their current digests, which takes at most `DIGEST_TIMEOUT`.
+/// Submitting an unchanged job only starts it if it is stopped, and starts its ended services and steps. Its
+/// images are pinned as [`pin_images`] describes.
 ///
 /// # Errors
 /// `forbidden`, `invalid` or `too_large` if the job fails validation, `conflict` if it is not at the expected
 /// version, a rejection if a canary cannot be placed, or an error of [`Cluster::write`].
 async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
-    let Call { context, cluster, caller, .. } = call;
+    let Call { cluster, caller, .. } = call;
     let mut job = check_job(caller, put.job.0).await?;
     let max = VERSION_MESSAGE_BYTES;
     if put.message.len() > max {
         return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {max} bytes")));
     }
-    let unpinned_images = pin_images(cluster, &context.hub, &mut job).await;
+    let ImageReport { unpinned_images, image_notes } = pin_images(call, &mut job, &put.images).await?;
     let (state, now) = (cluster.snapshot(), cluster.now());
     let job = run_blocking(caller, move || Ok(check_canaries(&state, &job, now).map(|()| job)?)).await?;
     let key = job.key.clone();
     let kind = Kind::PutJob { job: Box::new(job), expected: put.expected_version, message: put.message };
     let result = call.write(kind).await?;
-    Ok(with_placement(cluster, &key, WriteResult { unpinned_images, ..result }).await)
+    Ok(with_placement(cluster, &key, WriteResult { unpinned_images, image_notes, ..result }).await)
 }
 
 /// Parses and validates a job file. `file` is the name shown in errors. Moves the jobs from the default namespace
@@ -115,25 +115,6 @@ pub async fn parse_jobs(caller: &Caller, file: Option<String>, text: String) -> 
         authorize_job(caller, job)?;
     }
     Ok(jobs)
-}
-
-/// Pins the job's new images to their current digests. Returns the images that could not be resolved, each
-/// with the reason.
-async fn pin_images(cluster: &Cluster, hub: &Hub, job: &mut Job) -> BTreeMap<String, String> {
-    if images::all(job).is_empty() {
-        return BTreeMap::new();
-    }
-    let state = cluster.snapshot();
-    let current = state.jobs.get(&job.key).map(|record| &*record.current().job);
-    let mut new = images::carry_over(current, job);
-    // An exported job has its passwords hidden, so restore them for the lookup. If that fails, the write
-    // reports the error.
-    if let Ok(full) = passwords::unredact(job.clone(), current) {
-        new = images::pinnable(&full).into_iter().filter(|(image, _)| new.contains_key(image)).collect();
-    }
-    let resolution = resolve_digests(cluster, hub, job, new).await;
-    images::pin(job, &resolution.resolved);
-    resolution.failed
 }
 
 /// Adds the placement to `result`, after waiting up to `PLACEMENT_WAIT` for the scheduler.

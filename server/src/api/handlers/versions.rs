@@ -5,7 +5,7 @@ use jobspec::validate::ALLOCATIONS_PER_GROUP;
 use proto::api::Capability;
 use proto::api::EncodedJob;
 use proto::api::jobs::{
-    ExportJob, JobHistory, PlanJob, PlanJobFile, RestartJob, RevertJob, ScaleJob, StartJob,
+    ExportJob, ImageUpdate, JobHistory, PlanJob, PlanJobFile, RestartJob, RevertJob, ScaleJob, StartJob,
 };
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::JobKey;
@@ -17,7 +17,7 @@ use server_core::state::images::carry_over;
 use server_core::state::passwords::unredact;
 
 use super::blocking::run_blocking;
-use super::images::renew_images;
+use super::images::{pin_images, renew_images};
 use super::jobs::{check_job, check_priority, parse_jobs, with_placement};
 use super::{Call, Caller, Handler, resolve};
 use crate::api::views;
@@ -128,8 +128,8 @@ impl Handler for StartJob {
 /// `refused` if the job is stopped.
 impl Handler for RestartJob {
     async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
-        if self.pull {
-            return renew_images(call, self).await;
+        if let Some(result) = renew_images(call, &self).await? {
+            return Ok(result);
         }
         let key = call.caller.job_key(&self.namespace, &self.name)?;
         change(call, key, |key| Kind::RestartJob { key, group: self.group, at_once: self.at_once }).await
@@ -152,9 +152,11 @@ async fn change(
 /// # Errors
 /// Any error that submitting the job would cause.
 impl Handler for PlanJob {
-    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<Plan, Error> {
+    async fn handle(self, call: Call<'_>) -> Result<Plan, Error> {
+        let Call { cluster, caller, .. } = call;
         let mut job = check_job(caller, self.job.0).await?;
         job.origin = None;
+        let image_notes = pin_images(call, &mut job, &self.images).await?.image_notes;
         let (state, now) = (cluster.snapshot(), cluster.now());
         carry_over(state.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
         let reader = caller.clone();
@@ -173,7 +175,7 @@ impl Handler for PlanJob {
                 .map(|(_, count)| count)
                 .sum();
             outcome.preempted.retain(|key, _| reader.can_see(key));
-            let mut plan = views::plan(&state, &job, &outcome);
+            let mut plan = Plan { image_notes, ..views::plan(&state, &job, &outcome) };
             plan.preempted.extend((hidden > 0).then(|| ("other jobs".to_owned(), hidden)));
             Ok(plan)
         })
@@ -186,7 +188,8 @@ impl Handler for PlanJobFile {
     async fn handle(self, call: Call<'_>) -> Result<List<Plan>, Error> {
         let mut items = Vec::new();
         for job in parse_jobs(call.caller, self.file, self.job_file).await? {
-            items.push(call.run(PlanJob { job: EncodedJob(job) }).await?);
+            let images = ImageUpdate { pull: self.pull, ..ImageUpdate::default() };
+            items.push(call.run(PlanJob { job: EncodedJob(job), images }).await?);
         }
         let revision = items.iter().map(|item| item.revision).max().unwrap_or_default();
         Ok(List { items, next: None, revision, warnings: Vec::new() })

@@ -7,23 +7,24 @@ use proto::model::ImageName;
 
 use super::{ImageError, Images, PullRequest, credentials};
 
-/// Returns the registry digest of a local image. Returns `None` if the image was built or loaded locally, or
+/// Returns the registry digests of a local image. There is none if the image was built or loaded locally, or
 /// pulled under another name.
-pub fn registry_digest(found: &ImageInspect, name: &ImageName) -> Option<String> {
-    let mut digests = found.repo_digests.iter().flatten().filter_map(|digest| digest.split_once('@'));
-    digests.find(|(repository, _)| *repository == name.familiar()).map(|(_, digest)| digest.to_owned())
+pub fn registry_digests(found: &ImageInspect, name: &ImageName) -> Vec<String> {
+    let digests = found.repo_digests.iter().flatten().filter_map(|digest| digest.split_once('@'));
+    digests.filter(|(repository, _)| *repository == name.familiar()).map(|(_, it)| it.to_owned()).collect()
 }
 
 impl Images {
     /// Queries the registry for the current `sha256:...` digest of an image.
     ///
     /// # Errors
-    /// If the registry cannot be queried, or if the image was built or loaded locally. A registry image with
-    /// the same name would be a different image.
+    /// If the registry cannot be queried, or if an image with a bare name such as `app` was built or loaded
+    /// locally. Docker Hub's image of that name would be unrelated.
     pub async fn digest(&self, client: &Docker, request: &PullRequest) -> Result<String, ImageError> {
         let name = &request.name;
-        if let Ok(found) = client.inspect_image(&name.to_string()).await
-            && registry_digest(&found, name).is_none()
+        if !name.familiar().contains('/')
+            && let Ok(found) = client.inspect_image(&name.to_string()).await
+            && registry_digests(&found, name).is_empty()
         {
             return Err(ImageError::Rejected("the image was built locally, not pulled".into()));
         }

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use credentials::find as find_credentials;
-pub use digest::registry_digest;
+pub use digest::registry_digests;
 pub use error::ImageError;
 pub use progress::Progress;
 use pull::ActivePull;

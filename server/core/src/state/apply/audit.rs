@@ -89,6 +89,7 @@ impl State {
             Kind::RevertJob { key, to: None } => ("job revert", name(key)),
             Kind::RevertJob { key, to: Some(to) } => ("job revert", format!("{} to version {to}", name(key))),
             Kind::RestartJob { key, group, .. } => ("job restart", part(key, group.as_ref())),
+            Kind::RenewImages { key, restart: Some(it), .. } => ("job restart", part(key, it.group.as_ref())),
             Kind::RenewImages { key, .. } => ("job pull", name(key)),
             Kind::ChangeDeployment { key, action, .. } => (deployment_action(*action), name(key)),
             Kind::StartRun { key, parameters, .. } => (if parameters.is_empty() { "job trigger" } else { "job dispatch" }, name(key)),

@@ -115,9 +115,9 @@ impl State {
             Kind::StartJob { key } => self.start_job(&key, &actor, changes),
             Kind::RevertJob { key, to } => self.revert_job(&key, to, actor, changes),
             Kind::RestartJob { key, group, at_once } => {
-                self.restart_job(&key, group.as_deref(), at_once, actor, changes)
+                self.restart_job(&key, group.as_deref(), at_once, &images::Pins::new(), actor, changes)
             }
-            Kind::RenewImages { key, at_once, digests } => self.renew_images(&key, at_once, &digests, actor, changes),
+            Kind::RenewImages { key, at_once, pins, restart } => self.renew_images(&key, at_once, &pins, restart, actor, changes),
             Kind::RestartAlloc { alloc } => self.restart_alloc(alloc, &actor, changes),
             Kind::StartRun { key, parameters, idempotency_key: it } => self.start_run(&key, parameters, it, actor, changes),
             Kind::AdvanceSchedules(steps) => self.advance_schedules(steps, changes),

@@ -8,7 +8,7 @@ use proto::ids::{JobKey, JobVersion};
 use proto::model::{DEFAULT_PRIORITY, Job, Reason};
 
 use super::deployments::Origin;
-use crate::state::images::{self, Digests};
+use crate::state::images::{self, Pins};
 use crate::state::{Changes, JobRecord, Outcome, Rejection, State, VersionRecord, steps};
 
 impl State {
@@ -125,13 +125,14 @@ impl State {
         outcome
     }
 
-    /// Replaces all allocations of a job or of one group, rolling or all at once, with the current secrets.
-    /// Completed batch slots run again.
+    /// Replaces all allocations of a job or of one group, rolling or all at once, with the current secrets
+    /// and `pins`. Completed batch slots run again.
     pub(super) fn restart_job(
         &mut self,
         key: &JobKey,
         group: Option<&str>,
         at_once: bool,
+        pins: &Pins,
         actor: String,
         changes: &mut Changes,
     ) -> Outcome {
@@ -146,9 +147,12 @@ impl State {
         let only = group.as_ref().map(|name| format!(" (group {name})")).unwrap_or_default();
         let text = format!("restarted by {actor}{only}");
         let mut job = record.current().job.as_ref().clone();
-        for (_, spec) in job.groups.iter_mut().filter(|(name, _)| group.as_ref().is_none_or(|it| it == *name))
-        {
-            self.secrets.refresh(&key.namespace, spec);
+        let mut pinned = job.clone();
+        images::pin(&mut pinned, pins);
+        pinned.groups.retain(|name, _| group.as_ref().is_none_or(|it| it == name));
+        for (name, mut spec) in pinned.groups {
+            self.secrets.refresh(&key.namespace, &mut spec);
+            job.groups.insert(name, spec);
         }
         let mut next = self.new_version(Some(&record), job, actor, format!("restarted{only}"));
         if group.is_some() {
@@ -163,22 +167,27 @@ impl State {
         self.update_job(&record, Some((next, Origin::Submit)), Reason::Restarted, &text, changes)
     }
 
-    /// Pins the job to new image digests and deploys the result. Does nothing if no digest changed.
+    /// Pins the job to new image digests and deploys the result. Without `restart`, does nothing if no
+    /// pin changed.
     pub(super) fn renew_images(
         &mut self,
         key: &JobKey,
         at_once: bool,
-        digests: &Digests,
+        pins: &Pins,
+        restart: Option<images::Restart>,
         actor: String,
         changes: &mut Changes,
     ) -> Outcome {
+        if let Some(images::Restart { group }) = restart {
+            return self.restart_job(key, group.as_deref(), at_once, pins, actor, changes);
+        }
         let record = match self.jobs.get(key) {
             None => return Outcome::Rejected(job_not_found(key)),
             Some(record) if record.stopped => return Outcome::Rejected(job_stopped(key, "update")),
             Some(record) => record.clone(),
         };
         let mut job = record.current().job.as_ref().clone();
-        images::pin(&mut job, digests);
+        images::pin(&mut job, pins);
         if job == *record.current().job {
             return self.job_written(key, false);
         }

@@ -3,7 +3,7 @@
 use proto::ids::{JobKey, JobVersion, RequestId};
 use proto::model::{Container, Job, Program, Task};
 
-use crate::state::images::{Digests, pin, pinned_digests};
+use crate::state::images::{Pin, Pins, Restart, pin, pins};
 use crate::state::{Command, Kind, Outcome, read_snapshot, write_snapshot};
 use crate::testing::{World, job};
 
@@ -19,8 +19,8 @@ fn image_job(image: &str) -> Job {
     job
 }
 
-fn digests(image: &str, digest: &str) -> Digests {
-    [(image.to_owned(), digest.to_owned())].into()
+fn digests(image: &str, digest: &str) -> Pins {
+    [(image.to_owned(), Pin { digest: Some(digest.to_owned()), local: None })].into()
 }
 
 /// Returns the job as the servers propose it after resolving the digest.
@@ -43,11 +43,11 @@ fn put(job: Job) -> Kind {
 }
 
 fn renew(digest: &str) -> Kind {
-    Kind::RenewImages { key: key(), at_once: false, digests: digests("web:1", digest) }
+    Kind::RenewImages { key: key(), at_once: false, pins: digests("web:1", digest), restart: None }
 }
 
-fn current_digests(world: &World) -> Digests {
-    pinned_digests(&world.state.jobs.get(&key()).expect("the job").current().job)
+fn current_digests(world: &World) -> Pins {
+    pins(&world.state.jobs.get(&key()).expect("the job").current().job)
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn resubmit_keeps_digest_and_new_image_creates_version() {
     assert_eq!(apply_write(&mut world, put(image_job("web:1"))), (false, 1), "the digest is already pinned");
     assert_eq!(current_digests(&world), digests("web:1", "one"));
     assert_eq!(apply_write(&mut world, put(image_job("web:2"))), (true, 2));
-    assert!(current_digests(&world).is_empty(), "a new tag does not inherit the old digest");
+    assert_eq!(current_digests(&world)["web:2"], Pin::default(), "a new tag does not inherit the old digest");
 }
 
 #[test]
@@ -69,10 +69,24 @@ fn image_update_creates_a_revertible_version() {
     let spec_version = world.state.jobs.get(&key()).expect("the job").current().spec_version["web"];
     assert_eq!(spec_version, JobVersion(2), "the allocations are replaced");
     assert_eq!(current_digests(&world), digests("web:1", "two"));
-    // A submission that resolved the digest before the update does not undo it.
-    assert_eq!(apply_write(&mut world, put(pinned_job("web:1", "one"))), (false, 2));
+    // A submission that chose to keep the image before the update does not undo it.
+    assert_eq!(apply_write(&mut world, put(image_job("web:1"))), (false, 2));
     assert_eq!(apply_write(&mut world, Kind::RevertJob { key: key(), to: Some(JobVersion(1)) }), (true, 3));
     assert_eq!(current_digests(&world), digests("web:1", "one"));
+}
+
+#[test]
+fn submission_and_restart_can_move_the_pin() {
+    let mut world = World::new(1);
+    world.put(pinned_job("web:1", "one"));
+    assert_eq!(apply_write(&mut world, put(pinned_job("web:1", "two"))), (true, 2));
+    let restart = |digest| {
+        let restart = Some(Restart { group: None });
+        Kind::RenewImages { key: key(), at_once: false, pins: digests("web:1", digest), restart }
+    };
+    assert_eq!(apply_write(&mut world, restart("two")), (true, 3), "a restart needs no new image");
+    assert_eq!(apply_write(&mut world, restart("three")), (true, 4));
+    assert_eq!(current_digests(&world), digests("web:1", "three"));
 }
 
 #[test]
@@ -95,8 +109,5 @@ fn snapshot_preserves_digests() {
     let mut bytes = Vec::new();
     write_snapshot(&world.state, &mut bytes).expect("writing to memory succeeds");
     let state = read_snapshot(&mut bytes.as_slice()).expect("readable");
-    assert_eq!(
-        pinned_digests(&state.jobs.get(&key()).expect("the job").current().job),
-        current_digests(&world)
-    );
+    assert_eq!(pins(&state.jobs.get(&key()).expect("the job").current().job), current_digests(&world));
 }

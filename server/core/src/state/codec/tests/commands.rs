@@ -399,8 +399,19 @@ fn operator_command() -> impl Strategy<Value = Kind> {
         key().prop_map(|key| Kind::StartJob { key }),
         (key(), any::<Option<u64>>()).prop_map(|(key, to)| Kind::RevertJob { key, to: to.map(JobVersion) }),
         (key(), any::<bool>()).prop_map(|(key, at_once)| Kind::RestartJob { key, group: None, at_once }),
-        (key(), any::<bool>(), btree_map("[a-z]{1,3}:1", "sha256:[0-9a-f]{4}", 0..3))
-            .prop_map(|(key, at_once, digests)| Kind::RenewImages { key, at_once, digests }),
+        (key(), any::<bool>(), btree_map("[a-z]{1,3}:1", "sha256:[0-9a-f]{4}", 0..3)).prop_map(
+            |(key, at_once, digests)| {
+                let pin = |(image, digest)| {
+                    (image, crate::state::images::Pin { digest: Some(digest), local: None })
+                };
+                Kind::RenewImages {
+                    key,
+                    at_once,
+                    pins: digests.into_iter().map(pin).collect(),
+                    restart: None,
+                }
+            }
+        ),
         (1u64..).prop_map(|alloc| Kind::RestartAlloc { alloc: AllocId(alloc) }),
         (key(), any::<Option<u64>>()).prop_map(|(key, version)| Kind::ChangeDeployment {
             key,

@@ -9,6 +9,7 @@ use proto::error::{Error, Kind};
 
 use crate::commands::{Cli, Command};
 use crate::config::{ArgOrigins, Origin};
+use crate::flags::Flags;
 use crate::global::Global;
 use crate::output::Stderr;
 use crate::{habits, help, usage};
@@ -52,12 +53,20 @@ fn parse_from(argv: &[OsString]) -> Result<Cli, clap::Error> {
     let mut cli = Cli::command().color(usage::color_choice(argv));
     let matches = cli.try_get_matches_from_mut(argv).map_err(|error| usage::improve_error(error, argv))?;
     let mut args = Cli::from_arg_matches(&matches)?;
+    let flags = Flags::new(&cli, &matches);
+    args.flags = flags.clone();
     // The daemons report the source of each setting, which the parsed values do not record.
     let sources = origins(&cli, &matches);
     prefer_context_flag(&mut args.global, &sources);
     match &mut args.command {
         Command::Server(server) => server.flags.origins = sources,
         Command::Agent(agent) => agent.flags.origins = sources,
+        Command::Run(run) => run.reading.flags = flags,
+        Command::Plan(plan) => plan.reading.flags = flags,
+        Command::Validate(validate) => validate.reading.flags = flags,
+        Command::Convert(convert) => convert.reading.flags = flags,
+        Command::Dev(dev) => dev.reading.flags = flags,
+        Command::Supervise(supervise) => supervise.reading.flags = flags,
         _ => {}
     }
     Ok(args)
@@ -94,11 +103,4 @@ fn prefer_context_flag(global: &mut Global, sources: &ArgOrigins) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cli_definition_is_valid() {
-        Cli::command().debug_assert();
-    }
-}
+mod tests;

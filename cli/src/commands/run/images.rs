@@ -1,0 +1,63 @@
+//! Tells the servers when a job should get the image that its tag now refers to, and prints their answer.
+
+use std::collections::BTreeMap;
+
+use import::docker::LocalDocker;
+use proto::api::jobs::ImageUpdate;
+use proto::error::{Error, Kind};
+use proto::ids::JobKey;
+use proto::view::{ImageNote, ImageState};
+
+use crate::config::docker_socket::DockerSocket;
+use crate::files::Loaded;
+use crate::output::{Line, Tone};
+
+/// The image options for each job of a command. By default, all jobs keep their images.
+#[derive(Debug, Default)]
+pub struct ImageUpdates(BTreeMap<JobKey, ImageUpdate>);
+
+impl ImageUpdates {
+    /// Lets the Compose projects follow their local images. `pull` is the flag `--pull`.
+    ///
+    /// # Errors
+    /// [`Kind::Invalid`] if `pull` is set and no job has an image tag.
+    pub async fn new(loaded: &Loaded, pull: bool, socket: &DockerSocket) -> Result<Self, Error> {
+        let (mut updates, mut has_tags) = (BTreeMap::new(), false);
+        let scratch =
+            tempfile::tempdir().ok().filter(|_| !loaded.projects.is_empty() && socket.path().exists());
+        let docker = scratch.as_ref().map(|scratch| LocalDocker::new(&socket.path(), scratch.path()));
+        for job in &loaded.jobs {
+            let follows_local = loaded.compose_jobs.contains(&job.key);
+            let mut update = ImageUpdate { pull, follows_local, ..ImageUpdate::default() };
+            let tasks = job.groups.values().flat_map(|group| group.tasks.values());
+            for container in tasks.filter_map(|task| task.container()).filter(|it| it.is_pinnable()) {
+                has_tags = true;
+                // The CLI needs no Docker daemon, so an error means only that this host has no such image.
+                if let Some(docker) = docker.as_ref().filter(|_| follows_local)
+                    && let Ok(Some(digest)) = docker.digest(container).await
+                {
+                    update.client_digests.insert(container.image.clone(), digest);
+                }
+            }
+            updates.insert(job.key.clone(), update);
+        }
+        if pull && !has_tags {
+            let message = "`--pull` has no effect, because no task has an `image` with a tag";
+            return Err(Error::new(Kind::Invalid, message).hint("remove the flag"));
+        }
+        Ok(Self(updates))
+    }
+
+    #[must_use]
+    pub fn of(&self, job: &JobKey) -> ImageUpdate {
+        self.0.get(job).cloned().unwrap_or_default()
+    }
+}
+
+/// Returns one line for each note.
+pub fn image_lines<'n>(job: &'n JobKey, notes: &'n [ImageNote]) -> impl Iterator<Item = Line> + 'n {
+    notes.iter().map(move |ImageNote { image, state, message }| {
+        let tone = if *state == ImageState::Updated { Tone::Plain } else { Tone::Warn };
+        Line::new(tone, format!("{job}: {image}: {message}"))
+    })
+}
