@@ -336,6 +336,13 @@ fn drains(history: &mut History) {
     let other = NodeId(if home == NodeId(100) { 102 } else { 100 });
     history.apply(16, Kind::DrainNode { node: other, step: begin(None, "") });
     history.apply(17, Kind::DrainNode { node: other, step: DrainStep::Cancel });
+    let tidy =
+        history.state.jobs.get(&JobKey::new("default", "tidy")).and_then(|it| it.occupant_of("tidy", 0));
+    // The job is not healthy yet, so this is rejected.
+    history.apply(
+        90,
+        Kind::Rebalance { moves: vec![(tidy.expect("the job is placed"), other)], allow_downtime: true },
+    );
     let step = begin(Some(Duration::from_secs(600)), "new kernel");
     history.apply(18, Kind::DrainNode { node: home, step });
     history.apply_internal(Kind::DrainNode { node: home, step: DrainStep::Advance });

@@ -198,6 +198,8 @@ fn describe(world: &World, decision: &Decision, after: &World) -> Vec<String> {
         RolloutStep::CrashLoop(alloc) => format!("fail the crash loop of {alloc}"),
         RolloutStep::GiveUpRun(run) => format!("give up run {run} of {}", step.job),
         RolloutStep::Move(node, _) => format!("move {} to {node}", step.job),
+        RolloutStep::CompleteMove(id) => format!("{} has moved", name(*id)),
+        RolloutStep::FailRebalance(reason) => format!("cancel the moves of {}: {reason}", step.job),
         RolloutStep::Promote => format!("promote version {} of {}", step.version, step.job),
         RolloutStep::Succeed => format!("version {} of {} is stable", step.version, step.job),
         RolloutStep::Block(blocked) => {

@@ -11,7 +11,15 @@ use crate::world::World;
 
 type Situation = (&'static str, fn(&World, &Event<'_>) -> bool);
 
-pub const SITUATIONS: [Situation; 13] = [
+pub const SITUATIONS: [Situation; 15] = [
+    (
+        "a rebalance moves several copies",
+        |_, event| matches!(event, Event::Rebalanced { result, .. } if result.moves.len() > 1),
+    ),
+    ("a deployment cancels a rebalance", |world, event| {
+        matches!(event, Event::Accepted { command: Command::Run(_), .. })
+            && world.moves().moves.iter().any(|it| it.message.contains("new version"))
+    }),
     ("a rollback restores a higher count", |world, event| {
         matches!(event, Event::RolledBack { failed }
             if failed.groups[WEB].count < world.history.current().groups[WEB].count)

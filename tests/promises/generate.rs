@@ -45,7 +45,12 @@ pub fn script(seed: u64) -> Script {
         Generator { random, nodes, shape, releases: [Release::FIRST; 2], serial: 0, follow_ups: Vec::new() };
     let first_counts = [generator.random.pick(&[1, 2, 3, 3, 3]), generator.random.pick(&[1, 2])];
     let length = 4 + generator.random.below(9);
-    Script { nodes, shape, first_counts, steps: (0..length).map(|_| generator.step()).collect() }
+    let mut script =
+        Script { nodes, shape, first_counts, steps: (0..length).map(|_| generator.step()).collect() };
+    if matches!(seed % 8, 1 | 7) {
+        crate::rebalance::insert_into(&mut script, |limit| generator.random.below(limit));
+    }
+    script
 }
 
 fn shape(random: &mut Random) -> Shape {

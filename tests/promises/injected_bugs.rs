@@ -32,6 +32,8 @@ pub enum Bug {
     EndsMaintenanceAtOnce,
     /// Alerts stay off for a day after a drain, whatever the user has asked for.
     ProlongsMaintenance,
+    /// A rebalance stops the old copy when it places the new one.
+    StopsBeforeMove,
     /// `deployment pause` succeeds without an effect.
     IgnoresPause,
     /// The status does not mention the copies that are missing.
@@ -51,6 +53,7 @@ const BUGS: [(&str, Bug); promises::ALL.len()] = [
     ("promotion", Bug::PromotesByItself),
     ("quiet_maintenance", Bug::EndsMaintenanceAtOnce),
     ("maintenance_timeout", Bug::ProlongsMaintenance),
+    ("rebalance", Bug::StopsBeforeMove),
     ("pause", Bug::IgnoresPause),
     ("unavailable_nodes", Bug::HidesMissingCopies),
     ("single_writer", Bug::IgnoresUnknownCopies),
@@ -67,6 +70,7 @@ impl Bug {
             Self::IgnoresMaxParallel => layout != Layout::DynamicPort,
             Self::PromotesByItself => script.shape.canary == Canary::Manual,
             Self::EndsMaintenanceAtOnce | Self::ProlongsMaintenance => true,
+            Self::StopsBeforeMove => has(|it| matches!(it, Action::Rebalance { .. })),
             Self::IgnoresPause => has(|it| *it == Action::Command(script::Command::Pause)),
             Self::FailsOnNodeLoss | Self::HidesMissingCopies => {
                 layout != Layout::DynamicPort && has(|it| matches!(it, Action::Disconnect(_)))
@@ -117,6 +121,13 @@ impl Bug {
             ) => {
                 let seconds = if self == Self::ProlongsMaintenance { 24 * 3600 } else { 1 };
                 *maintenance_timeout = Some(std::time::Duration::from_secs(seconds));
+                state.apply(command)
+            }
+            (Self::StopsBeforeMove, Kind::ApplyPlan(plan)) => {
+                let pending = state.jobs.iter().flat_map(|(_, record)| record.rebalance.pending());
+                let reason = proto::model::StopReason::Rebalanced;
+                plan.stops
+                    .extend(pending.map(|(alloc, _)| server_core::state::PlanStop { alloc: *alloc, reason }));
                 state.apply(command)
             }
             (Self::IgnoresPause, Kind::ChangeDeployment { action: DeploymentAction::Pause, .. }) => {

@@ -23,6 +23,7 @@ mod injected_bugs;
 mod job;
 mod maintenance;
 mod promises;
+mod rebalance;
 mod restore;
 mod runner;
 mod script;

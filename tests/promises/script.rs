@@ -35,6 +35,10 @@ pub enum Action {
     Disconnect(usize),
     Reconnect(usize),
     ElectLeader,
+    /// If it waits for its moves, a second rebalance follows.
+    Rebalance {
+        waits: bool,
+    },
     /// Ends all faults, promotes or resumes a deployment that waits for the user, and waits until nothing changes.
     Recover,
 }
@@ -109,6 +113,9 @@ impl Action {
             Self::Disconnect(node) => format!("# n{node} loses its connection"),
             Self::Reconnect(node) => format!("# n{node} returns"),
             Self::ElectLeader => "# another server becomes the leader".into(),
+            Self::Rebalance { waits } => {
+                format!("minijob rebalance{}", if *waits { "" } else { " --detach" })
+            }
             Self::Recover => "# all faults end, and the user promotes or resumes if needed".into(),
         }
     }

@@ -157,6 +157,7 @@ impl World {
             Action::Reconnect(node) if !self.nodes[node].is_reachable() => self.register(node),
             Action::Uncordon(_) | Action::Disconnect(_) | Action::Reconnect(_) => {}
             Action::ElectLeader => self.elect_leader(),
+            Action::Rebalance { waits } => self.rebalance(waits),
             Action::Recover => self.recover(),
         }
         self.settle();

@@ -62,6 +62,7 @@ impl Count {
             RolloutReason::Drain => step.before.nodes.is_draining(old.node),
             RolloutReason::Deployment => old.spec_version != new.spec_version,
             RolloutReason::Template => old.tasks.iter().any(|task| task.templates_changed),
+            RolloutReason::Rebalance => record.rebalance.moves.contains_key(&old.id),
         });
         ensure(INVARIANT, has_cause && matches!(step.command.kind, Kind::ApplyPlan(_)), || {
             format!("{} (alloc {}) is a replacement without its cause {cause:?}", new.name(), new.id.0)

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use proto::api::cluster::ListServers;
 use proto::api::grpc::Prepared;
-use proto::api::jobs::{ExportJob, GetAlloc, GetJob, GetRun, JobHistory, ListJobs, ListRuns};
+use proto::api::jobs::{ExportJob, GetAlloc, GetJob, GetRebalance, GetRun, JobHistory, ListJobs, ListRuns};
 use proto::api::nodes::ListNodes;
 use proto::api::{DurationParam, Mode, Operation};
 use proto::error::{Error, Kind};
 use proto::ids::{JobKey, Revision};
-use proto::view::{AllocView, Export, History, JobList, JobStatus, NodeList, RunList, RunView, ServerList};
+use proto::view::{
+    AllocView, Export, History, JobList, JobStatus, NodeList, RebalanceView, RunList, RunView, ServerList,
+};
 use proto::wire::v1;
 use serde::de::DeserializeOwned;
 
@@ -87,6 +89,12 @@ pub async fn servers(servers: &Servers) -> Result<Document<ServerList>, Error> {
 pub async fn nodes(servers: &Servers, after: Option<Revision>) -> Result<Document<NodeList>, Error> {
     let (wait, revision) = wait_params(after);
     servers.fetch_with_wait(&ListNodes { wait, revision, ..ListNodes::default() }, wait).await
+}
+
+/// Lists the moves in all namespaces, once the state passes the revision `after` or [`MAX_WAIT`] elapses.
+pub async fn rebalance(servers: &Servers, after: Revision) -> Result<RebalanceView, Error> {
+    let (wait, revision) = wait_params(Some(after));
+    Ok(servers.fetch_with_wait(&GetRebalance { namespace: String::new(), wait, revision }, wait).await?.view)
 }
 
 /// Fetches the status of a job. With `after`, blocks until the state passes that revision or [`MAX_WAIT`]

@@ -24,6 +24,7 @@ mod members;
 mod node;
 mod operator;
 mod plan;
+mod rebalance;
 mod registrator;
 mod restart;
 mod revert;
@@ -116,7 +117,10 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
     ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
     ("Job files", &["validate", "plan", "convert", "export", "schema"]),
     ("Debugging", &["ui", "logs", "why", "events", "audit", "alloc", "exec", "signal", "uptime"]),
-    ("Cluster", &["node", "join-token", "alert", "volume", "operator", "token", "whoami", "context"]),
+    (
+        "Cluster",
+        &["node", "rebalance", "join-token", "alert", "volume", "operator", "token", "whoami", "context"],
+    ),
     ("Setup", &["dev", "up", "down", "server", "agent", "supervise", "registrator"]),
     ("Other", &["completion", "man", "version"]),
 ];
@@ -188,6 +192,8 @@ pub enum Command {
     Alloc(alloc::Args),
     /// List, inspect, cordon and drain nodes
     Node(node::Args),
+    /// Move allocations to spread copies and load over the nodes
+    Rebalance(rebalance::Args),
     /// Create, list and revoke the tokens with which agents join
     JoinToken(join_token::Args),
     /// List, move, release or delete node-local volumes
@@ -261,6 +267,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Supervise(args) => supervise::main(&args, global),
         Command::Why(args) => why::main(&args, &in_context()?),
         Command::Uptime(args) => uptime::main(&args, &in_context()?),
+        Command::Rebalance(args) => rebalance::main(&args, &in_context()?),
         Command::Alert(args) => alert::main(&args, &in_context()?),
         Command::Alloc(args) => alloc::main(&args, &in_context()?),
         Command::JoinToken(args) => join_token::main(&args, &in_context()?),

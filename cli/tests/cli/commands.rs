@@ -504,7 +504,11 @@ fn nodes_can_be_cordoned_uncordoned_and_purged() {
         "n1: cordoned; existing allocations keep running, and no new ones are placed; to reboot it without alerts, run `minijob node drain n1`\n",
     );
     assert_requested(&server, r#"CordonNode {"name":"n1"}"#);
-    assert_output(&server, &["node", "uncordon", "n1"], "n1: uncordoned\n");
+    assert_output(
+        &server,
+        &["node", "uncordon", "n1"],
+        "n1: uncordoned; `minijob rebalance` moves running allocations to it\n",
+    );
     assert_output(&server, &["node", "purge", "n1"], "n1: purged\n");
     assert_output(&server_without_changes(), &["node", "cordon", "n1"], "n1: already cordoned\n");
     assert_output(&server_without_changes(), &["node", "uncordon", "n1"], "n1: was not cordoned\n");

@@ -10,8 +10,8 @@ use super::{DurationParam, EncodedJob};
 use crate::ids::{JobVersion, Revision};
 use crate::view::{
     AllocView, DeploymentList, DeploymentView, Explanation, Export, History, JobList, JobStatus, List, Plan,
-    PutItem, RunList, RunView, ScrapeGroup, ServiceView, SignalResult, StartedRun, UptimeList, VolumeList,
-    WriteResult,
+    PutItem, RebalanceView, RunList, RunView, ScrapeGroup, ServiceView, SignalResult, StartedRun, UptimeList,
+    VolumeList, WriteResult,
 };
 
 /// When a submission moves a job to the images that its tags now refer to. By default, only `pull: always` does.
@@ -154,6 +154,24 @@ operations! {
             /// of a request that has succeeded.
             expected_version: Option<JobVersion>,
         }
+    }
+
+    /// Move allocations to spread copies and load over the nodes
+    Rebalance -> RebalanceView, Needs(Submit), LeaderWrite, post "/v1/rebalance" {
+        query { namespace: String }
+        body + request_id {
+            /// The jobs that may move, as `name` or `namespace/name`. Defaults to all jobs that a list would show.
+            #[serde(default)] jobs: Vec<String>,
+            /// Also moves the services that are interrupted by a move.
+            #[serde(default)] allow_downtime: bool,
+            /// Returns the moves without making them.
+            #[serde(default)] dry_run: bool,
+        }
+    }
+
+    /// List the moves of each job's latest rebalance
+    GetRebalance -> RebalanceView, Needs(Read), LeaderRead, get "/v1/rebalance" {
+        query { namespace: String, wait: Option<DurationParam>, revision: Revision }
     }
 
     /// Explain the state of a job, allocation or node

@@ -53,6 +53,8 @@ pub enum StopReason {
     TemplateChanged,
     /// The allocation was about to start after a restore, but a newer one may run in its slot.
     Restored,
+    /// `minijob rebalance` moves the slot to another node.
+    Rebalanced,
 }
 
 impl StopReason {

@@ -33,6 +33,7 @@ named_enum! {
         Drained = "drained",
         Abandoned = "abandoned",
         TemplateChanged = "refreshed",
+        Rebalanced = "rebalanced",
         // The end of a run. See `RunStatus`.
         Succeeded = "succeeded",
         Failed = "failed",
@@ -111,6 +112,7 @@ impl From<StopReason> for Reason {
             StopReason::Abandoned => Self::Abandoned,
             StopReason::TemplateChanged => Self::TemplateChanged,
             StopReason::Restored => Self::Restored,
+            StopReason::Rebalanced => Self::Rebalanced,
         }
     }
 }

@@ -12,6 +12,7 @@ mod job_details;
 mod loss;
 mod members;
 mod nodes;
+mod rebalance;
 mod run_records;
 mod secrets;
 mod settings;
@@ -33,6 +34,7 @@ pub use nodes::{
     DrainBlocker, DrainView, HostUsage, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList,
     ServerView, SlotView, VolumeList, VolumeView,
 };
+pub use rebalance::{LeftAlloc, MoveStatus, MoveView, RebalanceView};
 pub use run_records::{RunList, RunView, StartedRun};
 use schemars::JsonSchema;
 pub use secrets::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite};
@@ -152,7 +154,8 @@ pub struct JobStatus {
     /// For a colocated job: its node, and whether the job fails over to another node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub colocation: Option<String>,
-    /// The node conditions that affect the job, such as an unreachable registry.
+    /// The node conditions that affect the job, such as an unreachable registry, and the services whose copies all
+    /// share a node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The job's allocations that run on a connected node, but that the servers do not know, as after a restore.

@@ -11,6 +11,7 @@ mod fences;
 mod hostile_input;
 mod membership;
 mod node_lost;
+mod rebalance;
 mod server_crash;
 mod settings;
 mod snapshot;

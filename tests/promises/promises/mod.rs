@@ -7,6 +7,7 @@ mod healthy_minimum;
 mod maintenance;
 mod pause;
 mod promotion;
+mod rebalance;
 mod requests;
 mod rollbacks;
 mod single_writer;
@@ -14,6 +15,7 @@ mod unavailable_nodes;
 
 use minijob::Report;
 use proto::model::Alert;
+use proto::view::RebalanceView;
 
 use crate::agents::Copy;
 use crate::commands::Following;
@@ -54,6 +56,11 @@ pub enum Event<'a> {
     },
     /// The servers have decided to stop a copy.
     StopDecided(&'a Copy),
+    /// A rebalance of a healthy job has ended without a fault or another command, and a second one has begun.
+    Rebalanced {
+        result: &'a RebalanceView,
+        second: &'a RebalanceView,
+    },
     /// All faults have ended long ago.
     Recovered,
     /// An agent has started a copy after a restore.
@@ -69,7 +76,7 @@ pub struct Promise {
     pub check: fn(&World, &Event<'_>) -> Result<(), String>,
 }
 
-pub const ALL: [Promise; 12] = [
+pub const ALL: [Promise; 13] = [
     Promise { name: "requests", check: requests::check },
     Promise { name: "exit_codes", check: exit_codes::check },
     Promise { name: "rollbacks", check: rollbacks::check },
@@ -79,6 +86,7 @@ pub const ALL: [Promise; 12] = [
     Promise { name: "promotion", check: promotion::check },
     Promise { name: "quiet_maintenance", check: maintenance::is_quiet },
     Promise { name: "maintenance_timeout", check: maintenance::times_out },
+    Promise { name: "rebalance", check: rebalance::check },
     Promise { name: "pause", check: pause::check },
     Promise { name: "unavailable_nodes", check: unavailable_nodes::check },
     Promise { name: "single_writer", check: single_writer::check },

@@ -102,7 +102,7 @@ fn set_eligibility(node: &str, eligible: bool, global: &Global) -> Result<Exit, 
                 "{node}: cordoned; existing allocations keep running, and no new ones are placed; to reboot it without alerts, run `minijob node drain {node}`"
             )
         }
-        (true, true) => format!("{node}: uncordoned"),
+        (true, true) => format!("{node}: uncordoned; `minijob rebalance` moves running allocations to it"),
         (false, false) => format!("{node}: already cordoned"),
         (false, true) => format!("{node}: was not cordoned"),
     };

@@ -264,6 +264,7 @@ pub(crate) fn reported_halts<'s>(
 pub(crate) fn halt_message(record: &JobRecord, group: &str, halt: &Halt) -> String {
     let purpose = match halt.cause {
         RolloutReason::Drain => "move off a draining node",
+        RolloutReason::Rebalance => "be rebalanced",
         RolloutReason::Deployment => "be updated",
         RolloutReason::Template => "be restarted for a changed template",
     };

@@ -43,7 +43,10 @@ pub(super) fn find_node(
     let Some(whole) = whole_job(state, record, (&diffs[at].group, cause), cache) else {
         return Search::Found(record.node);
     };
-    let slot = whole_slot(record);
+    let mut slot = whole_slot(record);
+    if cause == MoveCause::Rebalance {
+        slot.only = record.rebalance.pending().next().map(|(_, it)| it.to);
+    }
     let mut still_fits = |node: &NodeId| {
         let rest = merge(state, record, &whole.group, &missing(state, record, *node, &[]), cache);
         rest.zip(capacity.table.index_of(*node)).is_some_and(|(rest, row)| rest.fits(state, row, capacity))
@@ -55,6 +58,11 @@ pub(super) fn find_node(
     };
     let Some(node) = record.node.filter(|node| cause == MoveCause::Start && still_fits(node)).or_else(best)
     else {
+        if cause == MoveCause::Rebalance {
+            diffs.iter_mut().for_each(|diff| diff.deferred.clear());
+            diffs[at].steps.push(super::target_unavailable(state, &slot));
+            return Search::Found(record.node);
+        }
         if diffs.iter().all(|diff| diff.deferred.is_empty()) {
             return Search::Stays(record.node);
         }

@@ -17,6 +17,7 @@ mod precedence;
 mod preemption;
 mod queue;
 mod ranges;
+mod rebalance;
 mod reconcile;
 mod reservation;
 mod scheduler_state;
@@ -34,6 +35,7 @@ pub use maintenance::awaited_maintenance;
 pub use one_off::{OneOffPlacement, active_groups, place_one_off};
 pub use precedence::Precedence;
 pub use queue::SchedulingQueue;
+pub use rebalance::{RebalancePlan, plan_rebalance, shared_node_warnings};
 pub use scheduler_state::SchedulerState;
 pub use simulate_loss::{GroupLoss, Loss, simulate_loss};
 pub use system::{DesiredSlots, desired_slots};
@@ -44,7 +46,7 @@ use std::sync::Arc;
 use proto::ids::{JobKey, JobVersion, NodeId};
 use proto::time::Timestamp;
 
-use crate::state::{JobRecord, PlanItem, PlanStep, PlanStop, PlanWait, RolloutReason, State};
+use crate::state::{JobRecord, PlanItem, PlanStep, PlanStop, PlanWait, RolloutReason, RolloutStep, State};
 use capacity::ProposedCapacity;
 use colocation::Search;
 use filter::Request;
@@ -157,16 +159,26 @@ fn add_preemptions(state: &State, stops: Vec<PlanStop>, decision: &mut Decision)
 /// Adds the changes of `diff` that need no node.
 fn add_changes(state: &State, record: &JobRecord, diff: &GroupDiff, decision: &mut Decision) {
     decision.plan.updates.extend(&diff.update);
-    decision.plan.steps.extend(diff.steps.iter().map(|step| PlanStep {
-        job: record.key.as_ref().clone(),
-        version: record.current().version,
-        seen: state.revision,
-        step: step.clone(),
-    }));
+    decision.plan.steps.extend(diff.steps.iter().map(|step| plan_step(state, record, step.clone())));
     if let Some(due) = diff.wake_at {
         let at = decision.wake_at.entry(record.key.as_ref().clone()).or_insert(due);
         *at = due.min(*at);
     }
+}
+
+fn plan_step(state: &State, record: &JobRecord, step: RolloutStep) -> PlanStep {
+    PlanStep {
+        job: record.key.as_ref().clone(),
+        version: record.current().version,
+        seen: state.revision,
+        step,
+    }
+}
+
+/// Returns the step that cancels a rebalance, because `slot` does not fit on its new node.
+fn target_unavailable(state: &State, slot: &SlotRequest) -> RolloutStep {
+    let node = slot.only.map(|node| crate::format::node_name(state, node)).unwrap_or_default();
+    RolloutStep::FailRebalance(format!("node {node} is no longer available or has no room"))
 }
 
 /// Returns whether a blocked job may now fit on one of `freed_nodes`.
@@ -234,7 +246,13 @@ fn place_group<'s>(
         let Some(mut request) = request else { continue };
         left.placed.iter().for_each(|node| request.constraints.record_placement(state, *node));
         let placer = Placer { state, record, request, capacity, cache, result: PlacementResult::default() };
-        let PlacementResult { filled, replacing, details, unplaced, message } = placer.place(slots, scores);
+        let PlacementResult { filled, replacing, details, mut unplaced, message } =
+            placer.place(slots, scores);
+        let canceled = unplaced.extract_if(.., |slot| slot.is_rebalanced()).last();
+        decision
+            .plan
+            .steps
+            .extend(canceled.map(|slot| plan_step(state, record, target_unavailable(state, &slot))));
         left.placed.extend(details.iter().map(|item| item.node));
         decision.placements.extend(details);
         let fallback = Some(version).filter(|version| *version != current.version);
@@ -271,13 +289,19 @@ fn place_group<'s>(
         reasons.push(explain::explain_unplaced(state, &request, capacity));
     }
     reasons.dedup();
-    let message = reasons.join("; ");
-    let before = record.group(&diff.group).and_then(|group| group.wait.as_ref());
-    if before.map_or(("", 0), |wait| (wait.message.as_str(), wait.count)) != (message.as_str(), count) {
-        let (job, group) = (key.clone(), diff.group.clone());
-        decision.plan.waits.push(PlanWait { job, version: current.version, group, count, message });
-    }
+    decision.plan.waits.extend(changed_wait(record, &diff.group, count, reasons.join("; ")));
     left
+}
+
+/// Returns the report that `count` allocations of a group wait, unless the state has it already.
+fn changed_wait(record: &JobRecord, group: &str, count: u32, message: String) -> Option<PlanWait> {
+    let before = record.group(group).and_then(|group| group.wait.as_ref());
+    (before.map_or(("", 0), |wait| (wait.message.as_str(), wait.count)) != (message.as_str(), count)).then(
+        || {
+            let (job, version) = (record.key.as_ref().clone(), record.current().version);
+            PlanWait { job, version, group: group.to_owned(), count, message }
+        },
+    )
 }
 
 #[cfg(test)]

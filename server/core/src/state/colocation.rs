@@ -27,6 +27,7 @@ pub enum MoveCause {
     Constraints,
     /// The node cannot start the tasks of a group.
     StartFailure,
+    Rebalance,
 }
 
 impl JobRecord {

@@ -133,6 +133,8 @@ pub enum Kind {
     },
     /// Stops an allocation, unless it is already terminal, and places a new one in its slot.
     RestartAlloc { alloc: AllocId },
+    /// Moves each allocation to the given node through a rollout.
+    Rebalance { moves: Vec<(AllocId, NodeId)>, allow_downtime: bool },
     /// Creates a run of a periodic or parameterized job at a user's request.
     StartRun {
         key: JobKey,

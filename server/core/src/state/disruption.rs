@@ -17,7 +17,7 @@ pub struct Disruption {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DisruptionKind {
-    /// A deployment, a restart, a template change or a lower count.
+    /// A deployment, a restart, a template change, a rebalance or a lower count.
     Requested,
     /// The allocation was lost with this node.
     NodeLost(NodeId),
@@ -40,6 +40,7 @@ impl DisruptionKind {
                 Reason::Replaced | Reason::Restarted | Reason::TemplateChanged | Reason::ScaledDown => {
                     Self::Requested
                 }
+                Reason::Rebalanced => Self::Requested,
                 Reason::Preempted => Self::Preempted,
                 Reason::Drained => Self::Drained,
                 _ => Self::Other,

@@ -32,6 +32,7 @@ mod nodes;
 pub mod passwords;
 mod plan;
 mod ports;
+mod rebalance;
 mod records;
 mod reschedule_pause;
 mod role;
@@ -84,6 +85,7 @@ pub use plan::{
     RunnerUp, SlotRange,
 };
 pub use ports::Ports;
+pub use rebalance::{Move, Obstacle, Rebalance};
 pub use records::MIN_HEALTHY_TIME;
 pub use records::{Alloc, FailedSlot, GroupState, JobRecord, NodeRecord, Restarting, VersionRecord, Wait};
 pub use reschedule_pause::ReschedulePause;

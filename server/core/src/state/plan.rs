@@ -156,6 +156,10 @@ pub enum RolloutStep {
     GiveUpRun(u64),
     /// The colocated job stops, and then starts on this node.
     Move(NodeId, super::MoveCause),
+    /// The rebalance has replaced this allocation.
+    CompleteMove(AllocId),
+    /// The remaining moves of the rebalance are canceled, for the given reason.
+    FailRebalance(String),
 }
 
 /// An in-place update: the allocation moves to a newer job version without a restart.

@@ -76,6 +76,8 @@ pub struct JobRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Arc<proto::model::Origin>>,
     pub runs: super::Runs,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rebalance: super::Rebalance,
 }
 
 /// Maps a group name and a slot index to an allocation.

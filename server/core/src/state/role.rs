@@ -33,6 +33,7 @@ pub enum RolloutReason {
     /// A new version, including a restart of the job.
     Deployment,
     Template,
+    Rebalance,
 }
 
 impl RolloutReason {
@@ -43,6 +44,7 @@ impl RolloutReason {
             Self::Drain => StopReason::Drained,
             Self::Deployment => StopReason::Replaced,
             Self::Template => StopReason::TemplateChanged,
+            Self::Rebalance => StopReason::Rebalanced,
         }
     }
 }
@@ -97,6 +99,7 @@ impl State {
             RolloutReason::Drain => self.nodes.is_draining(alloc.node),
             RolloutReason::Deployment => !record.current().has_spec_of(alloc),
             RolloutReason::Template => alloc.tasks.iter().any(|task| task.templates_changed),
+            RolloutReason::Rebalance => record.rebalance.target_of(alloc.id).is_some(),
         }
     }
 

@@ -23,6 +23,7 @@ mod loss_cache;
 mod members;
 mod nodes;
 mod one_off;
+mod rebalance;
 mod reschedule_pause;
 mod resolve;
 mod runs;

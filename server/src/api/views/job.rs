@@ -17,7 +17,7 @@ use server_core::health::{
     GroupCounts, JobHealth, RescheduleInfo, deployment_view, group_counts, is_current, job_health, live,
     waiting,
 };
-use server_core::scheduler::{advice, desired_slots};
+use server_core::scheduler::{advice, desired_slots, shared_node_warnings};
 use server_core::state::images::all;
 use server_core::state::{Alloc, JobRecord, State, crash_tolerance, steps};
 
@@ -28,6 +28,8 @@ use crate::alerts::no_channel_warning;
 
 /// Maximum allocations in a job document. Each takes up to 1 KiB, and a message is limited to 8 MiB.
 const ALLOCS_SHOWN: usize = 5_000;
+/// Maximum warnings in the job list about copies that share a node.
+const SHARED_NODES_SHOWN: usize = 10;
 /// Maximum output of failed attempts in one document: enough for 128 failures.
 pub(crate) const TAILS_SHOWN_BYTES: usize = 512 << 10;
 
@@ -35,14 +37,18 @@ pub(crate) const TAILS_SHOWN_BYTES: usize = 512 << 10;
 /// name.
 #[must_use]
 pub fn job_list(state: &State, include: impl Fn(&JobRecord) -> bool, now: Timestamp) -> JobList {
-    let records = state.jobs.iter().map(|(_, record)| record).filter(|record| include(record));
-    let mut items: Vec<JobSummary> = records.map(|record| brief_summary(state, record, now)).collect();
+    let records = || state.jobs.iter().map(|(_, record)| record).filter(|record| include(record));
+    let mut items: Vec<JobSummary> = records().map(|record| brief_summary(state, record, now)).collect();
     items.sort_by(|a, b| (a.health, &a.namespace, &a.name).cmp(&(b.health, &b.namespace, &b.name)));
     let pause = state
         .reschedule_pause
         .as_ref()
         .map(|pause| pause_warning(pause, state.settings.reschedule_pause, now));
-    let warnings = pause.into_iter().chain(no_channel_warning(state)).collect();
+    let mut warnings: Vec<String> = pause.into_iter().chain(no_channel_warning(state)).collect();
+    let mut shared = records().flat_map(|record| shared_node_warnings(state, record));
+    warnings.extend(shared.by_ref().take(SHARED_NODES_SHOWN));
+    let more = "more services have all copies on one node; list them with `minijob rebalance --dry-run`";
+    warnings.extend(shared.next().map(|_| more.to_owned()));
     JobList { items, next: None, revision: state.revision, warnings }
 }
 
@@ -54,6 +60,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         ((*name).to_owned(), group_status(state, record, name, group_count))
     };
     let parameters = record.current().job.parameters.iter().flatten();
+    let conditions = conditions::of_job(state, record).into_iter().map(|line| line.text);
     JobStatus {
         summary: summary(record, &counts, job_health(state, record, &counts, now)),
         created_at: record.created_at,
@@ -65,7 +72,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         rollback_target: record.revert_target().map(|target| target.version),
         parameters: parameters.map(|(name, it)| (name.clone(), it.default.is_none())).collect(),
         colocation: server_core::format::colocation(state, record),
-        warnings: conditions::of_job(state, record).into_iter().map(|line| line.text).collect(),
+        warnings: conditions.chain(shared_node_warnings(state, record)).collect(),
         unknown_allocs: state
             .unknown_allocs(&record.key, now)
             .filter(|it| it.node.liveness == Liveness::Up)

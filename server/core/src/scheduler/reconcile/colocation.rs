@@ -38,9 +38,11 @@ pub(super) fn restrict(
     let may_move = !state.colocated_allocs(record).any(is_batch);
     let is_moving = state.is_moving(record);
     for diff in &mut diffs {
-        let is_drain =
-            |slot: &SlotRequest| slot.replaces.is_some_and(|it| it.replacement.cause == RolloutReason::Drain);
-        diff.place.retain(|slot| !is_moving && !(is_drain(slot) && (!may_move || !data.is_empty())));
+        let leaves = |slot: &SlotRequest| {
+            slot.is_rebalanced()
+                || slot.replaces.is_some_and(|it| it.replacement.cause == RolloutReason::Drain)
+        };
+        diff.place.retain(|slot| !is_moving && !(leaves(slot) && (!may_move || !data.is_empty())));
         diff.place.retain(|slot| !is_clearing || slot.replaces.is_some() || slot.avoid.is_some());
         for slot in &mut diff.place {
             *slot = SlotRequest { only: record.node, has_data: !data.is_empty(), prefer: None, ..*slot };
@@ -57,6 +59,9 @@ pub(super) fn restrict(
             Some((first, MoveCause::NodeLost))
         }
         Some(node) if state.nodes.is_draining(node) => Some((first, MoveCause::Drain)),
+        Some(_) if diffs.iter().flat_map(|diff| &diff.place).any(SlotRequest::is_rebalanced) => {
+            Some((first, MoveCause::Rebalance))
+        }
         Some(node) => {
             let mut numbered = diffs.iter().enumerate();
             let need =
@@ -76,23 +81,26 @@ pub(super) fn restrict(
         () if !may_move => return,
         () => diffs.iter().map(|diff| diff.loss_wait.clone()).find(|wait| !wait.is_empty()),
     };
-    // A slot that has run before goes back to the job's node if no node takes the whole job.
-    let may_stay = |slot: &SlotRequest| match cause {
+    for diff in &mut diffs {
+        diff.deferred = diff.place.extract_if(.., |slot| !may_stay(slot, cause)).collect();
+        if let Some(obstacle) = &obstacle {
+            diff.block_deferred(obstacle);
+        }
+    }
+    diffs[at].needs_node = obstacle.is_none().then_some(cause);
+}
+
+/// Returns whether a slot goes back to the job's node if no node takes the whole job. It must have run before.
+fn may_stay(slot: &SlotRequest, cause: MoveCause) -> bool {
+    match cause {
         MoveCause::StartFailure => true,
         MoveCause::Start | MoveCause::Constraints => {
             slot.only.is_some()
                 && slot.replaces.is_none()
                 && (slot.avoid.is_some() || slot.fallback.is_some())
         }
-        MoveCause::Volumes | MoveCause::NodeLost | MoveCause::Drain => false,
-    };
-    for diff in &mut diffs {
-        diff.deferred = diff.place.extract_if(.., |slot| !may_stay(slot)).collect();
-        if let Some(obstacle) = &obstacle {
-            diff.block_deferred(obstacle);
-        }
+        MoveCause::Volumes | MoveCause::NodeLost | MoveCause::Drain | MoveCause::Rebalance => false,
     }
-    diffs[at].needs_node = obstacle.is_none().then_some(cause);
 }
 
 /// Returns why the job must leave `node` for the sake of one group. A move interrupts all groups, so a node

@@ -12,6 +12,7 @@ mod group;
 mod lost;
 mod missing;
 mod outcome;
+mod rebalance;
 mod rollout;
 mod runs;
 mod system;
@@ -26,7 +27,7 @@ use super::filter::cache::FeasibilityCache;
 use super::system::SystemGroup;
 use crate::fence::Fences;
 use crate::state::{
-    Alloc, JobRecord, MoveCause, PlanStop, PlanUpdate, Replacement, RolloutStep, Stage, State,
+    Alloc, JobRecord, MoveCause, PlanStop, PlanUpdate, Replacement, RolloutReason, RolloutStep, Stage, State,
 };
 use group::GroupView;
 use outcome::Progress;
@@ -109,6 +110,10 @@ impl SlotRequest {
         state.allocs.get(replace.old).filter(|old| old.node == node)
     }
 
+    pub(super) fn is_rebalanced(&self) -> bool {
+        self.replaces.is_some_and(|it| it.replacement.cause == RolloutReason::Rebalance)
+    }
+
     pub(super) const fn new(index: u32) -> Self {
         Self { index, avoid: None, prefer: None, only: None, has_data: false, fallback: None, replaces: None }
     }
@@ -155,6 +160,7 @@ pub(super) fn reconcile(
     let mut diffs: Vec<GroupDiff> = groups.into_iter().map(&mut diff_group).collect();
     crash_loop::watch(state, record, &mut diffs, now);
     outcome::decide(state, record, &mut diffs, now);
+    rebalance::watch(state, record, &mut diffs, now);
     if job.colocate {
         colocation::restrict(state, record, &mut diffs, cache);
     }

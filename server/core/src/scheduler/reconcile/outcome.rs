@@ -190,14 +190,16 @@ fn next_step(
 fn stop_time(state: &State, record: &JobRecord) -> Duration {
     let live = record.live.iter().filter_map(|id| state.allocs.get(*id));
     let stopping = live.filter(|alloc| alloc.desired != Desired::Run && !alloc.lost);
-    let of_group = |spec: &Group| {
-        let delay = spec.shutdown_delay.unwrap_or_else(|| spec.default_shutdown_delay());
-        spec.tasks.values().map(|task| task.stop_timeout).fold(delay, Duration::saturating_add)
-    };
     stopping
         .filter_map(|alloc| record.spec_of(alloc))
-        .map(of_group)
+        .map(stop_time_of)
         .fold(Duration::ZERO, Duration::saturating_add)
+}
+
+/// Returns how long one allocation may take to exit.
+pub(super) fn stop_time_of(spec: &Group) -> Duration {
+    let delay = spec.shutdown_delay.unwrap_or_else(|| spec.default_shutdown_delay());
+    spec.tasks.values().map(|task| task.stop_timeout).fold(delay, Duration::saturating_add)
 }
 
 /// Returns the cause if a group has missed its progress deadline.

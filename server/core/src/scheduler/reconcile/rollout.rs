@@ -1,4 +1,4 @@
-//! Replaces running allocations a few at a time, for a new version, a drain or a changed template.
+//! Replaces running allocations a few at a time, for a new version, a drain, a changed template or a rebalance.
 //!
 //! `docs/design/deployments.md` describes the roles, the two orders and the healthy minimum.
 
@@ -99,7 +99,9 @@ impl<'a> GroupView<'a> {
     fn is_wanted(&self, state: &State, new: &Alloc, replacement: Replacement) -> bool {
         let has_version = match replacement.cause {
             RolloutReason::Deployment => self.is_current(new),
-            RolloutReason::Drain | RolloutReason::Template => self.record.matches_slot(new),
+            RolloutReason::Drain | RolloutReason::Template | RolloutReason::Rebalance => {
+                self.record.matches_slot(new)
+            }
         };
         // A fresh attempt renders the templates again, and avoids a node that has begun to drain. It is not
         // worth it for a replacement that is about to take over.
@@ -306,6 +308,7 @@ impl<'a> GroupView<'a> {
         let cause = match () {
             () if may_deploy && needs(RolloutReason::Deployment) => RolloutReason::Deployment,
             () if needs(RolloutReason::Template) => RolloutReason::Template,
+            () if needs(RolloutReason::Rebalance) => RolloutReason::Rebalance,
             () => return None,
         };
         self.can_replace(state, old).then_some(cause)
@@ -334,7 +337,9 @@ impl<'a> GroupView<'a> {
         }
         let version = match cause {
             RolloutReason::Deployment => Some(self.record.current()),
-            RolloutReason::Drain | RolloutReason::Template => self.record.slot_version(self.name, old.index),
+            RolloutReason::Drain | RolloutReason::Template | RolloutReason::Rebalance => {
+                self.record.slot_version(self.name, old.index)
+            }
         };
         let is_taken =
             diff.place.iter().rev().take_while(|it| it.replaces.is_some()).any(|it| it.index == old.index);
@@ -347,10 +352,11 @@ impl<'a> GroupView<'a> {
         // Capacity that leaving allocations are about to free is worth waiting for.
         let may_stop_first =
             stage == Stage::Beside && self.group.update.order.is_none() && self.leaving.is_empty();
+        let target = self.record.rebalance.target_of(old.id).filter(|_| cause == RolloutReason::Rebalance);
         let slot = SlotRequest {
             fallback: Some(version.version).filter(|_| version.version != self.record.current().version),
             avoid: halt.map(|halt| halt.node),
-            only: self.group.kind.is_per_node().then_some(old.node),
+            only: target.or(self.group.kind.is_per_node().then_some(old.node)),
             replaces: Some(Replace {
                 old: old.id,
                 replacement,
@@ -457,14 +463,17 @@ impl<'a> GroupView<'a> {
     /// Returns how many slots a rollout replaces at a time. Each missing copy takes the place of one.
     fn max_parallel(&self, cause: RolloutReason) -> usize {
         let missing = if cause == RolloutReason::Drain { 0 } else { self.missing.count };
-        (self.policy(cause).max_parallel as usize).saturating_sub(missing).max(1)
+        // A rebalance never stops all copies at once.
+        let spares_one = cause == RolloutReason::Rebalance && self.group.stop_first_reason().is_some();
+        let limit = if spares_one { self.target.saturating_sub(1) } else { usize::MAX };
+        (self.policy(cause).max_parallel as usize).min(limit).saturating_sub(missing).max(1)
     }
 
-    /// Returns the limits of a rollout: `migrate` for a drain, and `update` otherwise.
+    /// Returns the limits of a rollout: `migrate` for a drain or a rebalance, and `update` otherwise.
     fn policy(&self, cause: RolloutReason) -> Migrate {
         let update = self.group.update;
         match cause {
-            RolloutReason::Drain => self.group.migrate,
+            RolloutReason::Drain | RolloutReason::Rebalance => self.group.migrate,
             RolloutReason::Deployment | RolloutReason::Template => Migrate {
                 max_parallel: update.max_parallel,
                 min_healthy_time: update.min_healthy_time,

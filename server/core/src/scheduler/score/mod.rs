@@ -71,7 +71,7 @@ pub(super) struct Selection {
 const REPORTED_SCORES: usize = 3;
 
 /// Converts an affinity weight to the unit of the spread cost.
-const WEIGHT: i64 = 1000;
+pub(super) const WEIGHT: i64 = 1000;
 
 impl<'s> Candidates<'s> {
     /// Collects the best candidates for `slot_count` placements. `others` are the group's existing

@@ -398,3 +398,18 @@ fn advice_suggests_a_move_only_if_it_can_help() {
         assert!(advice.contains(expected), "{expected}: {advice}");
     }
 }
+
+#[test]
+fn rebalance_restarts_the_job_in_order_on_the_planned_node() {
+    let mut world = running(3, shop("shop"));
+    let mut neighbor = with_resources(job("neighbor", 1), 1500, 1 << 20);
+    group(&mut neighbor, "neighbor").placement.node = Some("n0".into());
+    world.put(neighbor);
+    run(&mut world);
+    let plan = crate::scheduler::plan_rebalance(&world.state, |_| true, true);
+    let moves = plan.moves.iter().map(|(alloc, _)| (alloc.id, world.node(2))).collect();
+    world.apply(Kind::Rebalance { moves, allow_downtime: true });
+    assert_eq!(run(&mut world), "db@n2 migrate@n2 web@n2 web@n2");
+    let rebalance = &world.state.jobs.get(&key()).expect("the job exists").rebalance;
+    assert_eq!(rebalance.moves.values().filter(|it| it.is_done).count(), 3, "{rebalance:?}");
+}

@@ -14,6 +14,7 @@ mod loss;
 mod mass_loss;
 mod placement;
 mod properties;
+mod rebalance;
 mod restore;
 mod runs;
 mod start_failures;

@@ -94,6 +94,11 @@ impl State {
             Kind::ChangeDeployment { key, action, .. } => (deployment_action(*action), name(key)),
             Kind::StartRun { key, parameters, .. } => (if parameters.is_empty() { "job trigger" } else { "job dispatch" }, name(key)),
             Kind::RestartAlloc { alloc } => ("alloc restart", self.audit_name(*alloc)),
+            Kind::Rebalance { moves, allow_downtime } => {
+                let moves = moves.iter().map(|(alloc, to)| format!("{} to {}", self.audit_name(*alloc), node(to)));
+                let prefix = if *allow_downtime { "with downtime: " } else { "" };
+                ("job rebalance", format!("{prefix}{}", moves.collect::<Vec<_>>().join(", ")))
+            }
             Kind::RebindVolume { key, group, index, to } => {
                 let slots = part(key, group.as_ref()) + &index.map(|index| format!(".{index}")).unwrap_or_default();
                 to.map_or(("volume release", slots.clone()), |to| ("volume move", format!("{slots} to {}", node(&to))))

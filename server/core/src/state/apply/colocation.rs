@@ -22,6 +22,7 @@ impl State {
         let (reason, why) = match cause {
             MoveCause::NodeLost if is_up(from) => return,
             MoveCause::Drain if !self.nodes.is_draining(from) => return,
+            MoveCause::Rebalance => (StopReason::Rebalanced, "is being rebalanced"),
             MoveCause::NodeLost => (StopReason::NodeLost, "is down"),
             MoveCause::Drain => (StopReason::Drained, "is draining"),
             MoveCause::Constraints => (StopReason::Replaced, "does not meet its constraints"),

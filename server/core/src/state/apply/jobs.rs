@@ -166,6 +166,7 @@ impl State {
             failed_version: None,
             origin: None,
             runs: Default::default(),
+            rebalance: Default::default(),
             node: None,
         };
         self.dependents.replace(None, Some(&record.current().job));
@@ -196,6 +197,7 @@ impl State {
             Arc::new(VersionRecord { deployment: self.begin_deployment(before, &next, origin), ..next })
         });
         self.transition(&key, if next.is_some() { Transition::Supersede } else { Transition::Start });
+        self.fail_rebalance(&key, "the job has a new version", changes);
         let (at, history_limit) = (self.current_revision(), self.settings.job_history_limit);
         let in_use = self.versions_in_use(before);
         if let Some(record) = self.jobs.get_mut(&key) {
@@ -290,6 +292,7 @@ impl State {
             return self.job_written(key, stops_unknown);
         }
         self.transition(key, Transition::Stop);
+        self.fail_rebalance(key, "the job was stopped", changes);
         let at = self.current_revision();
         if let Some(record) = self.jobs.get_mut(key) {
             (record.stopped, record.purge, record.modified) = (true, purge, at);

@@ -36,6 +36,7 @@ impl JobRecord {
                             | StopReason::Preempted
                             | StopReason::NodeUnsuitable
                             | StopReason::Restored
+                            | StopReason::Rebalanced
                     )
             )
             && self.has_slot(&alloc.group, alloc.index)

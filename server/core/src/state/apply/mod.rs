@@ -20,6 +20,7 @@ mod node_admin;
 mod node_identity;
 mod nodes;
 mod plans;
+mod rebalance;
 mod replacements;
 mod reschedule_pause;
 mod restart;
@@ -119,6 +120,7 @@ impl State {
             }
             Kind::RenewImages { key, at_once, pins, restart } => self.renew_images(&key, at_once, &pins, restart, actor, changes),
             Kind::RestartAlloc { alloc } => self.restart_alloc(alloc, &actor, changes),
+            Kind::Rebalance { moves, allow_downtime } => self.begin_rebalance(&moves, allow_downtime, &actor, changes),
             Kind::StartRun { key, parameters, idempotency_key: it } => self.start_run(&key, parameters, it, actor, changes),
             Kind::AdvanceSchedules(steps) => self.advance_schedules(steps, changes),
             Kind::ChangeDeployment { key, version, action } => {
@@ -139,9 +141,7 @@ impl State {
             Kind::ApplyPlan(plan) => self.apply_plan(plan, changes),
             Kind::RegisterNode { identity, reported, seen } => self.register_node(identity, reported, seen, changes),
             Kind::NodeLiveness(list) => self.node_liveness(&list, changes),
-            Kind::NodeEligibility { node, eligibility } => {
-                self.set_node_eligibility(node, eligibility, &actor, changes)
-            }
+            Kind::NodeEligibility { node, eligibility } => self.set_node_eligibility(node, eligibility, &actor, changes),
             Kind::AllocStatus { node, generation, statuses } => self.alloc_status(node, generation, statuses, changes),
             Kind::PutHealth { healthy } => self.put_health(&healthy, changes),
             Kind::PutSettings(settings) => self.put_settings(settings, changes),

@@ -390,6 +390,7 @@ pub(super) const fn stop_reason_text(reason: StopReason) -> &'static str {
         StopReason::Abandoned => "it failed or is no longer needed as a replacement",
         StopReason::TemplateChanged => "its rendered templates changed",
         StopReason::Restored => "a newer allocation from before the restore may still be running",
+        StopReason::Rebalanced => "a rebalance moves it to another node",
     }
 }
 

@@ -103,7 +103,7 @@ impl State {
         let Some(spec) = record.current().job.groups.get(&*alloc.group) else { return };
         let cause = alloc.replacement().map_or(RolloutReason::Deployment, |replacement| replacement.cause);
         let deadline = match cause {
-            RolloutReason::Drain => spec.migrate.healthy_deadline,
+            RolloutReason::Drain | RolloutReason::Rebalance => spec.migrate.healthy_deadline,
             RolloutReason::Deployment | RolloutReason::Template => spec.update.healthy_deadline,
         };
         let checks = alloc.tasks.iter().filter_map(|task| task.health.as_ref());
@@ -139,7 +139,7 @@ impl State {
         self.halt_rollout(alloc, failure, changes);
     }
 
-    /// Delays the next replacement of the group by its `reschedule` policy.
+    /// Delays the next replacement of the group by its `reschedule` policy. A rebalance is canceled instead.
     fn halt_rollout(&mut self, failed: &Alloc, failure: RolloutFailure, changes: &mut Changes) {
         let (now, Some(record)) = (self.now, self.jobs.get(&failed.job)) else { return };
         let spec = record.current().job.groups.get(&*failed.group);
@@ -153,6 +153,10 @@ impl State {
             && (!record.current().has_spec_of(failed) || deployment.is_rejected())
         {
             return;
+        }
+        if cause == RolloutReason::Rebalance {
+            let reason = format!("{}; the old allocation keeps running", failure.message);
+            return self.fail_rebalance(&failed.job, &reason, changes);
         }
         let earlier = self.halts(record, &failed.group).find(|halt| halt.cause == cause);
         let (retries, since) = earlier.map_or((0, now), |halt| (halt.attempts, halt.since));

@@ -41,8 +41,9 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         Viewer,
         IN_NAMESPACE,
         "ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
-        GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history",
+        GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history GetRebalance GET/rebalance",
     ),
+    (Deployer, IN_NAMESPACE, "Rebalance POST/rebalance"),
     (
         Viewer,
         JOB,

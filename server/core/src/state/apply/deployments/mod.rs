@@ -32,6 +32,8 @@ impl State {
             RolloutStep::HandOver(replacement) => self.hand_over(replacement, changes),
             RolloutStep::TimeOut(alloc) => self.time_out(alloc, changes),
             RolloutStep::Move(node, cause) => self.move_job(&step.job, node, cause, changes),
+            RolloutStep::CompleteMove(old) => self.complete_move(&step.job, old),
+            RolloutStep::FailRebalance(reason) => self.fail_rebalance(&step.job, &reason, changes),
             RolloutStep::GiveUpRun(run) => self.give_up_overdue_run(&step.job, run, changes),
             RolloutStep::Succeed => self.succeed(&step.job, changes),
             RolloutStep::Block(blocked) => self.block(&step.job, blocked, changes),

@@ -231,6 +231,7 @@ fn plan() -> impl Strategy<Value = Plan> {
         StopReason::Abandoned,
         StopReason::TemplateChanged,
         StopReason::Restored,
+        StopReason::Rebalanced,
     ];
     let stop = (1u64.., proptest::sample::select(reasons.to_vec()))
         .prop_map(|(id, reason)| PlanStop { alloc: AllocId(id), reason });
@@ -413,6 +414,10 @@ fn operator_command() -> impl Strategy<Value = Kind> {
             }
         ),
         (1u64..).prop_map(|alloc| Kind::RestartAlloc { alloc: AllocId(alloc) }),
+        (1u64.., 1u64.., any::<bool>()).prop_map(|(alloc, node, allow_downtime)| Kind::Rebalance {
+            moves: vec![(AllocId(alloc), NodeId(node))],
+            allow_downtime
+        }),
         (key(), any::<Option<u64>>()).prop_map(|(key, version)| Kind::ChangeDeployment {
             key,
             version: version.map(JobVersion),

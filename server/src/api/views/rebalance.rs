@@ -1,0 +1,60 @@
+//! The plan and the progress of a rebalance.
+
+use proto::ids::AllocId;
+use proto::names::alloc_name;
+use proto::view::{LeftAlloc, MoveStatus, MoveView, RebalanceView};
+use server_core::format::node_name;
+use server_core::scheduler::RebalancePlan;
+use server_core::state::{JobRecord, Move, State};
+
+/// Lists the moves of the latest rebalance of each job that `include` accepts.
+#[must_use]
+pub fn rebalance_status(state: &State, include: impl Fn(&JobRecord) -> bool) -> RebalanceView {
+    let records = state.jobs.iter().map(|(_, record)| record).filter(|record| include(record));
+    let moves = records.flat_map(|record| {
+        record.rebalance.moves.iter().map(move |(id, it)| {
+            let has_begun = record.replacement_of(&it.group, it.index).is_some()
+                || !state.allocs.get(*id).is_some_and(|old| old.is_active());
+            let (status, message) = match &record.rebalance.failure {
+                _ if it.is_done => (MoveStatus::Done, String::new()),
+                Some(failure) => (MoveStatus::Failed, failure.clone()),
+                None if has_begun => (MoveStatus::Moving, String::new()),
+                None => (MoveStatus::Planned, String::new()),
+            };
+            MoveView { status, message, ..planned_move(state, record, *id, it) }
+        })
+    });
+    RebalanceView { moves: moves.collect(), left: Vec::new(), revision: state.revision }
+}
+
+/// Describes a plan, after the moves that are already pending in the jobs that `include` accepts.
+#[must_use]
+pub fn rebalance_plan(
+    state: &State,
+    include: impl Fn(&JobRecord) -> bool,
+    plan: &RebalancePlan<'_>,
+) -> RebalanceView {
+    let mut view = rebalance_status(state, include);
+    view.moves.retain(|it| it.status.is_pending());
+    view.moves.extend(plan.moves.iter().filter_map(|(alloc, to)| {
+        Some(planned_move(state, state.jobs.get(&alloc.job)?, alloc.id, &Move::new(alloc, *to)))
+    }));
+    view.left.extend(plan.left.iter().map(|(alloc, obstacle)| LeftAlloc {
+        name: alloc_name(&alloc.job.to_string(), &alloc.group, alloc.index),
+        node: node_name(state, alloc.node).into_owned(),
+        reason: obstacle.describe(&alloc.job),
+    }));
+    view
+}
+
+fn planned_move(state: &State, record: &JobRecord, alloc: AllocId, planned: &Move) -> MoveView {
+    MoveView {
+        alloc,
+        name: alloc_name(&record.key.to_string(), &planned.group, planned.index),
+        from: node_name(state, planned.from).into_owned(),
+        to: node_name(state, planned.to).into_owned(),
+        downtime: record.downtime_reason(&planned.group).is_some(),
+        status: MoveStatus::Planned,
+        message: String::new(),
+    }
+}
