@@ -10,14 +10,14 @@ use server_core::state::{AgentCredential, Certification, EnrollmentChange, Kind,
 
 use crate::{History, job};
 
-/// Leaves one token, one join token, one enrolled agent, and a secret with two versions that a job uses.
+/// Leaves one token with two secrets, one join token, one enrolled agent, and a secret with two versions that a job uses.
 pub(crate) fn add(history: &mut History) {
     let ttl = Duration::from_secs(3600);
-    let create_token = |name: &str, hash: u8| {
+    let spec = |name: &str| {
         let scopes = vec![Scope { namespace: "shop".into(), jobs: Some("web-*".into()) }];
-        let spec = TokenSpec { name: name.into(), role: Role::Deployer, scopes, ttl: Some(ttl) };
-        Kind::CreateToken { hash: [hash; 32], spec }
+        TokenSpec { name: name.into(), role: Role::Deployer, scopes, ttl: Some(ttl) }
     };
+    let create_token = |name: &str, hash: u8| Kind::CreateToken { hash: [hash; 32], spec: spec(name) };
     let id = |name: &str| JobKey::new("default", name);
     let set_secret = |name: &str, value: u8| {
         let value = SealedValue { key_id: 5, digest: [value; 32], sealed: vec![value].into() };
@@ -34,6 +34,7 @@ pub(crate) fn add(history: &mut History) {
         create_token("ci", 1),
         create_token("old", 2),
         Kind::RevokeToken { name: "old".into() },
+        Kind::RotateToken { hash: [3; 32], spec: spec("ci"), grace: ttl / 2 },
         Kind::Enrollment(EnrollmentChange::CreateToken { id: join, hash, node: None, uses: Some(2), ttl }),
         Kind::Enrollment(EnrollmentChange::Certify(agent)),
         Kind::PutDataKey { key: DataKey { id: 5, wrapped_by: 7, wrapped: vec![6].into() }, replaces: None },
@@ -47,5 +48,5 @@ pub(crate) fn add(history: &mut History) {
         history.apply(request, kind);
     }
     let state = &history.state;
-    assert_eq!([state.tokens.len(), state.enrolled_agents.len(), state.secrets.all.len()], [1, 1, 1]);
+    assert_eq!([state.tokens.len(), state.enrolled_agents.len(), state.secrets.all.len()], [2, 1, 1]);
 }
