@@ -124,6 +124,7 @@ proptest! {
                         let version = record.slot_version(name, slot.unwrap_or(u32::MAX));
                         let fits = version.is_some_and(|it| available_nodes(after, record, name, it.version).contains(&node));
                         let is_here = here.iter().any(|alloc| alloc.node == node);
+                        let is_held = is_held || reference::awaits_removed_writer(&after.state, record, name, Some(node));
                         prop_assert!(is_here || has_ended || is_held || !fits, "{}.{} is not on {}", key, name, node);
                     }
                 }

@@ -26,6 +26,7 @@ use rank::Ranking;
 use reconcile::{GroupDiff, SlotRequest};
 pub use reservations::{Reservations, update_reservations};
 use rules::Rules;
+pub use volumes::awaits_removed_writer;
 
 /// A slot, identified by job, group and index.
 pub type Slot = (JobKey, String, u32);
@@ -122,7 +123,7 @@ pub fn is_bound(record: &JobRecord, group: &str) -> bool {
 /// Returns the placements and stops that a group needs.
 fn diff_of(state: &State, record: &JobRecord, group: &str) -> GroupDiff {
     let spec = record.current().job.groups.get(group);
-    match spec.filter(|_| !record.stopped) {
+    let mut diff = match spec.filter(|_| !record.stopped) {
         Some(spec) if spec.kind.is_per_node() => reconcile_system::of(state, record, group),
         Some(_) => GroupDiff::of(state, record, group),
         None => {
@@ -131,7 +132,9 @@ fn diff_of(state: &State, record: &JobRecord, group: &str) -> GroupDiff {
             let desired = live.filter(|alloc| *alloc.group == *group && alloc.desired == Desired::Run);
             GroupDiff { stops: desired.map(|alloc| alloc.id).collect(), ..GroupDiff::default() }
         }
-    }
+    };
+    diff.requests.retain(|request| !volumes::awaits_removed_writer(state, record, group, request.only));
+    diff
 }
 
 impl Planner<'_> {

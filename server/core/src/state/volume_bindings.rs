@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
 use proto::ids::NodeId;
-use proto::model::{ExitReason, Group, TaskPhase, TaskStatus};
+use proto::model::{ExitReason, Group, Job, TaskPhase, TaskStatus, Volume};
 use serde::{Deserialize, Serialize};
 
 use super::codec::rows;
-use super::{Alloc, JobRecord, State};
+use super::{Alloc, JobRecord, State, VersionRecord};
 
 /// The node that holds each slot's local volumes, by group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,6 +95,50 @@ impl VolumeBindings {
 }
 
 impl JobRecord {
+    /// Gives each group that uses a volume of a removed group, and did not use it in `previous`, the bindings of that
+    /// group. Kept anonymous volumes are not inherited, because they belong to the group's name.
+    pub(super) fn inherit_bindings(&mut self, previous: &VersionRecord) {
+        let current = self.current().clone();
+        for (name, spec) in current.job.groups.iter().filter(|(_, spec)| spec.has_local_data()) {
+            let Some(old) = self.predecessor(previous, name, spec) else { continue };
+            // A group that returns under an earlier name has outdated bindings, unless it has data of its own.
+            let has_both = |job: &Job| job.groups.contains_key(name) && job.groups.contains_key(old);
+            let is_renamed =
+                !previous.job.groups.contains_key(name) && !self.versions.iter().any(|it| has_both(&it.job));
+            let is_open = |index: u32| {
+                self.volume_bindings.get(name, index).is_none()
+                    || (is_renamed && self.occupant_of(name, index).is_none())
+            };
+            let inherited =
+                self.volume_bindings.iter().filter(|(group, index, _)| *group == old && is_open(*index));
+            let inherited: Vec<(u32, NodeId)> = inherited.map(|(_, index, node)| (index, node)).collect();
+            for (index, node) in inherited {
+                self.volume_bindings.bind(name, index, node, []);
+            }
+        }
+    }
+
+    /// Returns the group that last had bindings for a volume that `spec` did not use in `previous`. It is either a
+    /// removed group or `name` itself. Among several, it prefers one with the same placement rules.
+    fn predecessor<'r>(&'r self, previous: &'r VersionRecord, name: &str, spec: &Group) -> Option<&'r str> {
+        let uses = |group: &Group, volume: &Volume| {
+            group.data_volumes().any(|it| it.source.overlaps(&volume.source))
+        };
+        let is_added = |volume: &Volume| !previous.job.groups.get(name).is_some_and(|own| uses(own, volume));
+        let is_candidate = |group: &str, old: &Group| {
+            (group == name || !self.current().job.groups.contains_key(group))
+                && self.volume_bindings.groups.contains_key(group)
+                && spec.data_volumes().any(|volume| is_added(volume) && uses(old, volume))
+        };
+        let older = self.versions.iter().rev().map(|it| &**it).filter(|it| it.version < previous.version);
+        std::iter::once(previous).chain(older).find_map(|version| {
+            let candidates = version.job.groups.iter().filter(|(group, old)| is_candidate(group, old));
+            let best =
+                candidates.max_by_key(|(group, old)| (*group == name, old.placement == spec.placement));
+            best.map(|(group, _)| group.as_str())
+        })
+    }
+
     /// Returns the node that the slot must be placed on because its volumes are there, or `None` if any node
     /// is allowed.
     #[must_use]

@@ -15,6 +15,7 @@ mod outcome;
 mod rebalance;
 mod rollout;
 mod runs;
+mod successors;
 mod system;
 
 use std::collections::BTreeSet;
@@ -161,6 +162,7 @@ pub(super) fn reconcile(
     crash_loop::watch(state, record, &mut diffs, now);
     outcome::decide(state, record, &mut diffs, now);
     rebalance::watch(state, record, &mut diffs, now);
+    successors::wait_for_removed((state, fences), record, &live, &mut diffs, now);
     if job.colocate {
         colocation::restrict(state, record, &mut diffs, cache);
     }
@@ -169,7 +171,7 @@ pub(super) fn reconcile(
 
 /// Returns whether an allocation of a removed group keeps running during the deployment, because the group may only have been
 /// renamed. It runs until the deployment has succeeded. If it cannot overlap with a copy, it runs only until the steps
-/// have completed and the canaries are promoted.
+/// have completed and the canaries are promoted. [`successors`] stops it earlier if another group needs its volume.
 fn outlives_group(record: &JobRecord, alloc: &Alloc) -> bool {
     let current = record.current();
     let Some(spec) = record.spec_of(alloc) else { return false };

@@ -334,6 +334,7 @@ fn version_mismatch(key: &JobKey, current: JobVersion, expected: JobVersion) -> 
 /// changed, if the job was stopped, or if the group is deployed again after a failure.
 fn sync_groups(record: &mut JobRecord, previous: &VersionRecord, was_stopped: bool, is_retry: bool) {
     let current = record.current().clone();
+    record.inherit_bindings(previous);
     let versions = &record.versions;
     record.volume_bindings.retain_groups(|name| versions.iter().any(|it| it.job.groups.contains_key(name)));
     record.groups.retain(|name, _| current.spec_version.contains_key(name));

@@ -19,7 +19,15 @@ impl State {
         let Some(alloc) = self.allocs.get(id).filter(|alloc| self.has_data(alloc)) else { return };
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
         let slot = record.data_slot(alloc.index);
+        let is_first = record.volume_bindings.get(&alloc.group, slot) != Some(alloc.node);
         record.volume_bindings.bind(&alloc.group, slot, alloc.node, alloc.kept_volumes());
+        // The group may have been renamed while the allocation was starting.
+        if is_first
+            && !record.current().job.groups.contains_key(&*alloc.group)
+            && let Some(version) = record.version(alloc.version).cloned()
+        {
+            record.inherit_bindings(&version);
+        }
     }
 
     /// Rebinds the selected empty slots to another node, or releases their bindings. This only affects

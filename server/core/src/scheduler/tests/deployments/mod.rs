@@ -5,6 +5,7 @@ mod crash_loops;
 mod failures;
 mod kept_volumes;
 mod orders;
+mod renames;
 mod secrets;
 mod services;
 mod unavailable_nodes;
