@@ -75,7 +75,7 @@ pub enum Step<R> {
 /// How to stop a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop<R> {
-    /// The driver never saw the attempt. Apply [`TaskEvent::Unknown`].
+    /// The driver never saw the attempt. Apply [`TaskEvent::Canceled`].
     NeverRequested,
     /// Cancel this request. It reports its own result, and another stop follows if the task did start.
     Cancel(R),
@@ -212,6 +212,7 @@ impl<R: Clone + Default> Starts<R> {
     pub fn finish(&mut self, task: &str, event: &TaskEvent) {
         if let TaskEvent::Started { attempt, .. }
         | TaskEvent::StartFailed { attempt, .. }
+        | TaskEvent::Canceled { attempt }
         | TaskEvent::Unknown { attempt } = event
             && matches!(self.pending.get(task), Some((own, PendingStart::Requested(_))) if own == attempt)
         {

@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use proto::ids::AllocId;
-use proto::model::{
-    CheckResult, ExitReason, Group, JobType, Lifecycle, Restart, RestartOn, TaskExit, TaskPhase, TaskStatus,
-};
+use proto::model::{CheckResult, ExitReason, Group, JobType, Lifecycle, Restart, RestartOn, TaskExit};
 use proto::time::{BootTime, Timestamp};
 use serde::{Deserialize, Serialize};
 
+pub use self::status::status;
 use crate::restart::{self, RestartDecision, RestartTracker};
+
+mod status;
 
 /// The lifecycle phase of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +50,8 @@ pub struct TaskState {
     /// The number of starts so far, which also identifies the latest attempt to the driver. Zero before the
     /// first start.
     pub attempt: u32,
+    /// The number of attempts that are known to have ended without a process.
+    pub unstarted_attempts: u32,
     pub restarts: RestartTracker,
     /// The PID of the main process, or 0 if the task is not running.
     pub pid: u32,
@@ -64,7 +67,7 @@ pub struct TaskState {
     pub check_failure: Option<String>,
     /// Whether a template with `on_change: restart` renders differently than when the attempt started.
     pub templates_changed: bool,
-    /// See [`TaskStatus::kept_volumes`]. The agent sets it, and it outlasts the attempt.
+    /// See [`proto::model::TaskStatus::kept_volumes`]. The agent sets it, and it outlasts the attempt.
     pub kept_volumes: Vec<String>,
 }
 
@@ -73,6 +76,7 @@ impl Default for TaskState {
         Self {
             phase: Phase::Waiting,
             attempt: 0,
+            unstarted_attempts: 0,
             restarts: RestartTracker::default(),
             pid: 0,
             started_at: None,
@@ -91,6 +95,12 @@ impl TaskState {
     #[must_use]
     pub fn has_started(&self) -> bool {
         self.started_at.is_some() || self.phase == Phase::Ended(Outcome::Complete)
+    }
+
+    /// Returns whether the task was stopped, and none of its attempts can have run.
+    #[must_use]
+    pub fn was_stopped_unstarted(&self) -> bool {
+        self.phase == Phase::Ended(Outcome::Stopped) && self.unstarted_attempts == self.attempt
     }
 }
 
@@ -174,6 +184,8 @@ pub enum TaskEvent {
     /// The driver does not know the attempt. Either the agent crashed before requesting it, or the driver
     /// lost it.
     Unknown { attempt: u32 },
+    /// The start was canceled before the driver created the attempt.
+    Canceled { attempt: u32 },
     /// The task must stop. The `lifecycle` module decides when.
     Stop,
     /// A backoff timer fired.
@@ -248,7 +260,8 @@ pub fn step(state: TaskState, event: TaskEvent, rules: TaskPolicy<'_>, now: Now)
         }
         TaskEvent::Exited(end) => step_exited(state, end, rules, now),
         TaskEvent::Unknown { attempt } if attempt == state.attempt => handle_unknown(state, rules, now),
-        TaskEvent::Unknown { .. } => unchanged(state),
+        TaskEvent::Canceled { attempt } if attempt == state.attempt => handle_canceled(state, rules, now),
+        TaskEvent::Unknown { .. } | TaskEvent::Canceled { .. } => unchanged(state),
         TaskEvent::CheckFailed { attempt, message } => check_failed(state, attempt, message),
         TaskEvent::Stop => stop(state, rules, now),
     }
@@ -332,6 +345,7 @@ fn handle_exit(
 ) -> (TaskState, Vec<Effect>) {
     let attempt = state.attempt;
     let check_failure = state.check_failure.take();
+    state.unstarted_attempts += u32::from(matches!(end.reason, ExitReason::StartFailed { .. }));
     let stopped =
         check_failure.is_none() && (state.phase == Phase::Stopping || end.reason == ExitReason::Stopped);
     // If the attempt exited on its own before the stop signal arrived, keep its real exit reason.
@@ -378,6 +392,7 @@ fn handle_exit(
         TaskState {
             phase,
             attempt,
+            unstarted_attempts: state.unstarted_attempts,
             restarts,
             pid: 0,
             started_at,
@@ -409,6 +424,11 @@ const fn stopped_reason(rules: TaskPolicy<'_>) -> ExitReason {
 /// run alongside the replacement allocation.
 const fn is_final(reason: &ExitReason) -> bool {
     matches!(reason, ExitReason::Lease | ExitReason::Timeout)
+}
+
+fn handle_canceled(mut state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskState, Vec<Effect>) {
+    state.unstarted_attempts += u32::from(state.phase == Phase::Stopping && state.pid == 0);
+    handle_unknown(state, rules, now)
 }
 
 fn handle_unknown(state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskState, Vec<Effect>) {
@@ -463,36 +483,6 @@ fn stop(state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskState, Vec<Ef
         }
         Phase::Stopping => (state, vec![Effect::Stop(attempt)]),
         Phase::Ended(_) => unchanged(state),
-    }
-}
-
-/// Returns the task status that is reported to the servers.
-#[must_use]
-pub fn status(name: &str, state: &TaskState, policy: &Restart, now: Now) -> TaskStatus {
-    let phase = match state.phase {
-        Phase::Waiting => TaskPhase::Waiting,
-        Phase::Starting => TaskPhase::Starting,
-        Phase::Running => TaskPhase::Running,
-        Phase::Backoff(until) => TaskPhase::Backoff(now.wall.plus(until.since(now.boot))),
-        Phase::Stopping => TaskPhase::Stopping,
-        Phase::Ended(_) => TaskPhase::Ended,
-    };
-    TaskStatus {
-        name: name.to_owned(),
-        phase,
-        attempt: state.attempt,
-        restart_attempt: state.restarts.restart_attempt(),
-        max_attempts: restart::max_attempts(policy),
-        pid: state.pid,
-        started_at: state.started_at,
-        last_exit: state.last_exit.clone(),
-        // A task that is being stopped for a failed check stays unhealthy until it exits.
-        health: state
-            .health
-            .clone()
-            .filter(|_| state.phase == Phase::Running || state.check_failure.is_some()),
-        templates_changed: state.templates_changed,
-        kept_volumes: state.kept_volumes.clone(),
     }
 }
 

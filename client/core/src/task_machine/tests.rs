@@ -120,6 +120,26 @@ fn stop_during_start_stops_the_started_attempt() {
 }
 
 #[test]
+fn stopped_task_is_unstarted_only_if_no_attempt_can_have_run() {
+    use TaskEvent::{Canceled, Start, Stop, Unknown};
+    let reason =
+        ExitReason::StartFailed { step: "save".into(), errno: 28, message: String::new(), job_fault: false };
+    let failed = || TaskEvent::StartFailed { attempt: 1, reason: reason.clone() };
+    for (events, expected) in [
+        (vec![Start, Stop, Canceled { attempt: 1 }], true),
+        (vec![Start, Stop, failed()], true),
+        (vec![Start, failed(), Stop], true),
+        (vec![Start, Stop, Unknown { attempt: 1 }], false),
+        (vec![Start, Stop, end(1, ExitReason::Stopped, 3)], false),
+        (vec![Start, exit(1, 1, 2), Stop], false),
+    ] {
+        let (state, _) = run(JobType::Batch, &POLICY, events.clone());
+        assert_eq!(state.phase, Phase::Ended(Outcome::Stopped));
+        assert_eq!(state.was_stopped_unstarted(), expected, "{events:?}");
+    }
+}
+
+#[test]
 fn stop_during_backoff_ends_the_task() {
     let events = vec![TaskEvent::Start, started(1), exit(1, 1, 2), TaskEvent::Stop, TaskEvent::Timer];
     let (state, effects) = run(JobType::Service, &POLICY, events);

@@ -417,10 +417,12 @@ impl Alloc {
         record.state = alloc_state(record.state, &self.spec.group, &record.tasks, record.flags);
         let now = self.shared.now();
         let group = &self.spec.group;
-        let tasks = record
-            .tasks
-            .iter()
-            .map(|(name, task)| task_machine::status(name, task, group.restart_of(name), now));
+        let tasks = record.tasks.iter().map(|(name, task)| {
+            let status = task_machine::status(name, task, group.restart_of(name), now);
+            // The servers place a stopped run again only if it has made no attempt.
+            let is_unstarted = self.spec.run.is_some() && task.was_stopped_unstarted();
+            if is_unstarted { TaskStatus { attempt: 0, ..status } } else { status }
+        });
         let ports = record.spec.ports.clone();
         let status = AllocStatus { ports, ..AllocStatus::new(record.id, 0, record.state, tasks.collect()) };
         let status = self.with_registrations(status);

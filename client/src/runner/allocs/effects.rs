@@ -244,7 +244,9 @@ impl Alloc {
 
     fn begin_stop(&mut self, task: &str, attempt: u32) {
         match self.starts.stop(task) {
-            Stop::NeverRequested => return self.queue_event(task.to_owned(), TaskEvent::Unknown { attempt }),
+            Stop::NeverRequested => {
+                return self.queue_event(task.to_owned(), TaskEvent::Canceled { attempt });
+            }
             Stop::Cancel(request) => return request.cancel(),
             Stop::AskDriver => {}
         }

@@ -25,6 +25,7 @@ pub(super) fn task_event(alloc: AllocId, task: &str, event: &TaskEvent, has_proc
         }
         // The driver is not expected to know an attempt whose start was canceled or is requested again.
         TaskEvent::Unknown { .. }
+        | TaskEvent::Canceled { .. }
         | TaskEvent::Start
         | TaskEvent::Stop
         | TaskEvent::Timer

@@ -230,7 +230,7 @@ async fn find(context: &Context, id: &AttemptId) -> TaskEvent {
     let listed = retry_until_available(|| context.driver.list()).await;
     match listed.into_iter().find(|info| info.id == *id) {
         Some(info) => TaskEvent::Started { attempt, pid: info.pid, at: Timestamp(info.started_at_ms) },
-        None => TaskEvent::Unknown { attempt },
+        None => TaskEvent::Canceled { attempt },
     }
 }
 
