@@ -218,3 +218,22 @@ fn nearly_full_disk_raises_an_alert() {
         assert!(events.contains("has free space again"), "{events}");
     });
 }
+
+#[test]
+fn run_succeeds_right_after_another_run_has_filled_the_disk() {
+    with_own_mounts(|| {
+        let mut cluster = Cluster::start_with_long_timeout(0);
+        let _disk = cluster.add_agent_on_disk(DISK_SIZE);
+        cluster.wait_for_nodes(1);
+        // The first job leaves enough space for a start, and the second one leaves none.
+        let fillers = [("most", "head -c 13000000 /dev/zero >x"), ("all", "cat /dev/zero >x; true")];
+        cluster.submit(&job::with("big", "batch", 1, "head -c 8000000 /dev/zero >x", "parameters: {}"));
+        for (name, script) in fillers {
+            cluster.submit(&job::with(name, "batch", 1, script, "parameters: {}"));
+            for name in [name, "big"].repeat(3) {
+                let result = cluster.run(&["trigger", name, "--wait"]);
+                assert_eq!(result.code, 0, "{result:?}");
+            }
+        }
+    });
+}

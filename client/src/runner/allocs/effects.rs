@@ -226,6 +226,7 @@ impl Alloc {
         }
         let (tasks, id, inbox) = (self.shared.tasks.clone(), self.record.id, self.sender.clone());
         let (store, conditions) = (tasks.store.clone(), tasks.conditions.of(id));
+        tasks.cleanups.send_if_modified(|pending| pending.insert(id));
         let measure = move || {
             if removes && let Err(error) = store.remove_work_dirs(id) {
                 let message =
@@ -271,5 +272,6 @@ impl Alloc {
             Ok(Err(error)) => tracing::warn!(alloc = %id, %error, "cannot remove allocation directory"),
             Err(error) => tracing::error!(alloc = %id, %error, "internal error while removing allocation"),
         }
+        self.shared.tasks.cleanups.send_if_modified(|pending| pending.remove(&id));
     }
 }

@@ -35,6 +35,9 @@ impl Manager {
         for id in &work_dirs {
             self.send_to(*id, ToAlloc::RemoveWorkDirs).await;
         }
+        for done in candidates.iter().filter(|it| it.leftovers.is_some() && !work_dirs.contains(&it.id)) {
+            self.shared.tasks.cleanups.send_if_modified(|pending| pending.remove(&done.id));
+        }
         let is_measuring = candidates.iter().any(|candidate| candidate.leftovers.is_none());
         // The end of a removal or a measurement starts another pass, which sees the space that was freed.
         if !work_dirs.is_empty() || (is_low && is_measuring) {

@@ -5,6 +5,7 @@
 
 pub mod additions;
 pub mod artifacts;
+mod cleanup;
 pub mod container;
 pub mod dirs;
 pub mod env_files;

@@ -20,7 +20,7 @@ use tokio_util::task::TaskTracker;
 use super::node_settings::NodeSettings;
 use super::prepare::prepare;
 use super::secrets::{self, TaskSecrets};
-use super::{artifacts, one_off, templates};
+use super::{artifacts, cleanup, one_off, templates};
 use crate::artifacts::Cache;
 use crate::discovery::lookup::Resolver;
 use crate::drivers::RefusalKind;
@@ -56,6 +56,8 @@ pub struct Context {
     pub secrets_received: watch::Sender<BTreeSet<AllocId>>,
     /// The one-off tasks that may still run.
     pub one_offs: watch::Sender<BTreeMap<AllocId, Arc<Spec>>>,
+    /// The ended allocations whose working directories are still to be measured or removed.
+    pub cleanups: watch::Sender<BTreeSet<AllocId>>,
 }
 
 impl Context {
@@ -68,7 +70,7 @@ impl Context {
         lookup: Resolver,
     ) -> Self {
         let (disk, conditions) = (Semaphore::new(MAX_DISK_OPS), driver.conditions());
-        let (secrets_received, one_offs) = Default::default();
+        let (secrets_received, one_offs, cleanups) = Default::default();
         let artifacts = Cache::new(store.root().with_file_name("artifacts"));
         Self {
             driver,
@@ -81,6 +83,7 @@ impl Context {
             conditions,
             secrets_received,
             one_offs,
+            cleanups,
         }
     }
 
@@ -128,8 +131,9 @@ pub async fn start(
         }
     }
     let slow_steps = async {
-        let has_downloaded = artifacts::install(&context, &spec, &id).await?;
-        Ok(one_off::wait_for_volumes(&context, &spec, AllocId(id.alloc), &id.task).await || has_downloaded)
+        let has_waited = cleanup::wait_for_space(&context).await;
+        let has_waited = artifacts::install(&context, &spec, &id).await? || has_waited;
+        Ok(one_off::wait_for_volumes(&context, &spec, AllocId(id.alloc), &id.task).await || has_waited)
     };
     match cancel.run_until_cancelled(slow_steps).await {
         Some(Err(reason)) => return TaskEvent::StartFailed { attempt, reason },
