@@ -52,6 +52,10 @@ pub(super) fn restart(reader: &mut Reader<'_>, node: &Node, default: Restart) ->
     let mut restart = RESTART_KEYS.decode(reader, &table, default);
     if restart.on != RestartOn::Never || table.get("attempts").is_some() {
         restart.attempts = attempts_or(reader, node, &table, default.attempts);
+        if restart.on == RestartOn::Never && restart.attempts != Some(0) {
+            let hint = "remove `attempts`, or write `on: failure` to restart the task after a failure";
+            reader.error(table.key_at("attempts"), "`attempts` has no effect with `on: never`", hint);
+        }
     }
     restart.max_delay = table.duration(reader, "max_delay").unwrap_or(default.max_delay.max(restart.delay));
     restart
@@ -117,7 +121,9 @@ fn render_on(out: &mut YamlWriter, key: &str, on: &RestartOn) {
 pub(super) fn render_restart(out: &mut YamlWriter, restart: &Restart, default: &Restart) {
     if out.should_write(restart != default) {
         out.nested("restart", |out| {
-            render_attempts(out, restart.attempts, default.attempts);
+            if restart.on != RestartOn::Never || restart.attempts == Some(0) {
+                render_attempts(out, restart.attempts, default.attempts);
+            }
             let max_delay = default.max_delay.max(restart.delay);
             RESTART_KEYS.print(out, restart, &Restart { max_delay, ..*default });
         });
@@ -152,6 +158,19 @@ mod tests {
                     crate::jobfile::parse("a.yml", &format!("name: a\n{kind}\n{tasks}\n")).expect(kind);
                 assert_eq!(jobs[0].groups["a"].restart_of("a").on, super::RestartOn::Never);
             }
+        }
+    }
+
+    #[test]
+    fn attempts_are_refused_for_a_task_that_is_never_restarted() {
+        let parse = |attempts: i32| {
+            let text = format!("name: a\ncommand: a\nrestart: {{on: never, attempts: {attempts}}}\n");
+            crate::jobfile::parse("a.yml", &text)
+        };
+        assert!(parse(0).is_ok());
+        for attempts in [3, -1] {
+            let errors = parse(attempts).expect_err("the keys contradict each other");
+            assert_eq!(errors.0[0].message, "`attempts` has no effect with `on: never`");
         }
     }
 

@@ -79,7 +79,7 @@ fn restart() -> impl Strategy<Value = Restart> {
     let on = prop_oneof![Just(RestartOn::Any), Just(RestartOn::Failure), Just(RestartOn::Never)];
     (attempts(), interval, delays, backoff(), 0u8..=100, on_exhausted, on)
         .prop_map(|(attempts, interval, (delay, more), backoff, jitter_percent, on_exhausted, on)| Restart {
-            attempts,
+            attempts: if on == RestartOn::Never { Some(0) } else { attempts },
             interval,
             delay,
             backoff,
