@@ -287,6 +287,22 @@ fn bound_allocation_drains_last_and_returns_after_uncordon() {
 }
 
 #[test]
+fn waiting_job_is_reevaluated_when_its_drained_node_goes_down() {
+    let mut world = running(db(1));
+    world.drain(0, Some(Duration::from_secs(3600)));
+    for _ in 0..5 {
+        world.settle_healthy();
+    }
+    assert_eq!(wait_message(&world), "its volumes are on n0, which is cordoned");
+    let (node, liveness) = (world.node(0), proto::model::Liveness::Down);
+    let generation = world.state.nodes.get(&node).expect("the node exists").generation;
+    let down = Kind::NodeLiveness(vec![crate::state::LivenessChange { node, generation, liveness }]);
+    assert!(world.apply(down).changes.jobs.contains(&key()));
+    world.settle();
+    assert_eq!(wait_message(&world), "its volumes are on n0, which is down");
+}
+
+#[test]
 fn release_is_manual_and_requires_an_unused_volume() {
     let mut world = running(db(1));
     let original_node = db_node(&world).expect("it runs");

@@ -192,6 +192,7 @@ impl State {
                 }
                 node.renew_maintenance(now);
                 drop(node);
+                self.refresh_wait_reasons(id, changes);
                 self.record(changes, EventDraft::info(EventKind::NodeDrained, Subject::node(id), text));
                 true
             }

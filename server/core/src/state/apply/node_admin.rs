@@ -112,6 +112,15 @@ impl State {
     pub(super) fn mark_node_available(&self, id: NodeId, changes: &mut Changes) {
         changes.freed_nodes.insert(id);
         self.mark_system_jobs(changes);
+        self.refresh_wait_reasons(id, changes);
+    }
+
+    /// Marks the blocked jobs as dirty if the node is cordoned. Its state then changes without an effect on any
+    /// allocation, but the jobs that wait for the node name that state.
+    pub(super) fn refresh_wait_reasons(&self, id: NodeId, changes: &mut Changes) {
+        if self.nodes.get(&id).is_some_and(|node| node.eligibility == Eligibility::Cordoned) {
+            changes.jobs.extend(self.blocked_jobs());
+        }
     }
 
     /// Marks all system jobs as dirty, including blocked ones, after the set of schedulable nodes changed.

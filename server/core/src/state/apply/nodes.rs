@@ -233,6 +233,7 @@ impl State {
         }
         self.sync_orphans(id, changes);
         self.mark_system_jobs(changes);
+        self.refresh_wait_reasons(id, changes);
     }
 
     pub(super) fn lose_alloc(&mut self, id: AllocId, node_name: &str, changes: &mut Changes) {

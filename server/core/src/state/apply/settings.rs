@@ -48,7 +48,7 @@ impl State {
         Outcome::Written { changed, version: JobVersion(0), revision: self.current_revision() }
     }
 
-    fn blocked_jobs(&self) -> Vec<JobKey> {
+    pub(super) fn blocked_jobs(&self) -> Vec<JobKey> {
         let waits = self.jobs.iter().filter(|(_, job)| job.groups.values().any(|group| group.wait.is_some()));
         waits.map(|(key, _)| key.clone()).collect()
     }
