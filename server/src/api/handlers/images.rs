@@ -120,7 +120,10 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
                 (Ok(Ok(agent_response::Kind::Digests(found))), _) => {
                     merge(lookup, &tag.image, found, own_name)
                 }
-                (Ok(Err(error)), Some(Err(reason))) => reason.clone_from(&error.message),
+                // A later node gets only the remaining time, so its timeout must not hide the registry's error.
+                (Ok(Err(error)), Some(Err(reason))) if reason.as_str() == no_docker => {
+                    reason.clone_from(&error.message);
+                }
                 _ => {}
             }
         }

@@ -71,6 +71,9 @@ pub fn tags(current: Option<&Job>, job: &Job, update: &ImageUpdate) -> Vec<Tag> 
     let mut current = current.map(pins).unwrap_or_default();
     current.retain(|image, pin| *pin != Pin::default() || resolved.contains(&image));
     let mut tags = BTreeMap::<&String, Tag>::new();
+    // Parsed names match across spellings, such as `web` and `web:latest`.
+    let always = pinnable(job).filter(|it| it.pull == Pull::Always);
+    let always: Vec<ImageName> = always.flat_map(|it| ImageName::parse(&it.image)).collect();
     for container in pinnable(job) {
         let image = &container.image;
         let tag = tags.entry(image).or_insert_with(|| Tag { policy: Pull::Never, ..Tag::default() });
@@ -78,6 +81,9 @@ pub fn tags(current: Option<&Job>, job: &Job, update: &ImageUpdate) -> Vec<Tag> 
             tag.policy = container.pull;
         }
         let may_pull = tag.policy != Pull::Never;
+        if may_pull && ImageName::parse(image).is_ok_and(|name| always.contains(&name)) {
+            tag.policy = Pull::Always;
+        }
         *tag = Tag {
             image: image.clone(),
             auth: container.auth.clone().or(tag.auth.take()),

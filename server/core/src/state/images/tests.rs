@@ -175,3 +175,10 @@ fn resolvers_need_docker_and_job_hosts_come_first() {
     world.lose(world.node(1));
     assert!(!resolver_nodes(&world.state, &job, 9).contains(&world.node(1)));
 }
+
+#[test]
+fn pull_always_applies_to_every_spelling_of_a_tag() {
+    let job = job_of(&[("web", Pull::Missing), ("web:1", Pull::Missing), ("web:latest", Pull::Always)]);
+    let tags = tags(Some(&job), &job, &ImageUpdate::default());
+    assert_eq!(tags.iter().map(Tag::is_always_pulled).collect::<Vec<_>>(), [true, false, true]);
+}
