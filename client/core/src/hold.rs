@@ -52,18 +52,23 @@ pub fn finish(
 /// downloading the program or writing an environment file. Such a failure does not fail the preparation.
 #[must_use]
 pub fn earlier_task_may_fix(group: &Group, task: &str, reason: &ExitReason) -> bool {
+    has_earlier_task(group, task)
+        && matches!(reason, ExitReason::StartFailed { step, job_fault: true, .. } if PROVIDABLE_STEPS.contains(&step.as_str()))
+}
+
+/// Returns whether another task of the group runs before `task`.
+#[must_use]
+pub fn has_earlier_task(group: &Group, task: &str) -> bool {
     let stage = |lifecycle| match lifecycle {
         Lifecycle::Prestart { .. } => 0,
         Lifecycle::Main => 1,
         Lifecycle::Poststart { .. } => 2,
         Lifecycle::Poststop => 3,
     };
-    let has_earlier = group.tasks.get(task).is_some_and(|task| {
+    group.tasks.get(task).is_some_and(|task| {
         !task.after.is_empty()
             || group.tasks.values().any(|other| stage(other.lifecycle) < stage(task.lifecycle))
-    });
-    has_earlier
-        && matches!(reason, ExitReason::StartFailed { step, job_fault: true, .. } if PROVIDABLE_STEPS.contains(&step.as_str()))
+    })
 }
 
 #[cfg(test)]

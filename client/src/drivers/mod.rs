@@ -311,8 +311,8 @@ pub trait Driver: Send + Sync {
         Box::pin(async { Ok(()) })
     }
 
-    /// Fails if the program of a container is certainly not in its image, which must be present. Cancel safe.
-    fn check_program(&self, spec: StartSpec) -> BoxFuture<'_, Result<(), StartFailure>> {
+    /// Fails if a container certainly cannot start. Its image must be present. Cancel safe.
+    fn check_container(&self, spec: StartSpec) -> BoxFuture<'_, Result<(), StartFailure>> {
         let _ = spec;
         Box::pin(async { Ok(()) })
     }

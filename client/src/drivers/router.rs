@@ -56,8 +56,8 @@ impl Driver for DriverRouter {
         self.containers.await_docker()
     }
 
-    fn check_program(&self, spec: StartSpec) -> BoxFuture<'_, Result<(), StartFailure>> {
-        self.containers.check_program(spec)
+    fn check_container(&self, spec: StartSpec) -> BoxFuture<'_, Result<(), StartFailure>> {
+        self.containers.check_container(spec)
     }
 
     fn may_hold_ports(&self, alloc: AllocId, ports: Vec<u16>) -> BoxFuture<'_, Result<bool, Unavailable>> {

@@ -41,15 +41,15 @@ fn container_is_replaced_and_rolled_back_without_a_failed_request() {
 
 /// The static port makes the deployment stop first.
 #[test]
-fn program_that_is_not_in_the_image_stops_nothing() {
+fn container_that_cannot_start_stops_nothing() {
     let docker = DockerDaemon::shared();
     let _netns = docker.enter();
     let Site { cluster, .. } = &start_site(docker);
     let version = |release| container(web(release, 1), IMAGE, json!({"static": 18082, "to": 80}));
     let before = deploy(cluster, &version("one"));
-    for program in ["no-such-program", "/bin/no-such-program"] {
-        let failed = assert_rolled_back(cluster, &version("two").with(json!({"args": [program]})));
-        assert!(failed["failure"]["message"].to_string().contains(program), "{failed}");
+    for mistake in [json!({"args": ["ghost"]}), json!({"args": ["/bin/ghost"]}), json!({"user": "ghost"})] {
+        let failed = assert_rolled_back(cluster, &version("two").with(mistake));
+        assert!(failed["failure"]["message"].to_string().contains("ghost"), "{failed}");
         assert_untouched(cluster, &before);
     }
     // The start mounts this program.
@@ -57,7 +57,7 @@ fn program_that_is_not_in_the_image_stops_nothing() {
     let script = format!("#!/bin/sh\n{}", mounted["args"][2].as_str().expect("a script"));
     mounted["files"] = json!([{"to": "/bin/serve", "content": script, "mode": "0755"}]);
     deploy(cluster, &mounted.with(json!({"args": ["serve"]})));
-    deploy(cluster, &version("four"));
+    deploy(cluster, &version("four").with(json!({"user": "nobody:nogroup"})));
     succeed(cluster, &["stop", "web"]);
 }
 
@@ -82,5 +82,31 @@ fn image_that_cannot_be_pulled_stops_nothing() {
     assert_rolled_back(cluster, &version("two", &image).with_short_deadlines());
     assert_untouched(cluster, &before);
     assert_no_failures(load, &["one"]);
+    succeed(cluster, &["stop", "web"]);
+}
+
+/// The static port makes the deployment stop first.
+#[test]
+fn setting_that_the_node_cannot_provide_stops_nothing() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    docker.image(IMAGE, &json!({}));
+    let socket = docker.socket().to_str().expect("valid UTF-8");
+    let flags = ["--docker-socket", socket, "--allow-root", "--allow-path", "/"];
+    let Site { cluster, .. } = &Site::start_with(&[], &flags);
+    let version = |release| container(web(release, 1), IMAGE, json!({"static": 18083, "to": 80}));
+    let before = deploy(cluster, &version("one"));
+    let info = docker.call("GET /info", &Value::Null).expect("Docker responds");
+    let in_root = format!("{}/volumes/ghost", info["DockerRootDir"].as_str().expect("a path"));
+    for mistake in [
+        json!({"docker": {"devices": ["/dev/ghost:/dev/a"]}}),
+        json!({"docker": {"runtime": "ghost"}}),
+        json!({"docker": {"logging": {"driver": "ghost"}}}),
+        json!({"volumes": {"new": {"path": in_root, "create": true}}, "mounts": [{"volume": "new", "to": "/new"}]}),
+    ] {
+        let failed = assert_rolled_back(cluster, &version("two").with(mistake));
+        assert!(failed["failure"]["message"].to_string().contains("ghost"), "{failed}");
+        assert_untouched(cluster, &before);
+    }
     succeed(cluster, &["stop", "web"]);
 }

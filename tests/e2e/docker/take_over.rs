@@ -213,6 +213,14 @@ fn take_over_checks_the_host_before_it_stops_anything() {
     ] {
         assert!(all.contains(problem), "{problem}: {all}");
     }
+    for mistake in ["command: /ghost", "user: ghost", "user: 'nobody:ghost'", "group_add: [ghost]"] {
+        let refused = refusal(mistake);
+        assert!(refused.contains("web: ") && refused.contains("ghost"), "{mistake}: {refused}");
+    }
+    let info = docker.call("GET /info", &Value::Null).expect("Docker responds");
+    let in_root = format!("{}/volumes/new", info["DockerRootDir"].as_str().expect("a path"));
+    let reserved = refusal(&format!("volumes: ['{in_root}:/new']"));
+    assert!(reserved.contains(&format!("the host path {in_root} does not exist")), "{reserved}");
     let unplaced = refusal("deploy: {resources: {reservations: {memory: 900G}}}");
     assert!(unplaced.contains("cannot place shop"), "{unplaced}");
 }

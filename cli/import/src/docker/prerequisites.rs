@@ -7,11 +7,13 @@ use std::path::Path;
 
 use bollard::models::ContainerSummary;
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
-use client::drivers::docker::COMPOSE_ONE_OFF_LABEL;
+use client::drivers::docker::{COMPOSE_ONE_OFF_LABEL, preflight};
+use client::drivers::{self, AttemptId, Bind, StartSpec};
 use client::node::sockets;
+use client::runner::tasks::container::{ALLOC_DIR, TASK_DIR};
 use client::runner::tasks::volumes::{VolumePolicy, refuse_if_reserved};
 use proto::error::Error;
-use proto::model::{Job, Volume, VolumeSource};
+use proto::model::{Job, SecretRef, Task, Volume, VolumeSource};
 
 use super::LocalDocker;
 use crate::take_over::ProjectContainer;
@@ -36,12 +38,16 @@ impl LocalDocker {
         let known = client.list_volumes(None::<ListVolumesOptions>).await;
         let known = known.map_err(|error| self.to_error(error))?.volumes.unwrap_or_default();
         let mut found = taken_ports(job, &own);
+        let policy =
+            VolumePolicy { protected: self.engine.root().into_iter().collect(), ..Default::default() };
         for volume in job.groups.values().flat_map(|group| group.volumes.values()) {
             let name = volume.source.name();
             if volume.docker.external && known.iter().all(|it| it.name != name) {
                 found.insert(format!("the external volume {name} does not exist"));
             }
-            found.extend(missing_path(volume).map(|path| format!("the host path {path} does not exist")));
+            found.extend(
+                missing_path(volume, &policy).map(|path| format!("the host path {path} does not exist")),
+            );
             let writers = others.iter().filter(|other| blocks_volume(other, volume));
             found.extend(
                 writers.map(|it| format!("{} writes to the volume {name}: stop it first", name_of(it))),
@@ -49,9 +55,7 @@ impl LocalDocker {
         }
         for container in job.groups.values().flat_map(|it| it.tasks.values()).filter_map(|it| it.container())
         {
-            let devices = container.devices.iter().filter_map(|device| device.split(':').next());
-            let missing = devices.filter(|path| is_missing(path));
-            found.extend(missing.map(|path| format!("the device {path} does not exist")));
+            found.extend(preflight::missing_devices(container));
             let names =
                 container.name.iter().flat_map(|name| [name.clone(), format!("{name}-before-minijob")]);
             let taken = names.filter(|name| others.iter().any(|other| name_of(other) == name));
@@ -61,6 +65,44 @@ impl LocalDocker {
         }
         Ok(found)
     }
+
+    /// Returns a message for each container that fails [`preflight::check`]. The images must be present.
+    pub async fn container_blockers(&self, job: &Job) -> Vec<String> {
+        let owner = Path::new("/minijob-take-over").join(job.key.to_string());
+        let mut found = Vec::new();
+        for (name, task) in job.groups.values().filter(|it| it.count > 0).flat_map(|group| &group.tasks) {
+            let Some(start) = expected_start(name, task) else { continue };
+            if let Err(failure) = preflight::check(&self.engine, &owner, &start).await {
+                found.push(format!("{name}: {}", failure.message));
+            }
+        }
+        found
+    }
+}
+
+/// Returns the parts of the agent's start request that [`preflight::check`] uses, or `None` for a process.
+fn expected_start(name: &str, task: &Task) -> Option<StartSpec> {
+    let container = drivers::Container::from_settings(task.container()?.clone());
+    let container = drivers::Container { user: task.user.clone(), ..container };
+    let path = task.env.get("PATH");
+    let mut targets = vec![TASK_DIR.to_owned(), ALLOC_DIR.to_owned()];
+    targets.extend(task.mounts.iter().map(|mount| mount.to.clone()));
+    targets.extend(task.files.iter().map(|file| file.to.clone()));
+    targets.extend(task.artifacts.iter().map(|artifact| artifact.to.clone()));
+    targets.extend(task.secrets.iter().filter_map(SecretRef::container_path));
+    // Only the agent can interpolate and read `env_files`. With a mount at the root, no file counts as missing.
+    let is_literal = |text: &&String| !text.contains("${");
+    let is_known = [task.args.first(), task.workdir.as_ref(), path].iter().flatten().all(is_literal);
+    targets.extend((!is_known || !task.env_files.is_empty()).then(|| "/".to_owned()));
+    Some(StartSpec {
+        program: drivers::Program::Container(Box::new(container)),
+        args: task.args.clone(),
+        env: path.map(|path| ("PATH".to_owned(), path.clone())).into_iter().collect(),
+        workdir: task.workdir.as_ref().filter(is_literal).map(Into::into),
+        limits: task.limits,
+        binds: targets.iter().filter(|to| to.starts_with('/')).map(|to| Bind::new(to, to)).collect(),
+        ..StartSpec::new(AttemptId { alloc: 0, task: name.to_owned(), attempt: 0 }, "", "")
+    })
 }
 
 fn name_of(container: &ContainerSummary) -> &str {
@@ -73,8 +115,8 @@ fn is_missing(path: &str) -> bool {
 }
 
 /// Returns the path of a volume if it is missing and the agent would not create it.
-fn missing_path(volume: &Volume) -> Option<&str> {
-    let is_reserved = |path: &str| refuse_if_reserved(Path::new(path), &VolumePolicy::default()).is_err();
+fn missing_path<'v>(volume: &'v Volume, policy: &VolumePolicy) -> Option<&'v str> {
+    let is_reserved = |path: &str| refuse_if_reserved(Path::new(path), policy).is_err();
     let path = match &volume.source {
         VolumeSource::Path(path) => Some(path.as_str()).filter(|path| !volume.create || is_reserved(path)),
         _ => volume.docker.bind_path(),

@@ -110,6 +110,8 @@ impl Takeover<'_> {
     ) -> Result<Vec<Report>, Abort> {
         let prepared = interrupted.run_until_cancelled(self.prepare(is_resumed, progress)).await;
         let all = prepared.ok_or(Abort::Interrupted)??;
+        // An interruption waits for this check, which must remove its temporary containers.
+        self.refuse_if_any(self.local.container_blockers(self.job).await)?;
         self.local.save_states(self.project, &all).await?;
         for (name, volume) in adoptions(&all, self.job) {
             self.local.add_alias(&name, &volume).await?;
@@ -169,10 +171,7 @@ impl Takeover<'_> {
         if !is_resumed {
             objections.extend(self.local.host_blockers(self.job, &all).await?);
         }
-        if !objections.is_empty() {
-            let message = format!("cannot take over {}", self.project);
-            return Err(Error::new(Kind::Refused, message).details(objections).into());
-        }
+        self.refuse_if_any(objections)?;
         // A group that waits for its dependencies would hide any other reason that it cannot be placed.
         let mut at_once = self.job.clone();
         at_once.groups.values_mut().for_each(|group| group.depends_on.clear());
@@ -191,6 +190,13 @@ impl Takeover<'_> {
             pulled?;
         }
         Ok(all)
+    }
+
+    fn refuse_if_any(&self, objections: Vec<String>) -> Result<(), Error> {
+        if objections.is_empty() {
+            return Ok(());
+        }
+        Err(Error::new(Kind::Refused, format!("cannot take over {}", self.project)).details(objections))
     }
 
     /// Returns the agent's refusal if the job needs `allow_root` and the node does not grant it.

@@ -88,7 +88,8 @@ impl Daemon {
         self.status.subscribe()
     }
 
-    pub(super) fn root(&self) -> Option<PathBuf> {
+    /// Returns the daemon's data directory, once the daemon has responded.
+    pub fn root(&self) -> Option<PathBuf> {
         lock(&self.root).clone()
     }
 

@@ -22,6 +22,12 @@ pub(super) enum DockerError {
         /// The OS error code, or 0 if it is not recognized.
         errno: i32,
     },
+    /// The container's user or one of its groups is not in the image.
+    #[error("`{name}` is not in {file} of the image: use a name from that file, or a numeric ID")]
+    Account { name: String, file: &'static str },
+    /// Docker refuses to create a container with the job's settings.
+    #[error(transparent)]
+    InvalidSettings(ApiError),
     /// A running docker-compose container uses one of the volumes.
     #[error(
         "volume {volume} is in use by docker-compose container {container}: replace it with `minijob run --take-over FILE`, or stop it with `docker stop {container}`"
@@ -111,6 +117,8 @@ impl DockerError {
                 };
                 failure("exec", (errno != 0).then_some(errno), format!("{program}: {reason}"), true)
             }
+            Self::Account { .. } => failure("user", None, self.to_string(), true),
+            Self::InvalidSettings(error) => failure("docker", None, hide_passwords(&error.message), true),
             Self::NetworkSettings(message) => failure("network", None, message, true),
             Self::Network(message) => failure("network", None, message, false),
             Self::ForeignName { .. } | Self::ReservedName { .. } => {

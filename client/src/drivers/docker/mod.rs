@@ -27,7 +27,7 @@ mod output;
 pub(crate) mod pause;
 mod pinned_mounts;
 mod ports;
-mod program;
+pub mod preflight;
 mod pull;
 mod runs;
 mod sandbox;
@@ -111,8 +111,8 @@ struct Shared {
     volume_claims: volumes::Claims,
     /// Serializes the creation of sandbox containers.
     sandbox_lock: tokio::sync::Mutex<()>,
-    /// Serializes the checks of programs, which share one container name.
-    program_lock: tokio::sync::Mutex<()>,
+    /// Serializes the checks of containers, which share one container name.
+    preflight_lock: tokio::sync::Mutex<()>,
     /// Held for reading while the containers of an allocation are being removed.
     releases: tokio::sync::RwLock<()>,
     /// Whether the executor may signal container processes. If not, signals go through Docker.
@@ -167,7 +167,7 @@ impl DockerDriver {
             images: Images::new(images),
             volume_claims: Mutex::default(),
             sandbox_lock: tokio::sync::Mutex::default(),
-            program_lock: tokio::sync::Mutex::default(),
+            preflight_lock: tokio::sync::Mutex::default(),
             releases: tokio::sync::RwLock::default(),
             is_root: nix::unistd::geteuid().is_root(),
         });
@@ -231,9 +231,9 @@ impl Driver for DockerDriver {
         })
     }
 
-    fn check_program(&self, spec: StartSpec) -> BoxFuture<'_, Result<(), StartFailure>> {
+    fn check_container(&self, spec: StartSpec) -> BoxFuture<'_, Result<(), StartFailure>> {
         // The task removes its container even if the caller cancels.
-        Box::pin(async { tokio::spawn(self.shared.clone().check_program(spec)).await.unwrap_or(Ok(())) })
+        Box::pin(async { tokio::spawn(self.shared.clone().check_container(spec)).await.unwrap_or(Ok(())) })
     }
 
     fn may_hold_ports(&self, alloc: AllocId, ports: Vec<u16>) -> BoxFuture<'_, Result<bool, Unavailable>> {

@@ -218,7 +218,8 @@ pub(super) async fn with_node<T: Send + 'static>(
     namespace: String,
     work: impl FnOnce(&NodeSettings, &Path) -> Result<T, ExitReason> + Send + 'static,
 ) -> Result<T, ExitReason> {
-    let node_settings = context.settings.borrow().for_namespace(&namespace);
+    let mut node_settings = context.settings.borrow().for_namespace(&namespace);
+    node_settings.volumes.protected.extend(context.driver.container_root());
     let dir = context.store.alloc_dir(alloc);
     // The work depends on the job, so a panic must not stop the agent: the job would stop the next agent too.
     let result = context.run_blocking(move || proto::panic::contain(|| work(&node_settings, &dir))).await;

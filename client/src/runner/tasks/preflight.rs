@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use client_core::hold::{PrepareFailure, earlier_task_may_fix};
+use client_core::hold::{PrepareFailure, earlier_task_may_fix, has_earlier_task};
 use client_core::spec::Spec;
 use futures::future::try_join_all;
 use nix::errno::Errno;
@@ -70,10 +70,14 @@ async fn prepare_task(
         container.mark_pulled();
     }
     context.driver.pull(id, container).await?;
-    match start {
-        Some(start) => Ok(context.driver.check_program(start).await?),
-        None => Ok(()),
+    let Some(mut start) = start else { return Ok(()) };
+    // An earlier task may create a device, for example by loading a kernel module.
+    if let Program::Container(container) = &mut start.program
+        && has_earlier_task(&spec.group, &start.id.task)
+    {
+        container.settings.devices.clear();
     }
+    Ok(context.driver.check_container(start).await?)
 }
 
 async fn resolve_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Result<StartSpec, ExitReason> {
