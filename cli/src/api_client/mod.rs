@@ -38,7 +38,7 @@ use token::Token;
 /// A server that is up accepts a connection within one round trip.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for a response, in addition to the wait time of a blocking read.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request is retried while the cluster has no leader. Three elections fit in this time.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(6);
 /// Delay after the first failed pass over all servers. It doubles up to [`RETRY_DELAY`].

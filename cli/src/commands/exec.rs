@@ -11,10 +11,10 @@ use proto::wire::v1::{self, exec_end, exec_input, exec_output, exec_request};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use tonic::{Response, Status};
 
 use super::target::{self, TaskName};
-use crate::api_client::{self, Client, Servers};
+use crate::api_client::{self, Client, REQUEST_TIMEOUT, Servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::terminal::{self, RawMode};
@@ -43,7 +43,8 @@ replaces the image's command but not its entrypoint. Volumes that another task
 may write to are mounted read-only.
 
 minijob exits with the command's exit code, or with 126 if the command cannot
-be executed, 127 if it is not found, and 128+N if it is killed by signal N.";
+be executed, 127 if it is not found, and 128+N if it is killed by signal N. It
+exits with 6 if the command may have run but its result is unknown.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -174,15 +175,15 @@ async fn wait_for_start(output: &mut Output, stderr: Stderr) -> Result<Option<v1
 
 async fn next(output: &mut Output) -> Result<Option<exec_output::Kind>, Error> {
     let message = "the server closed the stream before reporting the command's exit code";
-    let received = output.next().await.ok_or_else(|| Error::new(Kind::Unavailable, message))?;
+    let received = output.next().await.ok_or_else(|| unknown_outcome(message))?;
     Ok(received.map_err(|status| stream_error(&status))?.kind)
 }
 
 type Input = mpsc::Sender<v1::ExecRequest>;
 type Output = Pin<Box<dyn Stream<Item = Result<v1::ExecOutput, Status>> + Send>>;
 
-/// Opens the exec stream. A transport error is not retried, because the command may already have started and
-/// must not run twice.
+/// Opens the exec stream. A request without a definite response is not retried, because the command may already have
+/// started and must not run twice.
 async fn open(servers: &Servers, start: v1::ExecStart) -> Result<(Input, Output), Error> {
     let call = |client: Client| {
         let first = v1::ExecRequest { kind: Some(exec_request::Kind::Start(start.clone())) };
@@ -190,22 +191,31 @@ async fn open(servers: &Servers, start: v1::ExecStart) -> Result<(Input, Output)
         async move {
             // The queue is empty, so this cannot fail.
             let _ = input.try_send(first);
-            match api_client::streams(client).exec(ReceiverStream::new(queue)).await {
-                Ok(result) => Ok(result.map(|output| (input, output.boxed() as Output))),
-                Err(status) if std::error::Error::source(&status).is_some() => Err(unknown_outcome(&status)),
-                Err(status) => Err(status),
-            }
+            let mut streams = api_client::streams(client);
+            let opened =
+                tokio::time::timeout(REQUEST_TIMEOUT, streams.exec(ReceiverStream::new(queue))).await;
+            let reason = match opened {
+                Ok(Ok(result)) => return Ok(result.map(|output| Ok((input, output.boxed() as Output)))),
+                Ok(Err(status)) if !is_indefinite(&status) => return Err(status),
+                Ok(Err(status)) => api_client::stream_error(&status).message,
+                Err(_) => "the server did not respond in time".to_owned(),
+            };
+            Ok(Response::new(Err(unknown_outcome(&reason))))
         }
     };
-    servers.call(call).await
+    // The additional wait lets the timeout above expire first.
+    servers.call_with_wait(false, REQUEST_TIMEOUT, call).await?
 }
 
-fn unknown_outcome(status: &Status) -> Status {
-    let error = api_client::stream_error(status);
-    // `Internal` errors are not retried automatically.
-    Error::new(Kind::Internal, error.message)
-        .hint("the command may have started; if so, it was sent a hangup")
-        .into()
+/// Returns whether a request may have been executed although it failed with `status`.
+fn is_indefinite(status: &Status) -> bool {
+    std::error::Error::source(status).is_some() || Error::from(status).outcome_unknown
+}
+
+fn unknown_outcome(reason: &str) -> Error {
+    Error::new(Kind::Unavailable, format!("the outcome is unknown: {reason}"))
+        .hint("the command may have run or may still run; check its effects before you repeat it")
+        .with_unknown_outcome()
 }
 
 fn raw_mode_error(error: io::Error) -> Error {
@@ -329,11 +339,10 @@ fn writer() -> Result<(ChunkSender, oneshot::Receiver<io::Result<()>>), Error> {
 
 fn stream_error(status: &Status) -> Error {
     let error = api_client::stream_error(status);
-    match status.code() {
-        Code::Unavailable | Code::Unknown => {
-            error.hint("the command was sent a hangup; run it again when the servers are reachable")
-        }
-        _ => error,
+    if error.kind == Kind::Unavailable || is_indefinite(status) {
+        unknown_outcome(&error.message)
+    } else {
+        error
     }
 }
 
@@ -349,7 +358,7 @@ fn exit_status(end: v1::ExecEnd) -> Result<Exit, Failure> {
                 number => Err(Failure::WithExitCode(error, code(number))),
             }
         }
-        Some(exec_end::Kind::Aborted(reason)) => Err(to_error(reason).into()),
+        Some(exec_end::Kind::Aborted(reason)) => Err(unknown_outcome(&reason.message).into()),
         None => Err(Error::new(
             Kind::Internal,
             "the command's exit status is not supported by this version of minijob",
@@ -388,5 +397,17 @@ mod tests {
         assert_eq!(message_and_code(not(127, "refused")), (Some("no".into()), 127));
         assert_eq!(message_and_code(not(0, "not_found")), (Some("no".into()), 3));
         assert_eq!(message_and_code(not(0, "of the future")), (Some("no".into()), 1));
+        assert_eq!(message_and_code(not(0, "unavailable")), (Some("no".into()), 4));
+    }
+
+    #[tokio::test]
+    async fn stream_that_ends_without_a_result_has_an_unknown_outcome() {
+        let broken = Status::from_error(Box::new(io::Error::from(io::ErrorKind::ConnectionReset)));
+        let stopping = Error::new(Kind::Unavailable, "the server is shutting down").into();
+        for last in [None, Some(broken), Some(stopping)] {
+            let mut output: Output = futures::stream::iter(last.map(Err)).boxed();
+            let error = next(&mut output).await.expect_err("the stream has no result");
+            assert!(error.outcome_unknown && error.hint.contains("may still run"), "{error:?}");
+        }
     }
 }

@@ -113,7 +113,7 @@ fn exec_command_dies_with_agent_but_task_survives() {
     cluster.kill_agent(0);
     wait_for_exit(&pids, "the command exits with the agent");
     let result: CommandOutput = client.wait_with_output().expect("wait for exit").into();
-    assert!(result.code == 4 && result.stderr.contains("connection to the agent broke"), "{result:?}");
+    assert!(result.code == 6 && result.stderr.contains("connection to the agent broke"), "{result:?}");
     assert!(process::is_alive(task[0]), "the task must keep running");
 }
 
