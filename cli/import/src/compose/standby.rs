@@ -14,7 +14,7 @@ use super::value::Node;
 use super::{Options, job};
 use crate::round_trip;
 
-/// Returns the groups that can be added to `active`, and records a note for each service that cannot. `loaded` is
+/// Returns the groups that can be added to `active`, and records for each service whether it can. `loaded` is
 /// the project before its services were converted.
 pub(super) fn groups(
     (project, loaded): (&mut Project<'_>, &Project<'_>),
@@ -38,9 +38,15 @@ pub(super) fn groups(
         let profiles = node.get("profiles").map(|node| project.texts(node, "profiles")).unwrap_or_default();
         let converted = convert(&[]).or_else(|error| convert(&profiles).map_err(|_| error));
         let is_local = node.get("image").is_none();
-        if let Err(reason) = converted.and_then(|trial| add(&mut whole, trial, &name, is_local)) {
-            project.cluster_note(key.at, format!("`exec --new` cannot run {}: {reason}", quote(&key.text)));
-        }
+        let text = match converted.and_then(|trial| add(&mut whole, trial, &name, is_local)) {
+            Ok(()) => format!(
+                "`minijob exec --new {}/{name}` runs {} as a one-off task",
+                active.key.name,
+                quote(&key.text)
+            ),
+            Err(reason) => format!("`exec --new` cannot run {}: {reason}", quote(&key.text)),
+        };
+        project.cluster_note(key.at, text);
     }
     whole.groups.into_iter().filter(|(name, _)| !active.groups.contains_key(name)).collect()
 }
@@ -93,9 +99,8 @@ volumes: {data: {}}
         let backup = &info.standby_groups["backup"];
         assert_eq!((backup.count, backup.depends_on.len()), (0, 0));
         assert_eq!(backup.volumes["data"].source.name(), "shop_data");
-        for name in ["broken", "copier"] {
-            let text = format!("`exec --new` cannot run `{name}`");
-            assert!(converted.notes.iter().any(|note| note.text.contains(&text)), "{:?}", converted.notes);
+        for text in ["cannot run `broken`", "cannot run `copier`", "`minijob exec --new shop/backup` runs"] {
+            assert!(converted.notes.iter().any(|note| note.text.contains(text)), "{:?}", converted.notes);
         }
     }
 }
