@@ -58,7 +58,7 @@ fn process_runs_beside_a_crashing_or_stopped_job_and_leaves_nothing() {
         } else {
             client.kill().expect("kill the client");
         }
-        assert!(!client.wait().expect("the client exits").success());
+        assert_eq!(client.wait().expect("the client exits").code(), kills_agent.then_some(6));
         wait_for_exit(&started, "the task is stopped");
         until(DEFAULT_TIMEOUT, "its directory is removed", || {
             let count = std::fs::read_dir(cluster.agent_dir(0).join("allocs")).expect("readable").count();
@@ -67,6 +67,25 @@ fn process_runs_beside_a_crashing_or_stopped_job_and_leaves_nothing() {
     }
     let overview = cluster.run(&["status"]).stdout + &cluster.run(&["events"]).stdout;
     assert!(!overview.contains("orphan") && !overview.contains("unknown"), "{overview}");
+}
+
+#[test]
+fn process_has_its_volume_writable_only_while_the_group_is_stopped() {
+    let (mut cluster, files) =
+        (Cluster::start_with_long_timeout(0), tempfile::tempdir().expect("a directory"));
+    let dir = files.path().display().to_string();
+    cluster.add_agent_with(&["--allow-path", &dir]);
+    cluster.wait_for_nodes(1);
+    assert!(cluster.agent_dir(0).starts_with("/tmp"), "the task's private /tmp must hide the data directory");
+    let more = format!("volumes: {{d: {{path: {dir}}}}}\nmounts: [{{volume: d, to: /mnt}}]");
+    cluster.submit(&job::with("app", "service", 1, "exec sleep 1000", &more));
+    cluster.wait_job("app", "the job is healthy", |status| status["health"] == "healthy");
+    let touch = || cluster.run(&["exec", "--new", "app", "--", "touch", "/mnt/file"]);
+    let beside = touch();
+    assert!(beside.code == 1 && beside.stderr.contains("Read-only file system"), "{beside:?}");
+    assert_eq!(cluster.run(&["stop", "--wait", "app"]).code, 0);
+    let alone = touch();
+    assert!(alone.code == 0 && files.path().join("file").exists(), "{alone:?}");
 }
 
 #[test]

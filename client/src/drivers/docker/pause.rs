@@ -1,5 +1,5 @@
 //! A minimal executable that sleeps until it is killed. The sandbox container runs it, so that it works with
-//! any image. A one-off process runs beside it.
+//! any image.
 
 /// The ELF machine type and the machine code of the sleep loop. `None` on unsupported architectures.
 #[cfg(target_arch = "x86_64")]
@@ -21,7 +21,7 @@ const SLEEP_CODE: Option<(u16, &[u8])> = Some((
 const SLEEP_CODE: Option<(u16, &[u8])> = None;
 
 /// Writes the executable, unless the file already has that content.
-pub(crate) fn write(path: &std::path::Path) -> std::io::Result<()> {
+pub(super) fn write(path: &std::path::Path) -> std::io::Result<()> {
     let unknown = || std::io::Error::other("not supported on this CPU architecture");
     let program = program().ok_or_else(unknown)?;
     if std::fs::read(path).is_ok_and(|existing| existing == program) {

@@ -9,7 +9,6 @@ use proto::ids::AllocId;
 use proto::names::alloc_name;
 
 use super::perform::Context;
-use crate::drivers::docker::pause;
 use crate::drivers::{Program, StartSpec};
 use crate::node::problems::Problem;
 
@@ -34,11 +33,11 @@ pub(super) async fn wait_for_volumes(context: &Context, spec: &Spec, alloc: Allo
 
 /// Replaces the program of a one-off process with one that only sleeps. The executor cannot connect a task to a
 /// caller, so the real program runs beside that process, like any `exec` command.
-pub(super) fn substitute_pause(start: &mut StartSpec, alloc_root: &Path) -> std::io::Result<()> {
+///
+/// The program is the host's, because the task may be unable to see or execute a file in the data directory.
+pub(super) fn substitute_sleep(start: &mut StartSpec) {
     if let Program::Command(program) = &mut start.program {
-        let path = alloc_root.join("pause");
-        pause::write(&path)?;
-        (*program, start.args) = (path.display().to_string(), Vec::new());
+        let sleep = if Path::new("/bin/sleep").exists() { "/bin/sleep" } else { "sleep" };
+        (*program, start.args) = (sleep.to_owned(), vec![i32::MAX.to_string()]);
     }
-    Ok(())
 }

@@ -182,8 +182,7 @@ pub fn prepare(
         rendered,
     )?;
     if spec.one_off.is_some() {
-        super::one_off::substitute_pause(&mut start, alloc_root)
-            .map_err(|source| PrepareError::CreateDir { path: alloc_root.into(), source })?;
+        super::one_off::substitute_sleep(&mut start);
     }
     Ok(start)
 }
