@@ -24,9 +24,9 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
-use client_core::foreign_writers::ForeignContainer;
 pub use container::Container;
 use docker::exec::{Exec, ExecRequest};
+use docker::foreign::ForeignContainers;
 pub use executor::credentials::UserIds;
 use executor::leftovers::TaskFacts;
 pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
@@ -418,9 +418,9 @@ pub trait Driver: Send + Sync {
         Vec::new()
     }
 
-    /// Lists the running containers that minijob did not start and that have a writable mount.
-    fn foreign_containers(&self) -> BoxFuture<'_, Result<Vec<ForeignContainer>, Unavailable>> {
-        Box::pin(async { Ok(Vec::new()) })
+    /// Gives access to the containers that minijob did not start. `None` if the driver runs no containers.
+    fn foreign_containers(&self) -> Option<ForeignContainers> {
+        None
     }
 
     /// Deletes a Docker volume and its data, unless a container mounts it.

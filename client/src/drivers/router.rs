@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::foreign_writers::ForeignContainer;
 use executor::leftovers::TaskFacts;
 use proto::ids::AllocId;
 use proto::model::Auth;
@@ -145,7 +144,7 @@ impl Driver for DriverRouter {
         self.containers.kept_volumes(alloc, task)
     }
 
-    fn foreign_containers(&self) -> BoxFuture<'_, Result<Vec<ForeignContainer>, Unavailable>> {
+    fn foreign_containers(&self) -> Option<super::docker::foreign::ForeignContainers> {
         self.containers.foreign_containers()
     }
 

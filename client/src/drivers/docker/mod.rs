@@ -13,6 +13,7 @@ pub mod daemon;
 mod dangling;
 mod error;
 pub mod exec;
+pub mod foreign;
 mod health;
 pub mod images;
 mod init;
@@ -24,7 +25,7 @@ mod network_settings;
 mod networks;
 mod orphans;
 mod output;
-pub(crate) mod pause;
+mod pause;
 mod pinned_mounts;
 mod ports;
 pub mod preflight;
@@ -48,7 +49,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bollard::query_parameters::KillContainerOptions;
-use client_core::foreign_writers::ForeignContainer;
 pub use config::{Config, DEFAULT_SOCKET};
 use daemon::Daemon;
 pub use daemon::Status;
@@ -354,8 +354,8 @@ impl Driver for DockerDriver {
         attempts.max_by_key(|(id, _)| id.attempt).map(|(_, it)| it.kept_volumes.clone()).unwrap_or_default()
     }
 
-    fn foreign_containers(&self) -> BoxFuture<'_, Result<Vec<ForeignContainer>, Unavailable>> {
-        Box::pin(async { self.shared.foreign_containers().await.map_err(unavailable) })
+    fn foreign_containers(&self) -> Option<foreign::ForeignContainers> {
+        Some(foreign::ForeignContainers(self.shared.clone()))
     }
 
     fn remove_volume(&self, name: String) -> BoxFuture<'_, Result<(), proto::error::Error>> {

@@ -7,11 +7,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bollard::Docker;
-use bollard::models::{ContainerInspectResponse, ContainerStateStatusEnum as Phase, PortMap};
+use bollard::models::{ContainerInspectResponse, ContainerStateStatusEnum as Phase, EventMessage, PortMap};
 use bollard::query_parameters::{EventsOptions, ListContainersOptions};
 use client_core::registry::registrator::{Container, Port, Published};
 use executor::clock;
-use futures::StreamExt;
+use futures::{Stream, StreamExt};
 use proto::time::Timestamp;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -75,15 +75,7 @@ impl UnmanagedContainers {
         on_change: &mut impl FnMut(&ContainerMap),
     ) -> Result<Infallible, Unavailable> {
         let client = self.daemon.client().await?;
-        let filters = [("type", vec!["container"]), ("event", CHANGE_EVENTS.to_vec())];
-        let texts = |list: Vec<&str>| list.into_iter().map(str::to_owned).collect();
-        let options = EventsOptions {
-            // Start slightly in the past. A duplicate event is harmless, but a missed one is not.
-            since: Some((clock::wall_ms() / 1000).saturating_sub(1).to_string()),
-            filters: Some(filters.map(|(key, list)| (key.to_owned(), texts(list))).into()),
-            ..EventsOptions::default()
-        };
-        let mut events = pin!(client.events(Some(options)));
+        let mut events = pin!(container_events(&client, &CHANGE_EVENTS));
         // List all containers before the first callback, or the missing ones would be considered gone.
         self.refresh_all(&client, containers).await?;
         on_change(containers);
@@ -181,6 +173,21 @@ impl UnmanagedContainers {
         }
         Ok(Inspection::Running(Box::new(container)))
     }
+}
+
+/// Subscribes to the container events with the given actions.
+pub(super) fn container_events(
+    client: &Docker,
+    actions: &'static [&'static str],
+) -> impl Stream<Item = Result<EventMessage, bollard::errors::Error>> + Send {
+    let filters = [("type", vec!["container"]), ("event", actions.to_vec())];
+    let texts = |list: Vec<&str>| list.into_iter().map(str::to_owned).collect();
+    client.events(Some(EventsOptions {
+        // Start slightly in the past. A duplicate event is harmless, but a missed one is not.
+        since: Some((clock::wall_ms() / 1000).saturating_sub(1).to_string()),
+        filters: Some(filters.map(|(key, list)| (key.to_owned(), texts(list))).into()),
+        ..EventsOptions::default()
+    }))
 }
 
 /// Converts a container as Registrator does (`bridge/util.go`, `servicePort`). In the result,

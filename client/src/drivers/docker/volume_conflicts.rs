@@ -3,12 +3,11 @@
 use std::collections::HashMap;
 
 use bollard::Docker;
-use bollard::models::{ContainerSummary, MountPoint};
-use client_core::foreign_writers::{ForeignContainer, IGNORE_LABEL, Storage};
+use bollard::models::ContainerSummary;
 
+use super::Shared;
 use super::containers::listed_name;
 use super::error::DockerError;
-use super::{Shared, label};
 use crate::drivers::Container;
 
 /// A label that docker-compose sets on all its containers. Jobs that were converted from Compose files have the
@@ -16,24 +15,6 @@ use crate::drivers::Container;
 pub const COMPOSE_ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 
 impl Shared {
-    /// See [`crate::drivers::Driver::foreign_containers`].
-    pub(super) async fn foreign_containers(&self) -> Result<Vec<ForeignContainer>, DockerError> {
-        let client = self.daemon.client().await?;
-        let filters = HashMap::from([("status".to_owned(), vec!["running".to_owned(), "paused".to_owned()])]);
-        let storage = |mount: &MountPoint| {
-            let path = || mount.source.as_ref().map(|path| Storage::Path(path.into()));
-            mount.name.clone().filter(|name| !name.is_empty()).map(Storage::Volume).or_else(path)
-        };
-        let describe = |container: &ContainerSummary| {
-            let has = |key| container.labels.as_ref().is_some_and(|labels| labels.contains_key(key));
-            let mounts = container.mounts.iter().flatten().filter(|mount| mount.rw != Some(false));
-            let writes: Vec<Storage> = mounts.filter_map(storage).collect();
-            let is_reported = !has(label::OWNER) && !has(IGNORE_LABEL) && !writes.is_empty();
-            is_reported.then(|| ForeignContainer { name: listed_name(container).to_owned(), writes })
-        };
-        Ok(self.list_containers(&client, filters).await?.iter().filter_map(describe).collect())
-    }
-
     /// Fails if a running docker-compose container writes to a volume that `container` needs exclusively.
     pub(super) async fn check_volumes_unused(
         &self,

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tonic::Streaming;
 
 use super::{OutputSender, aborted, not_started, relay, send, terminal_size};
+use crate::runner::allocs::foreign_writers::{self, Writer};
 use crate::runner::allocs::view::View;
 use crate::runner::exec::spawn::container;
 use crate::runner::tasks::environment::TaskEnvironment;
@@ -20,12 +21,13 @@ use crate::session::task_ops::TaskOps;
 /// dropped.
 pub(super) async fn run(
     ops: &TaskOps,
-    request: OpenExec,
+    mut request: OpenExec,
     down: &mut Streaming<ExecInput>,
     up: &OutputSender,
 ) -> Result<exec_end::Kind, exec_end::Kind> {
     let (id, task) = (AllocId(request.alloc_id), request.task.clone());
     let (attempt, command) = (attempt_id(id, &task, 1), request.command.clone().unwrap_or_default());
+    mark_foreign_writers(ops, &mut request, up).await;
     let attached = ops.driver().attach(attempt.clone());
     let mut alloc = ops.manager.start_one_off(request).await.map_err(|error| not_started(0, error))?;
     if !alloc.read_only.is_empty() {
@@ -60,6 +62,25 @@ pub(super) async fn run(
     let end = to_end(wait_for_exit(&mut alloc.view).await);
     ops.driver().release(id).await;
     Ok(end)
+}
+
+/// Marks the volumes as busy that a container outside minijob can write to, and names these containers to the caller.
+async fn mark_foreign_writers(ops: &TaskOps, request: &mut OpenExec, up: &OutputSender) {
+    let Some(task) = &mut request.one_off else { return };
+    let spec = task.assignment.as_ref().and_then(|assignment| assignment.spec.clone());
+    let Some(Ok(spec)) = spec.map(client_core::spec::from_wire) else { return };
+    let Some(writers) = foreign_writers::of_one_off(&ops.tasks, &ops.manager, &spec).await else {
+        task.is_active = true;
+        let text = "Docker does not respond, so its containers may write to the volumes";
+        send(up, exec_output::Kind::Notice(text.to_owned())).await;
+        return;
+    };
+    for Writer { container, storage, owner } in writers {
+        // The anonymous volumes are read-only whenever the group counts as active.
+        task.is_active |= owner.is_none();
+        task.busy_volumes.extend(owner);
+        send(up, exec_output::Kind::Notice(format!("container {container} can write to {storage}"))).await;
+    }
 }
 
 /// Waits until the task has started, and tells the caller if that needs a download.
