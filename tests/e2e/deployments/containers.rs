@@ -96,17 +96,22 @@ fn setting_that_the_node_cannot_provide_stops_nothing() {
     let Site { cluster, .. } = &Site::start_with(&[], &flags);
     let version = |release| container(web(release, 1), IMAGE, json!({"static": 18083, "to": 80}));
     let before = deploy(cluster, &version("one"));
-    let info = docker.call("GET /info", &Value::Null).expect("Docker responds");
-    let in_root = format!("{}/volumes/ghost", info["DockerRootDir"].as_str().expect("a path"));
     for mistake in [
         json!({"docker": {"devices": ["/dev/ghost:/dev/a"]}}),
         json!({"docker": {"runtime": "ghost"}}),
         json!({"docker": {"logging": {"driver": "ghost"}}}),
-        json!({"volumes": {"new": {"path": in_root, "create": true}}, "mounts": [{"volume": "new", "to": "/new"}]}),
     ] {
         let failed = assert_rolled_back(cluster, &version("two").with(mistake));
         assert!(failed["failure"]["message"].to_string().contains("ghost"), "{failed}");
         assert_untouched(cluster, &before);
     }
+    let info = docker.call("GET /info", &Value::Null).expect("Docker responds");
+    let in_root = format!("{}/volumes/ghost", info["DockerRootDir"].as_str().expect("a path"));
+    let job = format!(
+        "name: bind\nimage: {IMAGE}\nargs: [sleep, '1000']\nrestart: {{attempts: 0}}\nreschedule: {{attempts: 0}}\n\
+         volumes: {{new: {{path: '{in_root}', create: true}}}}\nmounts: [{{volume: new, to: /new}}]\n"
+    );
+    let refused = cluster.submit_with(&job, &[]);
+    assert!(refused.code == 1 && refused.stderr.contains("creates no directory"), "{refused:?}");
     succeed(cluster, &["stop", "web"]);
 }

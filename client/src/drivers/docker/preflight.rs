@@ -52,7 +52,7 @@ impl Shared {
 pub async fn check(daemon: &Daemon, owner: &Path, spec: &StartSpec) -> Result<(), StartFailure> {
     let Program::Container(container) = &spec.program else { return Ok(()) };
     if let Some(message) = missing_devices(&container.settings).next() {
-        return Err(StartFailure { step: "device".into(), errno: None, message, job_fault: false });
+        return Err(StartFailure { step: "device".into(), errno: None, message, job_fault: true });
     }
     let Ok(client) = daemon.client().await else { return Ok(()) };
     let owner = Owner::new(owner);
