@@ -231,7 +231,9 @@ fn expand(path: &Path, format: Option<Format>) -> Result<Vec<PathBuf>, String> {
         let file = entry.map_err(unreadable)?.path();
         let yaml = file.extension().is_some_and(|ending| ending == "yml" || ending == "yaml");
         let hidden = file.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        if yaml && !hidden && file.is_file() && !compose::is_override_file(&file) {
+        // A broken link must be an error, or `--prune` would take its jobs for removed.
+        let is_file = file.is_file() || !file.exists();
+        if yaml && !hidden && is_file && !compose::is_override_file(&file) {
             files.push(file);
         }
     }

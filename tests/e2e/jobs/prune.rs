@@ -87,6 +87,9 @@ fn prune_stops_nothing_after_a_mistake() {
     checkout("broken", &["web"]);
     write(&cluster, "broken/jobs/db.yml", "name: [");
     prune("broken/jobs", 2);
+    checkout("linked", &["web"]);
+    std::os::unix::fs::symlink("../missing", cluster.dir().join("linked/jobs/db.yml")).expect("a link");
+    prune("linked/jobs", 2);
     checkout("needy", &[]);
     write(&cluster, "needy/jobs/web.yml", "name: web\ncommand: /x\ndepends_on: [{job: db}]\n");
     assert!(prune("needy/jobs", 1).stderr.contains("depends on it"));
@@ -104,6 +107,43 @@ fn prune_stops_nothing_after_a_mistake() {
 
     run(&cluster, "run --prune --detach --replace renamed/jobs --namespace prod", 0);
     assert_eq!(stopped(&cluster).len(), 3);
+}
+
+#[test]
+fn prune_spares_other_environments_and_jobs_whose_successor_fails() {
+    let cluster = Cluster::start(1);
+    checkout(&cluster, "shop", "git@git.example:acme/shop", &["proxy"]);
+    let sleep = "command: /bin/sleep\nargs: ['1000']\n";
+    write(
+        &cluster,
+        "shop/jobs/web.yml",
+        &format!("name: web-${{var.env}}\nvariables: {{env: {{default: prod}}}}\n{sleep}"),
+    );
+    let api = |name: &str, keys: &str| write(&cluster, "shop/jobs/api.yml", &format!("name: {name}\n{keys}"));
+    api("api", sleep);
+    run(&cluster, "run --prune shop/jobs", 0);
+    assert!(
+        run(&cluster, "run --prune shop/jobs --var env=staging", 0).stderr.contains("web-prod: not pruned")
+    );
+
+    api("api2", "command: /bin/nope\n");
+    assert!(run(&cluster, "run --prune shop/jobs", 1).stdout.contains("api: not pruned"));
+    assert!(stopped(&cluster).is_empty());
+
+    // A successor that needs the port cannot wait for its own health.
+    let port = format!("{sleep}ports: {{http: {{static: 18080}}}}\n");
+    for name in ["api3", "api4"] {
+        api(name, &port);
+        run(&cluster, "run --prune shop/jobs", 0);
+    }
+    assert_eq!(stopped(&cluster), ["default/api", "default/api2", "default/api3"]);
+
+    let volume =
+        format!("{sleep}volumes: {{data: {{host: pg}}}}\nmounts: [{{volume: data, to: /tmp/data}}]\n");
+    api("db", &volume);
+    run(&cluster, "run --prune --detach shop/jobs", 0);
+    api("db2", &volume);
+    assert!(run(&cluster, "run --prune shop/jobs", 1).stderr.contains("minijob stop --wait db"));
 }
 
 /// Two Compose projects are in directories named `app`.

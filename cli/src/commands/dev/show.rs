@@ -99,8 +99,16 @@ async fn run_all(
     if !jobs.is_empty() && tokio::time::timeout(NODE_TIMEOUT, wait_for_node(servers)).await.is_err() {
         stderr.notice("the node is not up yet; submitting the jobs anyway");
     }
-    let submitted =
-        run::submit(servers, jobs, images, run::OnExisting::Update, "minijob dev", progress).await?;
+    let submitted = run::submit(
+        servers,
+        jobs,
+        images,
+        run::OnExisting::Update,
+        "minijob dev",
+        std::future::pending(),
+        progress,
+    )
+    .await?;
     let mut reported = Revision(0);
     for report in run::watch(servers, &submitted, run::FollowOptions::default(), progress, stderr).await? {
         if let Some(line) = report.success_line() {

@@ -107,6 +107,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         }
         Ok((plans, prune::find(&servers, &sets, &loaded.jobs, args.replace, stderr).await?))
     })?;
+    let pruned: Vec<JobKey> = pruned.into_iter().map(|removed| removed.key).collect();
     let changes = !pruned.is_empty() || plans.iter().any(|plan| plan.changed);
     if out.json {
         let revision = plans.iter().map(|plan| plan.revision).max().unwrap_or_default();

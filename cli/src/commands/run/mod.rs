@@ -142,16 +142,24 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             }
         }
         compose_conflict::check(&args.docker, (&jobs, &projects), &servers).await?;
-        let submitted = submit(&servers, &jobs, &images, on_existing, &args.message, &mut progress).await?;
-        prune::prune(&servers, &removed, &mut progress).await?;
+        let ctrl_c = async { tokio::signal::ctrl_c().await.unwrap_or_default() };
+        let submitted =
+            submit(&servers, &jobs, &images, on_existing, &args.message, ctrl_c, &mut progress).await?;
+        let (first, later): (Vec<_>, Vec<_>) =
+            removed.into_iter().partition(|it| it.is_in_the_way || args.follow.detach);
+        prune::prune(&servers, &first, &mut progress).await?;
         let needs_alerting =
             jobs.iter().any(|job| !job.is_batch() || job.has_runs() || !job.alerts.channels.is_empty());
         if !stderr.is_json() && needs_alerting {
             alert::print_warnings(&servers, &jobs, stderr).await;
         }
-        args.follow
-            .follow(&servers, &submitted, args.follow_options(&jobs, &projects), &mut progress, stderr)
-            .await
+        let options = args.follow_options(&jobs, &projects);
+        let result = args.follow.follow(&servers, &submitted, options, &mut progress, stderr).await;
+        match result {
+            Ok(Exit::SUCCESS) => prune::prune(&servers, &later, &mut progress).await?,
+            _ => prune::skip(&later, &mut progress),
+        }
+        result
     })
 }
 

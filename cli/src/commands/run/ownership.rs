@@ -119,7 +119,7 @@ fn refusal(existing: &Existing, new: &Origin) -> Error {
     details.extend(existing.bound_node.iter().map(|node| format!("its volumes are on {node}")));
     let rename = if new.is_converted { "`--project-name NAME`" } else { "another name" };
     let hint = format!(
-        "run this one as a separate job with {rename} or `--namespace NAME`; to update the existing job and use its data, pass `--replace`"
+        "run this one as a separate job with {rename}, or on another node with `--namespace NAME`; to update the existing job and use its data, pass `--replace`"
     );
     Error::new(Kind::Refused, format!("job `{key}` already exists and may belong to another project"))
         .details(details)

@@ -35,7 +35,8 @@ pub enum OnExisting {
     RequireIdentical,
 }
 
-/// Submits the jobs in order and prints each placement immediately.
+/// Submits the jobs in order and prints each placement immediately. If `interrupted` completes, the outcome of the
+/// current request is unknown.
 ///
 /// # Errors
 /// Stops at the first error and says what has happened to each job. Retrying is safe, because
@@ -46,8 +47,10 @@ pub async fn submit(
     images: &ImageUpdates,
     on_existing: OnExisting,
     message: &str,
+    interrupted: impl Future<Output = ()>,
     progress: &mut Progress,
 ) -> Result<Vec<Submitted>, Error> {
+    let mut interrupted = std::pin::pin!(interrupted);
     let mut submitted: Vec<Submitted> = Vec::new();
     let keys: Vec<JobKey> = jobs.iter().map(|job| job.key.clone()).collect();
     // A missing secret or permission, or any other rejection, must be found before the first job changes.
@@ -67,7 +70,13 @@ pub async fn submit(
             message: message.to_owned(),
             images: images.of(&job.key),
         };
-        let written = match servers.send(&request).await {
+        let sent = tokio::select! {
+            sent = servers.send(&request) => sent,
+            () = &mut interrupted => {
+                Err(Error::new(Kind::Unavailable, "interrupted before a server confirmed the request").with_unknown_outcome())
+            }
+        };
+        let written = match sent {
             Err(error) if error.kind == Kind::Conflict && on_existing == OnExisting::RequireIdentical => {
                 put_if_identical(servers, job, request).await
             }

@@ -137,8 +137,16 @@ impl Takeover<'_> {
         }
         // The job gets this node's images, because a newer database image might modify the existing data.
         let jobs = [self.job.clone()];
-        let submitted =
-            submit(self.servers, &jobs, self.images, OnExisting::Update, self.message, progress).await?;
+        let submitted = submit(
+            self.servers,
+            &jobs,
+            self.images,
+            OnExisting::Update,
+            self.message,
+            std::future::pending(),
+            progress,
+        )
+        .await?;
         let watched = watch(self.servers, &submitted, self.follow, progress, self.stderr);
         let mut reports = interrupted.run_until_cancelled(watched).await.ok_or(Abort::Interrupted)??;
         if let Some(bad) = reports.iter().position(|report| !report.is_success()) {
