@@ -208,7 +208,8 @@ impl Copy {
         self.seq += 1;
         self.is_reported = true;
         let (job, group) = (crate::job::key(), GROUPS[self.group].into());
-        let origin = AllocOrigin { job, group, index: self.slot, version: self.version, fence: None };
+        let origin =
+            AllocOrigin { job, group, index: self.slot, version: self.version, fence: None, volumes: vec![] };
         AllocStatus {
             origin: Some(Box::new(origin)),
             ..AllocStatus::new(self.id, self.seq, state, vec![task])

@@ -85,6 +85,7 @@ impl Spec {
             index: self.index,
             version: self.version,
             fence: self.fence.map(|fence| fence.after),
+            volumes: self.group.exclusive_volumes().map(|volume| volume.source.clone()).collect(),
         }
     }
 

@@ -277,6 +277,8 @@ pub struct AllocOrigin {
     /// How long the allocation runs without contact with the servers, if it is fenced.
     #[serde(with = "optional_millis")]
     pub fence: Option<Duration>,
+    /// The [exclusive volumes](super::Group::exclusive_volumes) of its group.
+    pub volumes: Vec<super::VolumeSource>,
 }
 
 impl AllocOrigin {

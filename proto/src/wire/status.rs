@@ -6,11 +6,12 @@ use prost::Message as _;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::v1::volume_source::Source;
 use super::{BadMessage, required, v1};
 use crate::ids::{AllocId, JobKey, JobVersion};
 use crate::model::{
     AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, TaskExit, TaskPhase,
-    TaskStatus,
+    TaskStatus, VolumeSource,
 };
 use crate::names::is_name;
 use crate::time::{Timestamp, millis};
@@ -58,7 +59,26 @@ fn origin_to_wire(origin: &AllocOrigin) -> v1::AllocOrigin {
         index: origin.index,
         version: origin.version.0,
         fence_ms: origin.fence.map_or(0, millis),
+        volumes: origin.volumes.iter().cloned().map(volume_to_wire).collect(),
     }
+}
+
+fn volume_to_wire(volume: VolumeSource) -> v1::VolumeSource {
+    let source = match volume {
+        VolumeSource::Host(name) => Source::Host(name),
+        VolumeSource::Path(path) => Source::Path(path),
+        VolumeSource::Docker(name) => Source::Docker(name),
+    };
+    v1::VolumeSource { source: Some(source) }
+}
+
+/// Returns `None` for a kind of volume that a newer agent has added.
+fn volume_from_wire(volume: v1::VolumeSource) -> Option<VolumeSource> {
+    Some(match volume.source? {
+        Source::Host(name) => VolumeSource::Host(name),
+        Source::Path(path) => VolumeSource::Path(path),
+        Source::Docker(name) => VolumeSource::Docker(name),
+    })
 }
 
 fn origin_from_wire(origin: v1::AllocOrigin) -> Result<AllocOrigin, BadMessage> {
@@ -71,6 +91,7 @@ fn origin_from_wire(origin: v1::AllocOrigin) -> Result<AllocOrigin, BadMessage> 
         index: origin.index,
         version: JobVersion(origin.version),
         fence: Some(Duration::from_millis(origin.fence_ms)).filter(|fence| !fence.is_zero()),
+        volumes: origin.volumes.into_iter().filter_map(volume_from_wire).collect(),
     })
 }
 

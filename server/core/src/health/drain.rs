@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use proto::ids::AllocId;
+use proto::model::AllocOrigin;
 use proto::names::group_name;
 use proto::view::DrainBlocker;
 
 use super::{group_counts, halt_message};
 use crate::format::one_line;
 use crate::scheduler::advice;
-use crate::state::{Alloc, JobRecord, NodeRecord, RolloutReason, State, Wait};
+use crate::state::{Alloc, JobRecord, NodeRecord, Orphan, RolloutReason, State, Wait};
 
 /// Returns the wait of a group that has all its allocations, but cannot move one off a draining node.
 pub(super) fn blocked_move<'r>(state: &State, record: &'r JobRecord, group: &str) -> Option<&'r Wait> {
@@ -26,7 +28,24 @@ pub fn drain_blockers(state: &State, node: &NodeRecord) -> Vec<DrainBlocker> {
     let mut groups = BTreeSet::new();
     let staying = allocs.filter(|alloc| alloc.is_active() && !state.drains_last(alloc));
     let distinct = staying.filter(|alloc| groups.insert((&alloc.job, &alloc.group)));
-    distinct.filter_map(|alloc| blocker(state, alloc, &node.identity.name)).collect()
+    let unknown = node.unstopped_orphans().filter(|_| node.is_draining());
+    let unknown = unknown.map(|(id, orphan)| unknown_blocker(*id, orphan, &node.identity.name));
+    distinct.filter_map(|alloc| blocker(state, alloc, &node.identity.name)).chain(unknown).collect()
+}
+
+fn unknown_blocker(id: AllocId, orphan: &Orphan, node: &str) -> DrainBlocker {
+    let origin = orphan.origin.as_ref();
+    let name = origin.map_or(id.to_string(), AllocOrigin::name);
+    let (namespace, job) =
+        origin.map(|it| (it.job.namespace.clone(), it.job.name.clone())).unwrap_or_default();
+    DrainBlocker {
+        namespace,
+        job,
+        message: format!("{name} cannot move: the servers do not know this allocation"),
+        advice: format!(
+            "submit the job file that you want to keep, then run `minijob node stop-unknown {node}`"
+        ),
+    }
 }
 
 fn blocker(state: &State, alloc: &Alloc, node: &str) -> Option<DrainBlocker> {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use proto::model::AlertKind;
+use proto::model::{AlertKind, Liveness};
 use proto::time::Timestamp;
 use proto::view::{Health, Waiting};
 
 use super::drain::blocked_move;
 use super::{GroupCounts, JobProblem, RescheduleInfo, failing_check, is_current, live, waiting};
 use crate::format::node_name;
-use crate::state::{Alloc, JobRecord, State};
+use crate::state::{Alloc, JobRecord, State, UnknownAlloc};
 
 pub(super) fn waits<'s>(
     state: &'s State,
@@ -57,13 +57,19 @@ pub(super) fn doubled_slots(state: &State, record: &JobRecord, now: Timestamp) -
         live(state, record).filter(|alloc| alloc.is_active() && alloc.is_occupant() && is_reported(alloc))
     {
         let mut rivals = state.unknown_rivals(record, &alloc.group, Some(alloc.node), now);
-        if let Some(rival) =
-            rivals.find(|it| it.origin.group == *alloc.group && it.origin.index == alloc.index)
-        {
-            let text = format!("{} runs twice, once on {}", alloc.name(), node_name(state, alloc.node));
-            let cause = JobProblem::new(Health::Failing, None, text).of(alloc, None, "runs twice");
-            causes.push(JobProblem { next: format!("; {}", rival.describe()), ..cause });
-        }
+        let is_double = |UnknownAlloc { origin, node, .. }: &UnknownAlloc| {
+            (&origin.job, &*origin.group, origin.index) == (&*alloc.job, &*alloc.group, alloc.index)
+                && node.liveness == Liveness::Up
+        };
+        let Some(rival) = rivals.find(is_double) else { continue };
+        let (key, own, other) = (&record.key, node_name(state, alloc.node), &rival.node.identity.name);
+        let text = format!("{} runs twice: on {own}, and as an unknown allocation on {other}", alloc.name());
+        let next = format!(
+            "; to keep the copy on {own}, run `minijob node stop-unknown {other} --job {key}`; to keep the data on \
+             {other}, run `minijob stop {key} --wait` and `minijob volume move {key} {other}`, and submit its job file"
+        );
+        let cause = JobProblem::new(Health::Failing, None, text).of(alloc, None, "runs twice");
+        causes.push(JobProblem { kind: AlertKind::ForeignWriter, next, ..cause });
     }
     causes
 }

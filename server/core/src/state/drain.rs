@@ -56,7 +56,7 @@ impl NodeRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DrainAction {
     /// Stop these allocations, listed in id order. Either the deadline has passed or none of the remaining
-    /// allocations can migrate.
+    /// allocations can migrate. After the deadline, also stop the allocations that the state does not have.
     Stop {
         allocs: Vec<AllocId>,
         /// The deadline has passed.
@@ -92,7 +92,7 @@ impl State {
         if record.liveness != Liveness::Up {
             return DrainAction::Wait(None);
         }
-        if record.alloc_count == 0 {
+        if record.alloc_count == 0 && record.orphans.is_empty() {
             return DrainAction::Complete;
         }
         let remaining =
@@ -104,10 +104,12 @@ impl State {
         }
         let desired = remaining.iter().filter(|alloc| alloc.desired == Desired::Run && !alloc.is_terminal());
         let allocs: Vec<AllocId> = desired.map(|alloc| alloc.id).collect();
-        match allocs.is_empty() {
-            true => DrainAction::Wait(None),
-            false => DrainAction::Stop { allocs, overdue },
+        // The user decides about an unknown allocation, because its end can start an older version.
+        let has_unknown = record.unstopped_orphans().next().is_some();
+        if !allocs.is_empty() || (overdue && has_unknown) {
+            return DrainAction::Stop { allocs, overdue };
         }
+        DrainAction::Wait(drain.deadline.filter(|_| has_unknown))
     }
 
     /// Returns whether an allocation stops last in a drain, after its consumers have left. This applies to

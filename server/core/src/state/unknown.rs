@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{AllocOrigin, Liveness, Resources};
+use proto::model::{AllocOrigin, Liveness, Resources, VolumeSource};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -46,25 +46,32 @@ pub struct UnknownAlloc<'s> {
 }
 
 impl UnknownAlloc<'_> {
-    /// Says that the allocation runs, and how to choose between it and the restored version. Without a final period.
+    /// Says that the allocation runs, and how to choose between it and the restored `job`. Without a final period.
     #[must_use]
-    pub fn describe(&self) -> String {
-        let (AllocOrigin { job, version, .. }, node) = (self.origin, &self.node.identity.name);
-        let name = format!("{} ({}, version {version})", self.origin.name(), self.id);
+    pub fn describe(&self, job: &JobKey) -> String {
+        let (own, node) = (&self.origin.job, &self.node.identity.name);
+        let is_visible = own.namespace == job.namespace;
+        let name = match is_visible {
+            true => format!("the unknown allocation {}", self.origin.name()),
+            false => "an unknown allocation of another namespace".to_owned(),
+        };
         if self.node.orphans_to_stop.contains(&self.id) {
-            return format!("the unknown allocation {name} is stopping on {node}");
+            return format!("{name} is stopping on {node}");
         }
         if self.node.liveness == Liveness::Down {
             return format!(
-                "the unknown allocation {name} may still be running on {node}, which is down; start that node, or \
-                 remove it with `minijob node purge {node}`"
+                "{name} may still be running on {node}, which is down; start that node, or remove it with \
+                 `minijob node purge {node}`"
             );
         }
-        format!(
-            "{name} still runs on {node}, but the restored state does not know it; to go back to the restored \
-             version, run `minijob node stop-unknown {node} --job {job}`; to keep version {version}, submit its \
-             job file before that"
-        )
+        let only = if is_visible { format!(" --job {own}") } else { String::new() };
+        let stop = format!("`minijob node stop-unknown {node}{only}`");
+        match own == job {
+            true => {
+                format!("{name} runs on {node}; submit the job file that you want to keep, then run {stop}")
+            }
+            false => format!("{name} writes to the same volume on {node}; stop this job, or run {stop}"),
+        }
     }
 
     /// Returns when a fenced allocation on a lost node has certainly stopped.
@@ -95,11 +102,11 @@ impl State {
         job: &'s JobKey,
         now: Timestamp,
     ) -> impl Iterator<Item = UnknownAlloc<'s>> {
-        let of_node = move |node: &'s NodeRecord| {
-            let own = node.orphans.iter().filter(move |(_, orphan)| orphan.belongs_to(job));
-            own.filter_map(move |(id, it)| Some(UnknownAlloc { id: *id, node, origin: it.origin.as_ref()? }))
-        };
-        let all = self.nodes.with_orphans().map(AsRef::as_ref).flat_map(of_node);
+        self.all_unknown_allocs(now).filter(move |unknown| unknown.origin.job == *job)
+    }
+
+    fn all_unknown_allocs(&self, now: Timestamp) -> impl Iterator<Item = UnknownAlloc<'_>> {
+        let all = self.nodes.with_orphans().flat_map(|node| node.unknown_allocs());
         all.filter(move |unknown| unknown.fenced_until().is_none_or(|until| until > now))
     }
 
@@ -114,12 +121,18 @@ impl State {
     ) -> impl Iterator<Item = UnknownAlloc<'s>> {
         let groups = &record.current().job.groups;
         let is_per_node = groups.get(group).is_some_and(|spec| spec.kind.is_per_node());
-        self.unknown_allocs(&record.key, now).filter(move |unknown| {
-            // A group that the job does not have may be this one under a later name.
-            (unknown.origin.group == group || !groups.contains_key(&unknown.origin.group))
-                && (unknown.origin.fence.is_some() || record.is_exclusive(group))
-                && (!is_per_node || node == Some(unknown.node.identity.id))
-        })
+        let is_rival = move |UnknownAlloc { origin, node, .. }: &UnknownAlloc| {
+            if origin.job != *record.key {
+                // Another job may be this one under a later name.
+                return record.may_write_on(group, node.identity.id, &origin.volumes);
+            }
+            // The same holds for a group that the job does not have.
+            (origin.group == group || !groups.contains_key(&origin.group))
+                && (origin.fence.is_some() || record.is_exclusive(group))
+        };
+        let is_relevant =
+            move |unknown: &UnknownAlloc| !is_per_node || node == Some(unknown.node.identity.id);
+        self.all_unknown_allocs(now).filter(is_relevant).filter(is_rival)
     }
 
     /// Returns why no allocation of `group` may start, if an allocation that the state does not know runs or may run.
@@ -133,7 +146,7 @@ impl State {
         now: Timestamp,
     ) -> Option<SlotHold> {
         if let Some(rival) = self.unknown_rivals(record, group, node, now).next() {
-            return Some(SlotHold { until: rival.fenced_until(), message: rival.describe() });
+            return Some(SlotHold { until: rival.fenced_until(), message: rival.describe(&record.key) });
         }
         let restored = self.restored.filter(|_| record.is_exclusive(group))?;
         let spec = record.current().job.groups.get(group)?;
@@ -156,7 +169,29 @@ impl State {
     }
 }
 
+impl NodeRecord {
+    /// Returns the unknown allocations of the node whose jobs are known.
+    pub fn unknown_allocs(&self) -> impl Iterator<Item = UnknownAlloc<'_>> {
+        let orphans = self.orphans.iter();
+        orphans.filter_map(|(id, it)| Some(UnknownAlloc { id: *id, node: self, origin: it.origin.as_ref()? }))
+    }
+
+    /// Returns the allocations that the state does not have, and that have not been asked to stop.
+    pub fn unstopped_orphans(&self) -> impl Iterator<Item = (&AllocId, &Orphan)> {
+        self.orphans.iter().filter(|(id, _)| !self.orphans_to_stop.contains(id))
+    }
+}
+
 impl JobRecord {
+    /// Returns whether an allocation of `group` could write to one of `volumes` on `node`.
+    pub(super) fn may_write_on(&self, group: &str, node: NodeId, volumes: &[VolumeSource]) -> bool {
+        let Some(spec) = self.current().job.groups.get(group) else { return false };
+        let is_possible =
+            |index| self.volume_bindings.node_for(spec, group, index).is_none_or(|it| it == node);
+        volumes.iter().any(|volume| spec.writes_to(volume))
+            && (spec.kind.is_per_node() || (0..spec.count).any(|index| is_possible(self.data_slot(index))))
+    }
+
     /// Returns whether a second copy of a slot would write to the same volume, break a fence, or split a colocated job.
     fn is_exclusive(&self, group: &str) -> bool {
         let job = &self.current().job;

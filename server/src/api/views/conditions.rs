@@ -24,7 +24,7 @@ pub(super) fn of_job(state: &State, record: &JobRecord) -> Vec<ExplanationLine> 
 /// Describes the job's unknown allocations, and its nodes whose status is still that of a restored backup.
 fn after_restore(state: &State, record: &JobRecord) -> Vec<String> {
     let waits = record.groups.values().filter_map(|group| Some(&group.wait.as_ref()?.message));
-    let unknown = state.unknown_allocs(&record.key, state.now).map(|unknown| unknown.describe());
+    let unknown = state.unknown_allocs(&record.key, state.now).map(|unknown| unknown.describe(&record.key));
     let unknown = unknown.filter(|text| !waits.clone().any(|wait| wait.contains(text)));
     let nodes = record.live.iter().filter_map(|id| state.nodes.get(&state.allocs.get(*id)?.node));
     let silent = nodes.filter(|node| node.liveness == Liveness::Up && state.awaits_report(node));

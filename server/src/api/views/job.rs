@@ -45,6 +45,10 @@ pub fn job_list(state: &State, include: impl Fn(&JobRecord) -> bool, now: Timest
         .as_ref()
         .map(|pause| pause_warning(pause, state.settings.reschedule_pause, now));
     let mut warnings: Vec<String> = pause.into_iter().chain(no_channel_warning(state)).collect();
+    let mut silent =
+        state.nodes.iter().filter(|(_, it)| it.liveness == Liveness::Up && state.awaits_report(it));
+    let outdated = "some nodes have not reported since the restore, so this status may be outdated";
+    warnings.extend(silent.next().map(|_| outdated.to_owned()));
     let mut shared = records().flat_map(|record| shared_node_warnings(state, record));
     warnings.extend(shared.by_ref().take(SHARED_NODES_SHOWN));
     let more = "more services have all copies on one node; list them with `minijob rebalance --dry-run`";

@@ -36,6 +36,8 @@ const RESOURCES_MAX: Resources = Resources { cpu_millis: 1 << 30, memory_bytes: 
 
 /// The most unknown allocations of a node whose jobs the servers learn.
 const MAX_ORIGINS: usize = 300;
+/// The total length of the volume names that the servers learn with them.
+const ORIGIN_VOLUME_BYTES: usize = 16 << 10;
 
 /// The decoded registration of an agent.
 struct Registration {
@@ -190,12 +192,16 @@ async fn register_node(
 
 /// Keeps the origins of the unknown allocations only, so that the registration fits into one command.
 fn drop_known_origins(state: &State, allocs: &mut [(ClusterEpoch, AllocStatus, Resources)]) {
-    let mut kept = 0;
+    let (mut kept, mut volume_bytes) = (0, 0);
     for (_, status, _) in allocs {
         if status.state.is_terminal() || state.allocs.get(status.id).is_some() || kept == MAX_ORIGINS {
             status.origin = None;
-        } else {
+        } else if let Some(origin) = &mut status.origin {
             kept += 1;
+            origin.volumes.retain(|volume| {
+                volume_bytes += volume.name().len();
+                volume_bytes <= ORIGIN_VOLUME_BYTES
+            });
         }
     }
 }

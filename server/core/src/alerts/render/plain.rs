@@ -32,7 +32,7 @@ pub fn headline(message: &Message, alert: &Alert) -> String {
                     format!("{name} was purged after being lost for {duration}")
                 }
                 (AlertKind::NodeLost, _) => format!("{name} is back after {duration}"),
-                (AlertKind::ForeignWriter, _) => {
+                (AlertKind::ForeignWriter, _) if alert.job.is_none() => {
                     format!("the second {name} has ended after {duration}; check the job's data")
                 }
                 (_, how) if how.is_final() => {

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use proto::ids::{ClusterEpoch, ServerId};
-use proto::model::{AllocOrigin, JobType, Volume, VolumeSource};
+use proto::model::{AllocOrigin, JobType, Severity, Volume, VolumeSource};
 use proto::view::Health;
 
 use super::volumes::with_volume;
 use super::*;
-use crate::health::{group_counts, job_health};
+use crate::alerts::{SubjectStatus, evaluate_job};
+use crate::health::{drain_blockers, group_counts, job_health};
 use crate::state::backup::{self, Meta};
-use crate::state::{Alloc, Outcome};
+use crate::state::{Alloc, DrainAction, DrainStep, Outcome};
 use crate::testing::{CLUSTER_EPOCH, system};
 
 fn key() -> JobKey {
@@ -52,8 +53,10 @@ fn restore(saved: &State) -> World {
 fn register(world: &mut World, real: &World, number: u64) {
     let report = |alloc: &Alloc| {
         let (job, group) = (alloc.job.as_ref().clone(), alloc.group.to_string());
-        let origin =
-            AllocOrigin { job, group, index: alloc.index, version: alloc.version, fence: alloc.fence };
+        let spec = real.state.jobs.get(&job).unwrap().spec_of(alloc).unwrap();
+        let volumes = spec.exclusive_volumes().map(|volume| volume.source.clone()).collect();
+        let Alloc { index, version, fence, .. } = *alloc;
+        let origin = AllocOrigin { job, group, index, version, fence, volumes };
         let status = AllocStatus::new(alloc.id, 1, alloc.state, alloc.tasks.to_vec());
         (CLUSTER_EPOCH, AllocStatus { origin: Some(Box::new(origin)), ..status })
     };
@@ -216,11 +219,55 @@ fn late_report_of_a_second_writer_makes_the_job_fail_and_stop_ends_both() {
     reconnect(&mut world, &real);
     assert_eq!(active(&world)[0].id, active(&real)[0].id, "a known allocation keeps running");
     let (job, group, version) = (key(), "db".to_owned(), proto::ids::JobVersion(2));
-    let origin = Some(Box::new(AllocOrigin { job, group, index: 0, version, fence: None }));
+    let origin = Some(Box::new(AllocOrigin { job, group, index: 0, version, fence: None, volumes: vec![] }));
     world.register(1, vec![(CLUSTER_EPOCH, AllocStatus { origin, ..running(AllocId(500)) })]);
     let (state, message) = health(&world);
     assert!(state == Health::Failing && message.contains("runs twice"), "{message}");
+    let status = evaluate_job(&world.state, world.state.jobs.get(&key()).unwrap(), world.state.now);
+    let SubjectStatus::Firing(condition) = status else { panic!("{status:?}") };
+    assert_eq!(condition.alert.kind.severity(), Severity::Critical);
 
     world.apply(Kind::StopJob { key: key(), purge: false });
     assert_eq!(world.state.nodes.get(&world.node(1)).unwrap().orphans_to_stop, [AllocId(500)]);
+}
+
+#[test]
+fn job_waits_for_an_unknown_job_that_writes_to_its_volume() {
+    for (volume, waits) in [("data", true), ("other", false)] {
+        let mut real = World::new(1);
+        deploy(&mut real, db());
+        let mut world = restore(&real.state);
+        real.apply(Kind::StopJob { key: key(), purge: false });
+        deploy(&mut real, with_volume(job("pg", 1), Volume::new(VolumeSource::Docker(volume.into()))));
+        reconnect(&mut world, &real);
+        assert_eq!(active(&world).is_empty(), waits, "{volume}");
+        assert_eq!(health(&world).1.contains("`minijob node stop-unknown n0 --job pg`"), waits, "{volume}");
+
+        let stopped = AllocStatus::new(real.live("pg")[0], 9000, AllocState::Stopped, Vec::new());
+        world.report_on(world.node(0), stopped);
+        world.settle();
+        assert_eq!(active(&world).len(), 1, "{volume}");
+    }
+}
+
+#[test]
+fn drain_waits_for_an_unknown_allocation_and_stops_it_at_the_deadline() {
+    let mut real = World::new(1);
+    let mut world = restore(&real.state);
+    deploy(&mut real, db());
+    reconnect(&mut world, &real);
+    let (node, unknown) = (world.node(0), active(&real)[0].id);
+    let action = |world: &World| world.state.next_drain_action(node, world.state.now);
+
+    world.drain(0, Some(Duration::from_secs(60)));
+    assert!(matches!(action(&world), DrainAction::Wait(Some(_))), "{:?}", action(&world));
+    let blockers = drain_blockers(&world.state, world.state.nodes.get(&node).unwrap());
+    assert!(blockers[0].advice.contains("`minijob node stop-unknown n0`"), "{blockers:?}");
+
+    world.advance(60_000);
+    world.apply(Kind::DrainNode { node, step: DrainStep::Advance });
+    assert_eq!(world.state.nodes.get(&node).unwrap().orphans_to_stop, [unknown]);
+    assert_eq!(action(&world), DrainAction::Wait(None));
+    world.report_on(node, AllocStatus::new(unknown, 9000, AllocState::Stopped, Vec::new()));
+    assert_eq!(action(&world), DrainAction::Complete);
 }

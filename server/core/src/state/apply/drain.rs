@@ -176,7 +176,9 @@ impl State {
             DrainAction::Wait(_) => false,
             DrainAction::Stop { allocs, overdue } => {
                 if overdue {
-                    self.record_drain_deadline(id, allocs.len(), changes);
+                    let unknown = self.nodes.get(&id).map_or(0, |node| node.unstopped_orphans().count());
+                    self.record_drain_deadline(id, allocs.len() + unknown, changes);
+                    self.stop_orphans(id, None, "the drain", changes);
                 }
                 for alloc in allocs {
                     self.request_stop(&PlanStop { alloc, reason: StopReason::Drained }, changes);

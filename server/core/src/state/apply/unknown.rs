@@ -81,7 +81,11 @@ impl State {
     pub(super) fn sync_orphans(&mut self, node: NodeId, changes: &mut Changes) {
         let Some(record) = self.nodes.get(&node).filter(|it| !it.orphans.is_empty()).cloned() else { return };
         for Orphan { origin, kept_volumes, .. } in record.orphans.values() {
-            let Some(AllocOrigin { job, group, index, .. }) = origin else { continue };
+            let Some(AllocOrigin { job, group, index, volumes, .. }) = origin else { continue };
+            let writers = self.jobs.iter().filter(|(_, other)| {
+                other.current().job.groups.keys().any(|group| other.may_write_on(group, node, volumes))
+            });
+            changes.jobs.extend(writers.map(|(key, _)| JobKey::clone(key)));
             let Some(job) = self.jobs.get_mut(job) else { continue };
             changes.jobs.insert(job.key.as_ref().clone());
             let has_data = job.current().job.groups.get(group).is_some_and(|spec| {
@@ -180,12 +184,16 @@ impl State {
         changed
     }
 
-    fn stop_orphans(&mut self, id: NodeId, job: Option<&JobKey>, actor: &str, changes: &mut Changes) -> bool {
+    pub(super) fn stop_orphans(
+        &mut self,
+        id: NodeId,
+        job: Option<&JobKey>,
+        actor: &str,
+        changes: &mut Changes,
+    ) -> bool {
         let Some(record) = self.nodes.get(&id).cloned() else { return false };
-        let is_selected = |(alloc, orphan): &(&AllocId, &Orphan)| {
-            job.is_none_or(|job| orphan.belongs_to(job)) && !record.orphans_to_stop.contains(alloc)
-        };
-        let allocs: Vec<AllocId> = record.orphans.iter().filter(is_selected).map(|(id, _)| *id).collect();
+        let selected = record.unstopped_orphans().filter(|(_, it)| job.is_none_or(|job| it.belongs_to(job)));
+        let allocs: Vec<AllocId> = selected.map(|(id, _)| *id).collect();
         for alloc in &allocs {
             changes.nodes.alloc(id, *alloc);
             let text = format!("{actor} stopped the unknown allocation {alloc} on {}", record.identity.name);
