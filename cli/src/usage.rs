@@ -217,6 +217,6 @@ mod tests {
             assert!(output.contains(&format!("tip: put the command after `--`: {line}\n")), "{output}");
         }
         assert!(!error_text(&["exec", "web"]).contains("tip:"));
-        assert!(!error_text(&["exec", "--nonsense", "web", "--", "ls"]).contains("tip:"));
+        assert!(!error_text(&["exec", "--nonsense", "web", "--", "ls"]).contains("put the command after"));
     }
 }

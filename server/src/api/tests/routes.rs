@@ -62,7 +62,10 @@ fn every_http_write_accepts_a_request_id_unless_documented() {
     let writes = endpoints().filter(|endpoint| endpoint.mode == Mode::LeaderWrite);
     let without_id = writes.filter(|it| !has_id(if it.method == "post" { it.body } else { it.query }));
     let paths: Vec<_> = without_id.map(|endpoint| endpoint.path).collect();
-    assert_eq!(paths, ["/v1/servers/{name}", "/v1/secrets/{name}/reveal", "/v1/tokens"]);
+    assert_eq!(
+        paths,
+        ["/v1/servers/{name}", "/v1/secrets/{name}/reveal", "/v1/tokens", "/v1/tokens/{name}/rotate"]
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ use proto::view::Health;
 
 use super::volumes::with_volume;
 use super::*;
-use crate::alerts::{SubjectStatus, evaluate_job};
+use crate::alerts::conditions::{SubjectStatus, evaluate_job};
 use crate::health::{drain_blockers, group_counts, job_health};
 use crate::state::backup::{self, Meta};
 use crate::state::{Alloc, DrainAction, DrainStep, Outcome};
