@@ -112,7 +112,9 @@ fn every_yaml_snippet_in_docs_is_a_valid_job() {
             let variables = [("replicas".to_owned(), "3".to_owned())].into();
             let given =
                 Inputs { base: Some(Path::new("/srv/shop")), variables: &variables, files: Some(&AnyFile) };
-            let jobs = match document.path.ends_with("docker-compose.md") {
+            let is_compose =
+                ["docker-compose.md", "one-off-tasks.md"].iter().any(|it| document.path.ends_with(it));
+            let jobs = match is_compose {
                 true => import::read(&name, &snippet, &given, &Default::default()).jobs,
                 false => jobspec::jobfile::read(&name, &snippet, &given).jobs,
             };
