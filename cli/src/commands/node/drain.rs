@@ -109,7 +109,13 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let exit = if args.detach {
             Exit::SUCCESS
         } else {
-            follow(&servers, node, status.node.id, &mut out).await?
+            match follow(&servers, node, status.node.id, &mut out).await {
+                Err(Failure::Rejected(error)) if error.kind == Kind::Unavailable => {
+                    let message = format!("the drain has started, but cannot be followed: {}", error.message);
+                    return Err(Error { message, ..error }.into());
+                }
+                result => result?,
+            }
         };
         if out.json {
             out.write_json(&result)?;

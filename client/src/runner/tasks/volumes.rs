@@ -151,7 +151,10 @@ fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Re
 }
 
 /// Fails if a path is missing and no directory may take its place.
-fn refuse_if_reserved(path: &Path, policy: &VolumePolicy) -> Result<(), VolumeError> {
+///
+/// # Errors
+/// [`VolumeError::Reserved`].
+pub fn refuse_if_reserved(path: &Path, policy: &VolumePolicy) -> Result<(), VolumeError> {
     let is_missing = |path: &Path| matches!(path.try_exists(), Ok(false));
     let is_socket = |path: &Path| SOCKET_SUFFIXES.iter().any(|end| path.to_string_lossy().ends_with(end));
     let real = resolve_links(path).map(|(real, _)| real).unwrap_or_default();
