@@ -72,7 +72,13 @@ proptest! {
             if advances_rollout(before, decision) {
                 return Ok(());
             }
-            let again = after.decide().plan;
+            let mut again = after.decide().plan;
+            // A rollout waits for an empty slot that fits. If another placement took the room, it stops waiting.
+            again.items.retain(|item| {
+                let group = after.state.jobs.get(&item.job).unwrap().group(&item.group);
+                let is_short = group.is_some_and(|group| group.wait.is_some());
+                !(item.replacement.is_some() && is_short && !decision.placements.is_empty())
+            });
             // A wait message may change because a port has a new holder, but no allocation moves.
             prop_assert_eq!((again.items, again.stops, again.updates), Default::default());
             Ok(())

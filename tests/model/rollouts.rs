@@ -20,8 +20,9 @@ pub fn advances_rollout(before: &World, decision: &Decision) -> bool {
     let is_rolling =
         |alloc: &Alloc| record_of(&before.state, alloc).replacement_of(&alloc.group, alloc.index);
     let refills = decision.plan.items.iter().any(|item| item.fallback.is_some());
-    // A slot that still has a leaving allocation counts as busy twice in the decision that begins its replacement.
-    let retries = before.live().iter().filter(|alloc| alloc.role == Role::Leaving).any(|old| {
+    // A slot that is busy already counts twice in the decision that begins its replacement.
+    let is_busy = |old: &&Alloc| old.role == Role::Leaving || (old.is_passing() && !old.healthy);
+    let retries = before.live().iter().filter(is_busy).any(|old| {
         let mut placed = decision.placements.iter();
         placed.any(|new| new.job == *old.job && *new.group == *old.group && new.index == old.index)
     });
