@@ -211,7 +211,11 @@ fn pull_on_full_disk_succeeds_after_gc() {
             // Docker deletes its temporary files after it has reported the pull, which frees space again.
             support::wait::until(Duration::from_secs(30), "Docker has deleted the download", || {
                 let left = std::fs::read_dir(root.join("tmp")).map_or(0, Iterator::count);
-                if left == 0 { Ok(()) } else { Err(format!("{left} temporary files")) }
+                // A deleted file takes space until it is closed.
+                let usage = nix::sys::statvfs::statvfs(&root).expect("it is mounted");
+                let free = usage.blocks_available() * usage.fragment_size();
+                let is_deleted = left == 0 && free > 64 << 20;
+                if is_deleted { Ok(()) } else { Err(format!("{left} temporary files, {free} bytes free")) }
             });
             disk.leave_free(4 << 20);
             let full =
