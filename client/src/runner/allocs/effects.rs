@@ -204,7 +204,7 @@ impl Alloc {
 
     pub(super) fn remove_containers(&mut self) {
         let has_containers = self.spec.group.tasks.values().any(|task| task.container().is_some());
-        if has_containers && self.has_ended_for_good() {
+        if has_containers && self.is_finished() {
             let (driver, id) = (self.shared.tasks.driver.clone(), self.record.id);
             self.operations.push(Box::pin(async move {
                 driver.release(id).await;
@@ -214,14 +214,14 @@ impl Alloc {
     }
 
     /// Tasks that a host shutdown has stopped continue after the reboot.
-    fn has_ended_for_good(&self) -> bool {
+    fn is_finished(&self) -> bool {
         has_ended(&self.record.tasks) && !self.record.flags.node_shutdown
     }
 
     /// Measures the files of an ended allocation, after removing its working directories if `removes` is set. It
     /// does not wait for a save, which fails while those directories fill the disk.
     pub(super) fn measure(&mut self, removes: bool) {
-        if !self.has_ended_for_good() || std::mem::replace(&mut self.is_measuring, true) {
+        if !self.is_finished() || std::mem::replace(&mut self.is_measuring, true) {
             return;
         }
         let (tasks, id, inbox) = (self.shared.tasks.clone(), self.record.id, self.sender.clone());

@@ -87,7 +87,7 @@ pub struct LinkStatus {
     pub server: Option<String>,
     /// The reason that the last session or connection attempt ended.
     pub last_error: Option<String>,
-    /// Whether the current registration has told the servers that the agent is shutting down.
+    /// Whether the current registration has notified the servers that the agent is shutting down.
     pub is_leaving: bool,
 }
 

@@ -178,7 +178,7 @@ fn plan_step(state: &State, record: &JobRecord, step: RolloutStep) -> PlanStep {
 /// Returns the step that cancels a rebalance, because `slot` does not fit on its new node.
 fn target_unavailable(state: &State, slot: &SlotRequest) -> RolloutStep {
     let node = slot.only.map(|node| crate::format::node_name(state, node)).unwrap_or_default();
-    RolloutStep::FailRebalance(format!("node {node} is no longer available or has no room"))
+    RolloutStep::FailRebalance(format!("node {node} is no longer available or lacks capacity"))
 }
 
 /// Returns whether a blocked job may now fit on one of `freed_nodes`.

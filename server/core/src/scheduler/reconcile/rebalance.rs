@@ -50,7 +50,7 @@ fn watch_move(
     if record.group(group).is_some_and(|it| it.failed.contains_key(index)) {
         return Err(format!("{name} has failed"));
     }
-    // A colocated job numbers its slots anew, so all new allocations of the group count.
+    // A colocated job renumbers its slots, so all new allocations of the group count.
     let is_new = |it: &&Alloc| it.is_occupant() && record.rebalance.target_of(it.id).is_none();
     let new: Vec<&Alloc> = if job.colocate {
         state.active_allocs(record, group).filter(is_new).collect()
