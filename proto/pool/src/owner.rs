@@ -1,0 +1,40 @@
+//! The users of a pool.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use proto::ids::JobKey;
+
+/// The job or client that the units of a permit count against.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Owner {
+    Job(JobKey),
+    /// A token without the admin role, by name.
+    Token(String),
+    /// A token with the admin role, by name. It can use the pool's reserve.
+    Admin(String),
+    /// An agent, by name.
+    Node(String),
+    /// A client that has not authenticated.
+    Address(IpAddr),
+}
+
+impl Owner {
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        match self {
+            Self::Job(job) => Some(&job.namespace),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Job(job) => write!(f, "job `{job}`"),
+            Self::Token(name) | Self::Admin(name) => write!(f, "token `{name}`"),
+            Self::Node(name) => write!(f, "node `{name}`"),
+            Self::Address(address) => write!(f, "address {address}"),
+        }
+    }
+}
