@@ -22,11 +22,18 @@ const UNBLOCK_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between updates of the node reservations.
 const RESERVATION_INTERVAL: Duration = Duration::from_secs(2);
 
+/// After this many consecutive decisions that left jobs in the queue, one decision takes the jobs that have waited
+/// longest. Jobs that change constantly therefore cannot starve those with a lower precedence.
+const MAX_BACKLOG_DECISIONS: u32 = 32;
+
 /// The jobs that are ready, delayed or blocked during one leader epoch.
 #[derive(Debug, Default)]
 pub struct SchedulingQueue {
     queue: BTreeSet<(Precedence, JobKey)>,
-    queued: BTreeSet<JobKey>,
+    /// The number of decisions that preceded each queued job.
+    queued: BTreeMap<JobKey, u64>,
+    decisions: u64,
+    backlog_decisions: u32,
     timers: BTreeSet<(Timestamp, JobKey)>,
     due: BTreeMap<JobKey, Timestamp>,
     blocked: BTreeSet<JobKey>,
@@ -118,6 +125,12 @@ impl SchedulingQueue {
 
     /// Removes and returns up to `limit` jobs in scheduling order.
     pub fn take(&mut self, limit: usize) -> Vec<JobKey> {
+        self.decisions += 1;
+        self.backlog_decisions = if self.queue.len() > limit { self.backlog_decisions + 1 } else { 0 };
+        if self.backlog_decisions > MAX_BACKLOG_DECISIONS {
+            self.backlog_decisions = 0;
+            return self.take_oldest(limit);
+        }
         let mut jobs = Vec::new();
         while jobs.len() < limit
             && let Some((_, job)) = self.queue.pop_first()
@@ -126,6 +139,18 @@ impl SchedulingQueue {
             jobs.push(job);
         }
         jobs
+    }
+
+    fn take_oldest(&mut self, limit: usize) -> Vec<JobKey> {
+        let mut oldest: Vec<_> = self.queue.iter().cloned().collect();
+        oldest.sort_by_key(|(_, job)| self.queued.get(job));
+        oldest.truncate(limit);
+        oldest.sort();
+        for entry in &oldest {
+            self.queue.remove(entry);
+            self.queued.remove(&entry.1);
+        }
+        oldest.into_iter().map(|(_, job)| job).collect()
     }
 
     /// Updates the timers and the blocked set from a decision about `jobs`.
@@ -160,7 +185,8 @@ impl SchedulingQueue {
     }
 
     fn enqueue(&mut self, state: &State, job: JobKey) {
-        if self.queued.insert(job.clone()) {
+        if !self.queued.contains_key(&job) {
+            self.queued.insert(job.clone(), self.decisions);
             // A deleted job goes first, because processing it costs nothing and clears its queue state.
             let precedence = state.jobs.get(&job).map_or(Precedence::FIRST, |record| Precedence::of(record));
             self.queue.insert((precedence, job));
@@ -196,6 +222,17 @@ mod tests {
         urgent.priority = 90;
         world.put(urgent);
         world
+    }
+
+    #[test]
+    fn job_that_changes_constantly_does_not_starve_a_lower_priority() {
+        let (world, mut queue) = (world(), SchedulingQueue::default());
+        queue.enqueue(&world.state, key("young"));
+        let mut decide = |_| {
+            queue.enqueue(&world.state, key("urgent"));
+            queue.take(1) == [key("young")]
+        };
+        assert_eq!((0..100).position(&mut decide), Some(MAX_BACKLOG_DECISIONS as usize));
     }
 
     #[test]
