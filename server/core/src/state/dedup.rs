@@ -10,10 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Outcome, Rejection};
 
-/// Maximum number of cached results: 15 minutes at 1,000 writes a second. A full cache rejects writes and
-/// never evicts early.
-const MAX_ENTRIES: usize = 1_000_000;
-
 /// How long a result is cached. This is longer than any client keeps retrying.
 pub const TTL: Duration = Duration::from_secs(15 * 60);
 
@@ -22,6 +18,8 @@ pub const TTL: Duration = Duration::from_secs(15 * 60);
 pub struct DedupCache {
     results: OrdMap<RequestId, CachedResult>,
     by_age: OrdSet<(Timestamp, RequestId)>,
+    /// The number of results of each actor that has any.
+    counts: OrdMap<String, usize>,
 }
 
 /// The cached result of one write.
@@ -32,11 +30,13 @@ pub struct CachedResult {
     /// The hash of the command. Reusing a request id with a different command is a client error.
     pub body_hash: u64,
     pub outcome: Outcome,
+    #[serde(default)]
+    pub actor: String,
 }
 
 impl DedupCache {
-    /// Returns the cached outcome for `id`, or a rejection if the id was used for another command or the
-    /// cache is full. `None` means that the command must be applied.
+    /// Returns the cached outcome for `id`, or a rejection if the id was used for another command.
+    /// `None` means that the command must be applied.
     #[must_use]
     pub fn lookup(&self, id: RequestId, body_hash: u64) -> Option<Outcome> {
         if id.is_none() {
@@ -48,17 +48,34 @@ impl DedupCache {
                 let message = format!("request id {id} was used for another request");
                 Some(Outcome::Rejected(Rejection::new(ErrorKind::Conflict, message)))
             }
-            None if self.results.len() >= MAX_ENTRIES => {
-                let message = "too many writes within 15 minutes: try again later";
-                Some(Outcome::Rejected(Rejection::new(ErrorKind::Unavailable, message)))
-            }
             None => None,
         }
+    }
+
+    /// Returns the rejection of a new write whose actor has as many results as there is room left. The cache never
+    /// evicts early. As in a pool, admins have a reserve of one eighth.
+    #[must_use]
+    pub fn reject_over_share(
+        &self,
+        actor: &str,
+        capacity: usize,
+        is_admin: impl Fn() -> bool,
+    ) -> Option<Rejection> {
+        let held = self.counts.get(actor).copied().unwrap_or_default();
+        let fits = |capacity| held + self.results.len() < capacity;
+        if fits(capacity) || (is_admin() && fits(capacity + capacity / 8)) {
+            return None;
+        }
+        let message = format!(
+            "the limit on cached request IDs is reached: token `{actor}` has made {held} writes within 15 minutes"
+        );
+        Some(Rejection::new(ErrorKind::Unavailable, message).hint("write less often, and try again later"))
     }
 
     /// Caches the result of a write. Does nothing if the request id is unset.
     pub fn insert(&mut self, id: RequestId, result: CachedResult) {
         if !id.is_none() {
+            *self.counts.entry(result.actor.clone()).or_default() += 1;
             self.by_age.insert((result.at, id));
             self.results.insert(id, result);
         }
@@ -72,12 +89,44 @@ impl DedupCache {
                 return;
             }
             self.by_age.remove(&(at, id));
-            self.results.remove(&id);
+            let Some(CachedResult { actor, .. }) = self.results.remove(&id) else { continue };
+            match self.counts.get_mut(&actor) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => drop(self.counts.remove(&actor)),
+            }
         }
     }
 
     /// Returns all cached results.
     pub fn iter(&self) -> impl Iterator<Item = (&RequestId, &CachedResult)> {
         self.results.iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_actor_gets_half_of_the_cache_and_an_admin_gets_into_a_full_one() {
+        let mut cache = DedupCache::default();
+        let mut ids = (1..).map(RequestId);
+        let mut fill = |cache: &mut DedupCache, actor: &str| {
+            let before = cache.results.len();
+            while cache.reject_over_share(actor, 64, || actor == "admin").is_none() {
+                let result = CachedResult {
+                    at: Timestamp(0),
+                    body_hash: 0,
+                    outcome: Outcome::Done,
+                    actor: actor.into(),
+                };
+                cache.insert(ids.next().unwrap(), result);
+            }
+            cache.results.len() - before
+        };
+        let shares = ["a", "b", "c", "d", "e", "f", "g", "h", "admin"].map(|actor| fill(&mut cache, actor));
+        assert_eq!(shares, [32, 16, 8, 4, 2, 1, 1, 0, 4]);
+        cache.expire(Timestamp(1).plus(TTL), 0);
+        assert!(cache.counts.is_empty());
     }
 }

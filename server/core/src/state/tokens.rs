@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use proto::encoding::optional_millis;
-use proto::model::access::{Role, Scope};
+use proto::model::access::{ADMIN_TOKEN, Role, Scope};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
+
+use super::State;
 
 /// Maximum number of API tokens.
 pub const MAX_TOKENS: usize = 1_000;
@@ -42,5 +44,13 @@ impl ApiToken {
     #[must_use]
     pub fn has_expired(&self, now: Timestamp) -> bool {
         self.expires_at().is_some_and(|at| at <= now)
+    }
+}
+
+impl State {
+    /// Returns whether an actor is a token with the admin role.
+    pub(super) fn is_admin(&self, actor: &str) -> bool {
+        let mut specs = self.tokens.values().map(|token| &token.spec);
+        actor == ADMIN_TOKEN || specs.any(|spec| spec.name == actor && spec.role == Role::Admin)
     }
 }

@@ -51,6 +51,8 @@ use crate::state::images;
 /// Number of recent results that are cached regardless of age, so that a clock jump cannot break a client's
 /// retry.
 const DEDUP_MIN_ENTRIES: usize = 4096;
+/// Maximum number of cached results: 15 minutes at 1,000 writes a second.
+const DEDUP_MAX_ENTRIES: usize = 1_000_000;
 
 impl State {
     /// Applies one command and returns its outcome and changes.
@@ -86,14 +88,21 @@ impl State {
         if let Some(outcome) = self.dedup.lookup(command.request, hash) {
             return Applied { outcome, changes };
         }
-        let request = command.request;
+        let (request, actor) = (command.request, command.actor.clone());
+        if !request.is_none()
+            && let Some(rejection) =
+                self.dedup.reject_over_share(&actor, DEDUP_MAX_ENTRIES, || self.is_admin(&actor))
+        {
+            return Applied { outcome: Outcome::Rejected(rejection), changes };
+        }
         let audit_draft = self.audit_draft(&command);
         let outcome = self.dispatch(command, &mut changes);
         if let Some(draft) = audit_draft {
             self.audit_outcome(draft, &outcome);
         }
         self.mark_dependents(&mut changes);
-        self.dedup.insert(request, CachedResult { at: self.now, body_hash: hash, outcome: outcome.clone() });
+        self.dedup
+            .insert(request, CachedResult { at: self.now, body_hash: hash, outcome: outcome.clone(), actor });
         Applied { outcome, changes }
     }
 
