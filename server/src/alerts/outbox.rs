@@ -91,7 +91,7 @@ impl Sender {
             let state = self.alerting.store.snapshot();
             let Some(outbox) = state.alerts.channels.get(&self.name) else { return };
             let is_open = |message: &&Arc<Message>| !self.rejected.contains(&message.id);
-            let Some(message) = outbox.queue.iter().find(is_open) else {
+            let Some(message) = outbox.delivery_order().find(is_open) else {
                 if !outbox.queue.is_empty() && self.should_retry_rejected() {
                     self.rejected.clear();
                 }

@@ -143,7 +143,9 @@ impl Standalone {
         file.rules.iter_mut().for_each(|rule| rule.wait = None);
         self.memory.update(|state, _| {
             for name in file.channels.keys() {
-                state.alerts.channels.entry(name.clone()).or_default().recent_times.clear();
+                let outbox = state.alerts.channels.entry(name.clone()).or_default();
+                outbox.recent_times.clear();
+                outbox.recent_first_times.clear();
             }
         });
         self.memory.configure(file, Secrets::clone(&secrets));

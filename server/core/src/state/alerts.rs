@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, Vector};
 use proto::ids::Revision;
-use proto::model::{Alert, Message, Mute};
+use proto::model::{Action, Alert, Message, Mute};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -54,10 +54,54 @@ pub struct Outbox {
     pub dropped: u64,
     /// The creation times of the most recent messages, oldest first. Used for rate limiting.
     pub recent_times: Vec<Timestamp>,
+    /// The same for the messages that report an alert for the first time.
+    pub recent_first_times: Vec<Timestamp>,
     /// The time of the last successful delivery.
     pub delivered_at: Option<Timestamp>,
     /// If delivery is failing, the time of the first failure and the error.
     pub failing: Option<(Timestamp, String)>,
+}
+
+impl Outbox {
+    /// Appends a message. On overflow, drops the oldest message of the subject that has the most, so that a
+    /// flapping job loses only its own. The first message stays, because it may be in flight.
+    pub(super) fn push(&mut self, message: Arc<Message>, now: Timestamp) {
+        let record = |times: &mut Vec<Timestamp>| {
+            times.push(now);
+            times.drain(..times.len().saturating_sub(RATE_LIMIT_MESSAGES));
+        };
+        if message.action != Action::Resolved && !is_one_shot(&message) {
+            record(&mut self.recent_times);
+            if message.more > 0 || message.alerts.iter().any(|alert| alert.notification_count <= 1) {
+                record(&mut self.recent_first_times);
+            }
+        }
+        self.queue.push(message);
+        if self.queue.len() > MESSAGES_PER_CHANNEL {
+            let with_same_subjects = |at: &usize| {
+                self.queue.iter().filter(|it| subjects(it).eq(subjects(&self.queue[*at]))).count()
+            };
+            let oldest = (1..self.queue.len()).rev().max_by_key(with_same_subjects);
+            self.queue.remove(oldest.unwrap_or(1));
+            self.dropped += 1;
+        }
+    }
+
+    /// Returns the messages in the order of delivery. Reports of started and stopped tasks have no rate limit, so
+    /// they go last while the channel is behind.
+    pub fn delivery_order(&self) -> impl Iterator<Item = &Arc<Message>> {
+        let is_behind = self.queue.len() > RATE_LIMIT_MESSAGES;
+        let (last, first): (Vec<_>, Vec<_>) = self.queue.iter().partition(|it| is_behind && is_one_shot(it));
+        first.into_iter().chain(last)
+    }
+}
+
+fn is_one_shot(message: &Message) -> bool {
+    message.alerts.iter().all(|alert| alert.kind.is_one_shot())
+}
+
+fn subjects(message: &Message) -> impl Iterator<Item = &String> {
+    message.alerts.iter().map(|alert| &alert.subject)
 }
 
 /// An update to the alerting state.

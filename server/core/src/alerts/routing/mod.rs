@@ -217,7 +217,7 @@ impl Router<'_> {
             return Report::Nothing;
         };
         let channels: BTreeSet<String> = reported().flat_map(unnotified).cloned().collect();
-        if let Some(until) = self.rate_limited_until(worst.0, &channels) {
+        if let Some(until) = self.rate_limited_until(alert, worst.0, &channels) {
             self.wake(until);
             return Report::RateLimited;
         }
@@ -256,8 +256,10 @@ impl Router<'_> {
         let routed = open.iter().flat_map(|routing| &routing.channels);
         let channels: BTreeSet<String> =
             routed.chain(escalate.iter().flat_map(|it| &it.to)).cloned().collect();
-        let delays =
-            [self.silenced_until(&alert.subject, severity), self.rate_limited_until(severity, &channels)];
+        let delays = [
+            self.silenced_until(&alert.subject, severity),
+            self.rate_limited_until(alert, severity, &channels),
+        ];
         let due = delays.into_iter().flatten().fold(due, Timestamp::max);
         if due > self.now {
             return self.wake(due);
@@ -321,12 +323,20 @@ impl Router<'_> {
     }
 
     /// Returns the time until which any of the channels is rate limited. Critical alerts have twice the
-    /// limit, so that other alerts cannot block them.
-    fn rate_limited_until(&self, severity: Severity, channels: &BTreeSet<String>) -> Option<Timestamp> {
+    /// limit, so that other alerts cannot block them. An alert's first notification is limited only by other
+    /// first notifications, so that a flapping job cannot delay it.
+    fn rate_limited_until(
+        &self,
+        alert: &Alert,
+        severity: Severity,
+        channels: &BTreeSet<String>,
+    ) -> Option<Timestamp> {
         let limit =
             if severity == Severity::Critical { RATE_LIMIT_MESSAGES } else { RATE_LIMIT_MESSAGES / 2 };
         let limited = channels.iter().filter_map(|name| {
-            let made = &self.stored.channels.get(name)?.recent_times;
+            let outbox = self.stored.channels.get(name)?;
+            let made =
+                if alert.notification_count == 0 { &outbox.recent_first_times } else { &outbox.recent_times };
             let nth = made.get(made.len().checked_sub(limit)?)?;
             Some(nth.plus(RATE_LIMIT_WINDOW)).filter(|until| *until > self.now)
         });
@@ -406,6 +416,11 @@ impl Router<'_> {
         let mut messages = Vec::new();
         for ((action, channels, quiet), mut alerts) in sent {
             alerts.sort_by_key(|alert| (std::cmp::Reverse(alert.severity), alert.id));
+            // A message lists only its first alerts, so each namespace gets one of those places.
+            let mut namespaces = BTreeSet::new();
+            let (mut alerts, rest): (Vec<_>, Vec<_>) =
+                alerts.into_iter().partition(|alert| namespaces.insert(alert.namespace.clone()));
+            alerts.extend(rest);
             // Alertmanager tracks each alert separately, so it must receive every alert and never just a
             // count.
             let (managers, others): (BTreeSet<String>, BTreeSet<String>) =

@@ -214,3 +214,53 @@ fn delivered_message_is_dequeued_and_its_reference_stored() {
     }
     assert_eq!(router.world.state.alerts.open[&1].channels["a"], "7");
 }
+
+#[test]
+fn repeated_notifications_of_one_job_do_not_delay_the_first_of_another() {
+    let mut router = Fixture::new(ONE_CHANNEL);
+    use AlertKind::{CheckFailing, OutOfMemory, RolledBack, RolloutHalted, SecretOutdated, TaskFailed};
+    for kind in [CheckFailing, TaskFailed, OutOfMemory, RolledBack, RolloutHalted, SecretOutdated] {
+        router.fire("flapping", kind);
+        router.decide();
+    }
+    assert_eq!(router.take_sent().len(), RATE_LIMIT_MESSAGES / 2, "the channel is rate limited");
+    router.fire("web", TaskFailed);
+    router.decide();
+    assert_eq!(router.take_sent(), ["firing web"]);
+}
+
+#[test]
+fn flood_of_one_job_neither_displaces_nor_precedes_the_message_of_another() {
+    let mut router = Fixture::new(ONE_CHANNEL);
+    router.fire("web", AlertKind::TaskFailed);
+    router.decide();
+    let web = router.world.state.alerts.channels["a"].queue[0].clone();
+    let stopped = Alert { kind: AlertKind::Stopped, subject: "job a/b".into(), ..web.alerts[0].clone() };
+    let flood = Message { id: "flood".into(), alerts: vec![stopped], ..Message::clone(&web) };
+    let other = Message { id: "other".into(), ..Message::clone(&web) };
+    let messages = [vec![flood.clone(); 20], vec![other], vec![flood; 200]].concat();
+    let last_message = router.world.state.alerts.last_message;
+    router.world.apply(Kind::ChangeAlerts(Box::new(AlertChange::Notify {
+        alerts: Vec::new(),
+        messages: messages.into_iter().map(|message| (["a".to_owned()].into(), message)).collect(),
+        last_message,
+        expected_last_message: last_message,
+    })));
+    let outbox = &router.world.state.alerts.channels["a"];
+    let ids: Vec<&str> = outbox.delivery_order().map(|message| message.id.as_str()).take(3).collect();
+    assert_eq!(ids, [web.id.as_str(), "other", "flood"]);
+    assert_eq!(outbox.queue.len(), crate::state::MESSAGES_PER_CHANNEL);
+}
+
+#[test]
+fn many_alerts_of_one_namespace_do_not_hide_another_namespace() {
+    let mut router = Fixture::new(ONE_CHANNEL);
+    (0..50).for_each(|number| router.fire(&format!("j{number}"), AlertKind::TaskFailed));
+    router.fire("web", AlertKind::TaskFailed);
+    router.observed.firing.get_mut("job default/web").unwrap().alert.namespace = Some("shop".into());
+    for cause in &mut router.observed.firing.get_mut("job default/web").unwrap().causes {
+        cause.alert.namespace = Some("shop".into());
+    }
+    router.decide();
+    assert!(router.take_sent()[0].starts_with("firing j0,web,"));
+}

@@ -5,17 +5,15 @@ use std::sync::Arc;
 
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
-use proto::model::{Acknowledgment, Action, Alert, EventKind, Message, Mute, Severity, Subject};
+use proto::model::{Acknowledgment, Alert, EventKind, Mute, Severity, Subject};
 use proto::time::Timestamp;
 
 use crate::state::events::EventDraft;
-use crate::state::{
-    AlertChange, Changes, MESSAGES_PER_CHANNEL, Outbox, Outcome, RATE_LIMIT_MESSAGES, Rejection, State,
-};
+use crate::state::{AlertChange, Changes, Outbox, Outcome, Rejection, State};
 
 /// Number of resolved alerts that are retained.
 const MAX_RESOLVED_ALERTS: usize = 200;
-/// Maximum number of muted subjects.
+/// Maximum number of muted subjects. One user gets at most half of the free ones.
 const MAX_MUTES: usize = 1_000;
 
 /// The reference stored for a delivered message if the receiver did not assign an id.
@@ -60,7 +58,10 @@ impl State {
                 alerts.into_iter().for_each(|alert| self.store_alert(alert));
                 for (channels, message) in messages {
                     let message = Arc::new(message);
-                    channels.iter().for_each(|channel| self.enqueue(channel, &message));
+                    for channel in &channels {
+                        let Some(outbox) = self.alerts.channels.get_mut(channel) else { continue };
+                        outbox.push(message.clone(), self.now);
+                    }
                 }
                 self.alerts.last_message = self.alerts.last_message.max(last_message);
                 Outcome::Done
@@ -174,23 +175,6 @@ impl State {
         }
     }
 
-    /// Appends a message to a channel's outbox. On overflow, drops the oldest message except for the first,
-    /// which may be in flight.
-    fn enqueue(&mut self, channel: &str, message: &Arc<Message>) {
-        let now = self.now;
-        let Some(outbox) = self.alerts.channels.get_mut(channel) else { return };
-        let is_one_off = message.alerts.iter().all(|alert| alert.kind.is_one_shot());
-        if message.action != Action::Resolved && !is_one_off {
-            outbox.recent_times.push(now);
-            outbox.recent_times.drain(..outbox.recent_times.len().saturating_sub(RATE_LIMIT_MESSAGES));
-        }
-        outbox.queue.push(message.clone());
-        while outbox.queue.len() > MESSAGES_PER_CHANNEL {
-            outbox.queue.remove(1);
-            outbox.dropped += 1;
-        }
-    }
-
     fn mark_delivered(&mut self, channel: &str, id: &str, reference: &str, changes: &mut Changes) {
         let now = self.now;
         let Some(outbox) = self.alerts.channels.get_mut(channel) else { return };
@@ -276,8 +260,9 @@ impl State {
         let before = self.alerts.mutes.clone();
         let others = before.iter().filter(|mute| mute.subject != subject && mute.until > now);
         let mut mutes: Vec<Mute> = others.cloned().collect();
-        if mutes.len() >= MAX_MUTES {
-            let message = format!("the limit of {MAX_MUTES} mutes has been reached");
+        let own = mutes.iter().filter(|mute| mute.by == by).count();
+        if until.is_some() && mutes.len() + own >= MAX_MUTES && !self.is_admin(&by) {
+            let message = format!("the limit on mutes is reached: {by} has {own} of {MAX_MUTES}");
             return Outcome::Rejected(Rejection::new(ErrorKind::TooLarge, message));
         }
         mutes.extend(until.map(|until| Mute { subject, until, by }));

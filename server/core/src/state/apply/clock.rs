@@ -296,13 +296,13 @@ fn visit_alerts(alerts: &mut Alerts, visit: Visitor<'_>) {
     resolved.iter_mut().for_each(|alert| visit_alert(Arc::make_mut(alert), visit));
     Arc::make_mut(mutes).iter_mut().for_each(|mute| visit(Timer, &mut mute.until));
     for (name, mut outbox) in std::mem::take(channels) {
-        let Outbox { queue, recent_times, delivered_at, failing, dropped: _ } = &mut outbox;
+        let Outbox { queue, recent_times, recent_first_times, delivered_at, failing, dropped: _ } = &mut outbox;
         for message in queue {
             let Message { at, alerts, .. } = Arc::make_mut(message);
             visit(Record, at);
             alerts.iter_mut().for_each(|alert| visit_alert(alert, visit));
         }
-        recent_times.iter_mut().for_each(|time| visit(Timer, time));
+        recent_times.iter_mut().chain(recent_first_times).for_each(|time| visit(Timer, time));
         delivered_at.iter_mut().for_each(|time| visit(Record, time));
         failing.iter_mut().for_each(|(since, _)| visit(Record, since));
         channels.insert(name, outbox);
