@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use pool::Owner;
 use proto::api::Capability;
 use proto::error::{Error, Kind};
 use proto::ids::JobKey;
@@ -47,6 +48,13 @@ impl Caller {
     pub fn peer() -> Self {
         let member = Some(Capability::Peer);
         Self { actor: "server".to_owned(), source: None, role: None, scopes: Vec::new(), member }
+    }
+
+    /// Returns the owner of a token's permits.
+    #[must_use]
+    pub fn owner(&self) -> Owner {
+        let name = self.actor.clone();
+        if self.has(Capability::Admin) { Owner::Admin(name) } else { Owner::Token(name) }
     }
 
     /// Returns whether the caller is limited to some jobs.

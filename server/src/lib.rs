@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod fsm;
 pub mod identity;
 pub mod leader;
+mod limits;
 pub mod membership;
 pub mod metrics;
 pub mod raft;

@@ -84,6 +84,22 @@ impl Pool {
         Self { name, state: Arc::new(Mutex::new(state)) }
     }
 
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        self.name
+    }
+
+    #[must_use]
+    pub fn capacity(&self) -> usize {
+        self.lock().ledger.capacity()
+    }
+
+    /// Returns the units that all owners hold together.
+    #[must_use]
+    pub fn used(&self) -> usize {
+        self.lock().ledger.used()
+    }
+
     /// Takes `units` without waiting.
     ///
     /// # Errors

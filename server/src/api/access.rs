@@ -1,6 +1,7 @@
 //! Authentication and authorization: enforces the route table on every request, then forwards it or handles it here.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -10,11 +11,13 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use pki::tls::Peer;
 use pki::{Member, Role};
+use pool::Owner;
 use proto::api::grpc::PATH_PREFIX;
 use proto::api::{Access, Capability, Mode};
 use proto::error::{Error, Kind};
 use tonic::transport::server::TcpConnectInfo;
 
+use super::admission::{Ticket, run_fairly};
 use super::audit::Attempt;
 use super::credential::Credential;
 use super::http::HttpError;
@@ -23,6 +26,7 @@ use super::ui::responses::{error_page, is_page, to_login};
 use super::ui::session::{self, Session};
 use super::{Context, forward, origin, revocation, ui};
 use crate::api::handlers::Caller;
+use crate::limits::{Budget, Limits};
 
 /// The middleware in front of every route. Adds the [`Caller`] to the extensions of a request that is handled here.
 pub(super) async fn guard(
@@ -51,24 +55,29 @@ async fn dispatch(
     context: &Context,
     access: Access,
     mode: Mode,
-    mut request: Request,
+    request: Request,
     next: Next,
     attempt: &mut Attempt,
 ) -> Result<Response, Error> {
+    let limits = context.cluster.limits();
     match authenticate(context, access, &request)? {
         Sender::Anyone => {
             check_body(&request)?;
             // A browser may use a connection for nothing but assets.
             let session = Session::find(&context.logins, request.headers());
-            if session
-                .is_some_and(|session| session.credential(context, None).caller(&context.cluster).is_ok())
+            if let Some(Ok(caller)) = session.map(|it| it.credential(context, None).caller(&context.cluster))
             {
-                admit(request.extensions().get());
+                admit(request.extensions().get(), &limits.clients, &caller.owner()).ok();
             }
+            // A probe or an asset holds nothing, and a flood must not make a load balancer's probe fail.
+            if request.method() != Method::POST {
+                return Ok(next.run(request).await);
+            }
+            let (owner, grpc) = (address_owner(source(&request)), is_grpc(request.uri()));
+            let (ticket, request) = Ticket::admit(&limits.unauthenticated, &owner, request).await?;
+            ticket.respond(next.run(request).await, grpc)
         }
-        Sender::Browser(None, _) if is_page(request.method(), request.uri()) => {
-            return Ok(to_login(request.uri()));
-        }
+        Sender::Browser(None, _) if is_page(request.method(), request.uri()) => Ok(to_login(request.uri())),
         Sender::Browser(session, capability) => {
             let session = session.ok_or_else(|| session::login_required("the session has ended"))?;
             let credential = session.credential(context, source(&request));
@@ -76,18 +85,32 @@ async fn dispatch(
             if !is_page(request.method(), request.uri()) {
                 check_session_request(&session, capability, request.headers())?;
             }
-            return serve_client(context, (credential, capability), mode, request, next).await;
+            serve_client(context, (credential, capability), mode, request, next).await
         }
-        Sender::Member(caller) => {
-            admit(request.extensions().get());
-            let source = source(&request);
-            request.extensions_mut().insert(Caller { source, ..caller });
-        }
+        Sender::Member(caller) => serve_member(limits, caller, request, next).await,
         Sender::Client(credential, capability) => {
             attempt.credential = Some(credential.clone());
-            return serve_client(context, (credential, capability), mode, request, next).await;
+            serve_client(context, (credential, capability), mode, request, next).await
         }
     }
+}
+
+async fn serve_member(
+    limits: &Limits,
+    caller: Caller,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Error> {
+    let identity = request.extensions().get::<Peer>().and_then(|peer| peer.identity.as_ref());
+    let agent = Owner::Node(identity.map_or(&caller.actor, |identity| &identity.member.name).clone());
+    let (is_agent, source) = (caller.has(Capability::Node), source(&request));
+    request.extensions_mut().insert(Caller { source, ..caller });
+    if !is_agent {
+        return Ok(next.run(request).await);
+    }
+    admit(request.extensions().get(), &limits.agents, &agent)?;
+    // The response does not count, so that large jobs cannot keep the assignments from a node.
+    let (_ticket, request) = Ticket::admit(&limits.agents, &agent, request).await?;
     Ok(next.run(request).await)
 }
 
@@ -123,39 +146,49 @@ async fn serve_client(
     next: Next,
 ) -> Result<Response, Error> {
     let may_revoke_itself = capability == Capability::Admin && mode == Mode::LeaderWrite;
+    let is_write = matches!(mode, Mode::LeaderWrite | Mode::LocalWrite);
     let gate = request.extensions().get::<Arc<Gate>>().cloned();
+    let grpc = is_grpc(request.uri());
+    let limits = context.cluster.limits();
+    let accept = |caller: &Caller, request: &Request| {
+        caller.require(capability)?;
+        check_body(request)?;
+        admit(gate.as_ref(), &limits.clients, &caller.owner())
+    };
     forward::take_stale(&mut request);
-    let unverified = match credential.caller(&context.cluster) {
+    let (budget, owner) = match credential.caller(&context.cluster) {
         Ok(caller) => {
-            caller.require(capability)?;
-            check_body(&request)?;
-            admit(gate.as_ref());
-            None
+            accept(&caller, &request)?;
+            (&limits.clients, caller.owner())
         }
         // The token may be newer than this server's state, so a confirmed leader must decide.
-        Err(error) if credential.has_prefix => {
+        Err(_) if credential.has_prefix => {
             request.headers_mut().remove(forward::STALE);
             mode = Mode::LeaderRead;
-            Some(context.forward.permit_unverified().ok_or(error)?)
+            (&limits.unauthenticated, address_owner(credential.source))
         }
         Err(error) => return Err(error),
     };
+    let (ticket, mut request) = Ticket::admit(budget, &owner, request).await?;
     if let Some(response) = try_leader(context, &credential, mode, &mut request).await? {
         if response.status().is_success() && !response.headers().contains_key(tonic::Status::GRPC_STATUS) {
-            admit(gate.as_ref());
+            // The leader has acted, so the client gets its response even if the connection must then close.
+            admit(gate.as_ref(), &limits.clients, &owner).ok();
         }
-        return Ok(response);
+        return ticket.respond(response, grpc);
     }
     let caller = credential.caller(&context.cluster)?;
-    if let Some(permit) = unverified {
-        drop(permit);
-        caller.require(capability)?;
-        check_body(&request)?;
-        admit(gate.as_ref());
-    }
+    accept(&caller, &request)?;
     request.extensions_mut().insert(caller);
     request.extensions_mut().insert(credential.clone());
-    revocation::run_while_valid(&context.cluster, credential, may_revoke_itself, request, next).await
+    let handling =
+        revocation::run_while_valid(&context.cluster, credential, may_revoke_itself, request, next);
+    let mut handling = pin!(handling);
+    let response = match is_write {
+        true => handling.await,
+        false => run_fairly(&limits.running_reads, &owner, &mut handling).await,
+    };
+    ticket.respond(response?, grpc)
 }
 
 /// Forwards the request if another server must answer it. Returns `None` if this server handles it.
@@ -193,8 +226,12 @@ async fn try_leader(
     Ok(None)
 }
 
-fn admit(gate: Option<&Arc<Gate>>) {
-    gate.inspect(|gate| gate.admit());
+fn admit(gate: Option<&Arc<Gate>>, budget: &Budget, owner: &Owner) -> Result<(), Error> {
+    Ok(gate.map_or(Ok(()), |gate| gate.admit(&budget.connections, owner))?)
+}
+
+fn address_owner(source: Option<IpAddr>) -> Owner {
+    Owner::Address(source.unwrap_or(Ipv4Addr::UNSPECIFIED.into()))
 }
 
 pub(super) fn source(request: &Request) -> Option<IpAddr> {

@@ -64,8 +64,7 @@ impl Attempt {
             }
             None => (self.member.map(|member| member.to_string()), self.source),
         };
-        let source = source.map(|ip| ip.to_string()).unwrap_or_default();
-        let (actor, path) = (Actor { name: name.unwrap_or_default(), source }, self.uri.path());
+        let (actor, path) = (Actor::new(name.unwrap_or_default(), source), self.uri.path());
         let entry = match path.strip_prefix(PATH_PREFIX) {
             Some(method) => actor.entry(method, ""),
             None => actor.entry(self.method.as_str(), path),
@@ -81,7 +80,7 @@ pub(super) fn record_denied_handshake(cluster: &Cluster, source: IpAddr, error: 
         AcceptError::Revoked(member) => member.to_string(),
         AcceptError::NotTls | AcceptError::Timeout | AcceptError::Handshake(_) => return,
     };
-    let entry = Actor { name, source: source.to_canonical().to_string() }.entry("connect", "");
+    let entry = Actor::new(name, Some(source.to_canonical())).entry("connect", "");
     cluster.audit_later(AuditEntry { result: AuditResult::Denied, message: error.to_string(), ..entry });
 }
 

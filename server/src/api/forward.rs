@@ -12,7 +12,7 @@ use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use proto::api::Mode;
 use proto::error::{Error, Kind};
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
 use tower::{Service, ServiceExt};
@@ -27,8 +27,6 @@ use crate::raft::{Dial, Leadership, Purpose};
 const OLD_LEADER_GRACE: Duration = Duration::from_millis(200);
 /// How long a request waits for a leader. An election takes about a second.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum concurrent requests with an unknown token for which the leader is consulted.
-const MAX_UNVERIFIED: usize = 32;
 /// The header that carries the [`Credential`] of a forwarded request, as JSON. Only a server may send it.
 pub(super) const CALLER: HeaderName = HeaderName::from_static("minijob-caller");
 /// The header, or HTTP query parameter, that allows a stale read from this server.
@@ -59,19 +57,13 @@ pub struct Forwarder {
     dial: Arc<dyn Dial>,
     /// The address of the most recently used leader and the channel to it.
     leader: Arc<Mutex<Option<(String, Channel)>>>,
-    unverified: Arc<Semaphore>,
 }
 
 impl Forwarder {
     /// Creates a forwarder that connects on first use.
     #[must_use]
     pub fn new(dial: Arc<dyn Dial>) -> Self {
-        Self { dial, leader: Arc::default(), unverified: Arc::new(Semaphore::new(MAX_UNVERIFIED)) }
-    }
-
-    /// Returns a permit to consult the leader about an unknown token, or `None` during a flood of them.
-    pub(super) fn permit_unverified(&self) -> Option<SemaphorePermit<'_>> {
-        self.unverified.try_acquire().ok()
+        Self { dial, leader: Arc::default() }
     }
 
     pub(super) fn channel_to(&self, addr: &str) -> Result<Channel, Error> {

@@ -1,10 +1,12 @@
 //! The server's port: gRPC and HTTP/JSON.
 //!
 //! `routes` lists every route, most of them from [`proto::api`], and `access` enforces the list.
+//! `admission` limits what each caller can hold.
 //! `grpc` and `http` decode requests and call the transport-independent [`handlers`], which build their responses
 //! with [`views`]. `ui` calls the same handlers and renders their results as web pages.
 
 mod access;
+mod admission;
 mod audit;
 mod credential;
 mod forward;

@@ -63,6 +63,15 @@ async fn until_invalid(cluster: Cluster, credential: Credential) -> Error {
     }
 }
 
+/// Ends a body with an error: in gRPC trailers, or else by aborting the transfer.
+pub(super) fn last_frame(error: Error, has_trailers: bool) -> Result<Frame<Bytes>, axum::Error> {
+    let (status, mut trailers) = (tonic::Status::from(error), http::HeaderMap::new());
+    match has_trailers && status.add_header(&mut trailers).is_ok() {
+        true => Ok(Frame::trailers(trailers)),
+        false => Err(axum::Error::new(status)),
+    }
+}
+
 /// A body that ends with an error when the credential becomes invalid.
 struct Interruptible {
     body: Body,
@@ -95,11 +104,7 @@ impl http_body::Body for Interruptible {
             return Pin::new(&mut self.body).poll_frame(context);
         };
         (self.body, self.invalid) = (Body::empty(), None);
-        let (status, mut trailers) = (tonic::Status::from(error), http::HeaderMap::new());
-        Poll::Ready(Some(match self.has_trailers && status.add_header(&mut trailers).is_ok() {
-            true => Ok(Frame::trailers(trailers)),
-            false => Err(axum::Error::new(status)),
-        }))
+        Poll::Ready(Some(last_frame(error, self.has_trailers)))
     }
 
     fn is_end_stream(&self) -> bool {

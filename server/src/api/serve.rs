@@ -1,10 +1,10 @@
-//! Accepts connections. At most 1,000 may be unauthenticated at a time, and each has five seconds to
-//! authenticate.
+//! Accepts connections. Each has five seconds to authenticate, and then counts against its token or agent.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,10 +16,12 @@ use http::Request;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
+use pki::Role;
 use pki::tls::{Acceptor, Peer};
+use pool::{Exhausted, Owner, Permit, Pool};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::TcpConnectInfo;
@@ -27,20 +29,16 @@ use tower::Service;
 
 use super::audit::record_denied_handshake;
 use crate::cluster::Cluster;
+use crate::raft::CONNECTION_WINDOW_BYTES;
 
 /// Time for open requests to finish when the server stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time for a connection to authenticate, and for the headers of a request to arrive.
 pub(crate) const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time to authenticate once half of the slots for unauthenticated connections are taken: a slow round trip
-/// and one retransmission.
-const AUTH_TIMEOUT_UNDER_LOAD: Duration = Duration::from_millis(500);
 /// Time for a connection to close after it failed to authenticate.
 pub(crate) const UNAUTHENTICATED_CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum connections that have not authenticated yet.
-pub(crate) const MAX_UNAUTHENTICATED: usize = 1_000;
-/// Connections that the kernel queues until a slot is free.
+/// Connections that the kernel queues until they are accepted.
 const LISTEN_BACKLOG: i32 = 1_000;
 /// Buffer per HTTP/1 connection. The headers of a request must fit.
 const HTTP1_BUFFER_BYTES: usize = 64 << 10;
@@ -48,36 +46,89 @@ const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 const HTTP2_HEADER_BYTES: u32 = 16 << 10;
 /// Maximum concurrent requests per HTTP/2 connection. A CLI or an agent needs only a few.
 const STREAMS_PER_CONNECTION: u32 = 256;
+/// The response data that an HTTP/2 stream queues before it waits for its client.
+const SEND_BUFFER_BYTES: usize = 32 << 10;
 /// Delay after a failed accept, which usually means that file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Time between HTTP/2 pings on an idle connection. Agents send heartbeats more often than this.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Tracks whether a connection has authenticated. Until it does, it holds one of a limited number of slots
-/// and has a deadline.
+/// Tracks whether a connection has authenticated. Until it does, it counts against its address and has a deadline.
 #[derive(Debug)]
 pub(super) struct Gate {
-    permit: Mutex<Option<OwnedSemaphorePermit>>,
+    address: Owner,
+    slot: Mutex<Slot>,
     admitted: Notify,
+    evicted: CancellationToken,
     deadline: Instant,
 }
 
-impl Gate {
-    fn new(permit: OwnedSemaphorePermit, auth_time: Duration) -> Self {
-        Self {
-            permit: Mutex::new(Some(permit)),
+#[derive(Debug)]
+struct Slot {
+    is_authenticated: bool,
+    /// `None` for a server, and after an eviction.
+    permit: Option<Permit>,
+}
+
+/// The unauthenticated connections, oldest first.
+struct Unauthenticated {
+    pool: Pool,
+    gates: VecDeque<Weak<Gate>>,
+}
+
+impl Unauthenticated {
+    /// Adds a connection. At the limit, closes the oldest one of the same address, or else the oldest of all. Refusing
+    /// the new one would let idle connections lock out an admin behind the same proxy.
+    fn add(&mut self, address: Owner) -> Option<Arc<Gate>> {
+        self.gates.retain(|gate| gate.upgrade().is_some_and(|gate| !gate.slot().is_authenticated));
+        let permit = loop {
+            if let Ok(permit) = self.pool.try_acquire(&address, 1) {
+                break permit;
+            }
+            let is_own = |gate: &Weak<Gate>| gate.upgrade().is_some_and(|gate| gate.address == address);
+            let oldest = self.gates.remove(self.gates.iter().position(is_own).unwrap_or(0))?;
+            oldest.upgrade().inspect(|gate| gate.evict());
+        };
+        let gate = Arc::new(Gate {
+            address,
+            slot: Mutex::new(Slot { is_authenticated: false, permit: Some(permit) }),
             admitted: Notify::new(),
-            deadline: Instant::now() + auth_time,
+            evicted: CancellationToken::new(),
+            deadline: Instant::now() + AUTH_TIMEOUT,
+        });
+        self.gates.push_back(Arc::downgrade(&gate));
+        Some(gate)
+    }
+}
+
+impl Gate {
+    /// Marks the connection as authenticated, and counts it against `owner` from now on. Later calls do nothing.
+    ///
+    /// # Errors
+    /// When the owner has too many connections. The connection then stays unauthenticated.
+    pub(super) fn admit(&self, pool: &Pool, owner: &Owner) -> Result<(), Exhausted> {
+        if !self.slot().is_authenticated {
+            self.authenticate(Some(pool.try_acquire(owner, 1)?));
+        }
+        Ok(())
+    }
+
+    fn authenticate(&self, permit: Option<Permit>) {
+        *self.slot() = Slot { is_authenticated: true, permit };
+        self.admitted.notify_one();
+    }
+
+    fn evict(&self) {
+        let mut slot = self.slot();
+        if !slot.is_authenticated {
+            slot.permit.take();
+            self.evicted.cancel();
         }
     }
 
-    /// Marks the connection as authenticated and frees its slot. Later calls do nothing.
-    pub(super) fn admit(&self) {
-        let permit = self.permit.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if permit.is_some() {
-            self.admitted.notify_one();
-        }
+    fn slot(&self) -> MutexGuard<'_, Slot> {
+        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns when the deadline passes without authentication. Never returns for an authenticated
@@ -101,27 +152,26 @@ pub async fn serve(
     cluster: Cluster,
     stop: CancellationToken,
 ) {
-    let permits = Arc::new(Semaphore::new(MAX_UNAUTHENTICATED));
+    let pool = cluster.limits().unauthenticated.connections.clone();
+    let mut unauthenticated = Unauthenticated { pool, gates: VecDeque::new() };
     let connections = tokio_util::task::TaskTracker::new();
     // The default backlog of 128 fills up in a burst, and the kernel then drops connection attempts, which
     // are only retried after one and three seconds. Failing to raise it is harmless.
     rustix::net::listen(&listener, LISTEN_BACKLOG).ok();
     loop {
-        // While no slot is free, new connections wait in the kernel's bounded backlog.
-        let permit = tokio::select! {
-            permit = permits.clone().acquire_owned() => permit,
-            () = stop.cancelled() => break,
-        };
-        let Ok(permit) = permit else { break };
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = stop.cancelled() => break,
         };
         match accepted {
             Ok((stream, peer)) => {
-                let gate = Arc::new(Gate::new(permit, auth_timeout(permits.available_permits())));
+                let Some(gate) = unauthenticated.add(Owner::Address(peer.ip().to_canonical())) else {
+                    continue;
+                };
+                let evicted = gate.evicted.clone();
                 let accepted = Connection { peer, gate, router: router.clone(), stop: stop.clone() };
-                connections.spawn(accepted.serve(stream, tls.clone(), cluster.clone()));
+                let serving = accepted.serve(stream, tls.clone(), cluster.clone());
+                connections.spawn(evicted.run_until_cancelled_owned(Box::pin(serving)));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -133,11 +183,9 @@ pub async fn serve(
     connections.wait().await;
 }
 
-/// Returns the time that a new connection has to authenticate. It is short once half of the slots are taken,
-/// so that idle connections only briefly delay those queued behind them.
-fn auth_timeout(free_slots: usize) -> Duration {
-    let crowded = free_slots < MAX_UNAUTHENTICATED / 2;
-    if crowded { AUTH_TIMEOUT_UNDER_LOAD } else { AUTH_TIMEOUT }
+/// Returns whether a peer is a server, or has the key with which it can become one.
+fn is_server(peer: &Peer) -> bool {
+    peer.has_role(Role::Server) || peer.has_cluster_key
 }
 
 /// Returns when the member is revoked. Never returns if `id` is `None`.
@@ -170,8 +218,12 @@ impl Connection {
         match handshake {
             Ok((stream, tls_peer)) => {
                 let id = tls_peer.identity.as_ref().map(|identity| identity.member.id);
-                if id.is_some() || tls_peer.has_cluster_key {
-                    self.gate.admit();
+                if is_server(&tls_peer) {
+                    self.gate.authenticate(None);
+                } else if let Some(identity) = &tls_peer.identity {
+                    // If the agent has too many connections, its first request gets the error.
+                    let agent = Owner::Node(identity.member.name.clone());
+                    self.gate.admit(&cluster.limits().agents.connections, &agent).ok();
                 }
                 let peer = self.peer;
                 tokio::select! {
@@ -195,8 +247,8 @@ impl Connection {
     {
         let Self { peer, gate, router, stop } = self;
         let stream = TokioIo::new(stream);
+        let builder = builder(tls_peer.as_ref().is_some_and(is_server));
         let service = ConnectionService { router, gate: gate.clone(), info, tls_peer };
-        let builder = builder();
         let mut serving = pin!(builder.serve_connection(stream, TowerToHyperService::new(service)));
         let grace = tokio::select! {
             ended = serving.as_mut() => {
@@ -252,7 +304,7 @@ where
 ///
 /// The flow control window stays at its default of 1 MiB per stream. An adaptive window would cost a ping
 /// whenever an idle connection becomes active, which is typical for agents.
-fn builder() -> auto::Builder<TokioExecutor> {
+fn builder(is_server: bool) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -264,21 +316,19 @@ fn builder() -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
         .max_header_list_size(HTTP2_HEADER_BYTES)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
-    builder
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn auth_timeout_shrinks_when_half_of_slots_are_taken() {
-        let half = MAX_UNAUTHENTICATED / 2;
-        assert_eq!(auth_timeout(MAX_UNAUTHENTICATED - 1), AUTH_TIMEOUT);
-        assert_eq!(auth_timeout(half), AUTH_TIMEOUT);
-        assert_eq!(auth_timeout(half - 1), AUTH_TIMEOUT_UNDER_LOAD);
-        assert_eq!(auth_timeout(0), AUTH_TIMEOUT_UNDER_LOAD);
+    if is_server {
+        // A follower forwards the requests of all its clients on one connection. One client must not be able to use
+        // up a limit of that connection or to get it closed, so only the limits of its token apply.
+        builder
+            .http2()
+            .max_concurrent_streams(None)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_header_list_size(4 * HTTP1_BUFFER_BYTES as u32)
+            .max_pending_accept_reset_streams(usize::MAX)
+            .max_local_error_reset_streams(None);
     }
+    builder
 }

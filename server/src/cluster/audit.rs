@@ -1,8 +1,10 @@
 //! Records actions that are not commands in the audit log.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{MutexGuard, PoisonError};
 
+use proto::api::Capability;
 use proto::error::Error;
 use proto::view::{AuditEntry, AuditResult};
 use server_core::state::Kind;
@@ -22,24 +24,29 @@ pub struct Actor {
     pub name: String,
     /// The client's IP address, or empty.
     pub source: String,
+    /// Whether the actor's writes may use the reserve for admins.
+    pub is_admin: bool,
 }
 
 impl From<&Caller> for Actor {
     fn from(caller: &Caller) -> Self {
-        Self {
-            name: caller.actor.clone(),
-            source: caller.source.map(|ip| ip.to_string()).unwrap_or_default(),
-        }
+        Self { is_admin: caller.has(Capability::Admin), ..Self::new(caller.actor.clone(), caller.source) }
     }
 }
 
 impl From<&str> for Actor {
     fn from(name: &str) -> Self {
-        Self { name: name.to_owned(), source: String::new() }
+        Self { name: name.to_owned(), ..Self::default() }
     }
 }
 
 impl Actor {
+    /// Returns an actor that is not an admin.
+    #[must_use]
+    pub fn new(name: String, source: Option<IpAddr>) -> Self {
+        Self { name, source: source.map(|ip| ip.to_string()).unwrap_or_default(), is_admin: false }
+    }
+
     /// Returns the audit entry for an action that this actor is allowed to take.
     #[must_use]
     pub fn entry(self, action: &str, target: impl Into<String>) -> AuditEntry {
@@ -99,8 +106,9 @@ impl Cluster {
         action: &str,
         target: impl Into<String>,
     ) -> Result<(), Error> {
-        let entry = actor.into().entry(action, target).truncated();
-        self.propose(Kind::Audit(vec![entry])).await.map(drop)
+        let actor = actor.into();
+        let entry = actor.clone().entry(action, target).truncated();
+        self.propose_for(&actor, Kind::Audit(vec![entry])).await.map(drop)
     }
 
     /// Queues an entry for the next batch to the leader. Works on any server, also without a quorum, but the

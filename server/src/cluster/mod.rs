@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use pool::Owner;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, LeaderEpoch, RequestId, Revision};
 use proto::time::Timestamp;
@@ -22,12 +23,16 @@ pub use clock::Clock;
 pub use skew::ClockSkew;
 
 use server_core::membership::recovery::RECOVERY_ADVICE;
-use server_core::state::{Command, Kind, Outcome, State, encode_command};
+use server_core::state::{COMMAND_BYTES_MAX, Command, Kind, Outcome, State, encode_command};
 
 use crate::fsm::{EventBatch, StateMachine, View};
 use crate::identity::Member;
+use crate::limits::Limits;
 use crate::raft::{self, Leadership, ProposeError};
 use crate::sync_arc::SyncArc;
+
+/// How long a write waits for its share of the pending writes.
+const WRITE_WAIT: Duration = Duration::from_secs(3);
 
 /// A handle to the replicated state and the local Raft node. Cheap to clone.
 #[derive(Clone)]
@@ -44,6 +49,7 @@ struct Shared {
     usage: usage::Usage,
     disk: disk::Disk,
     audit: Mutex<audit::Queue>,
+    limits: Limits,
     /// This server's leader epoch while its leader loops run. Only `leader::epoch` sets it.
     leader_epoch: watch::Sender<Option<LeaderEpoch>>,
 }
@@ -72,6 +78,7 @@ impl Cluster {
                 usage,
                 disk,
                 audit,
+                limits: Limits::default(),
                 leader_epoch,
             }),
         })
@@ -106,13 +113,36 @@ impl Cluster {
         request: RequestId,
         kind: Kind,
     ) -> Result<Outcome, Error> {
-        let Actor { name: actor, source } = actor.into();
+        let actor = actor.into();
+        let Actor { name, source, .. } = actor.clone();
         self.shared.disk.accepts_writes()?;
-        let command = Command { now: self.command_time().await, request, actor, source, kind };
-        match self.send(&command).await.map_err(to_api_error)? {
+        let command = Command { now: self.command_time().await, request, actor: name, source, kind };
+        match self.send_for(&actor, &command).await? {
             Outcome::Rejected(refusal) => Err(refusal.into()),
             outcome => Ok(outcome),
         }
+    }
+
+    /// Like [`Cluster::propose`], for a command that a client can cause at will.
+    pub(crate) async fn propose_for(&self, actor: &Actor, kind: Kind) -> Result<Outcome, Error> {
+        self.send_for(actor, &Command::internal(self.command_time().await, kind)).await
+    }
+
+    /// Proposes a command within the actor's share of the pending writes. The pool is only a few log entries large,
+    /// so that status reports and plans never wait long in the proposal queue.
+    async fn send_for(&self, actor: &Actor, command: &Command) -> Result<Outcome, Error> {
+        let bytes = Bytes::from(encode_command(command));
+        let name = actor.name.clone();
+        let owner = if actor.is_admin { Owner::Admin(name) } else { Owner::Token(name) };
+        let kib = bytes.len().min(COMMAND_BYTES_MAX).div_ceil(1 << 10);
+        let permit = self.limits().pending_writes.acquire_within(&owner, kib, WRITE_WAIT).await?;
+        // The task owns the permit, because the command stays queued if the client disconnects.
+        let cluster = self.clone();
+        let proposal = tokio::spawn(async move {
+            let _permit = permit;
+            cluster.shared.raft.propose(bytes).await
+        });
+        proposal.await.unwrap_or(Err(ProposeError::Unknown)).map_err(to_api_error)
     }
 
     async fn send(&self, command: &Command) -> Result<Outcome, ProposeError> {
@@ -284,6 +314,10 @@ impl Cluster {
 
     pub(crate) fn view(&self) -> &Arc<View> {
         &self.shared.view
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.shared.limits
     }
 
     pub(crate) fn skew(&self) -> &ClockSkew {

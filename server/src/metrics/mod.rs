@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use http::StatusCode;
+use pool::Pool;
 use prometheus_client::encoding::{EncodeLabelSet, text};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -52,6 +53,11 @@ struct NodeLabels {
     eligibility: &'static str,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct LimitLabels {
+    limit: &'static str,
+}
+
 /// Registers the metrics of another component on each scrape.
 type Collector = Box<dyn Fn(&mut Registry) + Send + Sync>;
 
@@ -86,6 +92,7 @@ impl Metrics {
         let requests = self.shared.requests.clone();
         registry.register("requests", "Requests answered, by transport and HTTP status", requests);
         raft(&mut registry, cluster);
+        limits(&mut registry, cluster);
         state(&mut registry, &cluster.snapshot(), cluster.now());
         registry.register_collector(Box::new(runs::RunMetrics(cluster.snapshot())));
         for collector in self.shared.collectors.lock().unwrap_or_else(PoisonError::into_inner).iter() {
@@ -132,6 +139,21 @@ fn set(registry: &mut Registry, name: &str, help: &str, value: u64) {
     let gauge = UintGauge::default();
     gauge.set(value);
     registry.register(name, help, gauge);
+}
+
+fn limits(registry: &mut Registry, cluster: &Cluster) {
+    let mut register = |name, help, value: fn(&Pool) -> usize| {
+        let family: Family<LimitLabels, UintGauge> = Family::default();
+        for pool in cluster.limits().pools() {
+            family.get_or_create(&LimitLabels { limit: pool.name() }).set(value(pool) as u64);
+        }
+        registry.register(name, help, family);
+    };
+    register("limit_used", "Units of a shared limit that are in use", Pool::used);
+    register("limit_size", "Units of a shared limit", Pool::capacity);
+    register("limit_reached", "1 if the limit was reached in the past minute", |it| {
+        it.exhausted().is_some().into()
+    });
 }
 
 fn raft(registry: &mut Registry, cluster: &Cluster) {

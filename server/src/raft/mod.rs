@@ -35,6 +35,7 @@ pub(crate) use snapshot::free_bytes;
 pub(crate) use storage::durable::sync_parent;
 pub use storage::format::FORMAT as DISK_VERSION;
 pub use transport::auth::require_role;
+pub(crate) use transport::dial::CONNECTION_WINDOW_BYTES;
 pub use transport::dial::{BadAddress, ClusterKeyDialer, Dial, PlainDialer, Purpose, TlsDialer, endpoint};
 pub use transport::route::ClusterId;
 pub(crate) use transport::route::PEER_WIRE_OLDEST;

@@ -2,6 +2,7 @@
 //! cluster.
 
 pub(crate) mod client;
+pub(crate) mod flood;
 pub(crate) mod live;
 
 use std::time::Duration;

@@ -1,10 +1,8 @@
 //! Lists stored events and follows new ones.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-use futures::Stream;
-use futures::stream;
+use futures::{Stream, StreamExt as _, stream};
 use proto::api::Capability;
 use proto::api::streams::Events;
 use proto::error::{Error, Kind};
@@ -51,36 +49,27 @@ pub fn events(
         stored.drain(..stored.len().saturating_sub(limit));
     }
     let seen = state.revision.max(query.after);
-    let follower = Follower {
-        cluster: cluster.clone(),
-        receiver,
-        filter,
-        seen,
-        pending: VecDeque::new(),
-        follow: query.follow,
-    };
-    let first = into_lists(stored, &state, state.revision);
-    Ok(stream::unfold((first, follower), |(mut pending, mut follower)| async move {
-        if pending.is_empty() {
-            pending = follower.next().await?;
-        }
-        let list = pending.pop_front()?;
-        Some((list, (pending, follower)))
-    }))
+    let follower = Follower { cluster: cluster.clone(), receiver, filter, seen, follow: query.follow };
+    let first = into_lists(cluster.clone(), stored, state.revision);
+    let later = stream::unfold(follower, |mut follower| async move {
+        let events = follower.next().await?;
+        Some((into_lists(follower.cluster.clone(), events, follower.seen), follower))
+    });
+    Ok(first.chain(later.flatten()))
 }
 
-/// Splits events into lists that each fit in a message. No events yield one empty list.
-fn into_lists(events: Vec<Arc<Event>>, state: &State, revision: Revision) -> VecDeque<EventList> {
-    let list = |events: &[Arc<Event>]| EventList {
-        items: events.iter().map(|event| views::event(state, event)).collect(),
-        next: None,
-        revision,
-        warnings: Vec::new(),
-    };
-    if events.is_empty() {
-        return VecDeque::from([list(&[])]);
-    }
-    events.chunks(EVENTS_PER_LIST).map(list).collect()
+/// Splits events into lists that each fit in a message. No events yield one empty list. Each list is built when
+/// it is read, so a client that stops reading holds only one.
+fn into_lists(
+    cluster: Cluster,
+    events: Vec<Arc<Event>>,
+    revision: Revision,
+) -> impl Stream<Item = EventList> {
+    stream::iter((0..events.len().max(1)).step_by(EVENTS_PER_LIST)).map(move |start| {
+        let state = cluster.snapshot();
+        let items = events[start..].iter().take(EVENTS_PER_LIST).map(|event| views::event(&state, event));
+        EventList { items: items.collect(), next: None, revision, warnings: Vec::new() }
+    })
 }
 
 struct Follower {
@@ -89,13 +78,12 @@ struct Follower {
     filter: Filter,
     /// All events up to this revision have been returned.
     seen: Revision,
-    pending: VecDeque<EventList>,
     follow: bool,
 }
 
 impl Follower {
     /// Waits for new events that match the filter. Returns `None` when the stream ends.
-    async fn next(&mut self) -> Option<VecDeque<EventList>> {
+    async fn next(&mut self) -> Option<Vec<Arc<Event>>> {
         if !self.follow {
             return None;
         }
@@ -117,9 +105,7 @@ impl Follower {
                 Err(RecvError::Closed) => return None,
             };
             if !new_events.is_empty() {
-                let state = self.cluster.snapshot();
-                self.pending.extend(into_lists(new_events, &state, self.seen));
-                return Some(std::mem::take(&mut self.pending));
+                return Some(new_events);
             }
         }
     }

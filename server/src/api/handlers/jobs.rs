@@ -182,11 +182,14 @@ impl Handler for StopJob {
 /// Lists the jobs of a namespace, with unhealthy jobs first. An empty namespace means all that the caller may
 /// access.
 impl Handler for ListJobs {
-    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<JobList, Error> {
+    async fn handle(self, Call { context, cluster, caller, .. }: Call<'_>) -> Result<JobList, Error> {
         let is_listed = caller.listed(&self.namespace)?;
         let state = wait_for(cluster, self.revision, self.wait).await;
         let mut list = views::job_list(&state, |record: &JobRecord| is_listed(&record.key), cluster.now());
         list.warnings.extend(cluster.skew().warnings());
+        // The messages name tokens, which only an admin may list.
+        let reached = cluster.limits().reached().filter(|_| caller.has(Capability::Admin));
+        list.warnings.extend(reached.map(|limit| format!("on server {}, {limit}", context.name)));
         Ok(list)
     }
 }

@@ -11,7 +11,6 @@ use proto::ids::RequestId;
 use serde::de::DeserializeOwned;
 
 use super::HttpError;
-use crate::api::HTTP_BODY_BYTES;
 use crate::api::handlers::parse_request_id;
 
 /// Extracts an operation and its request ID from the path, the query string and the body.
@@ -51,17 +50,8 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
     type Rejection = HttpError;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, HttpError> {
-        let bytes = Bytes::from_request(request, state).await.map_err(|rejection| {
-            let too_large = rejection.status() == http::StatusCode::PAYLOAD_TOO_LARGE;
-            let kind = if too_large { Kind::TooLarge } else { Kind::Invalid };
-            let max = HTTP_BODY_BYTES;
-            let message = if too_large {
-                format!("the request body exceeds the limit of {max} bytes")
-            } else {
-                "cannot read the request body".to_owned()
-            };
-            HttpError(Error::new(kind, message))
-        })?;
+        let bytes = Bytes::from_request(request, state).await;
+        let bytes = bytes.map_err(|rejection| Error::new(Kind::Invalid, rejection.body_text()))?;
         // Many writes need no body, so treat an empty body as an empty object.
         let text = if bytes.is_empty() { b"{}" } else { bytes.as_ref() };
         let parsed = serde_json::from_slice(text);

@@ -11,7 +11,7 @@ use axum::routing::{MethodRouter, delete, get, post};
 use proto::api::{Access, Mode};
 use schemars::{Schema, SchemaGenerator};
 
-pub(super) use table::{endpoints, rpcs};
+pub(super) use table::{endpoints, has_request_stream, rpcs};
 pub(super) use ui_table::ui_routes;
 
 use super::Context;

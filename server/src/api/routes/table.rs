@@ -1,5 +1,6 @@
 //! The rows of the route table for the API.
 
+use axum::http::Uri;
 use proto::api::Access::{ClusterKey, Enrollment, Needs, Public};
 use proto::api::Capability::{Admin, Exec, Node, Peer, Read};
 use proto::api::Mode::{LeaderRead, LeaderWrite, LocalRead, LocalWrite};
@@ -39,6 +40,14 @@ const OTHER_RPCS: &[(&str, Access, Mode)] = &[
     ("Raft/Snapshot", Needs(Peer), LocalWrite),
     ("Raft/TimeoutNow", Needs(Peer), LocalWrite),
 ];
+
+/// Returns whether the client of a route sends a stream of messages. Other routes get their body in one piece.
+pub(in crate::api) fn has_request_stream(uri: &Uri) -> bool {
+    matches!(
+        uri.path().strip_prefix(api::grpc::PATH_PREFIX),
+        Some("Control/Exec" | "Control/RestoreSnapshot" | "Agent/Session" | "Agent/Logs" | "Agent/Exec")
+    )
+}
 
 /// All gRPC methods.
 pub(in crate::api) fn rpcs() -> impl Iterator<Item = Rpc> {

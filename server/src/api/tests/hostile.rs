@@ -10,8 +10,9 @@ use tokio::time::timeout;
 use super::rig::{Rig, TIMEOUT};
 use crate::api::HTTP_BODY_BYTES;
 use crate::api::serve::AUTH_TIMEOUT;
-use crate::api::serve::MAX_UNAUTHENTICATED;
 use crate::api::serve::UNAUTHENTICATED_CLOSE_TIMEOUT;
+use crate::limits::MAX_UNAUTHENTICATED;
+use crate::testing::flood::until;
 
 async fn assert_still_serving(rig: &Rig) {
     assert_eq!(rig.request("GET /v1/jobs").await.status, 200);
@@ -93,8 +94,9 @@ async fn authenticated_connection_survives_unauthenticated_flood() {
         rig.bearer()
     );
     authenticated.write_all(head.as_bytes()).await.unwrap();
+    until(|| rig.cluster.limits().clients.connections.used() == 1).await;
     let mut unauthenticated = Vec::new();
-    for _ in 0..MAX_UNAUTHENTICATED / 2 {
+    for _ in 0..MAX_UNAUTHENTICATED / 2 + 1 {
         unauthenticated.push(TcpStream::connect(rig.addr).await.unwrap());
     }
     assert_still_serving(&rig).await;

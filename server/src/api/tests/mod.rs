@@ -7,6 +7,7 @@ mod deployments;
 mod docs;
 mod hostile;
 mod http;
+mod limits;
 mod openapi;
 mod operations;
 mod rig;

@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use super::rig::{HttpResponse, Rig, TIMEOUT};
 use crate::api::credential::Credential;
 
-async fn create(rig: &Rig, name: &str, role: &str, scopes: &[&str]) -> String {
+pub(super) async fn create(rig: &Rig, name: &str, role: &str, scopes: &[&str]) -> String {
     let created = rig.post("/v1/tokens", &json!({ "name": name, "role": role, "scopes": scopes })).await;
     created.json()["token"].as_str().unwrap_or_else(|| panic!("{created:?}")).to_owned()
 }
 
-async fn send(rig: &Rig, token: &str, request: &str, body: &Value) -> HttpResponse {
+pub(super) async fn send(rig: &Rig, token: &str, request: &str, body: &Value) -> HttpResponse {
     let head =
         ["Host: localhost", &format!("Authorization: Bearer {token}"), "Content-Type: application/json"];
     rig.send(request, &head, &body.as_object().map(|_| body.to_string()).unwrap_or_default()).await

@@ -1,13 +1,11 @@
 //! Live updates: renders an open page again when the state changes, and sends it if it differs.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::{Stream, StreamExt, stream};
-use proto::error::{Error, Kind};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,10 +15,6 @@ use crate::api::Context;
 use crate::api::handlers::Caller;
 use crate::api::http::HttpError;
 
-/// The most pages that one server keeps up to date.
-const MAX_PAGES: usize = 500;
-/// The most of those that one token can have, so that it cannot stop the updates of other users.
-const PAGES_PER_TOKEN: usize = 100;
 /// The bounds of the time between two updates of a page.
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
@@ -31,27 +25,10 @@ const STALE_LIFETIME: Duration = Duration::from_secs(3);
 /// Time between two comments, from which `assets/live.js` knows that the connection works.
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
-/// The token of each open page.
-static PAGES: Mutex<Vec<Weak<str>>> = Mutex::new(Vec::new());
-
-fn open_pages() -> MutexGuard<'static, Vec<Weak<str>>> {
-    let mut pages = PAGES.lock().unwrap_or_else(PoisonError::into_inner);
-    pages.retain(|page| page.strong_count() > 0);
-    pages
-}
-
-/// Counts a page as open until the result is dropped. Returns `None` if that would exceed a limit.
-fn open(token: &str) -> Option<Arc<str>> {
-    let mut pages = open_pages();
-    let own = pages.iter().filter_map(Weak::upgrade).filter(|other| **other == *token).count();
-    let page = (pages.len() < MAX_PAGES && own < PAGES_PER_TOKEN).then(|| Arc::from(token))?;
-    pages.push(Arc::downgrade(&page));
-    Some(page)
-}
-
 pub(super) fn stream<S: Source>(source: S, context: Context, caller: Caller, is_stale: bool) -> Response {
-    let Some(permit) = open(&caller.actor) else {
-        return HttpError(Error::new(Kind::Unavailable, "too many pages are open")).into_response();
+    let permit = match context.cluster.limits().live_pages.try_acquire(&caller.owner(), 1) {
+        Ok(permit) => permit,
+        Err(exhausted) => return HttpError(exhausted.into()).into_response(),
     };
     let start = (source, context.clone(), caller, None, permit);
     let updates = stream::unfold(start, move |(mut source, context, caller, sent, permit)| async move {
@@ -81,7 +58,7 @@ async fn next<S: Source>(
 ) -> ui::Page {
     loop {
         if let Some(Rendered { revision, cost, .. }) = last {
-            let open = open_pages().len() as u32;
+            let open = context.cluster.limits().live_pages.used() as u32;
             let pause = (*cost * open * CORE_FRACTION).clamp(MIN_PAUSE, MAX_PAUSE);
             sleep(pause).await;
             let mut revisions = context.cluster.revisions();
@@ -126,18 +103,4 @@ pub(super) fn events(
         Sse::new(items.take_until(changed).map(event)).keep_alive(KeepAlive::new().interval(HEARTBEAT));
     // nginx would otherwise buffer the events.
     ([("x-accel-buffering", "no")], events).into_response()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_token_cannot_take_all_pages() {
-        let mut pages: Vec<_> = std::iter::from_fn(|| open("greedy")).collect();
-        assert_eq!(pages.len(), PAGES_PER_TOKEN);
-        assert!(open("other").is_some());
-        pages.pop();
-        assert!(open("greedy").is_some());
-    }
 }

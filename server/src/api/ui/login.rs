@@ -112,7 +112,7 @@ pub(in crate::api) async fn login(
     let name = verify(&context, &Credential::from_hash(&context, hash, has_prefix, source)).await?;
     let session = Session::new(hash, has_prefix, context.cluster.now());
     let cookie = session.seal(&context.logins)?;
-    let actor = Actor { name, source: source.map(|ip| ip.to_string()).unwrap_or_default() };
+    let actor = Actor::new(name, source);
     context.cluster.audit_later(AuditEntry { result: AuditResult::Ok, ..actor.entry("login", "") });
     Ok((set_cookie(&context, &request, Some(&cookie)), Json(json!({ "csrf": session.csrf }))).into_response())
 }
@@ -143,11 +143,10 @@ fn set_cookie(
 
 /// Returns the name of a valid token. The leader decides about a token that may be newer than this server's state.
 async fn verify(context: &Context, credential: &Credential) -> Result<String, Error> {
-    let error = match credential.caller(&context.cluster) {
-        Err(error) if credential.has_prefix => error,
+    match credential.caller(&context.cluster) {
+        Err(_) if credential.has_prefix => {}
         decided => return decided.map(|caller| caller.actor),
-    };
-    let _permit = context.forward.permit_unverified().ok_or(error)?;
+    }
     match forward::destination(context, Mode::LeaderRead, &http::HeaderMap::new()).await? {
         Some(leader) => {
             let request = (Method::GET, "/v1/whoami", String::new());
@@ -168,8 +167,6 @@ async fn redeem_at_issuer(
     }
     let issuer = context.cluster.raft().members().into_iter().find(|status| status.member.id == id.0);
     let issuer = issuer.ok_or_else(invalid_code)?.member;
-    let busy = || Error::new(Kind::Unavailable, "too many logins are in progress").hint("try again");
-    let _permit = context.forward.permit_unverified().ok_or_else(busy)?;
     let nobody = Credential::from_hash(context, TokenHash::default(), false, source);
     ask(context, &nobody, &issuer.addr, (Method::POST, REDEEM, json!(code).to_string())).await
 }

@@ -47,7 +47,7 @@ impl Service {
         let kind = state::Kind::Enrollment(EnrollmentChange::Certify(request));
         // A renewal is routine work: it needs no audit entry, and must work while the disk is nearly full.
         let outcome = match is_renewal {
-            true => self.cluster.propose(kind).await?,
+            true => self.cluster.propose_for(&actor, kind).await?,
             false => self.cluster.write(actor, RequestId::default(), kind).await?,
         };
         if let Outcome::Rejected(rejection) = outcome {
@@ -187,8 +187,7 @@ impl v1::enrollment_server::Enrollment for Service {
 }
 
 fn actor_of<T>(request: &Request<T>, name: String) -> Actor {
-    let source = request.remote_addr().map(|addr| addr.ip().to_canonical().to_string());
-    Actor { name, source: source.unwrap_or_default() }
+    Actor::new(name, request.remote_addr().map(|addr| addr.ip().to_canonical()))
 }
 
 fn read(certificate: &[u8]) -> Result<CertificateInfo, Error> {

@@ -18,6 +18,13 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The response data of one stream that a server buffers for a client that does not read.
+const STREAM_WINDOW_BYTES: u32 = 128 << 10;
+
+/// The largest window that HTTP/2 allows. The forwarded requests of all clients share one connection, and stalled
+/// streams would use up a smaller window and block the others.
+pub const CONNECTION_WINDOW_BYTES: u32 = i32::MAX as u32;
+
 /// How long after its first occurrence an unknown CA is not logged. At bootstrap, it lasts until the peers have enrolled.
 const ENROLLMENT_GRACE: Duration = Duration::from_secs(5);
 
@@ -175,6 +182,8 @@ pub fn endpoint(addr: &str) -> Result<Endpoint, BadAddress> {
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT))
 }
