@@ -92,6 +92,8 @@ kinds! {
     NodeCondition = "node_condition", Warning;
     /// A node is still drained after its maintenance timeout.
     MaintenanceOverdue = "maintenance_overdue", Warning;
+    /// A node rebooted, or a restart of Docker ended its containers.
+    NodeRestarted = "node_restarted", Warning;
     /// A node stopped sending heartbeats.
     NodeLost = "node_lost", Critical;
     /// Many nodes were lost at once, so rescheduling is paused.
@@ -280,7 +282,7 @@ impl Mute {
         let mut words = alert_subject.split(' ');
         match (words.next(), words.next()) {
             (Some("deployment" | "rollout"), Some(job)) => format!("job {job}"),
-            (Some("maintenance"), Some(node)) => format!("node {node}"),
+            (Some("maintenance" | "restart"), Some(node)) => format!("node {node}"),
             _ => alert_subject.to_owned(),
         }
     }

@@ -140,6 +140,10 @@ pub enum ExitReason {
     Unknown,
     /// The task's container was removed outside of minijob.
     Removed,
+    /// The task was running when its node shut down or lost power.
+    NodeRebooted,
+    /// The task's container ended together with the Docker daemon.
+    DockerRestarted,
 }
 
 impl ExitReason {
@@ -147,6 +151,12 @@ impl ExitReason {
     #[must_use]
     pub const fn is_success(&self) -> bool {
         matches!(self, Self::Exit(0))
+    }
+
+    /// Returns whether a restart of the node or of Docker ended the task, which is no fault of the task.
+    #[must_use]
+    pub const fn is_interruption(&self) -> bool {
+        matches!(self, Self::NodeRebooted | Self::DockerRestarted)
     }
 
     /// Returns the name used in JSON and metrics.
@@ -169,6 +179,8 @@ impl fmt::Display for ExitReason {
             Self::Lease => f.write_str("fenced: its node could not reach the servers in time"),
             Self::Unknown => f.write_str("exited with unknown status while unsupervised"),
             Self::Removed => f.write_str("its container was removed outside of minijob"),
+            Self::NodeRebooted => f.write_str("interrupted, because the node rebooted"),
+            Self::DockerRestarted => f.write_str("interrupted, because Docker restarted"),
         }
     }
 }
@@ -249,6 +261,14 @@ pub struct TaskStatus {
     /// agent knows them, because it has the image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept_volumes: Vec<String>,
+}
+
+impl TaskStatus {
+    /// Returns whether the task has run before, and waits for its turn after a restart of the node or of Docker.
+    #[must_use]
+    pub fn is_resuming(&self) -> bool {
+        self.phase == TaskPhase::Waiting && self.attempt > 0
+    }
 }
 
 /// The status of an allocation as reported by its agent. Each report replaces all earlier ones.

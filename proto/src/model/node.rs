@@ -43,6 +43,13 @@ impl NodeIdentity {
     /// The attribute that holds the name of the agent's executor, a space, and the path of its data directory.
     /// A copied or recreated data directory has another executor name.
     pub const EXECUTOR: &'static str = "executor";
+    /// The attribute that an agent sets when its host begins to shut down or reboot.
+    pub const SHUTTING_DOWN: &'static str = "shutting_down";
+
+    #[must_use]
+    pub fn is_shutting_down(&self) -> bool {
+        self.attributes.contains_key(Self::SHUTTING_DOWN)
+    }
 
     /// Returns whether both identities have the same boot and the same executor name. Only then does the agent
     /// of one see the tasks that the agent of the other has started.

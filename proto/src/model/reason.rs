@@ -21,6 +21,8 @@ named_enum! {
         CheckFailed = "check_failed",
         Lease = "lease",
         Removed = "removed",
+        NodeRebooted = "node_rebooted",
+        DockerRestarted = "docker_restarted",
         // The stop of an allocation. See `StopReason`.
         JobStopped = "job_stopped",
         ScaledDown = "scaled_down",
@@ -93,6 +95,8 @@ impl From<&ExitReason> for Reason {
             ExitReason::Lease => Self::Lease,
             ExitReason::Unknown => Self::Unknown,
             ExitReason::Removed => Self::Removed,
+            ExitReason::NodeRebooted => Self::NodeRebooted,
+            ExitReason::DockerRestarted => Self::DockerRestarted,
         }
     }
 }

@@ -247,6 +247,8 @@ pub fn reason_to_wire(reason: &ExitReason) -> v1::ExitReason {
         ExitReason::Lease => Kind::Lease(Empty {}),
         ExitReason::Unknown => Kind::Unknown(Empty {}),
         ExitReason::Removed => Kind::Removed(Empty {}),
+        ExitReason::NodeRebooted => Kind::NodeRebooted(Empty {}),
+        ExitReason::DockerRestarted => Kind::DockerRestarted(Empty {}),
     };
     v1::ExitReason { kind: Some(kind) }
 }
@@ -275,6 +277,8 @@ pub fn reason_from_wire(reason: v1::ExitReason) -> Result<ExitReason, BadMessage
         Kind::Lease(_) => ExitReason::Lease,
         Kind::Unknown(_) => ExitReason::Unknown,
         Kind::Removed(_) => ExitReason::Removed,
+        Kind::NodeRebooted(_) => ExitReason::NodeRebooted,
+        Kind::DockerRestarted(_) => ExitReason::DockerRestarted,
     })
 }
 

@@ -15,6 +15,7 @@ impl Alloc {
             ExitReason::Timeout | ExitReason::CheckFailed { .. } => true,
             ExitReason::StartFailed { job_fault, .. } => job_fault,
             ExitReason::Stopped | ExitReason::Lease | ExitReason::Unknown | ExitReason::Removed => false,
+            ExitReason::NodeRebooted | ExitReason::DockerRestarted => false,
         };
         let waiting = self.tasks.iter().filter(|task| matches!(task.phase, TaskPhase::Backoff(_)));
         waiting.filter_map(move |task| Some((task, task.last_exit.as_ref().filter(is_crash)?)))

@@ -263,6 +263,7 @@ fn crash_of(task: &TaskStatus, is_tolerant: bool) -> Option<&TaskExit> {
         ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom => true,
         ExitReason::Timeout | ExitReason::CheckFailed { .. } => true,
         ExitReason::Stopped | ExitReason::Lease | ExitReason::Unknown | ExitReason::Removed => false,
+        ExitReason::NodeRebooted | ExitReason::DockerRestarted => false,
     })
 }
 
