@@ -27,7 +27,6 @@ use super::Running;
 use crate::config::agent::ReloadableSettings;
 use crate::config::networks::{self, Networks};
 use crate::config::{RegistratorConfig, ResourceAmounts};
-use crate::install;
 
 /// How long the executor may be unreachable before the agent exits. The reaper normally restarts the executor
 /// within milliseconds, or within seconds on a busy host. If that fails, only a new agent process can create
@@ -314,7 +313,7 @@ async fn stop_tasks_if_needed(agent: &client::agent::Handle, dev_mode: bool, was
     // Errors are ignored: they mean that the allocation manager has already stopped.
     if dev_mode {
         agent.stop_tasks().await.ok();
-    } else if tokio::task::spawn_blocking(install::is_shutting_down).await.unwrap_or(false) {
+    } else if client::node::host_shutdown::is_in_progress(Duration::from_secs(30)).await {
         tracing::info!("the host is shutting down: stopping tasks, which will restart after boot");
         agent.halt().await.ok();
     } else if !was_drained {

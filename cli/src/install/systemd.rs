@@ -11,17 +11,6 @@ pub fn is_booted() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-/// Returns whether systemd is shutting down or rebooting this host.
-#[must_use]
-pub fn is_shutting_down() -> bool {
-    if !is_booted() {
-        return false;
-    }
-    // Ignore the exit code, which is nonzero for every state except `running`.
-    let output = Command::new("systemctl").arg("is-system-running").stdin(Stdio::null()).output();
-    output.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping")
-}
-
 /// A wrapper for `systemctl`.
 #[derive(Clone, Copy, Debug)]
 pub struct Systemd<'p> {

@@ -23,6 +23,7 @@ pub mod ports;
 pub mod problems;
 pub mod registry;
 pub mod restart;
+pub mod resume;
 pub mod retention;
 pub mod spec;
 pub mod standalone;

@@ -50,6 +50,8 @@ pub const LEAVE_GRACE: Duration = Duration::from_secs(60);
 const LEAVE_POLL: Duration = Duration::from_millis(100);
 /// How long an agent without allocations tries to tell the servers that it is shutting down.
 const LEAVE_ANNOUNCEMENT: Duration = Duration::from_secs(10);
+/// How long the stops of a host shutdown wait until the servers know of it.
+const HALT_ANNOUNCEMENT: Duration = Duration::from_secs(3);
 
 /// An error that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]
@@ -128,6 +130,7 @@ impl Agent {
             outbox: outbox.clone(),
             ports: Default::default(),
             stopping: Default::default(),
+            views: Default::default(),
             gc_due: Default::default(),
             registry: services.clone().map(|services| (identity.id, services)),
             clock: config.clock,
@@ -357,6 +360,13 @@ impl Handle {
     /// # Errors
     /// If the agent is stopping.
     pub async fn halt(&self) -> Result<(), AgentStopping> {
+        if self.link.borrow().server.is_some() {
+            let key = NodeIdentity::SHUTTING_DOWN.to_owned();
+            self.identity.send_modify(|identity| drop(identity.attributes.insert(key, "true".to_owned())));
+            tokio::time::timeout(HALT_ANNOUNCEMENT, self.link.clone().wait_for(|link| link.is_leaving))
+                .await
+                .ok();
+        }
         self.manager.stop_all(ShutdownReason::HostShutdown).await
     }
 

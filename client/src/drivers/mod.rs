@@ -220,6 +220,8 @@ pub enum ExitCause {
     Killed,
     /// Fenced: signaled shortly before the deadline and killed when it expired.
     Lease,
+    /// The container ended together with the Docker daemon.
+    DockerRestarted,
     /// The cause is unknown.
     Lost,
 }
@@ -382,6 +384,11 @@ pub trait Driver: Send + Sync {
     /// Watches for the driver's own problems until the future is dropped.
     fn monitor(&self) -> BoxFuture<'_, Infallible> {
         Box::pin(std::future::pending())
+    }
+
+    /// Returns the time since Docker's last outage, or `None` during one. Makes no request.
+    fn docker_uptime(&self) -> Option<Duration> {
+        Some(Duration::MAX)
     }
 
     /// Returns the directory in which containers and images are stored, once it is known.

@@ -120,6 +120,10 @@ impl Driver for DriverRouter {
         })
     }
 
+    fn docker_uptime(&self) -> Option<Duration> {
+        self.containers.docker_uptime()
+    }
+
     fn container_root(&self) -> Option<PathBuf> {
         self.containers.container_root()
     }

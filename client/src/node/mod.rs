@@ -6,6 +6,7 @@ pub mod conditions;
 pub mod disk_usage;
 pub mod external_services;
 pub mod fingerprint;
+pub mod host_shutdown;
 pub mod host_usage;
 pub mod problems;
 pub mod sockets;

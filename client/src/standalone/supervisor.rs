@@ -178,6 +178,9 @@ impl Supervisor {
         mut commands: mpsc::Receiver<SupervisorCommand>,
     ) -> Result<u8, AgentStopping> {
         self.load(jobs);
+        self.reconcile().await?;
+        // After a reboot, no task starts before the first assignments, even if the jobs are unchanged.
+        self.agent.manager().apply(self.state.message(BTreeMap::new(), BTreeSet::new()), None).await?;
         let code = loop {
             self.reconcile().await?;
             if self.exit_code.is_none() && self.check_completion() {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use client_core::alloc_lifecycle::AllocLifecycle;
 use client_core::spec::Spec;
 use client_core::starts::Inputs;
-use client_core::task_machine::{Phase, TaskState};
+use client_core::task_machine::TaskState;
 use proto::encoding::{self, DecodeError};
 use proto::ids::{AllocId, ClusterEpoch};
 use proto::model::AllocState;
@@ -87,17 +87,7 @@ impl Record {
         }
         boot_id.clone_into(&mut self.boot_id);
         self.flags = self.flags.after_reboot(now);
-        for task in self.tasks.values_mut() {
-            task.restarts = task.restarts.after_reboot();
-            task.pid = 0;
-            task.phase = match task.phase {
-                Phase::Backoff(_) => Phase::Backoff(now),
-                // Successful starts are not persisted, so the task may have been running. Treat it as an
-                // attempt that the reboot ended.
-                Phase::Starting => Phase::Running,
-                phase => phase,
-            };
-        }
+        self.tasks.values_mut().for_each(|task| task.record_reboot(now));
         true
     }
 
@@ -145,7 +135,7 @@ pub(crate) mod tests {
     use std::time::Duration;
 
     use client_core::restart::RestartTracker;
-    use client_core::task_machine::Outcome;
+    use client_core::task_machine::{Outcome, Phase};
     use client_core::testing::spec;
     use proptest::prelude::*;
     use proto::model::{ExitReason, JobType, TaskExit};

@@ -18,7 +18,7 @@ pub fn reached(status: &AllocStatus, now: Timestamp) -> Option<Condition> {
     let is_healthy = |task: &TaskStatus| match (&task.phase, &task.health) {
         (TaskPhase::Running, None) => task.started_at.is_some_and(has_settled),
         (TaskPhase::Running, Some(health)) => CheckResult::is_passing(health),
-        (phase, _) => matches!(phase, TaskPhase::Waiting | TaskPhase::Ended),
+        (phase, _) => matches!(phase, TaskPhase::Waiting | TaskPhase::Ended) && !task.is_resuming(),
     };
     match status.state {
         AllocState::Complete => Some(Condition::Completed),

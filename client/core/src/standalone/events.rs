@@ -132,7 +132,9 @@ fn exit_event(end: &TaskExit, task: &TaskStatus, kind: JobType) -> StatusEvent {
 fn describe_exit(end: &TaskExit) -> String {
     let ran = short_duration(end.ran);
     match &end.reason {
-        ExitReason::StartFailed { .. } | ExitReason::Unknown => end.reason.to_string(),
+        ExitReason::StartFailed { .. } | ExitReason::Unknown | ExitReason::NodeRebooted => {
+            end.reason.to_string()
+        }
         ExitReason::Stopped if end.ran.is_zero() => "stopped".to_owned(),
         // `stopped after 3s` could be misread as the duration of the stop.
         ExitReason::Stopped => format!("stopped after running for {ran}"),

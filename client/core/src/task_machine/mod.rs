@@ -5,14 +5,16 @@
 
 use std::time::Duration;
 
-use proto::ids::AllocId;
-use proto::model::{CheckResult, ExitReason, Group, JobType, Lifecycle, Restart, RestartOn, TaskExit};
+use proto::model::{CheckResult, ExitReason, RestartOn, TaskExit};
 use proto::time::{BootTime, Timestamp};
 use serde::{Deserialize, Serialize};
 
+pub use self::policy::TaskPolicy;
 pub use self::status::status;
 use crate::restart::{self, RestartDecision, RestartTracker};
 
+mod interruption;
+mod policy;
 mod status;
 
 /// The lifecycle phase of a task.
@@ -69,6 +71,10 @@ pub struct TaskState {
     pub templates_changed: bool,
     /// See [`proto::model::TaskStatus::kept_volumes`]. The agent sets it, and it outlasts the attempt.
     pub kept_volumes: Vec<String>,
+    /// The current attempt began before the node rebooted, and its exit is still to be applied.
+    pub is_from_earlier_boot: bool,
+    /// The number of attempts that reboots or restarts of Docker have ended in quick succession.
+    pub interruptions: u32,
 }
 
 impl Default for TaskState {
@@ -85,6 +91,8 @@ impl Default for TaskState {
             check_failure: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            is_from_earlier_boot: false,
+            interruptions: 0,
         }
     }
 }
@@ -101,51 +109,6 @@ impl TaskState {
     #[must_use]
     pub fn was_stopped_unstarted(&self) -> bool {
         self.phase == Phase::Ended(Outcome::Stopped) && self.unstarted_attempts == self.attempt
-    }
-}
-
-/// The inputs of `step` that stay fixed for one task.
-#[derive(Clone, Copy, Debug)]
-pub struct TaskPolicy<'a> {
-    /// The allocation ID, used to seed the jitter.
-    pub alloc: AllocId,
-    /// The task name, used to seed the jitter.
-    pub task: &'a str,
-    /// Whether the task restarts after exit code 0.
-    pub restart_on_success: bool,
-    /// The restart policy of the task.
-    pub restart: &'a Restart,
-    /// Whether the task exceeded `max_run`, in which case a stop counts as a failure.
-    pub timed_out: bool,
-}
-
-impl<'a> TaskPolicy<'a> {
-    /// Returns the policy for one task, or `None` if the group has no such task.
-    ///
-    /// Long-running tasks (the main tasks of a service, and all sidecars) restart after exit code 0 if the
-    /// restart policy applies to any exit.
-    #[must_use]
-    pub fn for_task(
-        alloc: AllocId,
-        task: &'a str,
-        kind: JobType,
-        group: &'a Group,
-        timed_out: bool,
-    ) -> Option<Self> {
-        let lifecycle = group.tasks.get(task)?.lifecycle;
-        let is_long_running = match lifecycle {
-            Lifecycle::Main => kind == JobType::Service,
-            other => other.is_sidecar(),
-        };
-        let restart = group.restart_of(task);
-        let restart_on_success = is_long_running && restart.on == RestartOn::Any;
-        Some(Self {
-            alloc,
-            task,
-            restart_on_success,
-            restart,
-            timed_out: timed_out && lifecycle == Lifecycle::Main,
-        })
     }
 }
 
@@ -296,7 +259,13 @@ fn started(state: TaskState, attempt: u32, pid: u32, at: Timestamp) -> (TaskStat
         // agent restart the driver still knows the attempt, and after a reboot a starting attempt counts as
         // lost.
         Phase::Starting | Phase::Running => {
-            let next = TaskState { phase: Phase::Running, pid, started_at: Some(at), ..state.clone() };
+            let next = TaskState {
+                phase: Phase::Running,
+                pid,
+                started_at: Some(at),
+                is_from_earlier_boot: false,
+                ..state.clone()
+            };
             let effects = if next == state { Vec::new() } else { vec![Effect::Report] };
             (next, effects)
         }
@@ -345,6 +314,9 @@ fn handle_exit(
 ) -> (TaskState, Vec<Effect>) {
     let attempt = state.attempt;
     let check_failure = state.check_failure.take();
+    if state.is_from_earlier_boot && interruption::is_caused_by_reboot(&end.reason, rules) {
+        end.reason = ExitReason::NodeRebooted;
+    }
     state.unstarted_attempts += u32::from(matches!(end.reason, ExitReason::StartFailed { .. }));
     let stopped =
         check_failure.is_none() && (state.phase == Phase::Stopping || end.reason == ExitReason::Stopped);
@@ -354,6 +326,8 @@ fn handle_exit(
     }
     let (phase, restarts) = if stopped {
         (stopped_phase(rules), state.restarts)
+    } else if end.reason.is_interruption() && rules.resumes {
+        (Phase::Waiting, state.restarts)
     } else if end.reason.is_success() && !rules.restart_on_success {
         (Phase::Ended(Outcome::Complete), state.restarts)
     } else if is_final(&end.reason) || rules.restart.on == RestartOn::Never {
@@ -378,7 +352,8 @@ fn handle_exit(
     let last_exit = TaskExit { reason, at: end.at, ran: end.ran, tail };
     // If the exit arrived before the start notification, derive the start time from the run time.
     let started_at = match last_exit.reason {
-        ExitReason::StartFailed { .. } | ExitReason::Unknown => state.started_at,
+        _ if phase == Phase::Waiting => None,
+        ExitReason::StartFailed { .. } | ExitReason::Unknown | ExitReason::NodeRebooted => state.started_at,
         _ if state.pid != 0 || end.ran.is_zero() => state.started_at,
         _ => Some(Timestamp(end.at.0.saturating_sub(end.ran.as_millis() as u64))),
     };
@@ -387,23 +362,19 @@ fn handle_exit(
         effects.push(Effect::Timer(until));
     }
     effects.push(Effect::Report);
-    let last_exit = Some(last_exit);
-    (
-        TaskState {
-            phase,
-            attempt,
-            unstarted_attempts: state.unstarted_attempts,
-            restarts,
-            pid: 0,
-            started_at,
-            last_exit,
-            health: None,
-            check_failure: None,
-            templates_changed: false,
-            kept_volumes: state.kept_volumes,
-        },
-        effects,
-    )
+    let next = TaskState {
+        phase,
+        restarts,
+        pid: 0,
+        started_at,
+        interruptions: interruption::count(&state, &last_exit),
+        last_exit: Some(last_exit),
+        health: None,
+        templates_changed: false,
+        is_from_earlier_boot: false,
+        ..state
+    };
+    (next, effects)
 }
 
 /// Returns the output for an exit that has none. A timeout between two attempts keeps that of the earlier one.

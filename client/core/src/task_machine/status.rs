@@ -11,6 +11,8 @@ pub fn status(name: &str, state: &TaskState, policy: &Restart, now: Now) -> Task
     let phase = match state.phase {
         Phase::Waiting => TaskPhase::Waiting,
         Phase::Starting => TaskPhase::Starting,
+        // The attempt is gone, so it must not keep the health that it had before the reboot.
+        Phase::Running if state.is_from_earlier_boot => TaskPhase::Stopping,
         Phase::Running => TaskPhase::Running,
         Phase::Backoff(until) => TaskPhase::Backoff(now.wall.plus(until.since(now.boot))),
         Phase::Stopping => TaskPhase::Stopping,

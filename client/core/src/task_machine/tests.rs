@@ -1,4 +1,6 @@
 use proptest::prelude::*;
+use proto::ids::AllocId;
+use proto::model::{JobType, Restart};
 
 use super::*;
 
@@ -7,7 +9,14 @@ const POLICY: Restart = Restart { jitter_percent: 0, ..Restart::SERVICE };
 
 fn rules(kind: JobType, restart: &Restart) -> TaskPolicy<'_> {
     let restart_on_success = kind == JobType::Service && restart.on == RestartOn::Any;
-    TaskPolicy { alloc: ALLOC, task: "web", restart_on_success, restart, timed_out: false }
+    TaskPolicy {
+        alloc: ALLOC,
+        task: "web",
+        restart_on_success,
+        resumes: !kind.is_batch(),
+        restart,
+        timed_out: false,
+    }
 }
 
 fn at(ms: u64) -> Now {
@@ -46,6 +55,35 @@ fn attempt_number_is_saved_before_start() {
     let (state, effects) = run(JobType::Service, &POLICY, vec![TaskEvent::Start]);
     assert_eq!(state.attempt, 1);
     assert_eq!(effects, [Effect::Save, Effect::Start(1), Effect::Report]);
+}
+
+#[test]
+fn interruption_uses_an_attempt_of_a_batch_task_only() {
+    let policy = Restart { attempts: Some(0), ..POLICY };
+    let after_reboot = |kind, event| {
+        let (mut state, _) = run(kind, &policy, vec![TaskEvent::Start, started(1)]);
+        state.record_reboot(BootTime(0));
+        let (state, _) = step(state, event, rules(kind, &policy), at(5));
+        (state.phase, state.last_exit.unwrap().reason)
+    };
+    let failed = Phase::Ended(Outcome::Failed);
+    let reasons = [ExitReason::Unknown, ExitReason::Stopped, ExitReason::Signal(15), ExitReason::Exit(143)];
+    for event in
+        reasons.map(|reason| end(1, reason, 2)).into_iter().chain([TaskEvent::Unknown { attempt: 1 }])
+    {
+        assert_eq!(after_reboot(JobType::Service, event.clone()), (Phase::Waiting, ExitReason::NodeRebooted));
+        assert_eq!(after_reboot(JobType::Batch, event), (failed, ExitReason::NodeRebooted));
+    }
+    assert_eq!(after_reboot(JobType::Service, exit(1, 0, 2)).0, Phase::Waiting);
+    assert_eq!(after_reboot(JobType::Batch, exit(1, 0, 2)).0, Phase::Ended(Outcome::Complete));
+    for crash in [ExitReason::Exit(3), ExitReason::Signal(11)] {
+        assert_eq!(after_reboot(JobType::Service, end(1, crash.clone(), 2)), (failed, crash));
+    }
+
+    let round = |attempt| [TaskEvent::Start, started(attempt), end(attempt, ExitReason::DockerRestarted, 2)];
+    let (state, _) = run(JobType::Service, &policy, (1..=5).flat_map(round).collect());
+    assert_eq!((state.phase, state.restarts.used, state.interruptions), (Phase::Waiting, 0, 5));
+    assert_eq!(run(JobType::Batch, &policy, round(1).to_vec()).0.phase, failed);
 }
 
 #[test]

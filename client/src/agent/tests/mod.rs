@@ -441,7 +441,7 @@ async fn tasks_wait_for_assignments_after_reboot() {
     fixture.assign(vec![(2, STOP)], vec![]).await;
     fixture.until(1, "running again", |status| task(status, "web").phase == TaskPhase::Running).await;
     let first = fixture.until(1, "here", |_| true).await;
-    assert_eq!(reason(&first, "web"), Some(ExitReason::Unknown));
+    assert_eq!(reason(&first, "web"), Some(ExitReason::NodeRebooted));
     assert_eq!(fixture.until_ended(2).await.state, AllocState::Stopped);
     assert_eq!(fixture.attempts(), [2], "the stopped allocation was never started");
 }

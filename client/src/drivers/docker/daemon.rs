@@ -9,6 +9,8 @@ use bollard::errors::Error;
 use bollard::{API_DEFAULT_VERSION, Docker};
 use executor::clock;
 use proto::model::BlockedStarts;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -27,6 +29,9 @@ pub const DOCKER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long Docker may be unavailable before the node gets no new containers.
 const OUTAGE_DELAY: Duration = Duration::from_secs(5);
+
+/// A connection that closes sooner is no sign of a restart. A proxy may close it after each response.
+const MIN_CONNECTION_AGE: Duration = Duration::from_secs(1);
 
 /// Availability of the Docker daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,11 +65,11 @@ pub struct Daemon {
     root: Mutex<Option<PathBuf>>,
 }
 
-/// The daemon's most recent outage. Times are in Unix milliseconds.
+/// The daemon's most recent outage.
 #[derive(Debug, Clone, Copy, Default)]
 struct Outage {
-    since_ms: u64,
-    until_ms: u64,
+    is_ongoing: bool,
+    ended: Option<Instant>,
     /// Whether containers survive a daemon restart (`live-restore`). If so, Docker knows their real exit
     /// codes.
     live_restore: bool,
@@ -137,14 +142,21 @@ impl Daemon {
         }
     }
 
-    /// Returns whether an exit at the given Unix time in milliseconds was caused by a daemon outage.
-    pub(super) fn outage_caused_exit(&self, ended_at_ms: u64) -> bool {
-        // Docker cleans up old containers at startup, before it serves requests, so those exits fall within
-        // the outage.
+    /// Returns the time since the daemon's last outage, or `None` during one.
+    pub(super) fn uptime(&self) -> Option<Duration> {
         let outage = *lock(&self.outage);
-        !outage.live_restore
-            && (outage.since_ms..=outage.until_ms).contains(&ended_at_ms)
-            && outage.since_ms > 0
+        (!outage.is_ongoing).then(|| outage.ended.map_or(Duration::MAX, |at| at.elapsed()))
+    }
+
+    pub(super) fn has_live_restore(&self) -> bool {
+        lock(&self.outage).live_restore
+    }
+
+    /// Returns whether an exit at the given Unix time in milliseconds was caused by a daemon outage. A daemon refuses
+    /// requests before it stops its containers, and kills those of a crashed daemon before it serves requests.
+    pub(super) fn outage_caused_exit(&self, ended_at_ms: u64) -> bool {
+        let age = Duration::from_millis(clock::wall_ms().saturating_sub(ended_at_ms));
+        !self.has_live_restore() && self.uptime() <= Some(age)
     }
 
     /// Connects and negotiates the API version. Old daemons do not support new versions, and new daemons
@@ -163,9 +175,9 @@ impl Daemon {
             Ok(Ok((client, info))) => {
                 let mut outage = lock(&self.outage);
                 *outage = Outage {
-                    until_ms: clock::wall_ms(),
+                    is_ongoing: false,
+                    ended: outage.is_ongoing.then(Instant::now).or(outage.ended),
                     live_restore: info.live_restore_enabled == Some(true),
-                    ..*outage
                 };
                 drop(outage);
                 *lock(&self.root) = info.docker_root_dir.map(PathBuf::from);
@@ -180,10 +192,8 @@ impl Daemon {
 
     /// Marks the daemon as unavailable and returns the corresponding error.
     pub(super) fn mark_unavailable(&self, message: &str) -> Unavailable {
-        if lock(&self.client).take().is_some() {
-            let mut outage = lock(&self.outage);
-            *outage = Outage { since_ms: clock::wall_ms(), until_ms: u64::MAX, ..*outage };
-        }
+        *lock(&self.client) = None;
+        lock(&self.outage).is_ongoing = true;
         self.set_status(Status::Unavailable { message: message.to_owned() });
         Unavailable { message: message.to_owned() }
     }
@@ -204,8 +214,32 @@ impl Daemon {
         }
     }
 
-    /// Pings the daemon periodically and updates its status, until the future is dropped.
+    /// Updates the daemon's status until the future is dropped.
     pub(super) async fn monitor(&self) {
+        tokio::join!(self.poll(), self.detect_restarts());
+    }
+
+    /// Keeps an idle connection, which the daemon closes when it shuts down. With systemd's socket activation, a quick
+    /// restart fails no request, because the requests wait for the next daemon.
+    async fn detect_restarts(&self) {
+        let mut status = self.status();
+        while status.wait_for(|status| matches!(status, Status::Up { .. })).await.is_ok() {
+            let opened = Instant::now();
+            if let Ok(mut stream) = UnixStream::connect(&self.socket).await
+                && stream.write_all(b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n").await.is_ok()
+            {
+                tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok();
+            }
+            if opened.elapsed() < MIN_CONNECTION_AGE {
+                tokio::time::sleep(DOCKER_POLL_INTERVAL).await;
+            } else {
+                self.mark_unavailable("the daemon closed the connection");
+                self.connect().await.ok();
+            }
+        }
+    }
+
+    async fn poll(&self) {
         loop {
             let cached = lock(&self.client).clone();
             match cached {

@@ -321,6 +321,10 @@ impl Driver for DockerDriver {
         Box::pin(self.shared.daemon.report_outages(self.conditions()))
     }
 
+    fn docker_uptime(&self) -> Option<Duration> {
+        self.shared.daemon.uptime()
+    }
+
     fn container_root(&self) -> Option<PathBuf> {
         self.shared.daemon.root()
     }

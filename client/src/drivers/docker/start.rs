@@ -10,11 +10,12 @@ use executor::{clock, start_ticks};
 use proto::ids::AllocId;
 use proto::model::Pull;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::body::{create_body, has_own_network};
 use super::containers::{TaskContainer, is_running, last_start, name_of};
-use super::daemon::ApiError;
+use super::daemon::{ApiError, DOCKER_RESTART_TIMEOUT};
 use super::error::DockerError;
 use super::exec::ExecProcess;
 use super::output::OutputTarget;
@@ -53,7 +54,13 @@ impl Shared {
         }
         let token = CancellationToken::new();
         lock(&self.starting).insert(spec.id.clone(), token.clone());
-        let outcome = match self.launch(spec, container, &token).await {
+        let began = Instant::now();
+        let mut launched = self.launch(spec, container, &token).await;
+        // Docker may have restarted during the start. A second launch finds a container that the first one has started.
+        if matches!(launched, Err(DockerError::Unavailable(_))) && began.elapsed() < DOCKER_RESTART_TIMEOUT {
+            launched = self.launch(spec, container, &token).await;
+        }
+        let outcome = match launched {
             Ok(inspected) => {
                 self.check_start_interval(spec.id.alloc, container, &inspected);
                 self.track(spec.id.clone(), OutputTarget::from_spec(spec), Some(spec), &inspected).await

@@ -36,19 +36,18 @@ impl Shared {
     }
 
     async fn await_exit(&self, id: AttemptId, observed: Option<Exited>) -> Exited {
-        let final_state = self.final_state(&id).await;
+        let is_ours = observed.as_ref().is_some_and(|it| it.stop_requested || it.cause != ExitCause::Lost);
+        let mut final_state = self.final_state(&id).await;
+        // With `live-restore`, the next daemon knows the exit code.
+        if matches!(final_state, FinalState::Unavailable)
+            && !is_ours
+            && self.daemon.has_live_restore()
+            && self.daemon.await_client().await.is_ok()
+        {
+            final_state = self.final_state(&id).await;
+        }
         let mut exit = match &final_state {
-            FinalState::State(docker_state) => {
-                let base = state::exit_result(&id, Some(docker_state), observed.as_ref());
-                let is_ours =
-                    matches!(base.cause, ExitCause::Lease | ExitCause::Killed) || base.stop_requested;
-                let cause = if !is_ours && self.daemon.outage_caused_exit(base.at_ms) {
-                    ExitCause::Lost
-                } else {
-                    base.cause
-                };
-                Exited { cause, ..base }
-            }
+            FinalState::State(docker_state) => state::exit_result(&id, Some(docker_state), observed.as_ref()),
             FinalState::Removed => {
                 let base = state::exit_result(&id, None, observed.as_ref());
                 let cause = if base.cause == ExitCause::Lost { ExitCause::Removed } else { base.cause };
@@ -57,9 +56,12 @@ impl Shared {
             // The container died with the daemon, or the cause cannot be determined.
             FinalState::Unavailable => state::exit_result(&id, None, observed.as_ref()),
         };
+        if !is_ours && exit.cause != ExitCause::Oom && self.daemon.outage_caused_exit(exit.at_ms) {
+            exit.cause = ExitCause::DockerRestarted;
+        }
         let tracked = self.tracked().get(&id).cloned();
         if let Some(tracked) = tracked {
-            if !matches!(final_state, FinalState::Unavailable) {
+            if !matches!(final_state, FinalState::Unavailable) && exit.cause != ExitCause::DockerRestarted {
                 // Output that arrives later still reaches the log file, but not the tail.
                 self.wait_for_output(&id, OUTPUT_FLUSH_TIMEOUT).await;
             }
@@ -81,6 +83,9 @@ impl Shared {
 
     /// Waits until Docker has noticed a container's exit, and returns its final state.
     async fn final_state(&self, id: &AttemptId) -> FinalState {
+        if self.daemon.uptime().is_none() {
+            return FinalState::Unavailable;
+        }
         let Ok(client) = self.daemon.client().await else { return FinalState::Unavailable };
         match timeout(DOCKER_TIMEOUT, self.docker_id(&client, id)).await {
             Ok(Ok(Some(docker_id))) => self.final_state_of(&client, &docker_id).await,

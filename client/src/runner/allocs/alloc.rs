@@ -26,7 +26,7 @@ use super::log;
 use super::outbox::Outbox;
 use super::ports::ReservedPorts;
 use super::templates::WatcherGuard;
-use super::view::View;
+use super::view::{View, differs};
 use crate::clock::Clock;
 use crate::discovery::desired::DesiredServices;
 use crate::runner::checks::CheckRunner;
@@ -69,6 +69,7 @@ pub struct Shared {
     pub outbox: Arc<Outbox>,
     pub ports: ReservedPorts,
     pub stopping: super::stop_order::StoppingDependents,
+    pub views: super::resume::Views,
     /// The node ID and desired services for registration. `None` if no registry is configured.
     pub registry: Option<(NodeId, Arc<DesiredServices>)>,
     pub clock: Clock,
@@ -185,6 +186,7 @@ pub(super) struct Alloc {
     pub(super) lifecycle_dirty: bool,
     /// When to evaluate the lifecycle again.
     reevaluate_at: Option<BootTime>,
+    pub(super) resuming: Option<super::resume::Resuming>,
     /// Health check state. `None` if no task has checks.
     pub(super) health: Option<Box<AllocChecks>>,
     /// Template watchers by task.
@@ -215,6 +217,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         released_at: record.released_at,
         leftovers: None,
     });
+    shared.views.lock().insert(record.id, view_rx.clone());
     let mut alloc = Alloc {
         may_have_served: record.tasks.values().any(|task| task.attempt > 0),
         shared,
@@ -232,6 +235,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         retry_save_at: None,
         lifecycle_dirty: false,
         reevaluate_at: None,
+        resuming: None,
         health: None,
         guard: BTreeMap::new(),
         is_reattaching: true,
@@ -286,7 +290,10 @@ impl Alloc {
 
     async fn handle_message(&mut self, message: Message) {
         match message {
-            Message::Task(task, event) => self.apply_events(vec![(task, event)]).await,
+            Message::Task(task, event) => {
+                self.halt_if_host_shuts_down(&event).await;
+                self.apply_events(vec![(task, event)]).await;
+            }
             Message::Stop(default_shutdown_delay) => {
                 if self.record.flags.request_stop(default_shutdown_delay) {
                     tracing::info!(alloc = %self.record.id, "stop requested");
@@ -383,13 +390,15 @@ impl Alloc {
     /// events.
     fn evaluate_lifecycle(&mut self) -> Vec<(String, TaskEvent)> {
         let record = &mut self.record;
-        let decision = lifecycle::decide(&self.spec.group, &record.tasks, record.flags, self.shared.now());
+        let mut decision =
+            lifecycle::decide(&self.spec.group, &record.tasks, record.flags, self.shared.now());
         if decision.flags.timed_out && !record.flags.timed_out {
             tracing::warn!(alloc = %record.id, "allocation exceeded max_run");
         }
         self.lifecycle_dirty |= decision.flags != record.flags;
         record.flags = decision.flags;
-        self.reevaluate_at = decision.wake_at;
+        self.reevaluate_at =
+            self.delay_starts(&mut decision.commands).into_iter().chain(decision.wake_at).min();
         decision.commands
     }
 
@@ -460,21 +469,6 @@ impl Alloc {
             leftovers: self.leftovers,
         });
     }
-}
-
-/// Compares two statuses, ignoring backoff deadlines. Those are recomputed from two clocks each time and may
-/// differ by a millisecond.
-fn differs(before: &AllocStatus, after: &AllocStatus) -> bool {
-    let same = |(a, b): (&TaskStatus, &TaskStatus)| match (&a.phase, &b.phase) {
-        (TaskPhase::Backoff(_), TaskPhase::Backoff(until)) => {
-            TaskStatus { phase: TaskPhase::Backoff(*until), ..a.clone() } == *b
-        }
-        _ => a == b,
-    };
-    before.state != after.state
-        || before.ports != after.ports
-        || before.tasks.len() != after.tasks.len()
-        || !before.tasks.iter().zip(&after.tasks).all(same)
 }
 
 async fn wait_until_may_start(may_start: &mut watch::Receiver<bool>) {

@@ -267,6 +267,7 @@ impl Alloc {
         let store = self.shared.tasks.store.clone();
         let id = self.record.id;
         self.shared.tasks.conditions.forget(id);
+        self.shared.views.lock().remove(&id);
         match self.shared.tasks.run_blocking(move || store.remove(id)).await {
             Ok(Ok(())) => tracing::debug!(alloc = %id, "allocation removed"),
             Ok(Err(error)) => tracing::warn!(alloc = %id, %error, "cannot remove allocation directory"),

@@ -17,6 +17,7 @@ pub mod outbox;
 mod ports;
 mod problems;
 pub mod reattach;
+mod resume;
 mod secrets;
 mod services;
 pub mod shutdown;

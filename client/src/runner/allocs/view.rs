@@ -7,7 +7,7 @@ use client_core::assignments::LocalAlloc;
 use client_core::retention::{self, Leftovers, TerminalAlloc};
 use client_core::spec::Spec;
 use proto::ids::{AllocId, ClusterEpoch, JobKey};
-use proto::model::{AllocState, AllocStatus, Resources};
+use proto::model::{AllocState, AllocStatus, Resources, TaskPhase, TaskStatus};
 use proto::time::Timestamp;
 use proto::wire::{job, status, v1};
 
@@ -60,6 +60,21 @@ impl View {
             resources: Some(job::resources_to_wire(self.spec.group.resources())),
         }
     }
+}
+
+/// Compares two statuses, ignoring backoff deadlines. Those are recomputed from two clocks each time and may
+/// differ by a millisecond.
+pub(super) fn differs(before: &AllocStatus, after: &AllocStatus) -> bool {
+    let same = |(a, b): (&TaskStatus, &TaskStatus)| match (&a.phase, &b.phase) {
+        (TaskPhase::Backoff(_), TaskPhase::Backoff(until)) => {
+            TaskStatus { phase: TaskPhase::Backoff(*until), ..a.clone() } == *b
+        }
+        _ => a == b,
+    };
+    before.state != after.state
+        || before.ports != after.ports
+        || before.tasks.len() != after.tasks.len()
+        || !before.tasks.iter().zip(&after.tasks).all(same)
 }
 
 /// Describes an orphan for a registration request. It counts as running, so that the servers do not

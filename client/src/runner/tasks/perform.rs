@@ -287,6 +287,7 @@ pub fn to_attempt_exit(exit: Exited) -> AttemptExit {
         ExitCause::Killed => ExitReason::Stopped,
         ExitCause::Lease => ExitReason::Lease,
         ExitCause::Removed => ExitReason::Removed,
+        ExitCause::DockerRestarted => ExitReason::DockerRestarted,
         ExitCause::Lost => ExitReason::Unknown,
     };
     AttemptExit {

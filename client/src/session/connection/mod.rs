@@ -170,7 +170,7 @@ async fn run_session(
     let current_identity = identity.borrow_and_update().clone();
     let mut orphans = context.manager.orphans();
     let reported_orphans = orphans.borrow_and_update().clone();
-    let is_leaving = current_identity.leaving.is_some();
+    let is_leaving = current_identity.leaving.is_some() || current_identity.is_shutting_down();
     let session = match register(context, stream, current_identity).await {
         Ok(session) => session,
         Err(reason) => return reason,

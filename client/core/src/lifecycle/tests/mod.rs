@@ -108,12 +108,8 @@ impl Simulation {
         self.now_ms += 60_000;
         self.attempts.retain(|_, attempt| matches!(attempt, FakeAttempt::Ended(_)));
         self.saved.1 = self.saved.1.after_reboot(self.now().boot);
-        for state in self.saved.0.values_mut() {
-            state.pid = 0;
-            if state.phase == Phase::Starting {
-                state.phase = Phase::Running;
-            }
-        }
+        let now = self.now().boot;
+        self.saved.0.values_mut().for_each(|state| state.record_reboot(now));
         self.starts.clear();
         self.kill();
     }
