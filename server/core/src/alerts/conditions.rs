@@ -9,6 +9,7 @@ use proto::model::{
 };
 use proto::time::Timestamp;
 
+use super::interruptions::{self, REPORT_DELAY};
 pub use super::jobs::evaluate_job;
 use super::maintenance::{self, SETTLE_TIME};
 use crate::format::{node_name, one_line};
@@ -207,6 +208,9 @@ pub fn node_lost(state: &State, node: &NodeRecord) -> Option<Condition> {
     let planned_until = node.maintenance_until.filter(|until| *until > node.since);
     let summary = match planned_until {
         Some(until) => format!("node {name} is down for a maintenance that was planned to end by {until}"),
+        None if node.identity.is_shutting_down() => {
+            format!("node {name} has shut down or is rebooting: {outcome}")
+        }
         None => format!("node {name} is lost: {outcome}"),
     };
     let mut alert = new_alert(AlertKind::NodeLost, format!("node {name}"), node.since, summary);
@@ -311,10 +315,13 @@ fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl It
         let allocs = resource.allocs.iter().filter_map(|id| state.allocs.get(*id));
         let jobs: BTreeSet<String> = allocs.map(|alloc| format!("affects job {}", alloc.job)).collect();
         alert.details = jobs.into_iter().take(MAX_LISTED).collect();
-        // A maintenance stops and restarts the services of its host, but does not fill its disks.
+        // A maintenance or a reboot restarts the services of its host, but does not fill its disks.
         let is_service = matches!(kind, AlertKind::ExternalServiceDown | AlertKind::NodeCondition)
             && resource.name != crate::state::admission::DUPLICATE_AGENT;
-        let planned_until = node.maintenance_until.filter(|_| is_service).map(|it| it.plus(SETTLE_TIME));
+        let restarted =
+            node.interruption.as_ref().filter(|it| it.in_a_row == 1).map(|it| it.at.plus(REPORT_DELAY));
+        let planned_until =
+            node.maintenance_until.map(|it| it.plus(SETTLE_TIME)).max(restarted).filter(|_| is_service);
         Condition::with_causes(alert, [leading_words(&resource.message)]).planned_until(planned_until).into()
     })
 }
@@ -346,7 +353,8 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let external = nodes().flat_map(|node| external_services_down(state, node));
     let tokens = state.tokens.values().filter_map(|token| super::tokens::expiring(token, now));
     let overdue = nodes().filter_map(|node| maintenance::overdue(node, now));
-    troubles.chain(tokens).map(Finding::from).chain(secrets).chain(external).chain(overdue).collect()
+    let others = secrets.chain(external).chain(overdue).chain(interruptions::findings(state, now));
+    troubles.chain(tokens).map(Finding::from).chain(others).collect()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use proto::time::Timestamp;
 use super::conditions::{
     Condition, MAX_CAUSES, ObservedCause, SubjectStatus, new_alert, subject_of_job, subject_of_loss,
 };
+use super::interruptions::{docker_outage, explanation};
 use super::maintenance::planned_until;
 use crate::format::{node_name, one_line};
 use crate::health::{
@@ -23,6 +24,8 @@ use crate::state::{Alloc, JobRecord, RunProblem, State, truncate_tail};
 /// How long a group may be without a healthy allocation while it is restarted or moved, before that is reported
 /// as `job_down`. The failure or the lost node that began the outage is reported at once.
 const DOWN_GRACE: Duration = Duration::from_secs(30);
+/// How long the loss of a node that has announced its shutdown stands in for `job_down`.
+const REBOOT_GRACE: Duration = Duration::from_secs(300);
 /// How long a resolved problem of a run waits for an alert. No alert records it if no rule matches it.
 const UNREPORTED_RETENTION: Duration = Duration::from_secs(30 * 60);
 
@@ -41,7 +44,9 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
         Health::Complete => return SubjectStatus::Resolved(Reason::Complete),
         Health::Stopped => return SubjectStatus::Resolved(Reason::Stopped),
     }
-    let found = job_problems(state, record, &counts, now);
+    let mut found = job_problems(state, record, &counts, now);
+    // The node's alert reports the interruption of a batch task that is retried.
+    found.retain(|problem| problem.kind != AlertKind::NodeRestarted);
     let of_groups = counts.iter().flat_map(|(name, counts)| {
         let of_group: Vec<&JobProblem> = found.iter().filter(|cause| cause.group == *name).collect();
         job.group_causes(name, counts, &of_group)
@@ -75,10 +80,7 @@ impl Evaluation<'_> {
         let mut causes: Vec<ObservedCause> =
             self.record.runs.problems.iter().filter(is_due).map(|problem| self.run_cause(problem)).collect();
         for found in found.iter().filter(|it| !it.kind.is_run_result()) {
-            let mut cause = ObservedCause {
-                grace: Some(Duration::ZERO),
-                ..ObservedCause::new(self.describe(found), &found.id)
-            };
+            let mut cause = ObservedCause { grace: Some(Duration::ZERO), ..self.cause(found) };
             if found.kind == AlertKind::ScheduleHeld {
                 cause.alert.summary.push_str(&found.next);
             } else if found.kind == AlertKind::Unplaceable {
@@ -96,6 +98,12 @@ impl Evaluation<'_> {
         let is_final = alert.kind == AlertKind::RunFailed && spec.schedule.is_none();
         let job_alerts = spec.alerts.clone();
         SubjectStatus::Firing(Box::new(Condition { alert, causes, job_alerts, is_final, not_before: None }))
+    }
+
+    fn cause(&self, problem: &JobProblem) -> ObservedCause {
+        let caused_by = explanation(self.state, self.record, problem, self.now)
+            .or_else(|| docker_outage(self.state, problem));
+        ObservedCause { caused_by, ..ObservedCause::new(self.describe(problem), &problem.id) }
     }
 
     fn run_cause(&self, problem: &RunProblem) -> ObservedCause {
@@ -147,14 +155,14 @@ impl Evaluation<'_> {
         let mut seen = BTreeSet::new();
         let distinct = found.iter().filter(|it| seen.insert((it.kind, &it.id)));
         let cause_of = |found: &&JobProblem| {
-            let cause = || ObservedCause::new(self.describe(found), &found.id);
+            let cause = || self.cause(found);
             match found.health {
                 Health::Failing => Some(ObservedCause { is_outage: is_down, ..cause() }),
-                Health::Waiting => Some(ObservedCause {
-                    grace: Some(Duration::ZERO),
-                    caused_by: self.loss_behind_wait(name),
-                    ..cause()
-                }),
+                Health::Waiting => {
+                    let mut cause = ObservedCause { grace: Some(Duration::ZERO), ..cause() };
+                    cause.caused_by = self.loss_behind_wait(name).or(cause.caused_by);
+                    Some(cause)
+                }
                 _ => is_overdue.then(|| {
                     let mut cause = ObservedCause { grace: Some(deadline), ..cause() };
                     cause.alert.since = self.short_since(name);
@@ -193,7 +201,11 @@ impl Evaluation<'_> {
     ) -> Option<ObservedCause> {
         let first = found.first()?;
         let disruption = self.record.group(name).and_then(|group| group.disruption);
-        let recent = disruption.filter(|it| self.now.since(it.at) < DOWN_GRACE).map(|it| it.kind);
+        let is_rebooting =
+            |id| self.state.nodes.get(&id).is_some_and(|node| node.identity.is_shutting_down());
+        let recent_time =
+            |kind| if matches!(kind, NodeLost(id) if is_rebooting(id)) { REBOOT_GRACE } else { DOWN_GRACE };
+        let recent = disruption.filter(|it| self.now.since(it.at) < recent_time(it.kind)).map(|it| it.kind);
         let lost_node = match recent {
             Some(NodeLost(node) | Missing(node)) if first.health != Health::Failing => {
                 self.state.nodes.get(&node).filter(|node| node.liveness == Liveness::Down)
@@ -225,6 +237,7 @@ impl Evaluation<'_> {
         );
         let alert = Alert { kind: AlertKind::JobDown, since: self.short_since(name), summary, ..cause };
         let caused_by = lost_node.map(|node| subject_of_loss(self.state, node));
+        let caused_by = caused_by.or_else(|| explanation(self.state, self.record, first, self.now));
         Some(ObservedCause {
             grace: Some(grace),
             is_outage: true,

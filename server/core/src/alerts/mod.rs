@@ -4,6 +4,7 @@
 mod causes;
 pub mod clock_skew;
 pub mod conditions;
+mod interruptions;
 mod jobs;
 mod maintenance;
 mod observed;

@@ -38,6 +38,9 @@ use unplaced::{doubled_slots, pending_causes, waits};
 /// Maximum length of the cause that is stored with a health interval.
 const HEALTH_MESSAGE_CHARS: usize = 200;
 
+/// The end of the ID of a problem whose cause is an unreachable Docker daemon.
+pub(crate) const DOCKER_DAEMON: &str = "Docker daemon";
+
 /// The maximum number of causes listed in one line. The rest are only counted.
 const CAUSES_SHOWN: usize = 2;
 
@@ -249,7 +252,7 @@ fn docker_unreachable(state: &State, record: &JobRecord, alloc: &Alloc) -> Optio
     let error = node.identity.attributes.get("docker.error")?;
     let (name, node) = (alloc.name(), &node.identity.name);
     let text = format!("{name} on {node}: the Docker daemon is not responding: {error}");
-    Some(JobProblem::new(Health::Failing, None, text).of(alloc, None, "Docker daemon"))
+    Some(JobProblem::new(Health::Failing, None, text).of(alloc, None, DOCKER_DAEMON))
 }
 
 fn failed_slot(
@@ -383,6 +386,10 @@ fn unexpected_exit<'t>(record: &JobRecord, group: &str, task: &'t TaskStatus) ->
     task.last_exit.as_ref().filter(|exit| match exit.reason {
         ExitReason::Exit(0) => record.current().job.groups.get(group).is_some_and(|it| keeps_running(it)),
         ExitReason::Stopped => false,
+        // A service starts again at once.
+        ExitReason::NodeRebooted | ExitReason::DockerRestarted => {
+            record.current().job.groups.get(group).is_some_and(|it| it.kind.is_batch())
+        }
         _ => true,
     })
 }

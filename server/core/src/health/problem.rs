@@ -67,6 +67,7 @@ impl JobProblem {
             _ => reason.as_str().to_owned(),
         };
         let kind = match reason {
+            _ if reason.is_interruption() => AlertKind::NodeRestarted,
             _ if exits >= CRASH_LOOP_EXITS => AlertKind::CrashLoop,
             ExitReason::Oom => AlertKind::OutOfMemory,
             _ => AlertKind::TaskFailed,

@@ -106,6 +106,9 @@ fn pending_cause(state: &State, record: &JobRecord, group: &str, counts: &GroupC
     if let Some(alloc) = lost.first() {
         parts.push(format!("{} lost with node {}", lost.len(), node_name(state, alloc.node)));
     }
+    let resuming = of_group.iter().flat_map(|alloc| alloc.tasks.iter()).filter(|task| task.is_resuming());
+    let mut reasons = resuming.filter_map(|task| Some(&task.last_exit.as_ref()?.reason));
+    parts.extend(reasons.find(|reason| reason.is_interruption()).map(ToString::to_string));
     let since = of_group.iter().filter_map(|alloc| outage(state, record, alloc)).min();
     // A new task has no check output at first. Include the output once there is some.
     let why = of_group

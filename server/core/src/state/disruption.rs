@@ -46,6 +46,7 @@ impl DisruptionKind {
                 _ => Self::Other,
             },
             (EventKind::AllocFound | EventKind::AllocFailed | EventKind::TaskUnhealthy, _) => Self::Other,
+            (EventKind::TaskExited, Reason::NodeRebooted | Reason::DockerRestarted) => Self::Other,
             _ => return None,
         })
     }

@@ -170,7 +170,7 @@ impl State {
         let stable_after = group.map_or(Duration::from_millis(u64::MAX), |group| group.restart.max_delay);
         let history = record.exits_mut(before);
         let run_time = history.task_mut(task).started_at.take().map(|at| self.now.since(at));
-        if reason != Reason::Stopped {
+        if !matches!(reason, Reason::Stopped | Reason::NodeRebooted | Reason::DockerRestarted) {
             let exit =
                 Exit { at: self.now, run_time, stable_after, is_late: history.found == Some(self.revision) };
             ExitSeries::add(&mut history.task_mut(task).series, exit);

@@ -21,6 +21,7 @@ mod enrollment;
 mod events;
 mod exit_series;
 pub mod images;
+mod interruption;
 mod invariants;
 mod job_uids;
 mod jobs;
@@ -72,6 +73,7 @@ pub use enrollment::{AgentCredential, Certification, EnrolledAgent, EnrollmentCh
 pub(crate) use events::truncate_tail;
 pub use events::{EventLog, RecentEvents};
 pub use exit_series::{ExitHistory, ExitSeries};
+pub use interruption::Interruption;
 pub use invariants::Violation;
 pub use job_uids::JobUids;
 pub use jobs::Jobs;

@@ -335,6 +335,7 @@ pub struct NodeRecord {
     pub drain: Option<Drain>,
     /// When the node's latest maintenance times out, or when it ended. See [`Self::planned_until`].
     pub maintenance_until: Option<Timestamp>,
+    pub interruption: Option<Arc<super::Interruption>>,
     /// The external services and node conditions that the agent monitors.
     pub monitored: Arc<[MonitoredResource]>,
 }

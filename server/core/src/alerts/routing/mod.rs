@@ -379,9 +379,11 @@ impl Router<'_> {
         if reason.is_final() {
             alert.reason = reason;
         }
-        let channels: BTreeSet<String> = alert.channels.keys().cloned().collect();
+        let mut channels: BTreeSet<String> = alert.channels.keys().cloned().collect();
+        // A restart is over when it is reported. Only Alertmanager needs its resolution.
+        channels.retain(|name| alert.kind != AlertKind::NodeRestarted || is_alertmanager(self.file, name));
         if !channels.is_empty() {
-            // Channels that received the alert always receive its resolution. During a mute or quiet hours it
+            // Channels that received the alert receive its resolution. During a mute or quiet hours it
             // is sent silently.
             let hours = self.file.quiet_hours.as_ref();
             let quiet = self.stored.muted_until(&alert.subject, self.now).is_some()

@@ -1,5 +1,6 @@
 //! Follows failures from the agents' reports to the notifications.
 
+mod interruptions;
 mod maintenance;
 mod runs;
 mod tokens;

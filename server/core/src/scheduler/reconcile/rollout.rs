@@ -205,7 +205,9 @@ impl<'a> GroupView<'a> {
             diff.wake_by(at);
         }
         let has_passed = alloc.passing_since.is_some_and(|since| since.plus(policy.min_healthy_time) <= now);
-        if has_passed || (alloc.is_held() && alloc.state == AllocState::Prepared) || self.is_paused(cause) {
+        let is_delayed =
+            (alloc.is_held() && alloc.state == AllocState::Prepared) || alloc.awaits_resumption();
+        if has_passed || is_delayed || self.is_paused(cause) {
             return;
         }
         let deadline = alloc.awaited_since.max(self.deployment.resumed_at).plus(policy.healthy_deadline);

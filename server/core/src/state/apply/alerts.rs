@@ -55,6 +55,7 @@ impl State {
                 Outcome::Done
             }
             AlertChange::Notify { alerts, messages, last_message, .. } => {
+                alerts.iter().for_each(|alert| self.track_reported_interruption(alert));
                 alerts.into_iter().for_each(|alert| self.store_alert(alert));
                 for (channels, message) in messages {
                     let message = Arc::new(message);

@@ -244,12 +244,13 @@ fn visit_group(group: &mut GroupState, visit: Visitor<'_>) {
 #[rustfmt::skip]
 fn visit_node(node: &mut NodeRecord, visit: Visitor<'_>) {
     let NodeRecord {
-        since, registered_at, drain, maintenance_until, monitored,
+        since, registered_at, drain, maintenance_until, interruption, monitored,
         identity: _, generation: _, liveness: _, eligibility: _, alloc_count: _, used: _, ports: _, allocs: _,
         orphans: _, orphans_to_stop: _, inherited: _, usage_at_register: _, registered: _,
     } = node;
     visit(Record, since);
     visit(Record, registered_at);
+    interruption.iter_mut().for_each(|it| visit(Timer, &mut Arc::make_mut(it).at));
     maintenance_until.iter_mut().for_each(|time| visit(Timer, time));
     Arc::make_mut(monitored).iter_mut().for_each(|resource| visit(Record, &mut resource.since));
     if let Some(Drain {

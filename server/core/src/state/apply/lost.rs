@@ -216,7 +216,7 @@ fn is_working(before: &Alloc, task: &TaskStatus) -> bool {
     match task.phase {
         TaskPhase::Running if is_unknown => before.tasks.iter().find(is_same).is_some_and(is_passing),
         TaskPhase::Running => is_passing(task),
-        TaskPhase::Waiting => true,
+        TaskPhase::Waiting => !task.is_resuming(),
         TaskPhase::Ended => task.last_exit.as_ref().is_some_and(|exit| exit.reason.is_success()),
         TaskPhase::Starting | TaskPhase::Backoff(_) | TaskPhase::Stopping => false,
     }

@@ -39,6 +39,7 @@ impl State {
             return Outcome::Rejected(rejection);
         }
         let (id, name) = (identity.id, identity.name.clone());
+        self.track_boot(&identity);
         let inherited = self.inherit_fenced(&identity, changes);
         self.sync_orphans(id, changes);
         let generation = self.open_session(identity, changes);
@@ -120,6 +121,8 @@ impl State {
         let (id, now) = (identity.id, self.now);
         let name = identity.name.clone();
         let before = self.nodes.get(&id).map(|record| (record.liveness, record.generation));
+        let has_rebooted = self.nodes.get(&id).is_some_and(|it| it.identity.boot_id != identity.boot_id);
+        let is_shutting_down = identity.is_shutting_down();
         let record = match self.nodes.get(&id) {
             Some(record) => NodeRecord { identity: Arc::new(identity), ..record.as_ref().clone() },
             None => new_node(identity, now),
@@ -137,6 +140,10 @@ impl State {
         }
         let (kind, text) = match before {
             None => (EventKind::NodeRegistered, format!("node {name} registered")),
+            Some(_) if is_shutting_down => (EventKind::NodeReturned, format!("node {name} is shutting down")),
+            Some(_) if has_rebooted => {
+                (EventKind::NodeReturned, format!("node {name} is back after a reboot"))
+            }
             Some((Liveness::Down, _)) => (EventKind::NodeReturned, format!("node {name} is back")),
             Some(_) => (EventKind::NodeReturned, format!("node {name} registered again")),
         };
@@ -287,6 +294,7 @@ fn new_node(identity: NodeIdentity, now: proto::time::Timestamp) -> NodeRecord {
         registered: Revision(0),
         drain: None,
         maintenance_until: None,
+        interruption: None,
         monitored: Default::default(),
     }
 }

@@ -86,6 +86,9 @@ impl State {
         }
         alloc.running_since = before.running_since.or(Some(now)).filter(|_| runs);
         alloc.passing_since = before.passing_since.or(Some(now)).filter(|_| is_passing);
+        if before.awaits_resumption() {
+            alloc.awaited_since = now;
+        }
         let after = alloc.clone();
         if before.passing_since != after.passing_since || after.is_terminal() {
             self.sync_stabilizing(id, before.passing_since.filter(|_| !before.healthy), &after);
@@ -183,6 +186,10 @@ impl State {
             let earlier = before.tasks.iter().find(|previous| previous.name == task.name);
             if let Some(draft) = task_exit_event(earlier, task, after, self.now) {
                 self.track_exit(before, &task.name, draft.reason);
+                if let Some(exit) = task.last_exit.as_ref().filter(|exit| exit.reason.is_interruption()) {
+                    self.track_interruption(after, exit);
+                    self.record_departure(after);
+                }
                 self.record(changes, draft);
             }
             if let Some(draft) = health_change_event(earlier, task, after) {
@@ -341,6 +348,7 @@ impl State {
             self.stabilizing.remove(&(since, *id));
             // A handover that was decided while the occupant was unhealthy has ignored the healthy minimum.
             let alloc = alloc.clone();
+            self.track_recovery(&alloc);
             let replacement =
                 self.jobs.get(&alloc.job).and_then(|it| it.replacement_of(&alloc.group, alloc.index));
             if alloc.is_occupant() && replacement.is_some() {

@@ -355,6 +355,7 @@ fn of_task(name: &str, task: &TaskStatus) -> Option<ExplanationLine> {
     let end = task.last_exit.as_ref();
     let last = end.map_or(String::new(), |end| match end.reason {
         ExitReason::StartFailed { .. } => format!(": {}", end.reason),
+        ExitReason::NodeRebooted => format!("; its last attempt was {}", end.reason),
         _ => format!("; its last attempt ended after {}: {}", approx_duration(end.ran), end.reason),
     });
     let tail = end.map(|end| end.tail.clone()).unwrap_or_default();
@@ -362,7 +363,12 @@ fn of_task(name: &str, task: &TaskStatus) -> Option<ExplanationLine> {
     let text = match task.phase {
         TaskPhase::Waiting if task.attempt == 0 => return None,
         TaskPhase::Waiting => {
-            format!("task {} of {name} is waiting for earlier tasks after a reboot", task.name)
+            let is_docker = end.is_some_and(|end| end.reason == ExitReason::DockerRestarted);
+            let event = if is_docker { "a restart of Docker" } else { "a reboot" };
+            format!(
+                "task {} of {name} is waiting for earlier tasks after {event}, or for `depends_on` or Docker",
+                task.name
+            )
         }
         TaskPhase::Running if end.is_none() => return None,
         TaskPhase::Running => {
