@@ -6,6 +6,7 @@ mod conditions;
 mod disconnect;
 mod host;
 mod identity;
+mod interruptions;
 mod network_changes;
 mod orphans;
 mod ports;

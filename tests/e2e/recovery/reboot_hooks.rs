@@ -1,7 +1,6 @@
 //! Lifecycle hooks after a reboot.
 
-use nix::mount::{MsFlags, mount};
-use support::cluster::Cluster;
+use support::cluster::{Cluster, change_boot_id};
 use support::disk::with_own_mounts;
 use support::markers::Markers;
 use support::wait::{DEFAULT_TIMEOUT, until};
@@ -35,11 +34,7 @@ tasks:
 
         cluster.kill_node(0);
         std::fs::remove_dir(&dir).expect("the hook has created the directory");
-        let boot_id = cluster.dir().join("boot_id");
-        std::fs::write(&boot_id, "00000000-0000-4000-8000-000000000002\n").expect("write the boot ID");
-        let nothing = None::<&str>;
-        mount(Some(&boot_id), "/proc/sys/kernel/random/boot_id", nothing, MsFlags::MS_BIND, nothing)
-            .expect("replace the boot ID");
+        change_boot_id(cluster.dir());
         cluster.start_agent(0);
         cluster.wait_job("web", "the hook runs again", |status| {
             status["allocs"][0]["tasks"][0]["phase"] == "running"

@@ -518,3 +518,20 @@ fn groups_start_and_stop_in_dependency_order() {
         assert_eq!(supervisor.read("trace").split_whitespace().collect::<Vec<_>>().join(" "), expected);
     }
 }
+
+#[test]
+fn unchanged_service_starts_again_after_a_power_cut() {
+    support::disk::with_own_mounts(|| {
+        let web = support::job::with("web", "service", 1, "exec sleep 1000", "restart: {attempts: 0}");
+        let first = jobs_dir(&[("web.yml", web.clone())]);
+        let data = first.path().join("data");
+        let command = |_: &Path| clean_command(&["supervise", "jobs", "--data-dir", &data.to_string_lossy()]);
+        let before = Supervised::start(first, command);
+        before.wait_for_line("err", "started, pid");
+        process::kill_mentioning(&data);
+        support::cluster::change_boot_id(before.dir.path());
+        let after = Supervised::start(jobs_dir(&[("web.yml", web)]), command);
+        after.wait_for_line("err", "started, pid");
+        process::kill_mentioning(&data);
+    });
+}

@@ -311,6 +311,23 @@ impl Drop for Cluster {
     }
 }
 
+/// Makes the processes that start from now on see a new boot. Must be called in [`crate::disk::with_own_mounts`].
+///
+/// # Panics
+/// If the boot ID cannot be replaced.
+pub fn change_boot_id(dir: &Path) {
+    let (boot_id, nothing) = (dir.join("boot_id"), None::<&str>);
+    std::fs::write(&boot_id, "00000000-0000-4000-8000-000000000002\n").expect("write the boot ID");
+    nix::mount::mount(
+        Some(&boot_id),
+        "/proc/sys/kernel/random/boot_id",
+        nothing,
+        nix::mount::MsFlags::MS_BIND,
+        nothing,
+    )
+    .expect("replace the boot ID");
+}
+
 /// Removes the memory-backed directory of an allocation and its mounts, as a reboot does.
 pub fn remove_secrets(dir: &Path) {
     let tasks = dir.read_dir().into_iter().flatten().flatten();
