@@ -27,15 +27,14 @@ pub struct Pool {
 #[derive(Debug)]
 struct State {
     ledger: Ledger,
-    /// The requests that wait, by ticket. Tickets increase, so the oldest request is first.
-    waiting: BTreeMap<u64, Waiter>,
+    /// The requests that wait, by owner and ticket. Tickets increase, so an owner's oldest request is first.
+    waiting: BTreeMap<Owner, BTreeMap<u64, Waiter>>,
     next_ticket: u64,
     last_refusal: Option<(Instant, Exhausted)>,
 }
 
 #[derive(Debug)]
 struct Waiter {
-    owner: Owner,
     units: usize,
     since: Instant,
     granted: Arc<Notify>,
@@ -62,6 +61,14 @@ pub struct Exhausted {
     pub held: usize,
     pub others: usize,
     pub capacity: usize,
+}
+
+impl Exhausted {
+    /// Returns a `refused` error, for a request whose `unavailable` error would mean that a node is unreachable.
+    #[must_use]
+    pub fn into_refusal(self) -> Error {
+        Error { kind: Kind::Refused, ..self.into() }
+    }
 }
 
 impl From<Exhausted> for Error {
@@ -129,9 +136,8 @@ impl Pool {
             }
             let ticket = state.next_ticket;
             state.next_ticket += 1;
-            let waiter =
-                Waiter { owner: owner.clone(), units, since: Instant::now(), granted: granted.clone() };
-            state.waiting.insert(ticket, waiter);
+            let waiter = Waiter { units, since: Instant::now(), granted: granted.clone() };
+            state.waiting.entry(owner.clone()).or_default().insert(ticket, waiter);
             permit.ticket = Some(ticket);
         }
         granted.notified().await;
@@ -155,9 +161,9 @@ impl Pool {
     #[must_use]
     pub fn exhausted(&self) -> Option<Exhausted> {
         let state = self.lock();
-        let oldest = state.waiting.values().next().filter(|waiter| waiter.since.elapsed() >= LONG_WAIT);
-        if let Some(waiter) = oldest {
-            return Some(self.describe(&state.ledger, &waiter.owner));
+        let oldest = state.heads().min_by_key(|(_, ticket, _)| *ticket);
+        if let Some((owner, ..)) = oldest.filter(|(.., waiter)| waiter.since.elapsed() >= LONG_WAIT) {
+            return Some(self.describe(&state.ledger, owner));
         }
         let (at, refusal) = state.last_refusal.as_ref()?;
         (at.elapsed() < REFUSAL_SHOWN_FOR).then(|| refusal.clone())
@@ -183,28 +189,45 @@ impl Pool {
 impl State {
     /// Grants the waiting requests that the ledger admits.
     fn grant(&mut self) {
-        while let Some(waiter) = self.remove_next() {
-            self.ledger.take(&waiter.owner, waiter.units);
+        while let Some((owner, ticket)) = self.next_admitted()
+            && let Some(waiter) = self.remove(&owner, ticket)
+        {
+            self.ledger.take(&owner, waiter.units);
             waiter.granted.notify_one();
         }
     }
 
-    fn remove_next(&mut self) -> Option<Waiter> {
-        let admitted =
-            self.waiting.iter().filter(|(_, waiter)| self.ledger.admits(&waiter.owner, waiter.units));
-        let (&ticket, _) = admitted.min_by_key(|(_, waiter)| self.ledger.held_by(&waiter.owner))?;
-        self.waiting.remove(&ticket)
+    fn next_admitted(&self) -> Option<(Owner, u64)> {
+        let admitted = self.heads().filter(|(owner, _, waiter)| self.ledger.admits(owner, waiter.units));
+        let next = admitted.min_by_key(|(owner, ticket, _)| (self.ledger.held_by(owner), *ticket));
+        next.map(|(owner, ticket, _)| (owner.clone(), ticket))
+    }
+
+    /// Returns the oldest request of each owner, so that a long queue does not make a release expensive.
+    fn heads(&self) -> impl Iterator<Item = (&Owner, u64, &Waiter)> {
+        self.waiting.iter().filter_map(|(owner, queue)| {
+            queue.first_key_value().map(|(ticket, waiter)| (owner, *ticket, waiter))
+        })
+    }
+
+    fn remove(&mut self, owner: &Owner, ticket: u64) -> Option<Waiter> {
+        let queue = self.waiting.get_mut(owner)?;
+        let waiter = queue.remove(&ticket);
+        if queue.is_empty() {
+            self.waiting.remove(owner);
+        }
+        waiter
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.pool.lock();
-        let was_waiting = self.ticket.is_some_and(|ticket| state.waiting.remove(&ticket).is_some());
+        let was_waiting = self.ticket.is_some_and(|ticket| state.remove(&self.owner, ticket).is_some());
         if !was_waiting {
             state.ledger.release(&self.owner, self.units);
-            state.grant();
         }
+        state.grant();
     }
 }
 
