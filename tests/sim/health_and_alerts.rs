@@ -138,7 +138,7 @@ impl HealthAndAlerts {
                 // Missed and skipped runs raise alerts, but do not affect the health.
                 Health::Healthy if record.current().job.has_runs() => true,
                 Health::Healthy | Health::Complete | Health::Stopped => !open.contains(&*subject),
-                Health::Pending => true,
+                Health::Unknown | Health::Pending => true,
             };
             ensure(INVARIANT, holds, || format!("{key} is {health:?}, and the open alerts are {open:?}"))?;
         }
@@ -192,7 +192,7 @@ fn check_health(state: &State, record: &JobRecord) -> Result<Health, Violation> 
         Health::Healthy | Health::Complete => {
             !record.stopped && record.current().job.groups.keys().all(|name| is_served(state, record, name))
         }
-        Health::Failing | Health::Waiting | Health::Pending => {
+        Health::Failing | Health::Waiting | Health::Unknown | Health::Pending => {
             !record.stopped && !interval.message.is_empty()
         }
     };

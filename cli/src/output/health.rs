@@ -10,6 +10,7 @@ pub fn health(health: Health) -> Cell {
     let (tone, word) = match health {
         Health::Failing => (Tone::Bad, "failing"),
         Health::Waiting => (Tone::Warn, "waiting"),
+        Health::Unknown => (Tone::Warn, "unknown"),
         Health::Pending => (Tone::Plain, "pending"),
         Health::Healthy => (Tone::Good, "healthy"),
         Health::Complete => (Tone::Good, "complete"),

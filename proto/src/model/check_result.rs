@@ -24,7 +24,8 @@ named_enum! {
         Failing = "failing",
         /// The attempt has not passed all checks yet.
         Starting = "starting",
-        /// The agent has only just resumed the checks. The previous result for this attempt still applies.
+        /// A check that last passed is overdue, and the message says why. An agent reports this status without a
+        /// message when it has only just resumed the checks. The previous result then still applies.
         Unknown = "unknown",
         /// All checks pass.
         Passing = "passing",
@@ -35,6 +36,18 @@ impl CheckResult {
     #[must_use]
     pub fn is_passing(&self) -> bool {
         self.status == CheckStatus::Passing
+    }
+
+    /// Returns whether the checks last passed, but cannot run now. The task still receives traffic.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        self.status == CheckStatus::Unknown && !self.message.is_empty()
+    }
+
+    /// Returns whether the last result of every check was a success, even if it is overdue.
+    #[must_use]
+    pub fn last_passed(&self) -> bool {
+        self.is_passing() || self.is_overdue()
     }
 
     #[must_use]

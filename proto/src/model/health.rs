@@ -13,6 +13,8 @@ pub enum Health {
     Failing,
     /// An allocation cannot be placed.
     Waiting,
+    /// A health check that last passed is overdue, because its node cannot run it.
+    Unknown,
     /// Allocations are being placed, started or replaced.
     Pending,
     /// All desired allocations are running and healthy. For a job with runs: no run has failed since the last success.

@@ -318,6 +318,13 @@ pub struct AllocView {
     pub tasks: Vec<TaskView>,
 }
 
+impl AllocView {
+    #[must_use]
+    pub fn has_overdue_check(&self) -> bool {
+        self.tasks.iter().filter_map(|task| task.health.as_ref()).any(CheckResult::is_overdue)
+    }
+}
+
 /// The role of an allocation in its slot. A slot can have several allocations during a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]

@@ -244,13 +244,21 @@ fn nodes(registry: &mut Registry, state: &State) {
     registry.register("nodes", "Nodes by liveness and eligibility", nodes);
 }
 
-const HEALTHS: [Health; 6] =
-    [Health::Failing, Health::Waiting, Health::Pending, Health::Healthy, Health::Complete, Health::Stopped];
+const HEALTHS: [Health; 7] = [
+    Health::Failing,
+    Health::Waiting,
+    Health::Unknown,
+    Health::Pending,
+    Health::Healthy,
+    Health::Complete,
+    Health::Stopped,
+];
 
 const fn health_label(health: Health) -> &'static str {
     match health {
         Health::Failing => "failing",
         Health::Waiting => "waiting",
+        Health::Unknown => "unknown",
         Health::Pending => "pending",
         Health::Healthy => "healthy",
         Health::Complete => "complete",

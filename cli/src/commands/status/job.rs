@@ -290,6 +290,7 @@ pub(in crate::commands) fn state(alloc: &AllocView, only_task: Option<&TaskView>
             (Tone::Bad, "backoff")
         }
         AllocState::Running if alloc.tasks.iter().any(is_unhealthy) => (Tone::Bad, "unhealthy"),
+        AllocState::Running if alloc.has_overdue_check() => (Tone::Warn, "unknown"),
         AllocState::Running if alloc.healthy && alloc.draining => (Tone::Warn, "healthy, draining"),
         AllocState::Running if alloc.healthy => (Tone::Good, "healthy"),
         AllocState::Running => (Tone::Plain, "running"),

@@ -39,7 +39,7 @@ pub fn evaluate_job(state: &State, record: &JobRecord, now: Timestamp) -> Subjec
         return job.run_status(&job_problems(state, record, &counts, now));
     }
     match health.health {
-        Health::Failing | Health::Waiting | Health::Pending => {}
+        Health::Failing | Health::Waiting | Health::Unknown | Health::Pending => {}
         Health::Healthy => return SubjectStatus::Resolved(Reason::None),
         Health::Complete => return SubjectStatus::Resolved(Reason::Complete),
         Health::Stopped => return SubjectStatus::Resolved(Reason::Stopped),
@@ -145,7 +145,8 @@ impl Evaluation<'_> {
         let deadline = spec.map_or(Duration::ZERO, |spec| spec.update.healthy_deadline);
         let is_down = spec.is_some_and(|spec| !spec.kind.is_batch())
             && counts.desired > counts.complete
-            && !live(self.state, self.record).any(|it| *it.group == *name && it.is_active() && it.healthy);
+            && !live(self.state, self.record)
+                .any(|it| *it.group == *name && it.is_active() && (it.healthy || it.has_unknown_health()));
         // A deployment has a deadline and an alert of its own.
         let is_deploying = current.deployment.is_timed();
         let is_overdue = first.health == Health::Pending
@@ -163,6 +164,8 @@ impl Evaluation<'_> {
                     cause.caused_by = self.loss_behind_wait(name).or(cause.caused_by);
                     Some(cause)
                 }
+                // The cause is usually a node condition, which has its own alert.
+                Health::Unknown => Some(ObservedCause { grace: Some(deadline), ..cause() }),
                 _ => is_overdue.then(|| {
                     let mut cause = ObservedCause { grace: Some(deadline), ..cause() };
                     cause.alert.since = self.short_since(name);
@@ -274,7 +277,7 @@ impl Evaluation<'_> {
             Health::Failing => {
                 (format!("{}{text}{}", self.namespace_prefix(), cause.next_summary), cause.since)
             }
-            Health::Waiting => (format!("{key}: {text}"), cause.since),
+            Health::Waiting | Health::Unknown => (format!("{key}: {text}"), cause.since),
             _ => (format!("{key} has not become healthy: {text}"), None),
         };
         let mut alert =

@@ -74,6 +74,7 @@ impl JobHealth {
 ///   `healthy` flag.
 /// - Waiting: some allocations cannot be placed, unless they only wait for other groups of the job, or
 ///   would only replace allocations on a draining node.
+/// - Unknown: a health check that last passed is overdue.
 /// - Pending: other desired allocations are not healthy yet.
 /// - Stopped: a user stopped the job, even if its allocations are still shutting down.
 ///
@@ -134,6 +135,7 @@ pub(crate) fn job_problems(
     let mut causes = failures(state, record, now.max(state.now));
     causes.extend(doubled_slots(state, record, now));
     causes.extend(waits(state, record, counts_by_group));
+    causes.extend(checks::overdue(state, record));
     causes.extend(pending_causes(state, record, counts_by_group));
     causes
 }

@@ -459,10 +459,10 @@ impl Alloc {
     }
 
     /// Returns whether all tasks run and pass their checks. The allocation then serves requests, although it may
-    /// not count as healthy yet, for example just after its node has returned.
+    /// not count as healthy, for example just after its node has returned or while a check is overdue.
     #[must_use]
-    pub const fn is_passing(&self) -> bool {
-        self.passing_since.is_some()
+    pub fn is_passing(&self) -> bool {
+        self.passing_since.is_some() || self.has_unknown_health()
     }
 
     /// Returns whether all tasks have stopped and will not be restarted.

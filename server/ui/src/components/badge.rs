@@ -50,6 +50,7 @@ impl Badge {
         match health {
             Health::Failing => Self::new(Tone::Bad, "failing"),
             Health::Waiting => Self::new(Tone::Warn, "waiting"),
+            Health::Unknown => Self::new(Tone::Warn, "unknown"),
             Health::Pending => Self::new(Tone::Busy, "pending"),
             Health::Healthy => Self::new(Tone::Good, "healthy"),
             Health::Complete => Self::new(Tone::Good, "complete"),
@@ -96,6 +97,7 @@ impl Badge {
             AllocState::Running if checks.any(|check| check.is_failing()) => {
                 Self::new(Tone::Bad, "unhealthy")
             }
+            AllocState::Running if alloc.has_overdue_check() => Self::new(Tone::Warn, "unknown"),
             AllocState::Running if alloc.healthy => Self::new(Tone::Good, "healthy"),
             AllocState::Complete => Self::new(Tone::Good, "complete"),
             AllocState::Failed => Self::new(Tone::Bad, "failed"),

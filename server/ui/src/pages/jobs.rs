@@ -13,8 +13,15 @@ use crate::layout::{Page, Section};
 use crate::viewer::Viewer;
 
 const PER_PAGE: usize = 50;
-const HEALTHS: [Health; 6] =
-    [Health::Failing, Health::Waiting, Health::Pending, Health::Healthy, Health::Complete, Health::Stopped];
+const HEALTHS: [Health; 7] = [
+    Health::Failing,
+    Health::Waiting,
+    Health::Unknown,
+    Health::Pending,
+    Health::Healthy,
+    Health::Complete,
+    Health::Stopped,
+];
 
 /// The query parameters. An empty one matches every job.
 #[derive(Clone, Copy, Debug, Default)]

@@ -125,12 +125,14 @@ impl Overview {
         let down: Vec<_> = down.iter().filter(|(n, _)| *n > 0).map(|(n, noun)| count(*n, noun)).collect();
         let (alerts, pending) =
             (self.open_alerts().len(), self.jobs_with(|health| health == Health::Pending));
+        let unknown = self.jobs_with(|health| health == Health::Unknown);
         let waiting =
             self.deployments.iter().filter(|it| it.awaiting_promotion || it.failure.is_some()).count();
         match () {
             () if !down.is_empty() => (Tone::Bad, format!("{} {verb} down", down.join(" and "))),
             () if alerts > 0 => (Tone::Warn, count(alerts, "open alert")),
             () if !self.problems().is_empty() => (Tone::Warn, "A node reports a problem".to_owned()),
+            () if unknown > 0 => (Tone::Warn, format!("The health of {} is unknown", count(unknown, "job"))),
             () if waiting > 0 => (Tone::Warn, format!("{} waiting for you", count(waiting, "deployment"))),
             () if pending > 0 => {
                 (Tone::Busy, format!("Nothing is failing, {} starting", count(pending, "job")))

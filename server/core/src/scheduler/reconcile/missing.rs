@@ -139,7 +139,7 @@ impl GroupView<'_> {
             && !self.record.current().job.colocate
             && !self.is_current(old)
             && !self.surplus.contains(&old.index)
-            && self.deployment.replaces(old.healthy)
+            && self.deployment.replaces(old.healthy || old.has_unknown_health())
             && self.record.slot_version(self.name, old.index).is_some_and(|version| !fits(version))
             && fits(self.record.current())
     }

@@ -71,7 +71,7 @@ fn watch_move(
         let due = match state.available_at(alloc, spec.migrate.min_healthy_time) {
             Some(at) if at <= now => continue,
             Some(at) => Some(at),
-            None if alloc.is_passing() => None,
+            None if alloc.passing_since.is_some() => None,
             None if alloc.awaited_since.plus(deadline) > now => Some(alloc.awaited_since.plus(deadline)),
             None => {
                 return Err(format!(

@@ -130,7 +130,10 @@ impl<'a> GroupView<'a> {
         if has_other_occupant || !(is_needed || (cause == RolloutReason::Drain && new.healthy)) {
             return Verdict::Abandon;
         }
-        if cause == RolloutReason::Deployment && self.deployment.has_failed() && old.healthy {
+        if cause == RolloutReason::Deployment
+            && self.deployment.has_failed()
+            && (old.healthy || old.has_unknown_health())
+        {
             return Verdict::Abandon;
         }
         // The replacement began in an earlier deployment, and must not take over before the promotion.
@@ -306,7 +309,8 @@ impl<'a> GroupView<'a> {
         }
         // A broken surplus allocation is replaced too, because the healthy minimum includes its slot.
         let is_spared = self.surplus.contains(&old.index) && (old.is_passing() || self.group.count == 0);
-        let may_deploy = may_deploy && !is_spared && self.deployment.replaces(old.healthy);
+        let may_deploy =
+            may_deploy && !is_spared && self.deployment.replaces(old.healthy || old.has_unknown_health());
         let cause = match () {
             () if may_deploy && needs(RolloutReason::Deployment) => RolloutReason::Deployment,
             () if needs(RolloutReason::Template) => RolloutReason::Template,

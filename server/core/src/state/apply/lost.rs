@@ -210,7 +210,7 @@ pub(super) fn is_interrupted(before: &Alloc, alloc: &Alloc) -> bool {
 /// no check result yet, so the last known one counts.
 fn is_working(before: &Alloc, task: &TaskStatus) -> bool {
     let is_passing =
-        |task: &TaskStatus| task.health.as_ref().is_none_or(|it| it.status == CheckStatus::Passing);
+        |task: &TaskStatus| task.health.as_ref().is_none_or(proto::model::CheckResult::last_passed);
     let is_unknown = task.health.as_ref().is_some_and(|it| it.status == CheckStatus::Unknown);
     let is_same = |other: &&TaskStatus| (&other.name, other.attempt) == (&task.name, task.attempt);
     match task.phase {

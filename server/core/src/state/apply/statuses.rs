@@ -98,7 +98,9 @@ impl State {
             self.bind_volumes(id);
         }
         self.record_task_events(&before, &after, changes);
-        if before.passing_since != after.passing_since && before.desired == Desired::Run {
+        let is_changed =
+            before.passing_since != after.passing_since || before.is_passing() != after.is_passing();
+        if is_changed && before.desired == Desired::Run {
             if after.passing_since.is_none() {
                 self.record_regression(&before);
             }
@@ -209,14 +211,27 @@ impl State {
     }
 }
 
+impl Alloc {
+    /// Returns whether the allocation would pass its checks, except that one of them is overdue.
+    #[must_use]
+    pub fn has_unknown_health(&self) -> bool {
+        let results = || self.tasks.iter().filter_map(|task| task.health.as_ref());
+        self.running_since.is_some()
+            && results().any(CheckResult::is_overdue)
+            && results().all(CheckResult::last_passed)
+    }
+}
+
 /// Returns a task's check result after a report. If a restarted agent has no result yet, the previous result
-/// of the same attempt is kept, even if that is `None`.
+/// of the same attempt is kept, even if that is `None`. An overdue check does not replace a failure.
 fn merge_check_result(before: &Alloc, task: &TaskStatus) -> Option<CheckResult> {
     let reported = task.health.clone()?;
     let is_same = |previous: &&TaskStatus| {
         previous.name == task.name && previous.attempt == task.attempt && previous.phase == TaskPhase::Running
     };
+    let has_passed = |task: &TaskStatus| task.health.as_ref().is_none_or(CheckResult::last_passed);
     match before.tasks.iter().find(is_same) {
+        Some(previous) if reported.is_overdue() && has_passed(previous) => Some(reported),
         Some(previous) if reported.status == CheckStatus::Unknown => previous.health.clone(),
         _ => Some(reported),
     }
@@ -225,10 +240,9 @@ fn merge_check_result(before: &Alloc, task: &TaskStatus) -> Option<CheckResult> 
 /// Returns an event if the task's checks started failing or recovered.
 fn health_change_event(earlier: Option<&TaskStatus>, task: &TaskStatus, alloc: &Alloc) -> Option<EventDraft> {
     let health = task.health.as_ref()?;
-    let failed = earlier
-        .filter(|previous| previous.attempt == task.attempt)
-        .and_then(|previous| previous.health.as_ref())
-        .is_some_and(|previous| previous.status == CheckStatus::Failing);
+    let previous = earlier.filter(|it| it.attempt == task.attempt).and_then(|it| it.health.as_ref());
+    let failed = previous.is_some_and(CheckResult::is_failing);
+    let was_overdue = previous.is_some_and(CheckResult::is_overdue);
     let subject = Subject { task: Some(task.name.clone()), ..subject_of(alloc) };
     let name = format!("task {} of {}", task.name, alloc.name());
     match health.status {
@@ -236,7 +250,11 @@ fn health_change_event(earlier: Option<&TaskStatus>, task: &TaskStatus, alloc: &
             let text = format!("{name} is unhealthy: {}", health.message);
             Some(EventDraft::info(EventKind::TaskUnhealthy, subject, text).severity(Severity::Warning))
         }
-        CheckStatus::Passing if failed => {
+        CheckStatus::Unknown if health.is_overdue() && !was_overdue => {
+            let text = format!("the health of {name} is unknown: {}", health.message);
+            Some(EventDraft::info(EventKind::TaskUnhealthy, subject, text).severity(Severity::Warning))
+        }
+        CheckStatus::Passing if failed || was_overdue => {
             Some(EventDraft::info(EventKind::TaskHealthy, subject, format!("{name} is healthy again")))
         }
         _ => None,

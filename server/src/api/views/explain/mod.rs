@@ -127,6 +127,8 @@ fn status_phrase(alloc: &Alloc) -> String {
         let is_unhealthy = failing_check(alloc).is_some_and(|(_, result)| result.is_failing());
         let word = if is_unhealthy {
             "unhealthy"
+        } else if alloc.has_unknown_health() {
+            "of unknown health"
         } else if alloc.healthy {
             "healthy"
         } else {
@@ -339,7 +341,11 @@ fn status_lines(state: &State, alloc: &Alloc) -> Vec<ExplanationLine> {
     } else if alloc.healthy {
         lines.push(ExplanationLine::new(alloc.running_since, format!("{name} is healthy")));
     } else if let Some((task, result)) = failing_check(alloc) {
-        let how = if result.is_failing() { "is unhealthy" } else { "has not passed its health checks yet" };
+        let how = match () {
+            () if result.is_failing() => "is unhealthy",
+            () if result.is_overdue() => "has an overdue health check, so its health is unknown",
+            () => "has not passed its health checks yet",
+        };
         let text = format!("task {} of {name} {how}: {}", task.name, result.message);
         lines.push(ExplanationLine::new(Some(result.since), text));
     } else if let Some(since) = alloc.running_since {

@@ -223,7 +223,7 @@ impl State {
         };
         let is_wanted =
             !record.stopped && record.current().job.groups.get(group).is_some_and(|spec| spec.count > 0);
-        let is_down = is_wanted && !self.active_allocs(record, group).any(|it| it.passing_since.is_some());
+        let is_down = is_wanted && !self.active_allocs(record, group).any(Alloc::is_passing);
         if is_down == progress.down_since.is_some() {
             return;
         }

@@ -79,6 +79,24 @@ fn agent_restart_keeps_previous_check_result() {
 }
 
 #[test]
+fn overdue_check_makes_health_unknown_and_hides_no_failure() {
+    let (mut world, id) = world();
+    let overdue = |seq| {
+        let mut report = check_report(id, seq, CheckStatus::Unknown);
+        report.tasks[0].health.as_mut().expect("a result").message = "Docker is unavailable".into();
+        report
+    };
+    world.report(0, check_report(id, 1, CheckStatus::Passing));
+    assert!(healthy_after_delay(&mut world, id));
+    world.report(0, overdue(2));
+    assert!(!healthy_after_delay(&mut world, id) && world.alloc(id).has_unknown_health());
+    assert!(world.alloc(id).is_passing(), "a deployment must not treat it as broken and stop it at once");
+    world.report(0, check_report(id, 3, CheckStatus::Failing));
+    world.report(0, overdue(4));
+    assert!(!world.alloc(id).is_passing() && !world.alloc(id).has_unknown_health());
+}
+
+#[test]
 fn new_check_on_running_task_counts_only_after_failing() {
     let (mut world, id) = world();
     world.report(0, status(id, 1, AllocState::Running, TaskPhase::Running, None));
