@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io::Write as _;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -11,20 +12,20 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use pool::{Owner, Pool};
 use prometheus_client::encoding::{EncodeLabelSet, text};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use proto::model::AllocState;
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Observer, Status};
 use crate::discovery as registries;
 
 /// Maximum number of concurrent probe connections.
-const MAX_PROBE_CONNECTIONS: usize = 16;
+const MAX_PROBE_CONNECTIONS: usize = 128;
 
 /// Maximum lifetime of a probe connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,13 +55,20 @@ pub async fn serve(
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let bearer: Arc<Option<String>> = Arc::new(token.map(|token| format!("Bearer {token}")));
-    let permits = Arc::new(Semaphore::new(MAX_PROBE_CONNECTIONS));
+    let connections = Pool::new("probe connections", MAX_PROBE_CONNECTIONS);
     tokio::spawn(stop.run_until_cancelled_owned(async move {
-        // Excess connections wait in the kernel's accept queue. The semaphore is never closed.
-        while let Ok(permit) = permits.clone().acquire_owned().await {
-            let Ok((stream, _)) = listener.accept().await else {
+        loop {
+            let Ok((stream, peer)) = listener.accept().await else {
                 tokio::time::sleep(PROBE_TIMEOUT / 10).await;
                 continue;
+            };
+            let permit = match connections.try_acquire(&Owner::Address(peer.ip()), 1) {
+                Ok(permit) => permit,
+                Err(exhausted) => {
+                    let response = format!("HTTP/1.1 503 Service Unavailable\r\n\r\n{exhausted}\n");
+                    stream.into_std().and_then(|mut stream| stream.write_all(response.as_bytes())).ok();
+                    continue;
+                }
             };
             let (agent, bearer) = (agent.clone(), bearer.clone());
             tokio::spawn(async move {

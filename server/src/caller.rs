@@ -8,6 +8,7 @@ use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::DEFAULT_NAMESPACE;
 use proto::model::access::{ADMIN_TOKEN, Role, Scope, only_namespace, show_scopes};
+use proto::wire::v1::Requester;
 
 /// The authenticated caller of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +72,12 @@ impl Caller {
             Some(needed) => self.role >= Some(needed) && !(is_cluster_wide && self.is_scoped()),
             None => self.member == Some(capability),
         }
+    }
+
+    /// Identifies the caller in a request to an agent.
+    #[must_use]
+    pub fn requester(&self) -> Requester {
+        Requester { token: self.actor.clone(), is_admin: self.has(Capability::Admin) }
     }
 
     /// Checks that the caller has `capability`. For a job, use [`Self::require_job`].

@@ -17,7 +17,7 @@ pub const DEFAULT_DELAY: Duration = Duration::from_secs(15);
 /// How long a one-time problem, such as lost output, is reported after its last occurrence.
 pub const ONE_TIME_DURATION: Duration = Duration::from_secs(10 * 60);
 
-/// Maximum number of conditions in a report. Conditions that block starts come first.
+/// Maximum number of conditions in a report. Conditions that block starts come first, then those of the node.
 const MAX_CONDITIONS: usize = 64;
 
 /// Maximum length of a message, in characters.
@@ -153,8 +153,10 @@ impl Problems {
             condition.allocs.extend(problem.allocs.iter().chain(owner));
             conditions.push(condition);
         }
-        conditions.sort_by_key(|condition| std::cmp::Reverse(condition.blocks));
-        conditions.truncate(MAX_CONDITIONS);
+        let of_node: BTreeSet<&String> =
+            self.0.keys().filter(|key| key.1.is_none()).map(|key| &key.0).collect();
+        conditions.sort_by_key(|it| std::cmp::Reverse((it.blocks, of_node.contains(&it.name))));
+        summarize_excess(&mut conditions);
         for condition in &mut conditions {
             condition.allocs.sort_unstable();
             condition.allocs.dedup();
@@ -163,6 +165,22 @@ impl Problems {
             self.0.values().flat_map(|entry| entry.expires_at.into_iter().chain([entry.report_at]));
         (conditions, deadlines.filter(|at| *at > now).min())
     }
+}
+
+/// Replaces the conditions beyond [`MAX_CONDITIONS`] with one that names the limit and has all of their allocations.
+fn summarize_excess(conditions: &mut Vec<MonitoredResource>) {
+    if conditions.len() <= MAX_CONDITIONS {
+        return;
+    }
+    let omitted = conditions.split_off(MAX_CONDITIONS - 1);
+    let since = omitted.iter().map(|it| it.since).min().unwrap_or_default();
+    let message =
+        format!("the limit of {MAX_CONDITIONS} conditions is reached; the agent's log has the others");
+    let name = "limit on conditions".to_owned();
+    let mut summary =
+        MonitoredResource::new(MonitoredKind::Agent, name, MonitoredState::Down, message, since);
+    summary.allocs = omitted.into_iter().flat_map(|it| it.allocs).collect();
+    conditions.push(summary);
 }
 
 #[cfg(test)]
@@ -227,5 +245,19 @@ mod tests {
         problems.raise(key("z", None), Problem::one_time("x").blocking(BlockedStarts::All), START, WALL);
         let (conditions, _) = problems.report(START);
         assert_eq!((conditions.len(), conditions[0].name.as_str()), (MAX_CONDITIONS, "z"));
+    }
+
+    #[test]
+    fn many_conditions_of_one_job_hide_no_other_problem() {
+        let mut problems = Problems::default();
+        for index in 0..2 * MAX_CONDITIONS {
+            problems.raise(key(&format!("a{index}"), Some(1)), Problem::one_time("x"), START, WALL);
+        }
+        problems.raise(key("of another job", Some(2)), Problem::one_time("x"), START, WALL);
+        problems.raise(key("of the node", None), Problem::one_time("x"), START, WALL);
+        let (conditions, _) = problems.report(START);
+        let last = &conditions[MAX_CONDITIONS - 1];
+        assert_eq!((conditions[0].name.as_str(), last.name.as_str()), ("of the node", "limit on conditions"));
+        assert_eq!(last.allocs, [AllocId(1), AllocId(2)]);
     }
 }

@@ -121,13 +121,15 @@ pub fn retain(group: &Group) -> Duration {
 /// Returns the released allocations whose retention has expired, plus the oldest ones in excess of the limits on
 /// their number. Unreleased allocations never expire.
 ///
-/// The job with the most runs loses its runs first, so a frequent job cannot displace the logs of a rare one.
+/// The job with the most runs or allocations loses them first, so a frequent or crashing job cannot displace the
+/// logs of another.
 #[must_use]
 pub fn expired(allocs: &[TerminalAlloc], now: Timestamp) -> Vec<AllocId> {
     let mut released: Vec<_> = allocs.iter().filter_map(|item| Some((item.released_at?, item))).collect();
     released.sort_unstable_by_key(|(at, item)| Reverse((*at, item.id)));
     let (mut expired, mut others, mut runs) = (Vec::new(), Vec::new(), Vec::new());
     let mut newer_runs: BTreeMap<&JobKey, BTreeSet<u64>> = BTreeMap::new();
+    let mut newer_others: BTreeMap<&JobKey, usize> = BTreeMap::new();
     for (at, item) in released {
         let rank = item.run.map(|run| {
             let seen = newer_runs.entry(&item.job).or_default();
@@ -138,12 +140,17 @@ pub fn expired(allocs: &[TerminalAlloc], now: Timestamp) -> Vec<AllocId> {
             _ if now.since(at) >= item.retain => expired.push(item.id),
             Some(rank) if rank > KEEP_RUNS_PER_JOB => expired.push(item.id),
             Some(rank) => runs.push((rank, item.id)),
-            None => others.push(item.id),
+            None => {
+                let rank = newer_others.entry(&item.job).or_default();
+                *rank += 1;
+                others.push((*rank, item.id));
+            }
         }
     }
     runs.sort_by_key(|(rank, _)| *rank);
     expired.extend(runs.into_iter().skip(KEEP_RUNS_MAX).map(|(_, id)| id));
-    expired.extend(others.into_iter().skip(KEEP_RELEASED_MAX));
+    others.sort_by_key(|(rank, _)| *rank);
+    expired.extend(others.into_iter().skip(KEEP_RELEASED_MAX).map(|(_, id)| id));
     expired.reverse();
     expired
 }
@@ -237,6 +244,14 @@ mod tests {
             (0..KEEP_RELEASED_MAX as u64 + 2).map(|id| terminal(id, 5_000 - id, true)).collect();
         let newest = KEEP_RELEASED_MAX as u64 + 1;
         assert_eq!(expired(&all, Timestamp(6_000)), [AllocId(newest), AllocId(newest - 1)]);
+    }
+
+    #[test]
+    fn crashing_job_displaces_only_its_own_logs() {
+        let mut all: Vec<TerminalAlloc> =
+            (1..=KEEP_RELEASED_MAX as u64 + 1).map(|id| terminal(id, id, true)).collect();
+        all[0].job = JobKey::new("other", "rare");
+        assert_eq!(expired(&all, Timestamp(6_000)), [AllocId(2)]);
     }
 
     #[test]

@@ -76,11 +76,16 @@ impl Spec {
         !self.group.tasks.is_empty() && self.group.tasks.keys().all(|name| is_path_component(name))
     }
 
+    #[must_use]
+    pub fn job_key(&self) -> JobKey {
+        JobKey::new(&self.namespace, &self.job)
+    }
+
     /// Describes the slot for a registration.
     #[must_use]
     pub fn origin(&self) -> AllocOrigin {
         AllocOrigin {
-            job: JobKey::new(&self.namespace, &self.job),
+            job: self.job_key(),
             group: self.group_name.clone(),
             index: self.index,
             version: self.version,

@@ -19,6 +19,7 @@ use crate::discovery::desired::DesiredServices;
 use crate::discovery::lookup::Resolver;
 use crate::drivers::{Driver, docker};
 use crate::enrollment::{EnrollmentError, Membership};
+use crate::node::limits::Limits;
 use crate::node::{Observations, conditions, external_services, fingerprint};
 use crate::runner::allocs::alloc::Shared;
 use crate::runner::allocs::foreign_writers;
@@ -121,12 +122,13 @@ impl Agent {
         let (gate, may_start) = watch::channel(false);
         let (outbox, exits) = (Arc::new(Outbox::default()), driver.exits());
         let (settings_sender, settings) = watch::channel(Arc::new(node_settings(&config, &identity)));
-        let lookup = Resolver::new(consul_config(&config), tracker.clone(), cancel.clone());
-        let tasks = Arc::new(Context::new(driver, store, settings, tracker.clone(), lookup));
+        let limits = Limits::default();
+        let lookup = Resolver::new(consul_config(&config), limits.clone(), tracker.clone(), cancel.clone());
+        let tasks = Arc::new(Context::new(driver, store, settings, tracker.clone(), lookup, limits));
         let services = desired_services(&config, &tasks);
         let shared = Shared {
             tasks: tasks.clone(),
-            check_runner: CheckRunner::new(tasks.driver.clone(), config.clock),
+            check_runner: CheckRunner::new(tasks.driver.clone(), config.clock, tasks.limits.clone()),
             outbox: outbox.clone(),
             ports: Default::default(),
             stopping: Default::default(),
@@ -243,6 +245,8 @@ fn spawn_monitors(
     tracker.spawn(stop.clone().run_until_cancelled_owned(async move { driver.monitor().await }));
     let writers = foreign_writers::monitor(tasks.clone(), manager.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(writers));
+    let limits = crate::runner::allocs::limits::monitor(tasks.clone(), manager.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(limits));
     let credentials = membership.map(|membership| membership.credentials().clone());
     let monitor = conditions::monitor(
         paths,

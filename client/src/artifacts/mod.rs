@@ -21,7 +21,8 @@ use std::time::Duration;
 use executor::credentials::UserIds;
 pub use helper::serve_if_requested;
 use helper::{Request, Work};
-use proto::ids::AllocId;
+use pool::{Owner, Pool};
+use proto::ids::{AllocId, JobKey};
 use proto::model::{Artifact, ExitReason};
 use proto::view::ImagePull;
 use serde::{Deserialize, Serialize};
@@ -88,7 +89,7 @@ pub enum TaskNetwork {
 /// An artifact of one task, with everything that is needed to install it.
 pub struct Installation {
     pub task: (AllocId, String),
-    pub namespace: String,
+    pub job: JobKey,
     /// Its `to` is relative to `dir`.
     pub artifact: Artifact,
     /// The request headers, with the values of secrets.
@@ -105,6 +106,7 @@ pub struct Installation {
 #[derive(Debug)]
 pub struct Cache {
     dir: PathBuf,
+    helpers: Pool,
     /// Its random key hides the headers, whose hash is part of a file name.
     hasher: RandomState,
     locks: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
@@ -114,8 +116,8 @@ pub struct Cache {
 impl Cache {
     /// The directory is created by the first download.
     #[must_use]
-    pub fn new(dir: PathBuf) -> Self {
-        Self { dir, hasher: RandomState::new(), locks: Mutex::default(), progress: Mutex::default() }
+    pub fn new(dir: PathBuf, helpers: Pool) -> Self {
+        Self { dir, helpers, hasher: RandomState::new(), locks: Mutex::default(), progress: Mutex::default() }
     }
 
     /// Returns the progress of the downloads of an allocation, by task.
@@ -169,8 +171,9 @@ impl Cache {
 
     async fn try_install(&self, it: &Installation) -> Result<(), Failure> {
         let Artifact { sha256, to, format, .. } = it.artifact.clone();
-        let name = format!("{}.{sha256}", it.namespace);
+        let name = format!("{}.{sha256}", it.job.namespace);
         let path = self.dir.join(&name);
+        let _permit = self.helpers.acquire(&Owner::Job(it.job.clone()), 1).await;
         let file = {
             // Only equal requests wait for each other, so a slow server does not delay the users of another.
             let source =

@@ -68,6 +68,11 @@ impl HttpClient {
         Self { endpoint, conn: None }
     }
 
+    /// Closes the connection. The next request opens a new one.
+    pub(super) fn close(&mut self) {
+        self.conn = None;
+    }
+
     /// Sends a request and returns the response, whatever its status code.
     ///
     /// # Errors

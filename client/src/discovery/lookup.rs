@@ -1,4 +1,6 @@
 //! Watches Consul services and keys for templates, with one blocking query per service or key.
+//!
+//! Consul limits the connections of a client, so the lookups beyond a job's share of connections are polled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,14 +10,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hyper::{Method, StatusCode};
 use jobspec::template::{Instance, Lookup, LookupResult};
+use pool::{Exhausted, Owner};
 use serde::Deserialize;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::consul::Config;
 use super::http::{HttpClient, HttpRequest, HttpResponse, percent_encode};
 use super::{REGISTRY_RETRY_FIRST, REGISTRY_RETRY_MAX, RegistryError};
+use crate::node::limits::Limits;
 
 /// Wait time of a Consul blocking query.
 const LOOKUP_WAIT: Duration = Duration::from_secs(60);
@@ -23,8 +28,8 @@ const LOOKUP_WAIT: Duration = Duration::from_secs(60);
 /// Timeout of a blocking query. Consul adds up to 1/16 of the wait time as jitter.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(75);
 
-/// Maximum number of services and keys that templates watch. Each one uses a connection.
-const MAX_LOOKUPS: usize = 500;
+/// Time between two queries of a lookup that has no connection for a blocking query.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The latest state of a watched service or key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,12 +41,12 @@ pub struct LookupState {
 }
 
 /// The reason that a lookup cannot be started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
     #[error("Consul is not configured on this node: add `registries: {{consul: {{}}}}` to agent.yml")]
     NoConsul,
-    #[error("templates on this node watch more than {MAX_LOOKUPS} services and keys")]
-    TooMany,
+    #[error(transparent)]
+    TooMany(#[from] Exhausted),
 }
 
 /// Runs the Consul queries for all templates of a node. Clones share the same watchers.
@@ -52,6 +57,7 @@ pub struct Resolver {
 
 struct Shared {
     consul: Option<Config>,
+    limits: Limits,
     watched: Mutex<BTreeMap<Lookup, watch::Sender<LookupState>>>,
     tracker: TaskTracker,
     stop: CancellationToken,
@@ -60,8 +66,13 @@ struct Shared {
 impl Resolver {
     /// Creates a lookup client whose watchers run until `stop` is canceled.
     #[must_use]
-    pub fn new(consul: Option<Config>, tracker: TaskTracker, stop: CancellationToken) -> Self {
-        Self { shared: Arc::new(Shared { consul, watched: Mutex::default(), tracker, stop }) }
+    pub fn new(
+        consul: Option<Config>,
+        limits: Limits,
+        tracker: TaskTracker,
+        stop: CancellationToken,
+    ) -> Self {
+        Self { shared: Arc::new(Shared { consul, limits, watched: Mutex::default(), tracker, stop }) }
     }
 
     /// Returns whether Consul is configured, both for lookups and for service registration.
@@ -71,22 +82,28 @@ impl Resolver {
     }
 
     /// Subscribes to a service or key. Subscribers to the same query share one watcher, which stops when the
-    /// last receiver is dropped.
+    /// last receiver is dropped. It counts against the share of its first subscriber.
     ///
     /// # Errors
-    /// If Consul is not configured or the node has too many lookups. See [`LookupError`].
-    pub fn subscribe(&self, need: &Lookup) -> Result<watch::Receiver<LookupState>, LookupError> {
+    /// If Consul is not configured or `owner` has too many lookups. See [`LookupError`].
+    pub fn subscribe(
+        &self,
+        need: &Lookup,
+        owner: &Owner,
+    ) -> Result<watch::Receiver<LookupState>, LookupError> {
         let consul = self.shared.consul.clone().ok_or(LookupError::NoConsul)?;
         let mut watched = self.shared.watched();
         if let Some(existing) = watched.get(need) {
             return Ok(existing.subscribe());
         }
-        if watched.len() >= MAX_LOOKUPS {
-            return Err(LookupError::TooMany);
-        }
+        let permit = self.shared.limits.lookups.try_acquire(owner, 1)?;
         let (sender, state) = watch::channel(LookupState::default());
         watched.insert(need.clone(), sender.clone());
-        let watcher = watcher(self.shared.clone(), consul, need.clone(), sender);
+        let watcher = watcher(self.shared.clone(), consul, need.clone(), owner.clone(), sender);
+        let watcher = async move {
+            let _permit = permit;
+            watcher.await;
+        };
         self.shared.tracker.spawn(self.shared.stop.clone().run_until_cancelled_owned(watcher));
         Ok(state)
     }
@@ -108,12 +125,23 @@ impl Shared {
     }
 }
 
-async fn watcher(shared: Arc<Shared>, consul: Config, need: Lookup, sender: watch::Sender<LookupState>) {
-    let mut query = BlockingQuery { client: HttpClient::new(consul.endpoint.clone()), consul, index: 0 };
+async fn watcher(
+    shared: Arc<Shared>,
+    consul: Config,
+    need: Lookup,
+    owner: Owner,
+    sender: watch::Sender<LookupState>,
+) {
+    let mut query = BlockingQuery {
+        client: HttpClient::new(consul.endpoint.clone()),
+        consul,
+        index: 0,
+        poll_at: Instant::now(),
+    };
     let mut backoff = REGISTRY_RETRY_FIRST;
     loop {
         let result = tokio::select! {
-            result = query.poll(&need) => result,
+            result = query.next(&need, &owner, &shared.limits) => result,
             () = sender.closed() => match shared.remove_if_unused(&need, &sender) {
                 true => return,
                 false => continue,
@@ -142,9 +170,32 @@ struct BlockingQuery {
     client: HttpClient,
     /// The `X-Consul-Index` of the last response. With 0, the next query returns immediately.
     index: u64,
+    /// The earliest time of the next poll.
+    poll_at: Instant,
 }
 
 impl BlockingQuery {
+    /// Sends a blocking query if `owner` may keep another connection open, and polls otherwise. The decision is
+    /// made for each query, so that the connections are divided again when another job needs some.
+    async fn next(
+        &mut self,
+        need: &Lookup,
+        owner: &Owner,
+        limits: &Limits,
+    ) -> Result<LookupResult, RegistryError> {
+        if let Ok(_permit) = limits.consul_watches.try_acquire(owner, 1) {
+            return self.poll(need).await.inspect_err(|_| self.client.close());
+        }
+        self.client.close();
+        sleep_until(self.poll_at).await;
+        let _permit = limits.consul_polls.acquire(owner, 1).await;
+        self.index = 0;
+        let result = self.poll(need).await;
+        self.client.close();
+        self.poll_at = Instant::now() + POLL_INTERVAL;
+        result
+    }
+
     /// Waits for the next result, which may equal the previous one.
     async fn poll(&mut self, need: &Lookup) -> Result<LookupResult, RegistryError> {
         let path = match need {
@@ -267,7 +318,8 @@ mod tests {
 
     #[test]
     fn lookup_fails_without_consul() {
-        let lookup = Resolver::new(None, TaskTracker::new(), CancellationToken::new());
-        assert_eq!(lookup.subscribe(&Lookup::Key("a".into())).err(), Some(LookupError::NoConsul));
+        let lookup = Resolver::new(None, Limits::default(), TaskTracker::new(), CancellationToken::new());
+        let owner = Owner::Job(proto::ids::JobKey::new("default", "web"));
+        assert_eq!(lookup.subscribe(&Lookup::Key("a".into()), &owner).err(), Some(LookupError::NoConsul));
     }
 }

@@ -8,6 +8,7 @@ pub mod external_services;
 pub mod fingerprint;
 pub mod host_shutdown;
 pub mod host_usage;
+pub mod limits;
 pub mod problems;
 pub mod sockets;
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use pki::tls::{ExpectedServer, is_unknown_ca, with_explanation};
+use proto::error::{Error, Kind};
 use proto::wire::v1::agent_client::AgentClient;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
@@ -39,6 +40,12 @@ pub enum DialError {
     /// The connection failed.
     #[error("cannot reach the server {server}")]
     Connect { server: String, source: tonic::transport::Error },
+}
+
+impl From<DialError> for Error {
+    fn from(error: DialError) -> Self {
+        Self::new(Kind::Unavailable, format!("the agent cannot open another connection: {error}"))
+    }
 }
 
 /// Opens authenticated connections to servers. Clones share the same credentials.

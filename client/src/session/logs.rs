@@ -2,9 +2,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use executor::logs::Stream;
+use proto::error::Error;
 use proto::ids::AllocId;
 use proto::time::{Timestamp, now};
 use proto::wire::v1::{LogLines, LogsUp, OpenLogs};
@@ -12,9 +14,9 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::dial::Dialer;
+use super::task_ops::{TaskOps, admit, owner_of};
 use crate::logs::ordered::{Lines, OrderedReader};
 use crate::logs::reader::LOG_FOLLOW_POLL;
-use crate::runner::allocs::manager::Handle;
 use crate::runner::allocs::view::View;
 use crate::runner::tasks::dirs::TaskDirs;
 
@@ -23,19 +25,20 @@ const LOG_QUEUE: usize = 4;
 
 /// Serves one log request: connects to the server and sends output until it ends or the server closes the
 /// stream.
+///
+/// # Errors
+/// If the requester has too many streams, or the connection cannot be opened.
 pub(super) async fn serve(
-    manager: Handle,
+    ops: Arc<TaskOps>,
     allocs: PathBuf,
     server: String,
     dialer: Dialer,
     request: OpenLogs,
-) {
-    let mut client = match dialer.dial(&server).await {
-        Ok(client) => client,
-        Err(error) => return tracing::warn!(%error, "cannot connect to the server for a log request"),
-    };
+) -> Result<(), Error> {
+    let _permit = admit(&ops.tasks.limits.log_streams, request.requester.as_ref())?;
+    let mut client = dialer.dial(&server).await?;
     let (sender, queue) = mpsc::channel(LOG_QUEUE);
-    let send = send_all(manager, allocs, request, sender);
+    let send = send_all(&ops, allocs, request, sender);
     let call = async {
         let mut down = client.logs(dialer.request(ReceiverStream::new(queue))).await?.into_inner();
         while down.message().await?.is_some() {}
@@ -46,16 +49,17 @@ pub(super) async fn serve(
     if let Err(status) = called {
         tracing::debug!(%status, "a server stopped reading logs");
     }
+    Ok(())
 }
 
-async fn send_all(manager: Handle, allocs: PathBuf, request: OpenLogs, sender: mpsc::Sender<LogsUp>) {
+async fn send_all(ops: &TaskOps, allocs: PathBuf, request: OpenLogs, sender: mpsc::Sender<LogsUp>) {
     let ticket = request.ticket;
     // Send the ticket immediately, because the task may not produce output for a long time.
     let hello = LogsUp { ticket, ..LogsUp::default() };
     if sender.send(hello).await.is_err() {
         return;
     }
-    let last = match read(&manager, &allocs, &request, &sender).await {
+    let last = match read(ops, &allocs, &request, &sender).await {
         Ok(()) => LogsUp::default(),
         Err(LogsError { error, gone }) => LogsUp { error, gone, ..LogsUp::default() },
     };
@@ -76,13 +80,13 @@ impl From<String> for LogsError {
 }
 
 async fn read(
-    manager: &Handle,
+    ops: &TaskOps,
     allocs: &Path,
     request: &OpenLogs,
     sender: &mpsc::Sender<LogsUp>,
 ) -> Result<(), LogsError> {
     let id = AllocId(request.alloc_id);
-    let view = manager.watch(id).await.map_err(|error| error.to_string())?;
+    let view = ops.manager.watch(id).await.map_err(|error| error.to_string())?;
     let mut view = view.ok_or_else(|| LogsError {
         error: format!(
             "allocation {id} not found on its node: logs are deleted `logs.retain` after it ends, or earlier if disk space is low"
@@ -103,7 +107,10 @@ async fn read(
     let last = request.last_ms.map(|ms| Timestamp(now().0.saturating_sub(ms)));
     let since = last.max(request.since_ms.map(Timestamp));
     let fail = |error: io::Error| format!("cannot read the output of `{}`: {error}", request.task);
-    let mut output = match OrderedReader::open(&dir, &request.task, streams, tail, since).await {
+    let permit = ops.tasks.limits.log_searches.acquire(&owner_of(request.requester.as_ref()), 1).await;
+    let opened = OrderedReader::open(&dir, &request.task, streams, tail, since).await;
+    drop(permit);
+    let mut output = match opened {
         Ok(output) => output,
         // The task was never started.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -11,7 +11,7 @@ use proto::view::ImagePull;
 use proto::wire::v1::{self, AgentRequest, AgentResponse, agent_message, agent_request, agent_response};
 use tokio::time::{Instant, timeout_at};
 
-use super::task_ops::{TaskOps, error_to_wire, not_running};
+use super::task_ops::{TaskOps, admit, error_to_wire, not_running};
 use super::uplink::Uplink;
 use crate::discovery::lookup::LookupError;
 use crate::drivers::RefusalKind;
@@ -33,17 +33,29 @@ pub(super) fn serve(ops: &Arc<TaskOps>, uplink: &Uplink, request: AgentRequest) 
     let tracker = ops.tasks.tracker.clone();
     // This task outlives the session, so the request completes and its response is cached for a retry.
     tracker.spawn(async move {
-        let kind = match ops.requests.clone().try_acquire_owned() {
+        let kind = match admit(&ops.tasks.limits.requests, request.requester.as_ref()) {
             Ok(_permit) => {
                 ops.response_cell(&request.request_id).get_or_init(|| handle(&ops, request)).await.clone()
             }
-            Err(_) => agent_response::Kind::Error(error_to_wire(
-                Error::new(Kind::Unavailable, "too many concurrent requests to this node").hint("try again"),
-            )),
+            Err(error) => agent_response::Kind::Error(error_to_wire(error)),
         };
         // The session may have ended.
         let _ = uplink.send(agent_message::Kind::Response(AgentResponse { number, kind: Some(kind) })).await;
     });
+}
+
+/// Serves a request for a log or exec connection. If `serve` opens no connection, sends its error on the session.
+pub(super) async fn serve_connection(
+    uplink: Uplink,
+    ticket: u64,
+    serve: impl Future<Output = Result<(), Error>>,
+) {
+    if let Err(error) = serve.await {
+        let response =
+            AgentResponse { number: ticket, kind: Some(agent_response::Kind::Error(error_to_wire(error))) };
+        // The session may have ended.
+        let _ = uplink.send(agent_message::Kind::Response(response)).await;
+    }
 }
 
 async fn handle(ops: &TaskOps, request: AgentRequest) -> agent_response::Kind {

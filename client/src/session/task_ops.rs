@@ -7,21 +7,16 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use pool::{Owner, Permit, Pool};
 use proto::error::{Error, Kind};
 use proto::ids::AllocId;
-use proto::wire::v1::{AgentError, agent_response};
-use tokio::sync::{OnceCell, Semaphore};
+use proto::wire::v1::{AgentError, Requester, agent_response};
+use tokio::sync::OnceCell;
 
 use crate::drivers::{AttemptId, Driver};
 use crate::runner::allocs::manager::Handle;
 use crate::runner::allocs::view::View;
 use crate::runner::tasks::perform::{Context, attempt_id};
-
-/// Maximum number of concurrent exec commands. Each one uses a connection, a thread and a process.
-const MAX_EXECS: usize = 16;
-
-/// Maximum number of server requests handled concurrently.
-const MAX_REQUESTS: usize = 64;
 
 /// Number of responses cached by request id. Retries arrive within seconds.
 const RESPONSE_CACHE_SIZE: usize = 256;
@@ -30,10 +25,6 @@ const RESPONSE_CACHE_SIZE: usize = 256;
 pub struct TaskOps {
     pub(super) tasks: Arc<Context>,
     pub(super) manager: Handle,
-    /// Limits concurrent exec commands.
-    pub(super) execs: Arc<Semaphore>,
-    /// Limits concurrent requests.
-    pub(super) requests: Arc<Semaphore>,
     responses: Mutex<ResponseCache>,
 }
 
@@ -65,8 +56,7 @@ impl ResponseCache {
 impl TaskOps {
     #[must_use]
     pub fn new(tasks: Arc<Context>, manager: Handle) -> Self {
-        let (execs, requests) = (Arc::new(Semaphore::new(MAX_EXECS)), Arc::new(Semaphore::new(MAX_REQUESTS)));
-        Self { tasks, manager, execs, requests, responses: Mutex::default() }
+        Self { tasks, manager, responses: Mutex::default() }
     }
 
     pub(super) fn driver(&self) -> &dyn Driver {
@@ -94,6 +84,16 @@ impl TaskOps {
         let attempt = view.running.get(task).ok_or_else(|| not_running(task, id))?;
         Ok(attempt_id(id, task, *attempt))
     }
+}
+
+/// Returns the token that a request counts against.
+pub(super) fn owner_of(requester: Option<&Requester>) -> Owner {
+    requester.cloned().unwrap_or_default().into()
+}
+
+/// Takes one unit of `pool` for a request, or returns the `refused` error that names the limit.
+pub(super) fn admit(pool: &Pool, requester: Option<&Requester>) -> Result<Permit, Error> {
+    pool.try_acquire(&owner_of(requester), 1).map_err(pool::Exhausted::into_refusal)
 }
 
 /// Returns the error for a task that is not currently running on this node.

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use proto::ids::JobKey;
+use proto::wire::v1::Requester;
 
 /// The job or client that the units of a permit count against.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,6 +26,12 @@ impl Owner {
             Self::Job(job) => Some(&job.namespace),
             _ => None,
         }
+    }
+}
+
+impl From<Requester> for Owner {
+    fn from(Requester { token, is_admin }: Requester) -> Self {
+        if is_admin { Self::Admin(token) } else { Self::Token(token) }
     }
 }
 

@@ -4,12 +4,9 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{AllocId, Generation, NodeId, RequestId, random_u64};
+use proto::ids::{AllocId, Generation, NodeId, RequestId};
 use proto::wire::v1::{self, agent_request, agent_response};
 use tokio::sync::oneshot;
-
-/// Maximum calls that wait for a response, across all agents.
-const MAX_PENDING_CALLS: usize = 1000;
 
 /// A request to an agent about one allocation.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +15,7 @@ pub struct AgentRequest {
     /// The idempotency key. The agent executes a repeated id only once. The default id disables this.
     pub request: RequestId,
     pub kind: agent_request::Kind,
+    pub requester: v1::Requester,
 }
 
 impl AgentRequest {
@@ -26,7 +24,13 @@ impl AgentRequest {
             id if id == RequestId::default() => bytes::Bytes::new(),
             RequestId(id) => bytes::Bytes::copy_from_slice(&id.to_be_bytes()),
         };
-        v1::AgentRequest { number, request_id, alloc_id: self.alloc.0, kind: Some(self.kind.clone()) }
+        v1::AgentRequest {
+            number,
+            request_id,
+            alloc_id: self.alloc.0,
+            kind: Some(self.kind.clone()),
+            requester: Some(self.requester.clone()),
+        }
     }
 }
 
@@ -57,20 +61,11 @@ impl Drop for PendingCall {
 }
 
 impl PendingCalls {
-    /// Registers a call to a node's session and assigns it a random number.
-    ///
-    /// # Errors
-    /// `unavailable` if `MAX_PENDING_CALLS` calls are already pending.
-    pub(super) fn register(&self, node: NodeId, generation: Generation) -> Result<PendingCall, Error> {
+    /// Registers a call to a node's session. `number` must be random.
+    pub(super) fn register(&self, node: NodeId, generation: Generation, number: u64) -> PendingCall {
         let (response_tx, response) = oneshot::channel();
-        let number = random_u64();
-        let mut waiting = self.lock();
-        if waiting.len() >= MAX_PENDING_CALLS {
-            return Err(Error::new(ErrorKind::Unavailable, "too many requests are waiting for agents"));
-        }
-        waiting.insert(number, Waiter { node, generation, response: response_tx });
-        drop(waiting);
-        Ok(PendingCall { number, response, calls: self.clone() })
+        self.lock().insert(number, Waiter { node, generation, response: response_tx });
+        PendingCall { number, response, calls: self.clone() }
     }
 
     /// Passes a response to the waiting caller. Ignores it if the call is unknown or belongs to another
@@ -117,7 +112,7 @@ mod tests {
     #[test]
     fn only_the_called_session_can_respond() {
         let calls = PendingCalls::default();
-        let mut call = calls.register(SESSION.0, SESSION.1).expect("the limit is not reached");
+        let mut call = calls.register(SESSION.0, SESSION.1, 1);
         calls.complete(NodeId(2), SESSION.1, answer(call.number));
         calls.complete(SESSION.0, Generation(4), answer(call.number));
         assert!(call.response.try_recv().is_err(), "responses of other sessions are ignored");
@@ -129,20 +124,10 @@ mod tests {
     #[test]
     fn ended_session_fails_only_its_own_calls() {
         let calls = PendingCalls::default();
-        let mut call = calls.register(SESSION.0, SESSION.1).expect("the limit is not reached");
-        let mut other = calls.register(NodeId(2), Generation(1)).expect("the limit is not reached");
+        let mut call = calls.register(SESSION.0, SESSION.1, 1);
+        let mut other = calls.register(NodeId(2), Generation(1), 2);
         calls.abandon(SESSION.0, SESSION.1);
         assert_eq!(call.response.try_recv(), Err(oneshot::error::TryRecvError::Closed));
         assert_eq!(other.response.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-    }
-
-    #[test]
-    fn pending_calls_are_bounded() {
-        let calls = PendingCalls::default();
-        let all: Vec<_> = (0..MAX_PENDING_CALLS).map(|_| calls.register(SESSION.0, SESSION.1)).collect();
-        assert!(all.iter().all(Result::is_ok));
-        assert!(calls.register(SESSION.0, SESSION.1).is_err());
-        drop(all);
-        assert!(calls.register(SESSION.0, SESSION.1).is_ok());
     }
 }

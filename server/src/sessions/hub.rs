@@ -4,14 +4,15 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use pool::{Exhausted, Permit, Pool};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{Generation, NodeId};
+use proto::ids::{Generation, NodeId, random_u64};
 use proto::model::Liveness;
 use proto::wire::MESSAGE_BYTES;
 use proto::wire::v1::{self, agent_response, agent_server::AgentServer, server_message};
 use server_core::state::NodeRecord;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -35,7 +36,15 @@ const REVERSE_CONN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Queued `exec` messages in each direction. A full queue slows the sender down.
 const EXEC_QUEUED: usize = 8;
 /// Queued log chunks per reader. A full queue slows the agent down.
-const LOG_CHUNKS_QUEUED: usize = 16;
+const LOG_CHUNKS_QUEUED: usize = 2;
+/// Open log streams from all agents. Each one uses a connection.
+const MAX_LOG_STREAMS: usize = 4096;
+/// Other requests that wait for an agent's response or connection.
+const MAX_AGENT_REQUESTS: usize = 2048;
+/// A request waits while a session's queue has this many messages. A full queue would end the session.
+const REQUESTS_QUEUED: usize = 32;
+/// Time between two checks of that queue.
+const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The queue of messages to one agent.
 pub(super) type Outgoing = mpsc::Sender<Result<v1::ServerMessage, Status>>;
@@ -55,6 +64,8 @@ struct Shared {
     /// Notified whenever a session becomes ready for requests.
     arrivals: Notify,
     calls: PendingCalls,
+    requests: Pool,
+    log_streams: Pool,
     duplicates: Duplicates,
     log_conns: ReverseConns<logs::Reader>,
     exec_conns: ReverseConns<ExecAgentSide>,
@@ -88,6 +99,8 @@ impl Hub {
             sessions: Mutex::default(),
             arrivals: Notify::new(),
             calls: PendingCalls::default(),
+            requests: Pool::new("the leader's requests to agents", MAX_AGENT_REQUESTS),
+            log_streams: Pool::new("the leader's log streams", MAX_LOG_STREAMS),
             duplicates: Duplicates::default(),
             log_conns: ReverseConns::default(),
             exec_conns: ReverseConns::default(),
@@ -140,11 +153,12 @@ impl Hub {
     /// an error. Dropping the receiver also stops the agent's reader.
     ///
     /// # Errors
-    /// `unavailable` if the agent has no session here, does not connect within 10 s, or too many requests are
-    /// pending.
+    /// `unavailable` if the agent has no session here or does not connect within 10 s, or `refused` if a
+    /// limit is reached.
     pub async fn open_logs(&self, node: NodeId, spec: LogsSpec) -> Result<mpsc::Receiver<v1::LogsUp>, Error> {
         let (reader, chunks) = mpsc::channel(LOG_CHUNKS_QUEUED);
-        let conn = self.shared.log_conns.register(reader)?;
+        let permit = acquire(&self.shared.log_streams, spec.requester.clone())?;
+        let conn = self.shared.log_conns.register(logs::Reader { chunks: reader, permit });
         let message = server_message::Kind::OpenLogs(spec.to_request(conn.ticket));
         self.open_reverse_conn(node, conn, message).await?;
         Ok(chunks)
@@ -154,12 +168,13 @@ impl Hub {
     /// output message reports whether the command started. Not idempotent.
     ///
     /// # Errors
-    /// `unavailable` if the agent has no session here, does not connect within 10 s, or too many requests are
-    /// pending.
+    /// `unavailable` if the agent has no session here or does not connect within 10 s, or `refused` if a
+    /// limit is reached.
     pub async fn open_exec(&self, node: NodeId, request: v1::OpenExec) -> Result<ExecChannels, Error> {
+        let _permit = acquire(&self.shared.requests, request.requester.clone().unwrap_or_default())?;
         let (output_in, output) = mpsc::channel(EXEC_QUEUED);
         let (input, input_out) = mpsc::channel(EXEC_QUEUED);
-        let conn = self.shared.exec_conns.register(ExecAgentSide { output: output_in, input: input_out })?;
+        let conn = self.shared.exec_conns.register(ExecAgentSide { output: output_in, input: input_out });
         let message = server_message::Kind::OpenExec(v1::OpenExec { ticket: conn.ticket, ..request });
         self.open_reverse_conn(node, conn, message).await?;
         Ok(ExecChannels { input, output })
@@ -176,10 +191,11 @@ impl Hub {
         request: &AgentRequest,
         time_limit: Duration,
     ) -> Result<agent_response::Kind, Error> {
+        let _permit = acquire(&self.shared.requests, request.requester.clone())?;
         let (generation, out) = self.wait_for_session(node, time_limit).await?;
-        let mut pending = self.shared.calls.register(node, generation)?;
+        let mut pending = self.shared.calls.register(node, generation, random_u64());
         let message = server_message::Kind::Request(request.to_wire(pending.number));
-        self.send(node, &out, message)?;
+        self.send(node, &out, message, time_limit).await?;
         match timeout(time_limit, &mut pending.response).await {
             Ok(Ok(agent_response::Kind::Error(refused))) => Err(agent_rpc::to_api_error(refused)),
             Ok(Ok(answer)) => Ok(answer),
@@ -197,11 +213,17 @@ impl Hub {
         mut conn: PendingConn<T>,
         message: server_message::Kind,
     ) -> Result<(), Error> {
-        let (_, out) = self.wait_for_session(node, RECONNECT_TIMEOUT).await?;
-        self.send(node, &out, message)?;
-        match timeout(REVERSE_CONN_TIMEOUT, &mut conn.connected).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(self.unavailable(node, "did not respond in time")),
+        let (generation, out) = self.wait_for_session(node, RECONNECT_TIMEOUT).await?;
+        let mut refusal = self.shared.calls.register(node, generation, conn.ticket);
+        self.send(node, &out, message, REVERSE_CONN_TIMEOUT).await?;
+        tokio::select! {
+            connected = timeout(REVERSE_CONN_TIMEOUT, &mut conn.connected) => match connected {
+                Ok(Ok(())) => Ok(()),
+                Ok(Err(_)) | Err(_) => Err(self.unavailable(node, "did not respond in time")),
+            },
+            Ok(agent_response::Kind::Error(refused)) = &mut refusal.response => {
+                Err(agent_rpc::to_api_error(refused))
+            }
         }
     }
 
@@ -286,10 +308,10 @@ impl Hub {
     pub(super) async fn ping(&self, node: NodeId, time_limit: Duration) -> bool {
         let entry = self.sessions().get(&node).cloned();
         let Some(SessionHandle { generation, out: Some(out), .. }) = entry else { return false };
-        let Ok(mut pending) = self.shared.calls.register(node, generation) else { return false };
+        let mut pending = self.shared.calls.register(node, generation, random_u64());
         let kind = Some(v1::agent_request::Kind::Ping(v1::Ping {}));
         let request = v1::AgentRequest { number: pending.number, kind, ..Default::default() };
-        self.send(node, &out, server_message::Kind::Request(request)).is_ok()
+        self.send(node, &out, server_message::Kind::Request(request), time_limit).await.is_ok()
             && matches!(timeout(time_limit, &mut pending.response).await, Ok(Ok(_)))
     }
 
@@ -331,9 +353,22 @@ impl Hub {
         self.shared.sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn send(&self, node: NodeId, out: &Outgoing, kind: server_message::Kind) -> Result<(), Error> {
-        let sent = out.try_send(Ok(v1::ServerMessage { kind: Some(kind) }));
-        sent.map_err(|_| self.unavailable(node, "is not reading messages from the server"))
+    /// Queues a request, and leaves most of the queue to assignments and acknowledgments.
+    async fn send(
+        &self,
+        node: NodeId,
+        out: &Outgoing,
+        kind: server_message::Kind,
+        time_limit: Duration,
+    ) -> Result<(), Error> {
+        let queued = async {
+            while out.max_capacity() - out.capacity() >= REQUESTS_QUEUED && !out.is_closed() {
+                sleep(QUEUE_POLL_INTERVAL).await;
+            }
+            out.try_send(Ok(v1::ServerMessage { kind: Some(kind) })).ok()
+        };
+        let sent = timeout(time_limit, queued).await.ok().flatten();
+        sent.ok_or_else(|| self.unavailable(node, "is not reading messages from the server"))
     }
 
     fn unavailable(&self, node: NodeId, problem: &str) -> Error {
@@ -342,6 +377,10 @@ impl Hub {
         let name = stored.unwrap_or_else(|| node.to_string());
         Error::new(ErrorKind::Unavailable, format!("node {name} {problem}"))
     }
+}
+
+fn acquire(pool: &Pool, requester: v1::Requester) -> Result<Permit, Error> {
+    pool.try_acquire(&requester.into(), 1).map_err(Exhausted::into_refusal)
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ pub struct LogsSpec {
     pub last: Option<Duration>,
     /// Only output from this time on, by the node's clock.
     pub since: Option<Timestamp>,
+    pub requester: v1::Requester,
 }
 
 impl LogsSpec {
@@ -43,12 +44,16 @@ impl LogsSpec {
             tail: self.tail,
             last_ms: self.last.map(proto::time::millis),
             since_ms: self.since.map(|since| since.0),
+            requester: Some(self.requester.clone()),
         }
     }
 }
 
 /// The channel that receives an agent's log chunks.
-pub(super) type Reader = mpsc::Sender<v1::LogsUp>;
+pub(super) struct Reader {
+    pub(super) chunks: mpsc::Sender<v1::LogsUp>,
+    pub(super) permit: pool::Permit,
+}
 
 /// Forwards log chunks from an agent's connection until it ends or the reader is dropped.
 pub(super) async fn serve(conns: &ReverseConns<Reader>, mut up: Streaming<v1::LogsUp>) -> Result<(), Status> {
@@ -57,7 +62,8 @@ pub(super) async fn serve(conns: &ReverseConns<Reader>, mut up: Streaming<v1::Lo
         .map_err(|_| Status::deadline_exceeded("timed out waiting for a ticket"))??
         .ok_or_else(|| Status::invalid_argument("the stream ended before a ticket arrived"))?;
     let reader = conns.take(first.ticket);
-    let chunks = reader.ok_or_else(|| Status::not_found("unknown or expired ticket"))?;
+    let Reader { chunks, permit: _permit } =
+        reader.ok_or_else(|| Status::not_found("unknown or expired ticket"))?;
     let mut next = Some(v1::LogsUp { ticket: 0, ..first });
     while let Some(chunk) = next {
         let has_content = !chunk.data.is_empty() || !chunk.error.is_empty();

@@ -4,12 +4,8 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::random_u64;
 use tokio::sync::oneshot;
-
-/// Maximum requests that wait for a reverse connection.
-const MAX_PENDING_CONNS: usize = 1000;
 
 /// Requests that wait for a reverse connection, each with the payload to attach to it. Clones share them.
 pub(super) struct ReverseConns<T> {
@@ -48,19 +44,11 @@ impl<T> Default for ReverseConns<T> {
 
 impl<T> ReverseConns<T> {
     /// Issues a ticket for a connection. The ticket is random because it authorizes the connection.
-    ///
-    /// # Errors
-    /// `unavailable` if `MAX_PENDING_CONNS` connections are already pending.
-    pub(super) fn register(&self, payload: T) -> Result<PendingConn<T>, Error> {
+    pub(super) fn register(&self, payload: T) -> PendingConn<T> {
         let (connected_tx, connected) = oneshot::channel();
         let ticket = random_u64();
-        let mut waiting = self.lock();
-        if waiting.len() >= MAX_PENDING_CONNS {
-            return Err(Error::new(ErrorKind::Unavailable, "too many requests are waiting for agents"));
-        }
-        waiting.insert(ticket, Waiter { payload, connected: connected_tx });
-        drop(waiting);
-        Ok(PendingConn { ticket, connected, conns: self.clone() })
+        self.lock().insert(ticket, Waiter { payload, connected: connected_tx });
+        PendingConn { ticket, connected, conns: self.clone() }
     }
 
     /// Redeems a ticket: wakes the waiting request and returns its payload. Returns `None` if the ticket is
@@ -82,22 +70,12 @@ mod tests {
     #[test]
     fn ticket_is_valid_once_and_only_while_pending() {
         let conns = ReverseConns::default();
-        let conn = conns.register("wires").expect("a ticket");
+        let conn = conns.register("wires");
         assert_eq!(conns.take(conn.ticket.wrapping_add(1)), None, "a guess");
         assert_eq!((conns.take(conn.ticket), conns.take(conn.ticket)), (Some("wires"), None));
-        let gone = conns.register("wires").expect("a ticket");
+        let gone = conns.register("wires");
         let ticket = gone.ticket;
         drop(gone);
         assert_eq!(conns.take(ticket), None);
-    }
-
-    #[test]
-    fn pending_connections_are_bounded() {
-        let conns = ReverseConns::default();
-        let all: Vec<_> =
-            (0..MAX_PENDING_CONNS).map(|_| conns.register(()).expect("the limit is not reached")).collect();
-        assert_eq!(conns.register(()).err().map(|error| error.kind), Some(ErrorKind::Unavailable));
-        drop(all);
-        assert!(conns.register(()).is_ok());
     }
 }

@@ -3,6 +3,7 @@ mod audit;
 mod canary;
 mod containers;
 mod limits;
+mod node_limits;
 mod processes;
 mod public_address;
 mod secret_delivery;

@@ -24,6 +24,12 @@ const FIRST_CHECK_DELAY: Duration = Duration::from_millis(50);
 /// Check failures of a starting task are reported only after this time, because early failures are normal.
 const CHECK_REPORT_AFTER: Duration = Duration::from_secs(5);
 
+/// A check is overdue if it has no result this long after it was due, because it cannot run.
+pub const OVERDUE_AFTER: Duration = Duration::from_secs(10);
+
+/// The longest delay before a check that had no result runs again.
+const MISSED_RETRY: Duration = Duration::from_secs(2);
+
 /// A health check of a task, together with the settings of its service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskCheck {
@@ -97,11 +103,16 @@ pub fn may_receive_traffic(group: &Group, task: &str, checks: &CheckStates<'_>) 
 /// The state of one health check during one attempt of its task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckState {
+    /// The status of the last result, which registries keep while the check is overdue.
     pub status: CheckStatus,
     /// The output of the last failure. Cleared by a success.
     pub message: String,
     /// When the check runs next.
     pub next_at: BootTime,
+    /// When the first of the latest runs without a result was due.
+    missed_since: Option<BootTime>,
+    /// The reason why the check is overdue, if it is.
+    overdue: Option<String>,
     /// When checking began.
     since: BootTime,
     /// Shortens the first regular interval, so that checks that started together do not stay synchronized.
@@ -142,6 +153,8 @@ impl CheckState {
             message: String::new(),
             next_at: now.plus(first / 2 + first.mul_f64(jitter / 2.0)),
             offset: check.interval.mul_f64(jitter / 2.0),
+            missed_since: None,
+            overdue: None,
             since: now,
             backoff: FIRST_CHECK_DELAY,
             counts_from: now.plus(check.interval),
@@ -161,6 +174,8 @@ impl CheckState {
         failure: Option<String>,
         checked_at: BootTime,
     ) -> (Self, CheckAction) {
+        self.missed_since = None;
+        self.overdue = None;
         let Some(message) = failure else {
             self.consecutive_successes = self.consecutive_successes.saturating_add(1);
             (self.consecutive_failures, self.restart_failures) = (0, 0);
@@ -189,10 +204,25 @@ impl CheckState {
         (self, if is_due { CheckAction::Restart } else { CheckAction::None })
     }
 
-    /// Schedules the next check without counting a result. Used when the result is unavailable, or when a
-    /// failure does not count yet; `early` is the output of such a failure.
+    /// Records a run that had no result. It counts neither as a failure nor toward a restart.
+    #[must_use]
+    pub fn miss(mut self, check: &Check, reason: String, now: BootTime) -> Self {
+        let since = *self.missed_since.get_or_insert(self.next_at);
+        self.overdue = Some(reason).filter(|_| now.since(since) >= OVERDUE_AFTER);
+        self.next_at = self.next_after_failure(check, now).min(now.plus(MISSED_RETRY));
+        self
+    }
+
+    /// Returns the status to report. An overdue check never passes, and a failure stays until a result ends it.
+    fn reported_status(&self) -> CheckStatus {
+        if self.overdue.is_some() { self.status.min(CheckStatus::Unknown) } else { self.status }
+    }
+
+    /// Schedules the next check during a start period. `early` is the output of a failure that does not count yet.
     #[must_use]
     pub fn skip(mut self, check: &Check, early: Option<String>, checked_at: BootTime) -> Self {
+        self.missed_since = None;
+        self.overdue = None;
         self.message = early.unwrap_or(self.message);
         self.next_at = self.next_after_failure(check, checked_at);
         self
@@ -212,6 +242,9 @@ impl CheckState {
     /// of an attempt, when failures are expected.
     #[must_use]
     pub fn reported_message(&self, now: BootTime) -> &str {
+        if let Some(reason) = &self.overdue {
+            return reason;
+        }
         let is_early = self.status == CheckStatus::Starting && now.since(self.since) < CHECK_REPORT_AFTER;
         if self.status == CheckStatus::Passing || is_early { "" } else { &self.message }
     }
@@ -228,12 +261,14 @@ pub fn aggregate<'s>(
     before: Option<&CheckResult>,
     now: Now,
 ) -> Option<CheckResult> {
-    let worst = states.min_by_key(|state| state.status)?;
-    let message = worst.reported_message(now.boot);
-    match before.filter(|before| before.status == worst.status) {
+    let worst = states.min_by_key(|state| (state.reported_status(), state.overdue.is_none()))?;
+    let (status, message) = (worst.reported_status(), worst.reported_message(now.boot));
+    // On the servers, `Unknown` with a message means an overdue check.
+    let message = if status == CheckStatus::Unknown && worst.overdue.is_none() { "" } else { message };
+    match before.filter(|before| before.status == status) {
         Some(before) if !before.message.is_empty() => Some(before.clone()),
         Some(before) => Some(CheckResult { message: message.to_owned(), ..before.clone() }),
-        None => Some(CheckResult { status: worst.status, since: now.wall, message: message.to_owned() }),
+        None => Some(CheckResult { status, since: now.wall, message: message.to_owned() }),
     }
 }
 

@@ -108,6 +108,9 @@ pub const NODE: &str = "minijob_node";
 /// The metadata key for the name of the entry's task.
 pub const TASK: &str = "minijob_task";
 
+const JOB: &str = "minijob_job";
+const NAMESPACE: &str = "minijob_namespace";
+
 /// The name of the placeholder check for a service without checks.
 const PLACEHOLDER_CHECK: &str = "runs";
 
@@ -220,8 +223,8 @@ fn entry(
     let origin = [
         (NODE, local_node.node.to_string()),
         ("minijob_alloc", alloc.to_string()),
-        ("minijob_job", spec.job.clone()),
-        ("minijob_namespace", spec.namespace.clone()),
+        (JOB, spec.job.clone()),
+        (NAMESPACE, spec.namespace.clone()),
         ("minijob_group", spec.group_name.clone()),
         (TASK, service.task.clone()),
     ];

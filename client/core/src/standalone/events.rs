@@ -95,10 +95,12 @@ pub fn status_events(before: Option<&TaskStatus>, after: &TaskStatus, kind: JobT
 fn health_event(before: Option<&TaskStatus>, after: &TaskStatus) -> Option<StatusEvent> {
     let previous = before.filter(|before| before.attempt == after.attempt);
     let failed = previous.and_then(|previous| previous.health.as_ref()).is_some_and(CheckResult::is_failing);
+    let was_overdue = previous.and_then(|it| it.health.as_ref()).is_some_and(CheckResult::is_overdue);
     let checked = after.health.as_ref()?;
     let text = match (failed, checked.is_failing(), checked.is_passing()) {
         (false, true, _) => format!("unhealthy: {}", checked.message),
-        (true, _, true) => "healthy again".to_owned(),
+        _ if checked.is_overdue() && !was_overdue => format!("health is unknown: {}", checked.message),
+        (_, _, true) if failed || was_overdue => "healthy again".to_owned(),
         _ => return None,
     };
     Some(StatusEvent { kind: StatusEventKind::Note, text })

@@ -23,6 +23,9 @@ use crate::node::problems::Problem;
 /// Changes are batched for this long, so a task that exits immediately is never registered.
 const SYNC_DEBOUNCE: Duration = Duration::from_millis(10);
 
+/// How long steps continue before a newer change interrupts them, so that a flapping job cannot starve the others.
+const MIN_PASS_TIME: Duration = Duration::from_millis(50);
+
 /// How often the registry's contents are compared with the desired services, to detect changes made by
 /// others.
 const FULL_SYNC_INTERVAL: Duration = Duration::from_secs(30);
@@ -133,6 +136,7 @@ async fn sync_until_error(
         let steps: Vec<Step> =
             steps.into_iter().filter(|step| !cache.rejected.contains_key(step.id())).collect();
         let was_busy = !steps.is_empty();
+        let began_at = Instant::now();
         for step in steps {
             if !matches!(step, Step::Remove(_)) {
                 services.set_deregistered(name, synced_version);
@@ -140,7 +144,7 @@ async fn sync_until_error(
             renew_if_due(registry, &mut cache).await?;
             apply(registry, &mut cache, step).await?;
             // A newer change may be more urgent, such as a deregistration.
-            if version.has_changed().unwrap_or(false) {
+            if version.has_changed().unwrap_or(false) && began_at.elapsed() >= MIN_PASS_TIME {
                 break;
             }
         }

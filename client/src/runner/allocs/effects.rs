@@ -60,7 +60,7 @@ impl Alloc {
         }
         let store = self.shared.tasks.store.clone();
         let record = self.record.clone();
-        let saved = self.shared.tasks.run_blocking(move || store.save(&record)).await;
+        let saved = self.shared.tasks.run_for(self.spec.job_key(), move || store.save(&record)).await;
         let now = self.shared.clock.boot();
         match saved {
             Ok(Ok(())) => {
@@ -237,8 +237,9 @@ impl Alloc {
             // A failed removal is repeated only when the logs expire.
             Leftovers { work_dirs: found.work_dirs.filter(|_| !removes), ..found }
         };
+        let job = self.spec.job_key();
         self.operations.push(Box::pin(async move {
-            inbox.send(Message::Measured(tasks.run_blocking(measure).await.ok()?)).await;
+            inbox.send(Message::Measured(tasks.run_for(job, measure).await.ok()?)).await;
             None
         }));
     }
@@ -268,7 +269,7 @@ impl Alloc {
         let id = self.record.id;
         self.shared.tasks.conditions.forget(id);
         self.shared.views.lock().remove(&id);
-        match self.shared.tasks.run_blocking(move || store.remove(id)).await {
+        match self.shared.tasks.run_for(self.spec.job_key(), move || store.remove(id)).await {
             Ok(Ok(())) => tracing::debug!(alloc = %id, "allocation removed"),
             Ok(Err(error)) => tracing::warn!(alloc = %id, %error, "cannot remove allocation directory"),
             Err(error) => tracing::error!(alloc = %id, %error, "internal error while removing allocation"),

@@ -118,7 +118,8 @@ impl Alloc {
         task.health = aggregate(checks.iter().map(|entry| &entry.state), task.health.as_ref(), now);
         if !checks.is_empty() {
             let environment = TaskEnvironment::new(&self.shared.tasks, &self.spec);
-            let target = Arc::new(Target::new(id, task.pid, dir).with_environment(environment));
+            let target =
+                Arc::new(Target::new(self.spec.job_key(), id, task.pid, dir).with_environment(environment));
             let health = self.health.get_or_insert_default();
             health.tasks.insert(name.to_owned(), TaskChecks { target, checks });
         }
@@ -182,8 +183,10 @@ impl Alloc {
         let (state, consequence) = match outcome {
             CheckOutcome::Passed => state.record(check, *restart, None, at),
             CheckOutcome::Failed(message) => state.record(check, *restart, Some(message), at),
-            CheckOutcome::Unknown => (state.skip(check, None, at), CheckAction::None),
-            CheckOutcome::Starting(message) => (state.skip(check, Some(message), at), CheckAction::None),
+            CheckOutcome::Unknown(reason) => {
+                (state.miss(check, reason, self.shared.clock.boot()), CheckAction::None)
+            }
+            CheckOutcome::Starting(message) => (state.skip(check, message, at), CheckAction::None),
         };
         let status_changed = entry.state.status != state.status;
         entry.state = state;
@@ -209,7 +212,7 @@ impl Alloc {
         if let Some(health) = &health {
             let (result, message) = (health.status.as_str(), &health.message);
             match health.status {
-                CheckStatus::Failing => {
+                CheckStatus::Failing | CheckStatus::Unknown if !message.is_empty() => {
                     tracing::warn!(attempt = %target.id, status = result, output = message, "task health changed")
                 }
                 _ => {

@@ -27,7 +27,7 @@ impl Alloc {
                 secrets::wait_until_received(&shared.tasks, &spec, id, "").await;
                 let mut result = preflight::run(&shared.tasks, &spec, id, is_pulled).await;
                 if result.is_ok() {
-                    result = super::ports::check_on_hold(&shared, id, &spec.group).await;
+                    result = super::ports::check_on_hold(&shared, id, &spec).await;
                 }
                 let result = result.and_then(|()| super::services::check_on_hold(&shared, &spec.group));
                 inbox.send(Message::Prepared(result)).await;

@@ -9,6 +9,7 @@ mod gc;
 mod handle;
 mod health;
 mod hold;
+pub mod limits;
 mod log;
 pub mod manager;
 pub mod one_off;

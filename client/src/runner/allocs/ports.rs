@@ -8,10 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client_core::hold::PrepareFailure;
-use client_core::ports::{self, NoFreePortError};
+use client_core::ports;
+use client_core::spec::Spec;
 use client_core::task_machine::Phase;
+use pool::{Owner, Permit, Pool};
 use proto::ids::{AllocId, random_u64};
-use proto::model::{ExitReason, Group, Lifecycle, Port};
+use proto::model::{ExitReason, Lifecycle, Port};
 
 use super::alloc::{Alloc, Shared};
 use crate::drivers::AttemptState;
@@ -22,34 +24,52 @@ const DOCKER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The host ports of the agent's allocations that have not ended, whether or not a task has bound them yet.
 #[derive(Debug, Default)]
-pub struct ReservedPorts(Mutex<BTreeMap<AllocId, Vec<u16>>>);
+pub struct ReservedPorts(Mutex<BTreeMap<AllocId, Reservation>>);
+
+#[derive(Debug, Default)]
+struct Reservation {
+    ports: Vec<u16>,
+    /// The job's share of the dynamic ports. A restored allocation keeps its ports even without it.
+    permit: Option<Permit>,
+}
 
 impl ReservedPorts {
     /// Chooses the ports that `kept` lacks, and replaces the allocation's reservation with the result.
     fn assign(
         &self,
         id: AllocId,
-        requested: &BTreeMap<String, Port>,
+        spec: &Spec,
         kept: BTreeMap<String, u16>,
-    ) -> Result<BTreeMap<String, u16>, NoFreePortError> {
-        let mut reserved = self.lock();
+        pool: &Pool,
+    ) -> Result<BTreeMap<String, u16>, String> {
+        let (mut reserved, requested) = (self.lock(), &spec.group.ports);
+        let dynamic = || requested.iter().filter(|(_, port)| port.number.is_none());
+        let own = reserved.entry(id).or_default();
+        if own.permit.is_none() && dynamic().next().is_some() {
+            match pool.try_acquire(&Owner::Job(spec.job_key()), dynamic().count()) {
+                Ok(permit) => own.permit = Some(permit),
+                Err(_) if dynamic().all(|(name, _)| kept.contains_key(name)) => {}
+                Err(exhausted) => return Err(exhausted.to_string()),
+            }
+        }
         let is_free =
-            |port| !reserved.values().any(|ports| ports.contains(&port)) && sockets::is_unused(port);
+            |port| !reserved.values().any(|it| it.ports.contains(&port)) && sockets::is_unused(port);
         // A random start keeps two agents on one host apart, and makes the reuse of a freed port unlikely.
-        let chosen = ports::choose(requested, kept, random_u64(), is_free)?;
-        reserved.insert(id, chosen.values().copied().collect());
+        let chosen =
+            ports::choose(requested, kept, random_u64(), is_free).map_err(|error| error.to_string())?;
+        reserved.entry(id).or_default().ports = chosen.values().copied().collect();
         Ok(chosen)
     }
 
     fn is_reserved_by_other(&self, id: AllocId, port: u16) -> bool {
-        self.lock().iter().any(|(other, ports)| *other != id && ports.contains(&port))
+        self.lock().iter().any(|(other, reserved)| *other != id && reserved.ports.contains(&port))
     }
 
     pub(super) fn release(&self, id: AllocId) {
         self.lock().remove(&id);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocId, Vec<u16>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocId, Reservation>> {
         // Every update under the lock is atomic, so poisoning can be ignored.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -89,7 +109,8 @@ fn node_address(shared: &Shared) -> Option<IpAddr> {
 
 /// Fails if a program outside the agent's tasks holds a static port of an allocation that is on hold. Stopping the
 /// predecessor would not free that port.
-pub(super) async fn check_on_hold(shared: &Shared, id: AllocId, group: &Group) -> Result<(), PrepareFailure> {
+pub(super) async fn check_on_hold(shared: &Shared, id: AllocId, spec: &Spec) -> Result<(), PrepareFailure> {
+    let group = &spec.group;
     let tasks = || group.tasks.iter().filter(|(_, task)| task.lifecycle != Lifecycle::Poststop);
     for (name, &port) in &group.ports {
         let Some(number) = port.number.filter(|number| !shared.ports.is_reserved_by_other(id, *number))
@@ -103,7 +124,7 @@ pub(super) async fn check_on_hold(shared: &Shared, id: AllocId, group: &Group) -
         let is_published = container.is_some_and(|container| container.network.publishes());
         let default = if is_published { Some(Ipv4Addr::UNSPECIFIED.into()) } else { node_address(shared) };
         let find = move || Some(sockets::listener(port.address.or(default), number, port.protocol)?.holder());
-        let Ok(Some(holder)) = shared.tasks.run_blocking(find).await else { continue };
+        let Ok(Some(holder)) = shared.tasks.run_for(spec.job_key(), find).await else { continue };
         // A task may listen on a port that it does not declare, and `docker-proxy` can outlast an allocation.
         let driver = &shared.tasks.driver;
         let attempts = driver.list().await.unwrap_or_default();
@@ -129,8 +150,9 @@ impl Alloc {
     }
 
     /// Returns whether a port has changed.
-    fn assign_ports(&mut self, kept: BTreeMap<String, u16>) -> Result<bool, NoFreePortError> {
-        let ports = self.shared.ports.assign(self.record.id, &self.spec.group.ports, kept)?;
+    fn assign_ports(&mut self, kept: BTreeMap<String, u16>) -> Result<bool, String> {
+        let ports =
+            self.shared.ports.assign(self.record.id, &self.spec, kept, &self.shared.tasks.limits.ports)?;
         let is_changed = ports != self.spec.ports;
         if is_changed {
             self.record.spec.ports = ports;
@@ -174,7 +196,7 @@ impl Alloc {
             tracing::info!(alloc = %self.record.id, name, number, "dynamic port is in use; choosing another one");
             kept.remove(name);
         }
-        if self.assign_ports(kept).map_err(|error| start_failure(error.to_string()))? {
+        if self.assign_ports(kept).map_err(start_failure)? {
             self.save().await;
             self.report();
         }
@@ -195,7 +217,7 @@ impl Alloc {
                 is_foreign.then(|| Conflict { name: name.clone(), number, is_static, holder: Some(holder) })
             })
         };
-        let found = self.shared.tasks.run_blocking(find).await.ok().flatten();
+        let found = self.shared.tasks.run_for(self.spec.job_key(), find).await.ok().flatten();
         found.map_or(Ok(()), |conflict| Err(conflict.reason()))
     }
 
@@ -228,23 +250,44 @@ impl Alloc {
             }
             conflicts
         };
-        self.shared.tasks.run_blocking(find).await.unwrap_or_default()
+        self.shared.tasks.run_for(self.spec.job_key(), find).await.unwrap_or_default()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proto::model::JobType;
+
     use super::*;
+
+    fn spec(job: &str) -> Spec {
+        let mut spec = Spec { job: job.into(), ..client_core::testing::spec(JobType::Service, &["web"]) };
+        spec.group.ports.insert("http".to_owned(), Port::DYNAMIC);
+        spec
+    }
 
     #[test]
     fn ports_that_are_reserved_but_not_bound_are_skipped() {
-        let reserved = ReservedPorts::default();
-        let requested = BTreeMap::from([("http".to_owned(), Port::DYNAMIC)]);
-        reserved.lock().insert(AllocId(1), ports::DYNAMIC.collect());
-        assert_eq!(reserved.assign(AllocId(2), &requested, BTreeMap::new()), Err(NoFreePortError));
+        let (reserved, pool) = (ReservedPorts::default(), Pool::new("dynamic ports", 4));
+        let assign = || reserved.assign(AllocId(2), &spec("web"), BTreeMap::new(), &pool);
+        reserved.lock().insert(AllocId(1), Reservation { ports: ports::DYNAMIC.collect(), permit: None });
+        assert_eq!(assign(), Err(ports::NoFreePortError.to_string()));
         reserved.release(AllocId(1));
-        let port = reserved.assign(AllocId(2), &requested, BTreeMap::new()).expect("a port is free")["http"];
+        let port = assign().expect("a port is free")["http"];
         assert!(reserved.is_reserved_by_other(AllocId(3), port));
         assert!(!reserved.is_reserved_by_other(AllocId(2), port));
+    }
+
+    #[test]
+    fn job_gets_only_its_share_of_ports_and_keeps_restored_ones() {
+        let (reserved, pool) = (ReservedPorts::default(), Pool::new("dynamic ports", 2));
+        let assign = |id, job, kept| reserved.assign(AllocId(id), &spec(job), kept, &pool);
+        assign(1, "greedy", BTreeMap::new()).expect("the first port is within the share");
+        let error = assign(2, "greedy", BTreeMap::new()).expect_err("the share is used");
+        assert!(error.starts_with("the limit on dynamic ports is reached"), "{error}");
+        let restored = BTreeMap::from([("http".to_owned(), 20_000)]);
+        assert_eq!(assign(3, "greedy", restored.clone()), Ok(restored));
+        reserved.release(AllocId(1));
+        assign(2, "greedy", BTreeMap::new()).expect("the share is free again");
     }
 }

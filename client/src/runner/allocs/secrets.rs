@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use client_core::assignments::{Action, Secrets};
 use client_core::task_machine::TaskEvent;
+use pool::{Owner, Permit};
 use proto::ids::AllocId;
 use proto::model::ExitReason;
 
@@ -18,6 +19,8 @@ use crate::store::secrets;
 #[derive(Default)]
 pub(super) struct ReceivedSecrets {
     by_alloc: BTreeMap<AllocId, Secrets>,
+    /// Each allocation's part of the limit on the size of secrets.
+    permits: BTreeMap<AllocId, Permit>,
     /// Whether the last sweep left no directory.
     is_clean: bool,
 }
@@ -41,16 +44,37 @@ impl Manager {
         mut secrets: BTreeMap<AllocId, Secrets>,
         actions: &[Action],
     ) {
-        let mut starting = BTreeSet::new();
+        let mut starting = BTreeMap::new();
         for action in actions {
             match action {
-                Action::Start(id, _) if self.shutdown.is_none() => starting.extend([*id]),
+                Action::Start(id, spec) if self.shutdown.is_none() => {
+                    starting.extend([(*id, spec.job_key())])
+                }
                 Action::KeepConflicting(id) => drop(secrets.remove(id)),
                 _ => {}
             }
         }
+        for (id, secrets) in &mut secrets {
+            let job = starting.get(id).cloned().or_else(|| Some(self.allocs.get(id)?.view().spec.job_key()));
+            if let Some(job) = job {
+                self.limit_secrets(*id, &Owner::Job(job), secrets);
+            }
+        }
         self.secrets.by_alloc.extend(secrets);
-        self.sync_secrets(starting).await;
+        self.sync_secrets(starting.into_keys().collect()).await;
+    }
+
+    /// Replaces the values with errors if they exceed the job's share, because all jobs use one tmpfs.
+    fn limit_secrets(&mut self, id: AllocId, owner: &Owner, secrets: &mut Secrets) {
+        self.secrets.permits.remove(&id);
+        let bytes: usize = secrets.values.0.values().map(|value| value.len()).sum();
+        match self.shared.tasks.limits.secrets.try_acquire(owner, bytes.div_ceil(1024)) {
+            Ok(permit) => self.secrets.permits.extend([(id, permit)]),
+            Err(exhausted) => {
+                let names = std::mem::take(&mut secrets.values.0).into_keys();
+                secrets.errors.extend(names.map(|name| (name, exhausted.to_string())));
+            }
+        }
     }
 
     /// Brings the stored secrets in line with the allocations, and with those in `live` that are about to start.
@@ -63,6 +87,7 @@ impl Manager {
         let running = self.allocs.iter().filter(|(_, handle)| !handle.view().status.state.is_terminal());
         live.extend(running.map(|(id, _)| *id));
         self.secrets.by_alloc.retain(|id, _| live.contains(id));
+        self.secrets.permits.retain(|id, _| live.contains(id));
         let (store, all) = (self.shared.tasks.store.clone(), self.secrets.by_alloc.clone());
         let sync = move || {
             let errors: Vec<_> =

@@ -54,8 +54,9 @@ impl Alloc {
             return;
         }
         let dir = TaskDirs::new(&self.shared.tasks.store.alloc_dir(self.record.id), name).task;
-        let target = Target::new(attempt_id(self.record.id, name, task.attempt), task.pid, dir)
-            .with_environment(TaskEnvironment::new(&self.shared.tasks, &self.spec));
+        let target =
+            Target::new(self.spec.job_key(), attempt_id(self.record.id, name, task.attempt), task.pid, dir)
+                .with_environment(TaskEnvironment::new(&self.shared.tasks, &self.spec));
         let conditions = self.shared.tasks.conditions.of_task(self.record.id, name);
         let watcher = TemplateWatcher {
             // This is the name of the registry's own condition, so that an outage of Consul is one alert.
@@ -159,7 +160,7 @@ impl TemplateWatcher {
                 }
                 io::Result::Ok(is_changed.then_some((last, file)))
             };
-            match self.shared.tasks.run_blocking(sync).await? {
+            match self.shared.tasks.run_for(self.spec.job_key(), sync).await? {
                 Ok(None) => {}
                 Err(error) if restarts => return Err(error),
                 // A file that cannot be written must not hold up the other templates.
@@ -186,7 +187,7 @@ impl TemplateWatcher {
             }));
         }
         let record = move || updated.iter().try_for_each(|(last, file)| last.set(&file.content));
-        self.shared.tasks.run_blocking(record).await?.and(written)
+        self.shared.tasks.run_for(self.spec.job_key(), record).await?.and(written)
     }
 
     async fn notify_task(&self, on_change: &OnChange) -> Result<(), String> {

@@ -1,6 +1,6 @@
 //! Executes health checks. [`client_core::checks`] schedules them and interprets the results.
 //!
-//! Checks are futures. Only script checks occupy a thread, and few of them run concurrently.
+//! Checks are futures. Only script checks occupy a thread. Each check waits for its job's share of a pool.
 
 mod grpc;
 mod http;
@@ -10,28 +10,31 @@ mod ttl;
 use std::future::Future;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use client_core::checks::OVERDUE_AFTER;
 use executor::logs::redact::Redactor;
+use pool::{Exhausted, Owner};
+use proto::ids::JobKey;
 use proto::model::{Check, Probe};
 use proto::time::BootTime;
 use proto::units::show_duration;
 use tokio::net::TcpStream;
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use self::script::Background;
 use crate::clock::Clock;
 use crate::drivers::{AttemptId, Driver, Health, Reply};
+use crate::node::limits::Limits;
 use crate::runner::tasks::environment::TaskEnvironment;
 
-/// Maximum number of concurrent network and Docker checks.
-const MAX_CONCURRENT_CHECKS: usize = 256;
+/// How long a script counts as starting. A script that takes longer probably waits and needs no CPU.
+const SCRIPT_START_TIME: Duration = Duration::from_millis(500);
 
-/// Maximum number of concurrent script checks. Each one uses a thread and a process.
-const MAX_CONCURRENT_SCRIPTS: usize = 16;
+/// Time for Docker or the executor to start a check and report its result, in addition to the check's timeout.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Maximum number of bytes read from a check's output or response.
 const CHECK_OUTPUT_BYTES: usize = 4 << 10;
@@ -45,10 +48,10 @@ pub enum CheckOutcome {
     Passed,
     /// The check failed. The message names the check and the cause.
     Failed(String),
-    /// No result is available, because Docker is unavailable or has not run the check yet.
-    Unknown,
-    /// The check failed within its start period. The message names the check and the cause.
-    Starting(String),
+    /// The check could not run, or its result is unavailable. The message names the check and the cause.
+    Unknown(String),
+    /// The check is within its start period. Once it has failed, the message names the check and the cause.
+    Starting(Option<String>),
 }
 
 /// Runs health checks and limits their concurrency across the agent.
@@ -56,14 +59,14 @@ pub enum CheckOutcome {
 pub struct CheckRunner {
     driver: Arc<dyn Driver>,
     clock: Clock,
-    calls: Arc<Semaphore>,
-    scripts: Arc<Semaphore>,
+    limits: Limits,
 }
 
 /// The attempt that a check runs against.
 #[derive(Debug)]
 pub struct Target {
     pub id: AttemptId,
+    owner: Owner,
     /// PID of the main process.
     pub pid: u32,
     /// The task directory.
@@ -72,8 +75,6 @@ pub struct Target {
     environment: Option<TaskEnvironment>,
     /// A pidfd of the main process, opened by the first script check.
     pidfd: OnceCell<OwnedFd>,
-    /// Whether Docker provided no result for the last script check.
-    is_script_skipped: AtomicBool,
     heartbeat: ttl::Heartbeat,
     redactor: OnceLock<Redactor>,
 }
@@ -83,9 +84,9 @@ pub type Address = (String, u16);
 
 impl Target {
     #[must_use]
-    pub fn new(id: AttemptId, pid: u32, dir: PathBuf) -> Self {
-        let (pidfd, is_script_skipped, heartbeat, redactor) = Default::default();
-        Self { id, pid, dir, environment: None, pidfd, is_script_skipped, heartbeat, redactor }
+    pub fn new(job: JobKey, id: AttemptId, pid: u32, dir: PathBuf) -> Self {
+        let (pidfd, heartbeat, redactor) = Default::default();
+        Self { id, owner: Owner::Job(job), pid, dir, environment: None, pidfd, heartbeat, redactor }
     }
 
     /// Returns the redactor for the attempt's secrets.
@@ -103,44 +104,70 @@ impl Target {
 impl CheckRunner {
     /// Creates a runner for the tasks of `driver`.
     #[must_use]
-    pub fn new(driver: Arc<dyn Driver>, clock: Clock) -> Self {
-        let (calls, scripts) =
-            (Semaphore::new(MAX_CONCURRENT_CHECKS), Semaphore::new(MAX_CONCURRENT_SCRIPTS));
-        Self { driver, clock, calls: Arc::new(calls), scripts: Arc::new(scripts) }
+    pub fn new(driver: Arc<dyn Driver>, clock: Clock, limits: Limits) -> Self {
+        Self { driver, clock, limits }
     }
 
-    /// Runs a check once a concurrency slot is free. Returns its start time and its outcome. The check fails
-    /// if it exceeds its `timeout`.
+    /// Runs a check once its job's share allows it. Returns its start time and its outcome. The check fails if it
+    /// exceeds its `timeout`, and its outcome is unknown if it cannot start within [`OVERDUE_AFTER`].
     pub async fn run_once(
         &self,
         target: &Target,
         check: &Check,
         address: Option<Address>,
     ) -> (BootTime, CheckOutcome) {
-        let permits = if matches!(check.probe, Probe::Script(_)) { &self.scripts } else { &self.calls };
-        // The semaphore is never closed, so acquiring cannot fail.
-        let permit = permits.acquire().await;
-        let started_at = self.clock.boot();
-        let outcome = self.run_probe(target, check, address).await;
-        drop(permit);
+        let limited = self.run_limited(target, check, address).await;
+        let (started_at, outcome) = limited
+            .unwrap_or_else(|exhausted| (self.clock.boot(), CheckOutcome::Unknown(exhausted.to_string())));
         let with_name =
             |message: String| sanitize(&format!("{}: {}", check.probe, target.redactor().text(&message)));
         let outcome = match outcome {
             CheckOutcome::Failed(message) => CheckOutcome::Failed(with_name(message)),
-            CheckOutcome::Starting(message) => CheckOutcome::Starting(with_name(message)),
-            CheckOutcome::Passed | CheckOutcome::Unknown => outcome,
+            CheckOutcome::Unknown(message) => CheckOutcome::Unknown(with_name(message)),
+            CheckOutcome::Starting(message) => CheckOutcome::Starting(message.map(with_name)),
+            CheckOutcome::Passed => outcome,
         };
         (started_at, outcome)
     }
 
-    /// Runs a command in a task's context once a concurrency slot is free, and waits for it to exit.
+    async fn run_limited(
+        &self,
+        target: &Target,
+        check: &Check,
+        address: Option<Address>,
+    ) -> Result<(BootTime, CheckOutcome), Exhausted> {
+        let (pool, starts) = match check.probe {
+            Probe::Script(_) => (&self.limits.scripts, Some(&self.limits.script_starts)),
+            Probe::Docker => (&self.limits.docker_checks, None),
+            Probe::Http(_) | Probe::Tcp | Probe::Grpc(_) | Probe::Ttl(_) => {
+                (&self.limits.network_checks, None)
+            }
+        };
+        let _permit = pool.acquire_within(&target.owner, 1, OVERDUE_AFTER).await?;
+        let starting = match starts {
+            Some(starts) => Some(starts.acquire_within(&target.owner, 1, OVERDUE_AFTER).await?),
+            None => None,
+        };
+        let started_at = self.clock.boot();
+        let limit = check.timeout.saturating_add(DRIVER_TIMEOUT);
+        let mut probe = std::pin::pin!(timeout(limit, self.run_probe(target, check, address)));
+        let early = timeout(SCRIPT_START_TIME, &mut probe).await;
+        drop(starting);
+        let outcome = match early {
+            Ok(outcome) => outcome,
+            Err(_) => probe.await,
+        };
+        let silent = |_| CheckOutcome::Unknown("Docker or the executor is not responding".into());
+        Ok((started_at, outcome.unwrap_or_else(silent)))
+    }
+
+    /// Runs a command in a task's context once its job's share allows it, and waits for it to exit.
     ///
     /// # Errors
     /// The inner error means that the command could not start, timed out or failed, and includes its last line of
     /// output. The outer error means that Docker has not provided a result.
     pub async fn run(&self, target: &Target, argv: Vec<String>, limit: Duration) -> Reply<(), String> {
-        // The semaphore is never closed, so acquiring cannot fail.
-        let _permit = self.scripts.acquire().await;
+        let _permit = self.limits.scripts.acquire(&target.owner, 1).await;
         let result = script::run(&*self.driver, target, argv, Background::Keep, limit).await?;
         Ok(result.map_err(|message| sanitize(&message)))
     }
@@ -160,14 +187,10 @@ impl CheckRunner {
                 with_timeout(limit, connect).await
             }
             (Probe::Script(argv), _) => {
-                let reply = script::run(&*self.driver, target, argv.clone(), Background::Kill, limit).await;
-                let was_skipped = target.is_script_skipped.swap(reply.is_err(), Ordering::Relaxed);
-                if let (Err(error), false) = (&reply, was_skipped) {
-                    tracing::warn!(attempt = %target.id, %error, "script check keeps its last result");
+                match script::run(&*self.driver, target, argv.clone(), Background::Kill, limit).await {
+                    Ok(result) => result.map_or_else(CheckOutcome::Failed, |()| CheckOutcome::Passed),
+                    Err(error) => CheckOutcome::Unknown(format!("Docker is unavailable: {}", error.message)),
                 }
-                reply.map_or(CheckOutcome::Unknown, |it| {
-                    it.map_or_else(CheckOutcome::Failed, |()| CheckOutcome::Passed)
-                })
             }
             (Probe::Docker, _) => match self.driver.health(target.id.clone()).await {
                 Ok(Ok(Health::Healthy)) => CheckOutcome::Passed,
@@ -175,8 +198,11 @@ impl CheckRunner {
                 Ok(Ok(Health::None)) => {
                     CheckOutcome::Failed("no health check is defined in the image or the job".into())
                 }
-                Ok(Ok(Health::Starting(message))) if !message.is_empty() => CheckOutcome::Starting(message),
-                Ok(Ok(Health::Starting(_)) | Err(_)) | Err(_) => CheckOutcome::Unknown,
+                Ok(Ok(Health::Starting(message))) => {
+                    CheckOutcome::Starting(Some(message).filter(|message| !message.is_empty()))
+                }
+                Ok(Err(refused)) => CheckOutcome::Unknown(refused.message),
+                Err(error) => CheckOutcome::Unknown(error.message),
             },
             (Probe::Ttl(ttl), _) => target.heartbeat.check(&target.dir, *ttl, self.clock),
             // Job validation ensures that a service with a network check has a port.

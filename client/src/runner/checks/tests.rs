@@ -6,11 +6,16 @@ use super::*;
 use crate::drivers::testing::mock::Mock;
 
 fn runner() -> CheckRunner {
-    CheckRunner::new(Arc::new(Mock::default()), Clock::System)
+    CheckRunner::new(Arc::new(Mock::default()), Clock::System, Limits::default())
 }
 
 fn target() -> Target {
-    Target::new(AttemptId { alloc: 1, task: "web".into(), attempt: 1 }, 0, std::env::temp_dir())
+    Target::new(
+        JobKey::new("default", "web"),
+        AttemptId { alloc: 1, task: "web".into(), attempt: 1 },
+        0,
+        std::env::temp_dir(),
+    )
 }
 
 async fn run_check(probe: Probe, port: u16) -> CheckOutcome {
@@ -92,8 +97,9 @@ async fn tcp_check_passes_if_port_accepts_connections() {
 async fn docker_check_is_unknown_while_driver_is_unavailable() {
     let mock = Mock::default();
     mock.set_unavailable(true);
-    let runner = CheckRunner::new(Arc::new(mock), Clock::System);
-    assert_eq!(runner.run_once(&target(), &Check::new(Probe::Docker), None).await.1, CheckOutcome::Unknown);
+    let runner = CheckRunner::new(Arc::new(mock), Clock::System, Limits::default());
+    let (_, outcome) = runner.run_once(&target(), &Check::new(Probe::Docker), None).await;
+    assert!(matches!(outcome, CheckOutcome::Unknown(_)), "{outcome:?}");
 }
 
 #[test]
@@ -143,7 +149,7 @@ async fn grpc_check_reports_service_status() {
 async fn ttl_check_passes_while_file_is_fresh() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let id = AttemptId { alloc: 1, task: "web".into(), attempt: 1 };
-    let target = Target::new(id, 0, dir.path().to_owned());
+    let target = Target::new(JobKey::new("default", "web"), id, 0, dir.path().to_owned());
     let check = Check::new(Probe::Ttl(Duration::from_secs(60)));
     let ask = || async { runner().run_once(&target, &check, None).await.1 };
     assert_eq!(

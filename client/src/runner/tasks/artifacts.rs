@@ -51,7 +51,7 @@ pub async fn install(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Res
         return Ok(true);
     }
     let (own_spec, name) = (spec.clone(), id.task.clone());
-    let installations = with_node(context, alloc, spec.namespace.clone(), move |node, root| {
+    let installations = with_node(context, alloc, spec.job_key(), move |node, root| {
         prepare(alloc, &own_spec, &name, node, root).map_err(|error| error.reason())
     });
     for installation in installations.await? {
@@ -61,12 +61,12 @@ pub async fn install(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Res
             |error: &str| condition.set(Some(Problem::overdue(format!("{error}; retrying"), REPORT_DELAY)));
         if let Err(reason) = context.artifacts.install(&installation, on_retry).await {
             // The task has never started, so its directory has only artifacts.
-            remove_dirs(context, alloc, &id.task).await;
+            remove_dirs(context, spec, alloc, &id.task).await;
             return Err(reason);
         }
     }
     let mounts = binds(task, &dirs);
-    with_node(context, alloc, spec.namespace.clone(), move |_, _| {
+    with_node(context, alloc, spec.job_key(), move |_, _| {
         // Docker would follow a link as root.
         let written = match mounts.iter().any(|bind| bind.source.is_symlink()) {
             true => Err(io::Error::other("an artifact was replaced by a link")),
@@ -82,15 +82,17 @@ pub async fn remove(context: &Context, spec: &Spec, alloc: AllocId) {
     for (name, task) in &spec.group.tasks {
         if !task.artifacts.is_empty() {
             let _installing = context.artifacts.lock(&format!("{alloc}/{name}")).await;
-            remove_dirs(context, alloc, name).await;
+            remove_dirs(context, spec, alloc, name).await;
         }
     }
 }
 
-async fn remove_dirs(context: &Context, alloc: AllocId, task: &str) {
+async fn remove_dirs(context: &Context, spec: &Spec, alloc: AllocId, task: &str) {
     let dirs = TaskDirs::new(&context.store.alloc_dir(alloc), task);
     if let Ok(Err(error)) = context
-        .run_blocking(move || remove_unless_mounted(&dirs.artifacts).and(remove_unless_mounted(&dirs.task)))
+        .run_for(spec.job_key(), move || {
+            remove_unless_mounted(&dirs.artifacts).and(remove_unless_mounted(&dirs.task))
+        })
         .await
     {
         tracing::warn!(%alloc, task, %error, "cannot remove the task's artifacts");
@@ -144,7 +146,7 @@ fn prepare(
         }
         installations.push(Installation {
             task: (alloc, name.to_owned()),
-            namespace: spec.namespace.clone(),
+            job: spec.job_key(),
             headers: artifact.headers.iter().map(header).collect::<Result<_, _>>()?,
             artifact,
             dir,

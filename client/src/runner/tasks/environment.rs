@@ -50,7 +50,7 @@ impl TaskEnvironment {
     /// If the task could not start now.
     pub async fn argv(&self, id: &AttemptId) -> Result<Vec<String>, ExitReason> {
         let (alloc, id, spec) = (AllocId(id.alloc), id.clone(), self.spec.clone());
-        with_node(&self.context, alloc, spec.namespace.clone(), move |node_settings, dir| {
+        with_node(&self.context, alloc, spec.job_key(), move |node_settings, dir| {
             let start = resolve(alloc, &spec, &id.task, id.attempt, node_settings, dir);
             let start = start.map_err(|error| error.reason())?;
             Ok([start.program.name().to_owned()].into_iter().chain(start.args).collect())
@@ -61,7 +61,7 @@ impl TaskEnvironment {
     /// Returns the environment that the task would get if it started now, or `None` if it could not start.
     pub async fn rebuild(&self, id: &AttemptId) -> Option<Vec<(String, String)>> {
         let (alloc, task, spec) = (AllocId(id.alloc), id.task.clone(), self.spec.clone());
-        let env = with_node(&self.context, alloc, spec.namespace.clone(), move |node_settings, dir| {
+        let env = with_node(&self.context, alloc, spec.job_key(), move |node_settings, dir| {
             with_task_context(alloc, &spec, &task, node_settings, dir, |mut task| {
                 task.env.extend(task.secrets.environment()?);
                 Ok(task.env)

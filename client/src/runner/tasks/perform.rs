@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use client_core::spec::Spec;
 use client_core::task_machine::{AttemptExit, TaskEvent};
-use proto::ids::AllocId;
+use pool::Owner;
+use proto::ids::{AllocId, JobKey};
 use proto::model::ExitReason;
 use proto::time::{BootTime, Timestamp};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -28,12 +29,9 @@ use crate::drivers::{
     AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, ExitCause, Exited, Program, StartSpec,
     Unavailable,
 };
+use crate::node::limits::Limits;
 use crate::node::problems::{Conditions, Problem};
 use crate::store::allocs::AllocStore;
-
-/// Maximum number of concurrent blocking disk operations. Bounds the thread count when many allocations
-/// arrive at once.
-const MAX_DISK_OPS: usize = 32;
 
 /// Dependencies shared by all tasks of the agent.
 pub struct Context {
@@ -48,8 +46,7 @@ pub struct Context {
     pub artifacts: Cache,
     /// Consul lookups for templates.
     pub lookup: Resolver,
-    /// Limits concurrent blocking work to `MAX_DISK_OPS`.
-    pub disk: Semaphore,
+    pub limits: Limits,
     /// Reports problems to the user.
     pub conditions: Conditions,
     /// The allocations whose secrets this agent process has received, even if it could not store them.
@@ -68,10 +65,11 @@ impl Context {
         settings: watch::Receiver<Arc<NodeSettings>>,
         tracker: TaskTracker,
         lookup: Resolver,
+        limits: Limits,
     ) -> Self {
-        let (disk, conditions) = (Semaphore::new(MAX_DISK_OPS), driver.conditions());
+        let conditions = driver.conditions();
         let (secrets_received, one_offs, cleanups) = Default::default();
-        let artifacts = Cache::new(store.root().with_file_name("artifacts"));
+        let artifacts = Cache::new(store.root().with_file_name("artifacts"), limits.artifacts.clone());
         Self {
             driver,
             store,
@@ -79,7 +77,7 @@ impl Context {
             tracker,
             artifacts,
             lookup,
-            disk,
+            limits,
             conditions,
             secrets_received,
             one_offs,
@@ -87,7 +85,7 @@ impl Context {
         }
     }
 
-    /// Runs blocking disk I/O on another thread, with limited concurrency.
+    /// Runs the agent's own blocking I/O on another thread. For the work of a job, use [`Self::run_for`].
     ///
     /// # Errors
     /// If `work` panics.
@@ -95,11 +93,25 @@ impl Context {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, JoinError> {
-        // The semaphore is never closed, so acquiring cannot fail.
-        let permit = self.disk.acquire().await;
-        let outcome = self.tracker.spawn_blocking(work).await;
-        drop(permit);
-        outcome
+        self.tracker.spawn_blocking(work).await
+    }
+
+    /// Runs blocking I/O on another thread, once the job's share of the disk operations allows it.
+    ///
+    /// # Errors
+    /// If `work` panics.
+    pub async fn run_for<T: Send + 'static>(
+        &self,
+        job: JobKey,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
+        let permit = self.limits.disk.acquire(&Owner::Job(job), 1).await;
+        // The thread holds the permit, because it continues if the caller is canceled.
+        self.run_blocking(move || {
+            let _permit = permit;
+            work()
+        })
+        .await
     }
 }
 
@@ -123,7 +135,7 @@ pub async fn start(
             () = cancel.cancelled() => return find(&context, &id).await,
         }
         let (spec, task) = (spec.clone(), id.task.clone());
-        let refreshed = with_node(&context, AllocId(id.alloc), spec.namespace.clone(), move |_, dir| {
+        let refreshed = with_node(&context, AllocId(id.alloc), spec.job_key(), move |_, dir| {
             TaskSecrets::load(&spec, dir, &task).refresh().map_err(|error| error.reason())
         });
         if let Err(reason) = refreshed.await {
@@ -131,7 +143,7 @@ pub async fn start(
         }
     }
     let slow_steps = async {
-        let has_waited = cleanup::wait_for_space(&context).await;
+        let has_waited = cleanup::wait_for_space(&context, spec.job_key()).await;
         let has_waited = artifacts::install(&context, &spec, &id).await? || has_waited;
         Ok(one_off::wait_for_volumes(&context, &spec, AllocId(id.alloc), &id.task).await || has_waited)
     };
@@ -159,7 +171,7 @@ pub async fn start(
     let prepared = match rendered {
         Ok(rendered) => {
             let (alloc, task) = (AllocId(id.alloc), id.task.clone());
-            with_node(&context, alloc, spec.namespace.clone(), move |node_settings, dir| {
+            with_node(&context, alloc, spec.job_key(), move |node_settings, dir| {
                 let start = prepare(alloc, &spec, &task, attempt, node_settings, dir, &rendered.files);
                 start.map(Box::new).map_err(|error| error.reason())
             })
@@ -211,18 +223,18 @@ async fn request_start(context: &Context, start: &StartSpec, cancel: &Cancellati
     }
 }
 
-/// Runs blocking work with the node's settings for a namespace, and with the allocation's directory.
+/// Runs blocking work with the node's settings for a job, and with the allocation's directory.
 pub(super) async fn with_node<T: Send + 'static>(
     context: &Context,
     alloc: AllocId,
-    namespace: String,
+    job: JobKey,
     work: impl FnOnce(&NodeSettings, &Path) -> Result<T, ExitReason> + Send + 'static,
 ) -> Result<T, ExitReason> {
-    let mut node_settings = context.settings.borrow().for_namespace(&namespace);
+    let mut node_settings = context.settings.borrow().for_namespace(&job.namespace);
     node_settings.volumes.protected.extend(context.driver.container_root());
     let dir = context.store.alloc_dir(alloc);
     // The work depends on the job, so a panic must not stop the agent: the job would stop the next agent too.
-    let result = context.run_blocking(move || proto::panic::contain(|| work(&node_settings, &dir))).await;
+    let result = context.run_for(job, move || proto::panic::contain(|| work(&node_settings, &dir))).await;
     result.ok().flatten().unwrap_or_else(|| {
         let message = "internal error; see the agent's log".to_owned();
         Err(ExitReason::StartFailed { step: "prepare".into(), errno: 0, message, job_fault: false })

@@ -52,8 +52,7 @@ async fn prepare_task(
     let Some(settings) = spec.group.tasks[&id.task].container() else {
         let Some(start) = start else { return Ok(()) };
         let spec = spec.clone();
-        let namespace = spec.namespace.clone();
-        return with_node(context, AllocId(id.alloc), namespace, move |node, root| {
+        return with_node(context, AllocId(id.alloc), spec.job_key(), move |node, root| {
             check_process(&spec, &start, node, root)
         })
         .await;
@@ -85,7 +84,7 @@ async fn resolve_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> R
     templates::render_all(context, spec, id).await?;
     let (spec, name) = (spec.clone(), id.task.clone());
     let alloc = AllocId(id.alloc);
-    with_node(context, alloc, spec.namespace.clone(), move |node_settings, root| {
+    with_node(context, alloc, spec.job_key(), move |node_settings, root| {
         prepare::resolve(alloc, &spec, &name, 0, node_settings, root).map_err(|error| error.reason())
     })
     .await

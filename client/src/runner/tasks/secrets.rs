@@ -249,7 +249,8 @@ pub async fn wait_until_received(context: &Context, spec: &Spec, alloc: AllocId,
     if !spec.group.has_secrets() || received.borrow().contains(&alloc) {
         return;
     }
-    let is_stored = context.run_blocking(move || find(&dir).is_some_and(|root| root.join(RECEIVED).exists()));
+    let is_stored =
+        context.run_for(spec.job_key(), move || find(&dir).is_some_and(|root| root.join(RECEIVED).exists()));
     if !is_stored.await.unwrap_or(true) {
         let waiting = context.conditions.of_task(alloc, task).scoped("missing secrets");
         waiting.set(Some(Problem::new(

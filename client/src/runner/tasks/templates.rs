@@ -8,9 +8,10 @@ use std::time::Duration;
 use client_core::spec::Spec;
 use futures::future::select_all;
 use jobspec::template::{self, Lookup, LookupResults};
+use pool::Owner;
 use proto::ids::AllocId;
 use proto::model::{ExitReason, TaskFile};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::node_settings::NodeSettings;
@@ -22,13 +23,9 @@ use crate::drivers::{AttemptId, UserIds};
 /// How long a task start waits for the data that its templates need.
 const TEMPLATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum number of different lookups of a task, and the maximum size of a name or key. Each lookup is a request that
-/// stays open in Consul.
+/// Maximum number of different lookups of a task, and the maximum size of a name or key.
 const MAX_LOOKUPS: usize = 500;
 const LOOKUP_BYTES: usize = 1024;
-
-/// Renderings wait here and not on a blocking thread, so slow templates do not delay tasks that have none.
-static RENDERINGS: Semaphore = Semaphore::const_new(jobspec::sandbox::MAX_CHILDREN);
 
 /// The reason why templates cannot be rendered.
 pub enum RenderError {
@@ -100,16 +97,18 @@ pub async fn render_all(
     if spec.group.tasks.get(&id.task).is_none_or(|task| task.templates.is_empty()) {
         return Ok(result);
     }
+    let owner = Owner::Job(spec.job_key());
     loop {
         let queued_at = Instant::now();
-        let permit = RENDERINGS.acquire().await;
+        // Renderings wait here and not on a blocking thread, so slow templates do not delay tasks that have none.
+        let permit = context.limits.renderings.acquire(&owner, 1).await;
         until += queued_at.elapsed();
         let watches = result.watched.iter_mut();
         let lookups = watches
             .filter_map(|(need, state)| Some((need.clone(), state.borrow_and_update().value.clone()?)));
         let (lookups, spec, id) = (lookups.collect::<LookupResults>(), spec.clone(), id.clone());
         let RenderPass { files, user, needs } =
-            with_node(context, AllocId(id.alloc), spec.namespace.clone(), move |node_settings, dir| {
+            with_node(context, AllocId(id.alloc), spec.job_key(), move |node_settings, dir| {
                 render(&spec, &id, node_settings, dir, &lookups).map_err(|error| error.reason())
             })
             .await
@@ -137,7 +136,7 @@ pub async fn render_all(
                 Some(state) => state,
                 None => context
                     .lookup
-                    .subscribe(&need)
+                    .subscribe(&need, &owner)
                     .map_err(|error| RenderError::Other(failed(error.to_string())))?,
             };
             let state = result.watched.entry(need.clone()).or_insert(state);

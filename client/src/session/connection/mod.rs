@@ -14,7 +14,7 @@ use proto::wire::v1::agent_message::Kind as Up;
 use proto::wire::v1::server_message::Kind as Down;
 use proto::wire::v1::{self, ServerMessage};
 use proto::wire::{WIRE_VERSION, agent};
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -47,9 +47,6 @@ const DUPLICATE_RETRY: Duration = Duration::from_secs(2);
 /// Capacity of the queue of server messages. Applying them writes to disk; heartbeat acknowledgements are
 /// delayed only when the queue is full.
 const APPLY_QUEUE: usize = 16;
-
-/// Maximum number of concurrent log streams. Each one uses a connection.
-const LOG_STREAMS_MAX: usize = 32;
 
 /// Minimum heartbeat interval that a server can request.
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
@@ -302,7 +299,6 @@ impl Session {
         due: &watch::Sender<Instant>,
     ) -> Result<(), Disconnect> {
         let (updates, messages) = mpsc::channel(APPLY_QUEUE);
-        let log_slots = Arc::new(Semaphore::new(LOG_STREAMS_MAX));
         let mut background = JoinSet::new();
         let mut fence = context.manager.fence();
         let schedule = watch::Sender::new(Schedule::new(self.timing.heartbeat, *fence.borrow_and_update()));
@@ -347,14 +343,17 @@ impl Session {
                 }
                 Some(Down::StatusAck(ack)) => context.outbox.acknowledge(ack.batch),
                 Some(Down::OpenLogs(request)) => {
-                    drop(background.spawn(serve_logs(context, server, &log_slots, request)))
+                    drop(background.spawn(serve_logs(context, server, self.uplink.clone(), request)))
                 }
                 Some(Down::OpenExec(request)) => {
                     // The command is not tied to this session. It has its own connection and survives a
                     // leader change.
-                    let (ops, dialer) = (context.ops.clone(), context.dialer.clone());
-                    let serve = exec::serve(ops, server.to_owned(), dialer, context.cancel.clone(), request);
-                    context.ops.tasks.tracker.spawn(serve);
+                    context.ops.tasks.tracker.spawn(serve_exec(
+                        context,
+                        server,
+                        self.uplink.clone(),
+                        request,
+                    ));
                 }
                 Some(Down::Request(request)) => rpc::serve(&context.ops, &self.uplink, request),
                 Some(Down::Redirect(redirect)) => return Err(Disconnect::Redirect(redirect.leader)),
@@ -371,22 +370,26 @@ impl Session {
     }
 }
 
-/// Returns the task that serves a log stream if one of `slots` is free.
 fn serve_logs(
     context: &SessionContext,
     server: &str,
-    slots: &Arc<Semaphore>,
+    uplink: Uplink,
     request: v1::OpenLogs,
 ) -> impl Future<Output = ()> + use<> {
-    let slot = slots.clone().try_acquire_owned();
-    let (allocs, dialer) = (context.allocs.clone(), context.dialer.clone());
-    let serve = logs::serve(context.manager.clone(), allocs, server.to_owned(), dialer, request);
-    async move {
-        match slot {
-            Ok(_slot) => serve.await,
-            Err(_) => tracing::warn!("too many concurrent log streams; ignoring the request"),
-        }
-    }
+    let (ticket, dialer) = (request.ticket, context.dialer.clone());
+    let serve = logs::serve(context.ops.clone(), context.allocs.clone(), server.to_owned(), dialer, request);
+    rpc::serve_connection(uplink, ticket, serve)
+}
+
+fn serve_exec(
+    context: &SessionContext,
+    server: &str,
+    uplink: Uplink,
+    request: v1::OpenExec,
+) -> impl Future<Output = ()> + use<> {
+    let (ticket, dialer) = (request.ticket, context.dialer.clone());
+    let serve = exec::serve(context.ops.clone(), server.to_owned(), dialer, context.cancel.clone(), request);
+    rpc::serve_connection(uplink, ticket, serve)
 }
 
 fn remember_servers(context: &SessionContext, servers: Vec<String>) {

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 use super::dial::Dialer;
-use super::task_ops::{TaskOps, error_to_wire, not_running};
+use super::task_ops::{TaskOps, admit, error_to_wire, not_running};
 use crate::async_fd::register;
 use crate::drivers::docker::exec::{ExecProcess, ExecRequest};
 use crate::drivers::{AttemptId, AttemptInfo, AttemptState};
@@ -57,36 +57,27 @@ type OutputSender = mpsc::Sender<ExecUp>;
 
 /// Serves one exec request: connects to the server, runs the command, and sends its exit status. `cancel`
 /// terminates the command when the agent stops.
+///
+/// # Errors
+/// If the requester has too many commands, or the connection cannot be opened.
 pub(super) async fn serve(
     ops: Arc<TaskOps>,
     server: String,
     dialer: Dialer,
     cancel: CancellationToken,
     request: OpenExec,
-) {
-    let slot = ops.execs.clone().try_acquire_owned();
-    let mut client = match dialer.dial(&server).await {
-        Ok(client) => client,
-        Err(error) => return tracing::warn!(%error, "cannot connect to the server for an exec request"),
-    };
+) -> Result<(), Error> {
+    let _permit = admit(&ops.tasks.limits.execs, request.requester.as_ref())?;
+    let mut client = dialer.dial(&server).await?;
     let (up, queue) = mpsc::channel(EXEC_QUEUE);
     // The queue is empty, so this cannot fail.
     let _ = up.try_send(ExecUp { kind: Some(exec_up::Kind::Ticket(request.ticket)) });
-    let mut down = match client.exec(dialer.request(ReceiverStream::new(queue))).await {
-        Ok(down) => down.into_inner(),
-        Err(status) => return tracing::debug!(%status, "exec request is no longer wanted"),
-    };
-    let end = match slot {
-        Ok(_slot) => tokio::select! {
-            end = run(&ops, request, &mut down, &up) => end.unwrap_or_else(|failure| failure),
-            () = up.closed() => return,
-            () = cancel.cancelled() => aborted("the agent on its node is shutting down"),
-        },
-        Err(_) => not_started(
-            0,
-            Error::new(Kind::Unavailable, "too many concurrent exec commands on this node")
-                .hint("try again after one has finished"),
-        ),
+    let down = client.exec(dialer.request(ReceiverStream::new(queue))).await;
+    let mut down = down.map_err(|status| Error::new(Kind::Unavailable, status.message()))?.into_inner();
+    let end = tokio::select! {
+        end = run(&ops, request, &mut down, &up) => end.unwrap_or_else(|failure| failure),
+        () = up.closed() => return Ok(()),
+        () = cancel.cancelled() => aborted("the agent on its node is shutting down"),
     };
     let send_exit = async {
         send(&up, exec_output::Kind::End(ExecEnd { kind: Some(end) })).await;
@@ -97,6 +88,7 @@ pub(super) async fn serve(
     if timeout(EXIT_SEND_TIMEOUT, send_exit).await.is_err() {
         tracing::debug!("timed out sending the exit status of a command");
     }
+    Ok(())
 }
 
 /// Returns whether the server still reads the output.

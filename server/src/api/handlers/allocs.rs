@@ -32,7 +32,7 @@ pub fn alloc_status(
 impl Handler for GetAlloc {
     async fn handle(self, Call { context, cluster, caller, .. }: Call<'_>) -> Result<AllocView, Error> {
         let view = alloc_status(cluster, caller, &self.namespace, &self.id)?;
-        Ok(add_usage(&context.hub, view).await)
+        Ok(add_usage(&context.hub, caller, view).await)
     }
 }
 

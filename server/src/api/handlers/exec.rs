@@ -42,8 +42,9 @@ pub async fn exec(
         .audit(caller, "exec", target.describe(&cluster.snapshot(), &format!("{:?}", command.argv)))
         .await?;
     let (alloc_id, command) = (target.alloc.0, Some(command));
-    hub.open_exec(target.node, v1::OpenExec { alloc_id, task: target.task, command, ..Default::default() })
-        .await
+    let requester = Some(caller.requester());
+    let request = v1::OpenExec { alloc_id, task: target.task, command, requester, ..Default::default() };
+    hub.open_exec(target.node, request).await
 }
 
 fn check(command: &v1::ExecCommand) -> Result<(), Error> {

@@ -112,7 +112,8 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
             local_only: lookup.registry.is_none(),
         });
         let kind = agent_request::Kind::Digests(v1::ReadDigests { images: requested.collect() });
-        let request = AgentRequest { alloc: AllocId(0), request: RequestId::default(), kind };
+        let requester = call.caller.requester();
+        let request = AgentRequest { alloc: AllocId(0), request: RequestId::default(), kind, requester };
         let response =
             tokio::time::timeout(remaining, call.context.hub.call(node, &request, remaining)).await;
         for (tag, lookup) in open {

@@ -215,6 +215,6 @@ impl Handler for GetJob {
         caller.job_key(&self.namespace, &self.name)?;
         wait_for(cluster, self.revision, self.wait).await;
         let status = job_status(cluster, caller, &self.namespace, &self.name)?;
-        Ok(add_progress(cluster, &context.hub, status).await)
+        Ok(add_progress(cluster, &context.hub, caller, status).await)
     }
 }

@@ -56,7 +56,14 @@ pub(super) async fn start(
         busy_volumes: placed.busy_volumes,
         has_kept_volumes: placed.has_kept_volumes,
     };
-    let request = v1::OpenExec { ticket: 0, alloc_id, task, command: Some(command), one_off: Some(one_off) };
+    let request = v1::OpenExec {
+        ticket: 0,
+        alloc_id,
+        task,
+        command: Some(command),
+        one_off: Some(one_off),
+        requester: Some(caller.requester()),
+    };
     hub.open_exec(placed.node, request).await
 }
 

@@ -39,8 +39,12 @@ impl Handler for SetService {
         cluster.audit(caller, "service set", target.describe(&state, &format!("service {name}"))).await?;
         let ServiceOverlay { tags, meta } = overlay.clone();
         let payload = v1::SetService { task: target.task.clone(), service: name.clone(), tags, meta };
-        let agent_request =
-            AgentRequest { alloc: target.alloc, request, kind: agent_request::Kind::SetService(payload) };
+        let agent_request = AgentRequest {
+            alloc: target.alloc,
+            request,
+            kind: agent_request::Kind::SetService(payload),
+            requester: caller.requester(),
+        };
         context.hub.call(target.node, &agent_request, SIGNAL_TIMEOUT).await?;
         let ServiceOverlay { tags, meta } = overlay;
         Ok(ServiceView { alloc: target.alloc, task: target.task, service: name, tags, meta })

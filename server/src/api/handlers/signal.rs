@@ -63,8 +63,12 @@ impl Handler for Signal {
         cluster.audit(caller, "signal", target.describe(&cluster.snapshot(), &signals::show(number))).await?;
         let payload =
             proto::wire::v1::SendSignal { task: target.task.clone(), signal: number.unsigned_abs() };
-        let agent_request =
-            AgentRequest { alloc: target.alloc, request, kind: agent_request::Kind::Signal(payload) };
+        let agent_request = AgentRequest {
+            alloc: target.alloc,
+            request,
+            kind: agent_request::Kind::Signal(payload),
+            requester: caller.requester(),
+        };
         context.hub.call(target.node, &agent_request, SIGNAL_TIMEOUT).await?;
         Ok(SignalResult { alloc: target.alloc, task: target.task, signal: signals::show(number) })
     }

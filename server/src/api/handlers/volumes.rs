@@ -91,7 +91,8 @@ impl Handler for RemoveVolume {
         let target = format!("{name} on {}", node_name(&cluster.snapshot(), node));
         cluster.audit(caller, "volume rm", target).await?;
         let kind = agent_request::Kind::RemoveVolume(name);
-        context.hub.call(node, &AgentRequest { alloc: AllocId(0), request, kind }, REMOVE_TIMEOUT).await?;
+        let request = AgentRequest { alloc: AllocId(0), request, kind, requester: caller.requester() };
+        context.hub.call(node, &request, REMOVE_TIMEOUT).await?;
         Ok(node_name(&cluster.snapshot(), node).into_owned())
     }
 }

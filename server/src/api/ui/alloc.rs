@@ -46,7 +46,7 @@ impl Source for Alloc {
         let events = events.filter(|event| event.subject.alloc == Some(alloc.id)).collect();
         let before = self.measured.as_ref().map(|(at, _)| *at);
         if !alloc.state.is_terminal() && before.is_none_or(|at| at.elapsed() >= SAMPLE_INTERVAL) {
-            let measured = handlers::add_usage(&context.hub, alloc.clone()).await;
+            let measured = handlers::add_usage(&context.hub, caller, alloc.clone()).await;
             self.usage.record(before.map(|at| at.elapsed()).unwrap_or_default(), &measured.tasks);
             self.measured = Some((Instant::now(), measured));
         }

@@ -417,6 +417,7 @@ async fn logs_arrive_on_a_reverse_connection() {
         tail: Some(3),
         last: Some(Duration::from_secs(60)),
         since: None,
+        requester: v1::Requester::default(),
     };
     let (hub, node) = (fixture.server.hub().clone(), agent.identity.id);
     let reading = tokio::spawn(async move { hub.open_logs(node, spec).await });
@@ -454,6 +455,7 @@ async fn output_of_a_node_that_is_not_connected_is_unavailable() {
         tail: None,
         last: None,
         since: None,
+        requester: v1::Requester::default(),
     };
     let error = fixture.server.hub().open_logs(NodeId(1), spec).await.expect_err("the node is not connected");
     assert_eq!(error.kind, proto::error::Kind::Unavailable);

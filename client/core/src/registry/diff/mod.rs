@@ -55,7 +55,7 @@ pub fn difference(
     now: BootTime,
 ) -> Plan {
     let obsolete = registered.iter().filter(|(id, existing)| existing.is_ours && !desired.contains_key(*id));
-    let removals = obsolete.map(|(id, _)| Step::Remove(id.clone())).collect();
+    let removals = obsolete.map(|(id, _)| Step::Remove(id.clone()));
     let (mut bad, mut new, mut good, mut wake_at) = (Vec::new(), Vec::new(), Vec::new(), None);
     for (id, entry) in desired {
         let waits = entry.health.iter().filter_map(|health| match health {
@@ -78,8 +78,23 @@ pub fn difference(
             if passes { good.push(step) } else { bad.push(step) }
         }
     }
-    let steps = [removals, bad, new, good].into_iter().flatten().collect();
-    Plan { steps, wake_at }
+    let writes = interleave_jobs(desired, [bad, new, good].into_iter().flatten());
+    Plan { steps: removals.chain(writes).collect(), wake_at }
+}
+
+/// Orders the steps so that the jobs take turns, and a job with many services does not delay another job.
+fn interleave_jobs(desired: &BTreeMap<String, Arc<Entry>>, steps: impl Iterator<Item = Step>) -> Vec<Step> {
+    let mut counts = BTreeMap::new();
+    let with_turn = |step: Step| {
+        let meta = desired.get(step.id()).map(|entry| &entry.service.meta);
+        let turn: &mut usize =
+            counts.entry(meta.map(|it| (it.get(super::NAMESPACE), it.get(super::JOB)))).or_default();
+        *turn += 1;
+        (*turn, step)
+    };
+    let mut steps: Vec<(usize, Step)> = steps.map(with_turn).collect();
+    steps.sort_by_key(|(turn, _)| *turn);
+    steps.into_iter().map(|(_, step)| step).collect()
 }
 
 impl CheckHealth {

@@ -143,3 +143,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn jobs_take_turns() {
+    let of_job = |id: &str| {
+        let mut entry = (*entry(id, "web", &[])).clone();
+        entry.service.meta.insert(crate::registry::JOB.into(), id[..1].into());
+        Arc::new(entry)
+    };
+    let steps = difference(&all(&["a1", "a2", "a3", "b1"].map(of_job)), &BTreeMap::new(), NOW).steps;
+    assert_eq!(steps.iter().map(Step::id).collect::<Vec<_>>(), ["a1", "b1", "a2", "a3"]);
+}

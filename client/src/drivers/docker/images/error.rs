@@ -72,7 +72,10 @@ impl ImageError {
 
     /// Returns the error for a pull that made no progress for `after`.
     pub fn stalled(after: Duration) -> Self {
-        Self::Transient(format!("no progress for {}", proto::units::show_duration(after)))
+        Self::Transient(format!(
+            "the registry is slow, or other pulls use up Docker's `max-concurrent-downloads`: no progress for {}",
+            proto::units::show_duration(after)
+        ))
     }
 
     /// Adds the image name and any credentials error to the message.

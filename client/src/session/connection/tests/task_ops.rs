@@ -8,7 +8,7 @@ use crate::runner::tasks::perform::attempt_id;
 
 fn sigwinch_request(number: u64, request: &'static [u8], alloc_id: u64) -> Down {
     let kind = Some(agent_request::Kind::Signal(v1::SendSignal { task: "web".into(), signal: 28 }));
-    Down::Request(v1::AgentRequest { number, request_id: request.into(), alloc_id, kind })
+    Down::Request(v1::AgentRequest { number, request_id: request.into(), alloc_id, kind, requester: None })
 }
 
 /// Reads the next response, skipping other messages.
@@ -67,8 +67,13 @@ async fn exec_start_failure_is_reported_on_its_connection() {
     let mut fixture = fixture().await;
     let (peer, _) = fixture.server.registered(1, 10).await;
     let command = v1::ExecCommand { argv: vec!["true".into()], ..Default::default() };
-    let open =
-        v1::OpenExec { ticket: 42, alloc_id: 99, task: "web".into(), command: Some(command), one_off: None };
+    let open = v1::OpenExec {
+        ticket: 42,
+        alloc_id: 99,
+        task: "web".into(),
+        command: Some(command),
+        ..Default::default()
+    };
     peer.send(Down::OpenExec(open)).await;
     let (mut up, _down) =
         with_timeout(fixture.server.execs.recv(), "a command").await.expect("server is running");

@@ -14,10 +14,10 @@ impl LogSources for Hub {
     fn open(&self, request: SourceRequest) -> BoxFuture<'static, Result<LineStream, Error>> {
         let hub = self.clone();
         async move {
-            let SourceRequest { node, alloc, task, streams, follow, range, since } = request;
+            let SourceRequest { node, alloc, task, streams, follow, range, since, requester } = request;
             let LogRange { tail, last } = range;
             let (both, stderr) = (streams == Streams::Both, streams == Streams::Stderr);
-            let spec = LogsSpec { alloc, task, both, stderr, follow, tail, last, since };
+            let spec = LogsSpec { alloc, task, both, stderr, follow, tail, last, since, requester };
             let messages = ReceiverStream::new(hub.open_logs(node, spec).await?);
             Ok(messages.flat_map(|message| stream::iter(lines(message))).boxed())
         }

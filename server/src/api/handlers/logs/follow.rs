@@ -124,7 +124,10 @@ impl Follow {
             }
             // Do not follow a terminal allocation, because its stream would never end.
             let (range, since) = cursor.resume(before.map(|before| before.elapsed()));
-            let request = SourceRequest { since, ..source.request(range, !source.has_ended) };
+            let request = SourceRequest {
+                since,
+                ..source.request(self.reader.requester.clone(), range, !source.has_ended)
+            };
             let (origin, name, node) = (source.origin(&state), source.name(), source.node);
             let batcher = Batcher::new(self.reader.sender.clone(), self.reader.query.timestamps);
             let sources = self.reader.sources.clone();

@@ -17,8 +17,8 @@ use super::select::Source;
 use super::unreadable::Unreadable;
 use super::{LineStream, Lines, LogChunk, LogRange, LogReader, SourceRequest};
 
-/// Maximum tasks whose logs are merged at once. An agent allows 32 log connections in total.
-const LOG_MERGED: usize = 24;
+/// Maximum tasks whose logs are merged at once. Each needs a connection from an agent.
+const LOG_MERGED: usize = 100;
 
 /// Sends the stored output, followed by notices about output that could not be read.
 pub(super) async fn read(reader: LogReader) {
@@ -28,7 +28,7 @@ pub(super) async fn read(reader: LogReader) {
         reader.notify_omitted(found.omitted).await;
     }
     let planned = |source: &Source<'_>| PlannedSource {
-        request: source.request(LogRange::of(&reader.query), false),
+        request: source.request(reader.requester.clone(), LogRange::of(&reader.query), false),
         origin: source.origin(&state),
         name: source.name(),
         superseded: source.superseded,

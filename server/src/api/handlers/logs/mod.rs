@@ -25,6 +25,7 @@ use proto::api::streams::Logs;
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, NodeId};
 use proto::time::Timestamp;
+use proto::wire::v1::Requester;
 use server_core::state::State;
 use tokio::sync::mpsc::Sender;
 use tokio_stream::wrappers::ReceiverStream;
@@ -77,6 +78,7 @@ pub struct SourceRequest {
     pub range: LogRange,
     /// Only output written at or after this time, by the node's clock.
     pub since: Option<Timestamp>,
+    pub requester: Requester,
 }
 
 /// Lines from one stream that share a timestamp.
@@ -98,7 +100,7 @@ pub trait LogSources: Send + Sync + 'static {
     /// Opens the output of one task.
     ///
     /// # Errors
-    /// If the node is not connected or too many streams are open.
+    /// `unavailable` if the node is not connected, or `refused` if a limit on log streams is reached.
     fn open(&self, request: SourceRequest) -> BoxFuture<'static, Result<LineStream, Error>>;
 }
 
@@ -169,6 +171,7 @@ pub fn logs(
     let reader = LogReader {
         cluster: cluster.clone(),
         sources: sources.clone(),
+        requester: caller.requester(),
         target,
         runs,
         query,
@@ -183,6 +186,7 @@ pub fn logs(
 struct LogReader {
     cluster: Cluster,
     sources: Arc<dyn LogSources>,
+    requester: Requester,
     target: Target,
     /// Present if the target is a job with runs.
     runs: Option<runs::RunSelector>,

@@ -6,6 +6,7 @@ use proto::api::streams::Logs;
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, StopReason};
+use proto::wire::v1::Requester;
 use server_core::state::{Alloc, State};
 use server_core::{format, health};
 
@@ -38,9 +39,18 @@ impl Source<'_> {
         proto::names::alloc_name(&self.job.name, self.group, self.index)
     }
 
-    pub(super) fn request(&self, range: LogRange, follow: bool) -> SourceRequest {
+    pub(super) fn request(&self, requester: Requester, range: LogRange, follow: bool) -> SourceRequest {
         let (task, streams) = (self.task.to_owned(), self.streams);
-        SourceRequest { node: self.node, alloc: self.alloc, task, streams, follow, range, since: None }
+        SourceRequest {
+            node: self.node,
+            alloc: self.alloc,
+            task,
+            streams,
+            follow,
+            range,
+            since: None,
+            requester,
+        }
     }
 
     /// Returns an empty chunk that identifies this source.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::error::Error;
+use proto::error::{Error, Kind};
 use proto::ids::NodeId;
 use proto::model::Liveness;
 use proto::time::Timestamp;
@@ -23,6 +23,8 @@ pub(super) struct Unreadable {
 struct Affected {
     names: BTreeSet<String>,
     missing: bool,
+    /// Whether the cause is a limit, and not the node.
+    is_refused: bool,
 }
 
 impl Unreadable {
@@ -32,6 +34,7 @@ impl Unreadable {
         let named = self.nodes.entry((node, error.message.clone())).or_default();
         named.names.insert(name);
         named.missing |= !superseded;
+        named.is_refused = error.kind == Kind::Refused;
     }
 
     /// Returns the notices, each with a flag for whether requested output is missing.
@@ -46,17 +49,14 @@ impl Unreadable {
             let all = by_reason.entry(reason).or_default();
             all.names.extend(named.names);
             all.missing |= named.missing;
+            all.is_refused = named.is_refused;
         }
         by_reason
             .into_iter()
-            .map(|(reason, Affected { names, missing })| {
-                (
-                    format!(
-                        "{reason}: the output of {} cannot be read until the node is available again",
-                        list(&names)
-                    ),
-                    missing,
-                )
+            .map(|(reason, Affected { names, missing, is_refused })| {
+                let until =
+                    if is_refused { "other log streams have ended" } else { "the node is available again" };
+                (format!("{reason}: the output of {} cannot be read until {until}", list(&names)), missing)
             })
             .collect()
     }
@@ -72,8 +72,6 @@ fn list(names: &BTreeSet<String>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use proto::error::Kind;
-
     use super::*;
     use crate::testing::World;
 
