@@ -6,9 +6,10 @@ const RETRY_MS = 500;
 
 const failing = new Set();
 
-function setOffline(stream, isOffline) {
+function setOffline(stream, isOffline, reason = "") {
   failing[isOffline ? "add" : "delete"](stream);
   document.getElementById("offline").hidden = failing.size === 0;
+  document.getElementById("offline-reason").textContent = reason && `Reason: ${reason}.`;
 }
 
 // Calls `receive` with the JSON of each event from `url()`, and reconnects until the returned function is called.
@@ -21,10 +22,10 @@ export function follow(url, receive) {
         failures = 0;
         setOffline(stream, false);
       };
-      await read(url(), stream.signal, connected, receive).catch(({ name }) => {
+      await read(url(), stream.signal, connected, receive).catch(({ name, cause }) => {
         // One failure is normal when the leader changes or the user leaves the page.
         failures += name === "TimeoutError" ? 2 : 1;
-        setOffline(stream, failures > 1 && !stream.signal.aborted);
+        setOffline(stream, failures > 1 && !stream.signal.aborted, cause?.kind && cause.message);
       });
       await new Promise((resolve) => setTimeout(resolve, RETRY_MS * Math.min(failures, 4) + 100));
     }
@@ -47,7 +48,10 @@ async function read(url, stopped, connected, receive) {
   const response = await fetch(url, { headers: { Accept: "text/event-stream" }, signal, cache: "no-store" });
   // The session has ended, and the server has redirected the request to the login page.
   if (response.redirected) return location.assign(`${response.url}&ended`);
-  if (!response.headers.get("content-type")?.startsWith("text/event-stream")) throw new Error(response.status);
+  if (!response.headers.get("content-type")?.startsWith("text/event-stream")) {
+    // The cause is an API error, for example one that names a limit.
+    throw new Error(response.status, { cause: await response.json() });
+  }
   connected();
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   for (let rest = "", part; !(part = await reader.read()).done; ) {
