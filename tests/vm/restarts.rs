@@ -1,0 +1,100 @@
+//! Restarts of the daemons, of Docker and of the machine.
+
+use crate::job::{BOTH, IDLE, both, container, process};
+use crate::machine::Machine;
+use crate::minijob::assert_contains;
+
+const NO_RETRY: &str = "restart: {attempts: 0, on_exhausted: fail}";
+
+#[test]
+#[ignore = "needs the virtual machine of `tests/run --long vm`"]
+fn tasks_survive_restarts_of_the_agent_and_the_server() {
+    let machine = Machine::with_cluster();
+    machine.deploy(&both(IDLE, "resources: {memory: 32MiB, cpu_limit: 1}"));
+    let tasks = || BOTH.map(|job| machine.wait_task(job, 1)["pid"].clone());
+    let before = tasks();
+    for restart in [
+        "systemctl restart minijob-agent minijob-server",
+        "systemctl kill --kill-whom=main --signal=KILL minijob-agent minijob-server",
+        "systemctl stop minijob-agent; systemctl daemon-reload; systemctl start minijob-agent",
+    ] {
+        machine.run_ok(restart);
+        for job in BOTH {
+            machine.wait_for(&format!("minijob exec {job} -- true"));
+        }
+        assert_eq!(tasks(), before, "{restart}");
+    }
+    assert_eq!(machine.run_ok("systemctl --failed --quiet"), "");
+}
+
+#[test]
+#[ignore = "needs the virtual machine of `tests/run --long vm`"]
+fn services_return_in_order_after_a_reboot() {
+    let machine = start_shop();
+    machine.reboot();
+    expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted");
+}
+
+#[test]
+#[ignore = "needs the virtual machine of `tests/run --long vm`"]
+fn services_return_in_order_after_a_power_cut() {
+    let machine = start_shop();
+    machine.cut_power();
+    expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted");
+}
+
+#[test]
+#[ignore = "needs the virtual machine of `tests/run --long vm`"]
+fn containers_return_in_order_after_a_restart_of_docker() {
+    let machine = start_shop();
+    let worker = machine.wait_task("worker", 1);
+    machine.run_ok("systemctl restart docker");
+    expect_recovery(&machine, &["db", "api"], "Docker restarted");
+    assert_eq!(machine.wait_task("worker", 1)["pid"], worker["pid"]);
+}
+
+/// Runs a database that is slow to start, and a container and a process that fail for good if they start before it is ready. Also runs a
+/// batch container that has one retry.
+fn start_shop() -> Machine {
+    let machine = Machine::with_cluster();
+    machine.run_ok("printf %s hunter2 | minijob secret set password");
+    let listen = "trap exit TERM; sleep 10; httpd -f -h /etc & wait";
+    let service = "ports: {http: {static: 8001, to: 80}}\nservices: [{checks: [{http: /passwd, interval: 2s, timeout: 5s}]}]";
+    let connect = format!(
+        "test $PASSWORD = hunter2 && busybox wget -q -O - 10.0.0.1:8001/passwd || exit 1; echo connected; {IDLE}"
+    );
+    let dependent = format!(
+        "{NO_RETRY}\ndepends_on: {{job: db, condition: healthy}}\nsecrets: [{{name: password, env: PASSWORD}}]"
+    );
+    machine.deploy(&[
+        container("db", listen, &format!("{NO_RETRY}\n{service}")),
+        container("api", &connect, &dependent),
+        process("worker", &connect, &dependent),
+    ]);
+    machine.submit(&[container("report", IDLE, "type: batch\nrestart: {attempts: 1}")]);
+    machine.wait_task("report", 1);
+    for job in ["api", "worker"] {
+        machine.wait_log(job, "connected");
+    }
+    machine.record_notifications();
+    machine
+}
+
+fn expect_recovery(machine: &Machine, services: &[&str], cause: &str) {
+    for job in services {
+        assert_eq!(machine.wait_task(job, 2)["restart_attempt"], 1, "{job} uses no attempt");
+        machine.wait_json(&format!("status {job}"), |status| status["health"] == "healthy");
+        assert_contains(
+            &machine.run_ok(&format!("minijob events {job}")),
+            &format!("interrupted, because {cause}"),
+        );
+    }
+    assert_eq!(machine.wait_task("report", 2)["restart_attempt"], 2, "a batch task uses an attempt");
+    machine.wait_until("minijob alert history", |history| history.contains("s1"));
+    let notifications = machine.notifications();
+    assert_eq!(notifications.len(), 1, "{notifications:#?}");
+    for job in services {
+        let status = machine.json(&format!("status {job}"));
+        assert_eq!(status["health"], "healthy", "{status}");
+    }
+}
