@@ -21,7 +21,7 @@ pub struct Observed {
     pub resolved: BTreeMap<String, Resolved>,
     /// One-time notifications, such as a task start.
     pub one_shots: Vec<Condition>,
-    /// Jobs whose schedule can become held, or whose run can become overdue, without an event.
+    /// Jobs that can get a problem without an event, such as a held schedule or an overdue run.
     pub watched: BTreeSet<JobKey>,
 }
 
@@ -44,6 +44,14 @@ impl Observed {
     /// Evaluates one job.
     pub fn update_job(&mut self, state: &State, key: &JobKey, now: Timestamp) {
         let record = state.jobs.get(key);
+        let subject = subject_of_job(key);
+        // The job may have been stopped and started between two evaluations. The stop resolves its alert, and the
+        // next evaluation finds the problems since the start.
+        let mut earlier = state.alerts.open.range(..=record.map_or(0, |it| it.last_alert_before_start));
+        if earlier.any(|(_, alert)| alert.subject == subject) {
+            self.watched.insert(key.clone());
+            return self.record(subject, SubjectStatus::Resolved(Reason::Stopped), now);
+        }
         self.watched.remove(key);
         self.watched.extend(
             record
@@ -54,7 +62,7 @@ impl Observed {
         );
         let status =
             record.map_or(SubjectStatus::Resolved(Reason::Purged), |record| evaluate_job(state, record, now));
-        self.record(subject_of_job(key), status, now);
+        self.record(subject, status, now);
     }
 
     /// Evaluates all subjects other than jobs. `found` holds the findings that do not come from the state, such as unreachable servers.

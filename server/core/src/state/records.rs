@@ -72,6 +72,10 @@ pub struct JobRecord {
     pub steps_valid_from: Revision,
     /// The version whose failed deployment still needs the operator's attention.
     pub failed_version: Option<JobVersion>,
+    /// The ID of the cluster's latest alert when the job was last started. The job's alerts up to this one describe
+    /// the time before it was stopped or purged.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub last_alert_before_start: u64,
     /// The source of the latest submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Arc<proto::model::Origin>>,

@@ -160,6 +160,21 @@ fn restarted(task: &mut TaskStatus) {
 }
 
 #[test]
+fn stop_resolves_the_alert_even_if_the_job_fails_again_before_an_evaluation() {
+    let mut cluster = Cluster::new(1, job("web", 1), ONE_CHANNEL);
+    cluster.crash(cluster.slot(0), 1);
+    assert_eq!(cluster.take(), ["firing a task_failed"]);
+    let first = cluster.open().id;
+    cluster.world.apply(Kind::StopJob { key: key(), purge: false });
+    cluster.world.settle_healthy();
+    cluster.world.put(job("web", 1));
+    (0..3).for_each(|_| cluster.world.settle_healthy());
+    cluster.crash(cluster.slot(0), 2);
+    assert_eq!(cluster.take(), ["resolved a task_failed", "firing a task_failed"]);
+    assert_ne!(cluster.open().id, first);
+}
+
+#[test]
 fn later_failure_and_loss_of_the_last_copy_notify_despite_an_acknowledgment() {
     let mut cluster = Cluster::new(1, job("web", 3), ONE_CHANNEL);
     cluster.crash(cluster.slot(0), 1);

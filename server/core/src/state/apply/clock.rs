@@ -177,7 +177,7 @@ fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
         created_at, versions, groups, health, runs, exits, rebalance,
         key: _, stopped: _, purge: _, created: _, modified: _, live: _, terminal: _, filled: _, replacements: _,
         lost: _, volume_bindings: _, events: _, completion_recorded: _, steps_valid_from: _, failed_version: _, node: _,
-        origin: _,
+        origin: _, last_alert_before_start: _,
     } = job;
     visit(Record, created_at);
     versions.iter_mut().for_each(|version| visit_version(Arc::make_mut(version), visit));

@@ -164,6 +164,7 @@ impl State {
             completion_recorded: false,
             steps_valid_from: Default::default(),
             failed_version: None,
+            last_alert_before_start: self.alerts.last_alert_id,
             origin: None,
             runs: Default::default(),
             rebalance: Default::default(),
@@ -203,6 +204,9 @@ impl State {
         if let Some(record) = self.jobs.get_mut(&key) {
             (record.stopped, record.purge, record.completion_recorded) = (false, false, false);
             (record.modified, record.steps_valid_from) = (at, at);
+            if was_stopped {
+                record.last_alert_before_start = self.alerts.last_alert_id;
+            }
             match next {
                 Some(next) => {
                     self.dependents.replace(Some(&previous.job), Some(&next.job));
