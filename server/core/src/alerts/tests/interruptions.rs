@@ -135,6 +135,8 @@ fn interruption_and_the_wait_for_a_dependency_do_not_fail_a_deployment() {
     let mut cluster = Cluster::with_services();
     let mut next = job("web", 1);
     next.groups.values_mut().flat_map(|it| it.tasks.values_mut()).for_each(|it| it.resources.cpu_millis += 1);
+    // The deployment must still be running when the node reboots.
+    next.groups.values_mut().for_each(|it| it.update.min_healthy_time = Duration::from_secs(60));
     let old = cluster.slot(0);
     cluster.world.put(next);
     let status =
@@ -142,6 +144,7 @@ fn interruption_and_the_wait_for_a_dependency_do_not_fail_a_deployment() {
     while !cluster.world.live("web").iter().any(|id| *id != old && cluster.world.alloc(*id).has_started()) {
         cluster.world.settle_healthy();
     }
+    assert_eq!(status(&cluster), DeploymentStatus::Running);
     cluster.interrupt(&ExitReason::NodeRebooted);
     cluster.wait(400);
     cluster.world.settle();
