@@ -53,7 +53,7 @@ fn containers_return_in_order_after_a_restart_of_docker() {
     assert_eq!(machine.wait_task("worker", 1)["pid"], worker["pid"]);
 }
 
-/// Runs a database that is slow to start, and a container and a process that fail for good if they start before it is ready. Also runs a
+/// Runs a database that is slow to start, and a container and a process that fail permanently if they start before it is ready. Also runs a
 /// batch container that has one retry.
 fn start_shop() -> Machine {
     let machine = Machine::with_cluster();

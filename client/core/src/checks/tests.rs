@@ -213,13 +213,13 @@ fn overdue_check_is_reported_as_unknown_and_keeps_its_result() {
         let now = Now { boot: state.next_at, wall: Timestamp(0) };
         aggregate([state].into_iter(), None, now).expect("a result")
     };
-    let miss = |state: CheckState, at| state.miss(&tcp(), "no room".into(), at);
+    let miss = |state: CheckState, at| state.miss(&tcp(), "at limit".into(), at);
     let (passing, ..) = run(&tcp(), None, 60, |_| true);
     let due = passing.next_at;
     let late = miss(passing, due);
     assert!(reported(&late).is_passing(), "a short delay is normal");
     let overdue = miss(late, due.plus(OVERDUE_AFTER));
-    assert!(reported(&overdue).is_overdue() && reported(&overdue).message == "no room");
+    assert!(reported(&overdue).is_overdue() && reported(&overdue).message == "at limit");
     assert_eq!(overdue.status, CheckStatus::Passing, "registries keep the last result");
     assert!(reported(&overdue.record(&tcp(), None, None, due).0).is_passing());
 

@@ -76,7 +76,7 @@ impl Alloc {
         let TaskEvent::Exited(exit) = event else { return };
         let is_expected =
             exit.reason == ExitReason::Stopped || (exit.reason.is_success() && self.spec.kind.is_batch());
-        // Without a job UID, there are no servers, and `minijob supervise` stops its allocations for good.
+        // Without a job UID, there are no servers, and `minijob supervise` stops its allocations permanently.
         if !is_expected && self.spec.uid.is_some() && !self.record.flags.node_shutdown {
             self.record.flags.node_shutdown = host_shutdown::is_in_progress(SYSTEMD_TIMEOUT).await;
         }
