@@ -176,14 +176,25 @@ impl Agent {
             allocs: dir.allocs(),
             cancel: cancel.clone(),
         };
-        if let Some(membership) = membership {
-            let servers = needs.servers.clone();
-            tracker.spawn(cancel.clone().run_until_cancelled_owned(membership.run(move || servers.all())));
-        }
-        tracker.spawn(connection::run(needs, link_sender));
+        spawn_session(needs, membership, link_sender, &tracker);
         let (identity, settings) = (identity_sender, settings_sender);
         Ok(Handle { identity, settings, manager, outbox, services, link, cancel, tracker })
     }
+}
+
+/// Connects to the servers, and keeps the node's certificate current if it has one.
+fn spawn_session(
+    context: SessionContext,
+    membership: Option<Membership>,
+    link: watch::Sender<LinkStatus>,
+    tracker: &TaskTracker,
+) {
+    if let Some(membership) = membership {
+        let servers = context.servers.clone();
+        tracker
+            .spawn(context.cancel.clone().run_until_cancelled_owned(membership.run(move || servers.all())));
+    }
+    tracker.spawn(connection::run(context, link));
 }
 
 /// Returns the table of desired services, or `None` if no registry is configured.
