@@ -20,6 +20,7 @@ mod drain;
 mod enrollment;
 mod events;
 mod exit_series;
+mod group_state;
 pub mod images;
 mod interruption;
 mod invariants;
@@ -73,6 +74,7 @@ pub use enrollment::{AgentCredential, Certification, EnrolledAgent, EnrollmentCh
 pub(crate) use events::truncate_tail;
 pub use events::{EventLog, RecentEvents};
 pub use exit_series::{ExitHistory, ExitSeries};
+pub use group_state::{FailedSlot, GroupState, Restarting, Wait};
 pub use interruption::Interruption;
 pub use invariants::Violation;
 pub use job_uids::JobUids;
@@ -89,7 +91,7 @@ pub use plan::{
 pub use ports::Ports;
 pub use rebalance::{Move, Obstacle, Rebalance};
 pub use records::MIN_HEALTHY_TIME;
-pub use records::{Alloc, FailedSlot, GroupState, JobRecord, NodeRecord, Restarting, VersionRecord, Wait};
+pub use records::{Alloc, JobRecord, NodeRecord, VersionRecord};
 pub use reschedule_pause::ReschedulePause;
 pub use role::{Halt, Replacement, Role, RolloutReason};
 pub use run_problems::{RunProblem, RunProblems};
