@@ -165,8 +165,10 @@ fn stop_resolves_the_alert_even_if_the_job_fails_again_before_an_evaluation() {
     cluster.crash(cluster.slot(0), 1);
     assert_eq!(cluster.take(), ["firing a task_failed"]);
     let first = cluster.open().id;
+    let ended = cluster.status(cluster.slot(0), |task| task.phase = TaskPhase::Ended);
     cluster.world.apply(Kind::StopJob { key: key(), purge: false });
-    cluster.world.settle_healthy();
+    cluster.world.settle();
+    cluster.world.report(0, AllocStatus { state: AllocState::Stopped, ..ended });
     cluster.world.put(job("web", 1));
     (0..3).for_each(|_| cluster.world.settle_healthy());
     cluster.crash(cluster.slot(0), 2);
