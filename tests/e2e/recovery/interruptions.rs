@@ -102,7 +102,14 @@ fn services_return_in_order_after_a_reboot_with_one_notification() {
 fn docker_cluster(docker: &DockerDaemon) -> Cluster {
     docker.image(IMAGE, &json!({}));
     let mut cluster = Cluster::start_with_long_timeout(0);
-    cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
+    let dir = cluster.dir().join("notes");
+    let socket = docker.socket();
+    cluster.add_agent_with(&[
+        "--docker-socket",
+        socket.to_str().expect("valid UTF-8"),
+        "--allow-path",
+        dir.to_str().expect("valid UTF-8"),
+    ]);
     cluster.wait_for_nodes(1);
     cluster
 }
