@@ -12,8 +12,8 @@ use support::wait::{DEFAULT_TIMEOUT, until};
 
 use support::http;
 
-/// Maximum number of concurrent exec commands on a node.
-const MAX_CONCURRENT_EXECS: usize = 16;
+/// The share of one admin token: half of the node's 256 exec sessions and of the reserve of 32.
+const MAX_CONCURRENT_EXECS: usize = 144;
 
 #[test]
 fn signal_reaches_task_or_reports_why_not() {
@@ -252,7 +252,8 @@ fn concurrent_exec_commands_are_limited() {
     };
     let mut clients: Vec<Child> = (0..MAX_CONCURRENT_EXECS).map(start_client).collect();
     let refused = cluster.run(&["exec", "web", "--", "true"]);
-    assert!(refused.code == 4 && refused.stderr.contains("too many concurrent exec commands"), "{refused:?}");
+    let limit = "the limit on exec sessions per node is reached";
+    assert!(refused.code == 1 && refused.stderr.contains(limit), "{refused:?}");
     let mut one = clients.pop().expect("at least one client");
     process::signal(one.id(), Signal::SIGTERM);
     one.wait().expect("wait for exit");
