@@ -102,11 +102,14 @@ fn container_on_the_configured_socket_survives_power_loss_and_is_removed_by_down
     host.power_on();
     host.run_ok(START_DOCKERD);
     let status = until(LONG_TIMEOUT, "the container runs again", || match host.run("minijob status web") {
-        output if output.stdout.contains("2 of 4") && output.stdout.starts_with("web  healthy") => {
+        output
+            if output.stdout.contains("the node rebooted") && output.stdout.starts_with("web  healthy") =>
+        {
             Ok(output.stdout)
         }
         output => Err(format!("{output:?}")),
     });
+    assert!(status.contains("1 of 4"), "a reboot uses no restart attempt: {status}");
     assert!(!status.contains("exit code"), "the program did not exit by itself: {status}");
     assert_eq!(host.run_ok(&at("ps -q")).lines().count(), 1);
     host.run_ok("minijob down");
