@@ -1,6 +1,6 @@
 //! Job files that run the same shell script as a process or in a container.
 
-/// A script that does nothing, and exits at once when it is stopped. Process 1 of a container ignores signals that it does not handle.
+/// A script that does nothing, and exits at once when it is stopped.
 pub(crate) const IDLE: &str = "trap exit TERM; sleep 100000 & wait";
 
 /// The names of the jobs that [`both`] returns.

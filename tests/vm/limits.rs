@@ -18,7 +18,8 @@ fn limits_are_enforced_and_usage_is_reported() {
     let hold_memory = "dd if=/dev/zero bs=20M count=1 | sleep 100000";
     let script = format!("{hold_memory} & trap exit TERM; while :; do :; done");
     machine.deploy(&both(&script, "resources: {cpu: 50m, cpu_limit: 100m, memory: 64MiB, pids: 30}"));
-    for job in BOTH {
+    // A container also has an init process.
+    for (job, processes) in BOTH.into_iter().zip([3, 4]) {
         let status = machine.wait_json(&format!("alloc status {job}.0"), |alloc| {
             alloc["tasks"][0]["usage"]["memory_bytes"].as_u64() > Some(20 * MIB)
         });
@@ -27,7 +28,7 @@ fn limits_are_enforced_and_usage_is_reported() {
         assert!(usage["memory_bytes"].as_u64() < Some(32 * MIB), "{usage}");
         assert!(usage["memory_peak_bytes"].as_u64() > Some(20 * MIB), "{usage}");
         assert!(usage["cpu_ms"].as_u64() > Some(0), "{usage}");
-        assert_eq!(usage["processes"], 3, "{usage}");
+        assert_eq!(usage["processes"], processes, "{usage}");
 
         let limits = ["cpu.max", "memory.max", "pids.max"].map(|file| read_cgroup(&task["pid"], file));
         assert_eq!(machine.run_ok(&limits.join("\n")), format!("10000 100000\n{}\n30", 64 * MIB));
@@ -38,7 +39,7 @@ fn limits_are_enforced_and_usage_is_reported() {
     }
     let node = machine.wait_json("node status s1", |node| node.to_string().contains("\"usage\""));
     assert_contains(&node.to_string(), "\"total\"");
-    machine.run_ok("minijob stop --purge process container");
+    machine.run_ok("minijob stop --purge --wait process container");
 
     let once = "type: batch\nrestart: {attempts: 0}\nreschedule: {attempts: 0}\nresources: {memory: 16MiB}";
     machine.submit(&both("exec tail /dev/zero", once));

@@ -161,7 +161,8 @@ impl Drop for Machine {
         if std::thread::panicking() {
             let console = std::fs::read(self.dir.path().join("console.log")).unwrap_or_default();
             eprintln!("{}", String::from_utf8_lossy(&console));
-            let logs = self.run("journalctl -n 60 -u 'minijob-*' -u docker; minijob events --limit 40");
+            let logs = self
+                .run("journalctl -n 120 --no-hostname -u 'minijob-*' -u docker; minijob events --limit 40");
             eprintln!("{}{}", logs.stdout, logs.stderr);
         }
         self.qemu.kill().ok();

@@ -80,7 +80,7 @@ impl Machine {
     pub(crate) fn record_notifications(&self) {
         self.write(
             "/usr/local/bin/notify",
-            &format!("#!/bin/sh\ncat >>{NOTIFICATIONS}\nsync {NOTIFICATIONS}\n"),
+            &format!("#!/bin/sh\n{{ cat; echo; }} >>{NOTIFICATIONS}\nsync {NOTIFICATIONS}\n"),
         );
         self.run_ok("chmod +x /usr/local/bin/notify; minijob alert add command /usr/local/bin/notify");
         assert_eq!(self.notifications().len(), 1, "the test notification");

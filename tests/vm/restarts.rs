@@ -31,8 +31,14 @@ fn tasks_survive_restarts_of_the_agent_and_the_server() {
 #[ignore = "needs the virtual machine of `tests/run --long vm`"]
 fn services_return_in_order_after_a_reboot() {
     let machine = start_shop();
+    // This unit stops before the agent, and signals a task as the end of a login session would.
+    let pid = &machine.wait_task("api", 1)["pid"];
+    machine.run_ok(&format!(
+        "systemd-run --remain-after-exit -p After=minijob-agent.service -p 'ExecStop=/bin/sh -c \"kill {pid}; sleep 10\"' true"
+    ));
     machine.reboot();
     expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted");
+    assert_contains(&machine.run_ok("minijob logs worker"), "stopped before db");
 }
 
 #[test]
@@ -51,6 +57,17 @@ fn containers_return_in_order_after_a_restart_of_docker() {
     machine.run_ok("systemctl restart docker");
     expect_recovery(&machine, &["db", "api"], "Docker restarted");
     assert_eq!(machine.wait_task("worker", 1)["pid"], worker["pid"]);
+
+    // With `live-restore`, a restart interrupts nothing.
+    let containers = || ["db", "api"].map(|job| machine.wait_task(job, 2)["pid"].clone());
+    let before = containers();
+    machine.write("/etc/docker/daemon.json", r#"{"live-restore": true}"#);
+    machine.run_ok("systemctl reload docker");
+    machine.wait_until("docker info --format '{{.LiveRestoreEnabled}}'", |enabled| enabled == "true");
+    machine.run_ok("systemctl restart docker");
+    machine.wait_for("minijob exec api -- sh -c 'echo restored >/proc/1/fd/1'");
+    machine.wait_log("api", "restored");
+    assert_eq!(containers(), before);
 }
 
 /// Runs a database that is slow to start, and a container and a process that fail permanently if they start before it is ready. Also runs a
@@ -60,16 +77,16 @@ fn start_shop() -> Machine {
     machine.run_ok("printf %s hunter2 | minijob secret set password");
     let listen = "trap exit TERM; sleep 10; httpd -f -h /etc & wait";
     let service = "ports: {http: {static: 8001, to: 80}}\nservices: [{checks: [{http: /passwd, interval: 2s, timeout: 5s}]}]";
-    let connect = format!(
-        "test $PASSWORD = hunter2 && busybox wget -q -O - 10.0.0.1:8001/passwd || exit 1; echo connected; {IDLE}"
-    );
+    let connect = "query() { busybox wget -q -O /dev/null 10.0.0.1:8001/passwd; }
+                   test $PASSWORD = hunter2 && query || exit 1
+                   trap 'query && echo stopped before db; exit' TERM; echo connected; sleep 100000 & wait";
     let dependent = format!(
         "{NO_RETRY}\ndepends_on: {{job: db, condition: healthy}}\nsecrets: [{{name: password, env: PASSWORD}}]"
     );
     machine.deploy(&[
         container("db", listen, &format!("{NO_RETRY}\n{service}")),
-        container("api", &connect, &dependent),
-        process("worker", &connect, &dependent),
+        container("api", connect, &dependent),
+        process("worker", connect, &dependent),
     ]);
     machine.submit(&[container("report", IDLE, "type: batch\nrestart: {attempts: 1}")]);
     machine.wait_task("report", 1);
@@ -84,12 +101,11 @@ fn expect_recovery(machine: &Machine, services: &[&str], cause: &str) {
     for job in services {
         assert_eq!(machine.wait_task(job, 2)["restart_attempt"], 1, "{job} uses no attempt");
         machine.wait_json(&format!("status {job}"), |status| status["health"] == "healthy");
-        assert_contains(
-            &machine.run_ok(&format!("minijob events {job}")),
-            &format!("interrupted, because {cause}"),
-        );
     }
     assert_eq!(machine.wait_task("report", 2)["restart_attempt"], 2, "a batch task uses an attempt");
+    let events = machine.run_ok("minijob events");
+    let interrupted = events.matches(&format!("ended: interrupted, because {cause}")).count();
+    assert_eq!(interrupted, services.len() + 1, "{events}");
     machine.wait_until("minijob alert history", |history| history.contains("s1"));
     let notifications = machine.notifications();
     assert_eq!(notifications.len(), 1, "{notifications:#?}");
