@@ -33,3 +33,4 @@ pub mod systemd;
 pub mod task_machine;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod volume_claims;
