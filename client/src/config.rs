@@ -79,6 +79,12 @@ impl Config {
         installed.map(PathBuf::from).into_iter().chain(own.into_iter().flatten()).collect()
     }
 
+    /// Returns the file of the volume claims. An agent without root has none, because its processes can use Docker
+    /// whenever it can.
+    pub(crate) fn claims_file(&self) -> Option<PathBuf> {
+        nix::unistd::geteuid().is_root().then(|| self.data_dir.join("volume-claims"))
+    }
+
     /// Returns the default configuration: the host name as node name, no servers, and the loopback address.
     /// If the agent runs as root, each job runs with its own UID.
     #[must_use]

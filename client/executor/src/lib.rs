@@ -59,6 +59,7 @@ mod service;
 mod spawn;
 
 pub use cgroup::CgroupMode;
+pub use isolation::unix_sockets::deny_unix_sockets;
 pub use launch::{Config, Connector, EnsureError, ensure, shut_down};
 pub use process::reset_signals;
 pub use process::stdio_pipe;

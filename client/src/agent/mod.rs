@@ -34,6 +34,7 @@ use crate::runner::tasks::node_settings::NodeSettings;
 use crate::runner::tasks::perform::Context;
 use crate::runner::tasks::user::UserPolicy;
 use crate::runner::tasks::variables::{NodeVariables, inherited};
+use crate::runner::tasks::volumes::VolumePolicy;
 use crate::session::address::{AddressSource, NodeAddress};
 use crate::session::connection::{self, LinkStatus, SessionContext};
 use crate::session::dial::Dialer;
@@ -481,7 +482,8 @@ fn node_settings(config: &Config, identity: &NodeIdentity) -> NodeSettings {
             protected: config.protected_paths(),
             ..UserPolicy::new(config.default_user.clone())
         },
-        volumes: Default::default(),
+        volumes: VolumePolicy { claims_file: config.claims_file(), ..<_>::default() },
+        docker_socket: config.docker_socket.clone(),
         permissions: config.permissions.clone(),
         artifacts: config.artifacts,
     }

@@ -87,6 +87,8 @@ fn to_protocol_isolation(
         network: isolation.isolate.network,
         binds,
         task_dirs,
+        hidden: isolation.hidden.iter().map(|dir| dir.display().to_string()).collect(),
+        deny_unix_sockets: isolation.deny_unix_sockets,
     }
 }
 

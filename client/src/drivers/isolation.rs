@@ -20,6 +20,10 @@ pub struct Isolation {
     pub new_privileges: bool,
     /// The private namespaces of the attempt. Bind mounts imply a mount namespace.
     pub isolate: Isolate,
+    /// The directories of the node that a process does not see, except for its own directories and mounts.
+    pub hidden: Vec<PathBuf>,
+    /// Whether creating a Unix socket fails, except for a connected pair.
+    pub deny_unix_sockets: bool,
 }
 
 /// A resource limit (setrlimit(2)). `None` means unlimited.
@@ -112,6 +116,7 @@ impl Isolation {
             capabilities: requested.capabilities.as_ref().map(set).transpose()?,
             new_privileges: requested.new_privileges,
             isolate: requested.isolate,
+            ..Isolation::default()
         })
     }
 }

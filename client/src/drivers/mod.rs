@@ -14,6 +14,7 @@ pub mod process;
 pub mod router;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod unix_sockets;
 pub mod volume_policy;
 
 use std::convert::Infallible;

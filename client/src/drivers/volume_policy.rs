@@ -20,6 +20,8 @@ pub struct VolumePolicy {
     pub writable_by_jobs: Vec<PathBuf>,
     /// The files and directories of the agent and of Docker, such as its socket.
     pub protected: Vec<PathBuf>,
+    /// The file of [`super::unix_sockets`]. `None` if the tasks may have all the privileges of the agent.
+    pub claims_file: Option<PathBuf>,
 }
 
 impl VolumePolicy {

@@ -6,6 +6,7 @@
 mod id_map;
 mod mounts;
 pub(crate) mod pid_namespace;
+pub(crate) mod unix_sockets;
 
 use std::ffi::CString;
 
@@ -25,8 +26,10 @@ pub(crate) enum Step {
     /// Creating the namespace with this clone flag.
     Isolate(i32),
     Loopback,
-    /// Mounting the private `/tmp` and the task directories below it.
     Tmp,
+    /// Covering the hidden directories, and restoring the task's directories below them or below `/tmp`.
+    Hide,
+    UnixSockets,
     Proc,
     /// The index of the bind mount, and whether the error concerns its source rather than its target.
     Bind(u32, bool),
@@ -61,6 +64,7 @@ pub(crate) struct PreparedIsolation {
     pub(crate) pid: bool,
     ipc: bool,
     network: bool,
+    deny_unix_sockets: bool,
     pub(crate) mounts: Option<Mounts>,
     rlimits: Vec<(u32, libc::rlimit)>,
     nice: Option<i32>,
@@ -92,6 +96,7 @@ impl PreparedIsolation {
             pid: isolation.pid,
             ipc: isolation.ipc,
             network: isolation.network,
+            deny_unix_sockets: isolation.deny_unix_sockets,
             mounts: Mounts::new(isolation)?,
             rlimits,
             nice: isolation.nice,
@@ -119,7 +124,8 @@ impl PreparedIsolation {
         if requested.is_some() { result } else { Ok(()) }
     }
 
-    /// Creates the IPC, network and mount namespaces in the child. The child is already in its pid namespace.
+    /// Creates the IPC, network and mount namespaces in the child, and installs its seccomp filter. The child is
+    /// already in its pid namespace.
     pub(crate) fn isolate(&mut self) -> Result<(), ChildError> {
         let unshare_if = |enabled: bool, flag| {
             // SAFETY: The call takes no pointers.
@@ -133,6 +139,10 @@ impl PreparedIsolation {
         if let Some(mounts) = &mut self.mounts {
             unshare_if(true, libc::CLONE_NEWNS)?;
             mounts.enter()?;
+        }
+        if self.deny_unix_sockets {
+            let failed = |errno| ChildError { step: Step::UnixSockets, errno: errno as i32 };
+            unix_sockets::deny_unix_sockets().map_err(failed)?;
         }
         Ok(())
     }
@@ -207,6 +217,8 @@ impl PreparedIsolation {
             Step::Isolate(_) => ("isolate", "mount".into()),
             Step::Loopback => ("isolate", "network: loopback".into()),
             Step::Tmp => ("isolate", "mount: /tmp".into()),
+            Step::Hide => ("isolate", "mount: hiding the node's volumes".into()),
+            Step::UnixSockets => ("isolate", "unix sockets: seccomp".into()),
             Step::Proc => ("isolate", "pid: /proc".into()),
             Step::Bind(number, is_source) => {
                 let bind = isolation.binds.get(number as usize).cloned().unwrap_or_default();

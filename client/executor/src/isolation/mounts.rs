@@ -1,6 +1,6 @@
-//! Sets up a task's mount namespace: a private `/tmp`, a `/proc` for its pid namespace, and volumes.
+//! Sets up a task's mount namespace: a private `/tmp`, a `/proc` for its pid namespace, hidden directories and volumes.
 //!
-//! All sources are opened before the new `/tmp` hides them, and are mounted through descriptors. Symbolic
+//! All sources are opened before they are hidden, and are mounted through descriptors. Symbolic
 //! links in the paths of sources and of the task's directories are not followed: this code runs as root, and a
 //! task could have created them.
 
@@ -22,7 +22,8 @@ pub(crate) struct Mounts {
     /// Whether the task gets a private `/tmp`.
     tmp: bool,
     proc: bool,
-    /// Task directories below `/tmp` that must stay visible in the private `/tmp`.
+    hidden: Vec<CString>,
+    /// Task directories below `/tmp` or a hidden directory, which must stay visible.
     preserved: Vec<MountPoint>,
     binds: Vec<BindMount>,
 }
@@ -59,19 +60,19 @@ impl Mounts {
     /// Fails if a path is relative or contains `..` or a NUL byte.
     pub(crate) fn new(isolation: &Isolation) -> Result<Option<Mounts>, StartFailed> {
         let tmp = isolation.has_own_mounts();
-        if !tmp && !isolation.pid {
+        if !tmp && !isolation.pid && isolation.hidden.is_empty() {
             return Ok(None);
         }
         let dirs: Vec<&str> = isolation.task_dirs.iter().map(String::as_str).collect();
-        for task_dir in &dirs {
+        let hidden = isolation.hidden.iter().map(String::as_str);
+        let hidden: Vec<&str> = hidden.filter(|dir| !(tmp && Path::new(dir).starts_with(TMP))).collect();
+        let covers: Vec<&str> = hidden.iter().copied().chain(tmp.then_some(TMP)).collect();
+        let mut task_dirs = [&dirs[..], &covers[..]].concat();
+        for task_dir in &task_dirs {
             validate_path(task_dir)?;
         }
-        let hidden = |task_dir: &&str| tmp && Path::new(task_dir).starts_with(TMP) && **task_dir != *TMP;
-        let kept = dirs.iter().copied().filter(hidden).map(|task_dir| mount_point(task_dir, &[TMP]));
-        let mut task_dirs = dirs.clone();
-        if tmp {
-            task_dirs.push(TMP);
-        }
+        let kept = dirs.iter().filter(|dir| is_below(dir, &covers) && !is_below(dir, &dirs));
+        let kept = kept.map(|task_dir| mount_point(task_dir, &covers));
         // Match the innermost directory first, because its ancestors are not under the task's control.
         task_dirs.sort_by_key(|path| std::cmp::Reverse(path.len()));
         let planned = |bind: &Bind| {
@@ -87,6 +88,7 @@ impl Mounts {
         Ok(Some(Mounts {
             tmp,
             proc: isolation.pid,
+            hidden: hidden.iter().map(|dir| c_string(dir)).collect::<Result<_, _>>()?,
             preserved: kept.collect::<Result<_, _>>()?,
             binds: isolation.binds.iter().map(planned).collect::<Result<_, _>>()?,
         }))
@@ -110,18 +112,24 @@ impl Mounts {
         // `FdPath` is relative to this directory, because a volume could be mounted over `/proc`.
         change_dir(c"/proc/self/fd")?;
         for task_dir in &mut self.preserved {
-            task_dir.fd = open(libc::AT_FDCWD, &task_dir.path, OPEN | libc::O_DIRECTORY, Step::Tmp)?;
+            task_dir.fd = open(libc::AT_FDCWD, &task_dir.path, OPEN | libc::O_DIRECTORY, Step::Hide)?;
         }
         for (number, bind) in (0..).zip(&mut self.binds) {
             bind.source.fd = bind.source.walk(false, Step::Bind(number, true))?;
         }
         if self.tmp {
-            let flags = libc::MS_NOSUID | libc::MS_NODEV;
-            mount(Some(c"tmpfs"), c"/tmp", Some(c"tmpfs"), flags, Some(c"mode=1777"), Step::Tmp)?;
+            mount_tmpfs(c"/tmp", c"mode=1777", Step::Tmp)?;
+        }
+        for dir in &self.hidden {
+            // Listing must fail, or a backup that lacks its mount would succeed with an empty directory.
+            match mount_tmpfs(dir, c"mode=711", Step::Hide) {
+                Err(ChildError { errno: libc::ENOENT | libc::ENOTDIR, .. }) => {}
+                outcome => outcome?,
+            }
         }
         for task_dir in &self.preserved {
-            let target = task_dir.walk(true, Step::Tmp)?;
-            bind(task_dir.fd, target, libc::MS_REC, Step::Tmp)?;
+            let target = task_dir.walk(true, Step::Hide)?;
+            bind(task_dir.fd, target, libc::MS_REC, Step::Hide)?;
         }
         if self.proc {
             let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
@@ -225,16 +233,19 @@ impl MountPoint {
 /// created.
 fn mount_point(path: &str, task_dirs: &[&str]) -> Result<MountPoint, StartFailed> {
     let whole = Path::new(path);
-    let (root, existing) =
-        match task_dirs.iter().find(|dir| whole.starts_with(dir) && whole != Path::new(dir)) {
-            None => (path, 0),
-            Some(&TMP) => (TMP, 0),
-            // An earlier mount may cover an ancestor of the directory with a volume that contains links.
-            Some(dir) => ("/", Path::new(dir).components().count() - 1),
-        };
+    let (root, existing) = match task_dirs.iter().find(|dir| is_below(path, &[dir])) {
+        None => (path, 0),
+        Some(&TMP) => (TMP, 0),
+        // An earlier mount may cover an ancestor of the directory with a volume that contains links.
+        Some(dir) => ("/", Path::new(dir).components().count() - 1),
+    };
     let rest = whole.components().skip(Path::new(root).components().count());
     let parts = rest.map(|part| c_string(&part.as_os_str().to_string_lossy())).collect::<Result<_, _>>()?;
     Ok(MountPoint { path: c_string(path)?, root: c_string(root)?, parts, existing, fd: -1 })
+}
+
+fn is_below(path: &str, dirs: &[&str]) -> bool {
+    Path::new(path).parent().is_some_and(|parent| dirs.iter().any(|dir| parent.starts_with(dir)))
 }
 
 fn validate_path(path: &str) -> Result<(), StartFailed> {
@@ -284,6 +295,10 @@ fn mount(
     let result =
         unsafe { libc::mount(pointer(source), target.as_ptr(), pointer(kind), flags, pointer(data).cast()) };
     check(result.into(), step)
+}
+
+fn mount_tmpfs(target: &CStr, options: &CStr, step: Step) -> Result<(), ChildError> {
+    mount(Some(c"tmpfs"), target, Some(c"tmpfs"), libc::MS_NOSUID | libc::MS_NODEV, Some(options), step)
 }
 
 fn bind(source: i32, target: i32, recursive: libc::c_ulong, step: Step) -> Result<(), ChildError> {

@@ -118,6 +118,10 @@ fn run_init<'a>(mut socket: UnixStream, mut groups: impl Iterator<Item = &'a Fil
     // The init's memory is a copy of the executor's, so untrusted processes in the namespace must not read
     // it.
     let _ = nix::sys::prctl::set_dumpable(false);
+    // Continue the node's numbering. If every attempt had PID 2, it would find itself in its own stale PID file.
+    if let Ok(outside) = fs::read_link("/proc/self") {
+        let _ = fs::write("/proc/sys/kernel/ns_last_pid", outside.as_os_str().as_encoded_bytes());
+    }
     let joined = groups.try_for_each(|mut group| group.write_all(b"0"));
     let ready =
         joined.and_then(|()| process::close_all_but(&[socket.as_fd()])).and_then(|()| socket.write_all(&[1]));

@@ -45,6 +45,13 @@ pub struct Isolation {
     /// The absolute paths of the task's own directories.
     #[prost(string, repeated, tag = "14")]
     pub task_dirs: Vec<String>,
+    /// Directories to cover with empty ones that cannot be listed. The paths are absolute, not nested, and free of
+    /// symbolic links. `task_dirs` and `binds` below them stay visible.
+    #[prost(string, repeated, tag = "30")]
+    pub hidden: Vec<String>,
+    /// Whether creating a Unix socket fails, except for a connected pair.
+    #[prost(bool, tag = "31")]
+    pub deny_unix_sockets: bool,
 }
 
 /// One limit for `setrlimit`. A missing value means unlimited.
@@ -75,6 +82,6 @@ pub struct Bind {
 impl Isolation {
     /// Returns whether the task gets a mount namespace with a private `/tmp`.
     pub fn has_own_mounts(&self) -> bool {
-        self.mount || !self.binds.is_empty()
+        self.mount || !self.binds.is_empty() || self.hidden.iter().any(|dir| dir == "/tmp")
     }
 }

@@ -132,7 +132,7 @@ fn host_config(spec: &StartSpec, container: &Container, owner: &Owner) -> HostCo
         dns_options: network_setting(&settings.dns_options),
         extra_hosts: network_setting(&settings.extra_hosts),
         group_add: non_empty(&settings.group_add),
-        security_opt: non_empty(&settings.security_opt),
+        security_opt: non_empty(&security_options(spec, settings)),
         devices: Some(settings.devices.iter().map(|device| parse_device(device)).collect()),
         tmpfs: Some(settings.tmpfs.iter().map(|text| split_tmpfs(text)).collect()),
         shm_size: settings.shm_bytes.map(|bytes| bytes as i64),
@@ -151,6 +151,11 @@ fn host_config(spec: &StartSpec, container: &Container, owner: &Owner) -> HostCo
         oom_score_adj: spec.isolation.oom_score_adj.map(i64::from),
         ..HostConfig::default()
     }
+}
+
+fn security_options(spec: &StartSpec, settings: &model::Container) -> Vec<String> {
+    let profile = spec.isolation.deny_unix_sockets.then(super::seccomp::without_unix_sockets);
+    settings.security_opt.iter().cloned().chain(profile).collect()
 }
 
 fn network_mode(spec: &StartSpec, container: &Container, owner: &Owner) -> String {

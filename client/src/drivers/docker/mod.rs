@@ -32,6 +32,7 @@ pub mod preflight;
 mod pull;
 mod runs;
 mod sandbox;
+mod seccomp;
 mod start;
 mod state;
 mod sweep;

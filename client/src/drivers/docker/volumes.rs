@@ -25,6 +25,7 @@ use super::error::DockerError;
 use super::pinned_mounts::Pinned;
 use super::{Shared, label, lock, namespaces};
 use crate::drivers::container::{DockerVolume, Slot};
+use crate::drivers::unix_sockets::{self, ClaimError};
 use crate::drivers::volume_policy::resolve_links;
 use crate::drivers::{AttemptId, Bind, Container, Driver as _, StartSpec};
 use crate::node::problems::Problem;
@@ -49,6 +50,13 @@ pub(super) struct Prepared<'a> {
     pub(super) spec: StartSpec,
     pub(super) container: Container,
     _guards: (Claim<'a>, Option<Pinned>),
+}
+
+/// The host path behind a Docker volume.
+pub(super) struct VolumeBind {
+    bind: Bind,
+    /// Whether a task could redirect the path, so that a pinned mount must take the volume's place.
+    is_replaceable: bool,
 }
 
 impl<'a> Claim<'a> {
@@ -113,7 +121,10 @@ impl Shared {
                 return Err(DockerError::Volume { message, job_fault: false });
             }
         }
-        let (spec, pinned) = self.pin_mounts(spec, &mut prepared, binds).await?;
+        let deny_unix_sockets = claim_mounts(spec, container, &binds).await?;
+        let replaceable = binds.into_iter().filter(|it| it.is_replaceable).map(|it| it.bind).collect();
+        let (mut spec, pinned) = self.pin_mounts(spec, &mut prepared, replaceable).await?;
+        spec.isolation.deny_unix_sockets = deny_unix_sockets;
         Ok(Prepared { spec, container: prepared, _guards: (claim, pinned) })
     }
 
@@ -136,14 +147,14 @@ impl Shared {
         Ok(image.config.and_then(|config| config.volumes).unwrap_or_default())
     }
 
-    /// Creates the named volumes that are missing. An existing volume is never changed. Returns the bind
-    /// mounts to use in place of the volumes whose host path a task could replace.
+    /// Creates the named volumes that are missing. An existing volume is never changed. Returns the volumes
+    /// that bind a host path.
     pub(super) async fn create_named_volumes(
         &self,
         client: &Docker,
         alloc: u64,
         container: &Container,
-    ) -> Result<Vec<Bind>, DockerError> {
+    ) -> Result<Vec<VolumeBind>, DockerError> {
         let mut binds = Vec::new();
         for DockerVolume { name, settings, target, read_only, .. } in &container.volumes {
             let found = match self.find_volume(client, container, name).await? {
@@ -182,8 +193,9 @@ impl Shared {
             };
             let is_read_only =
                 found.options.get("o").is_some_and(|it| it.split(',').any(|flag| flag == "ro"));
-            if let Some(source) = check_options(container, found).await? {
-                binds.push(Bind { read_only: *read_only || is_read_only, ..Bind::new(source, target) });
+            if let Some((source, is_replaceable)) = check_options(container, found).await? {
+                let bind = Bind { read_only: *read_only || is_read_only, ..Bind::new(source, target) };
+                binds.push(VolumeBind { bind, is_replaceable });
             }
         }
         Ok(binds)
@@ -348,8 +360,8 @@ fn check_namespace(container: &Container, found: Volume) -> Result<Volume, Docke
 }
 
 /// Fails if the options of a volume bind a host path that `allow_paths` does not cover. Returns the resolved
-/// path if a task could redirect the one that Docker has stored.
-async fn check_options(container: &Container, found: Volume) -> Result<Option<PathBuf>, DockerError> {
+/// path, and whether a task could redirect the one that Docker has stored.
+async fn check_options(container: &Container, found: Volume) -> Result<Option<(PathBuf, bool)>, DockerError> {
     let Volume { name, driver, options, .. } = found;
     let settings = DockerVolumeOptions {
         driver: Some(driver),
@@ -361,7 +373,8 @@ async fn check_options(container: &Container, found: Volume) -> Result<Option<Pa
     let check = move || match resolve_links(Path::new(&path)) {
         Ok((real, links)) if path.starts_with('/') && policy.allows(&real) => {
             let is_direct = links.is_empty() && real == Path::new(&path);
-            Ok((!is_direct || policy.is_replaceable(&real)).then_some(real))
+            let is_replaceable = !is_direct || policy.is_replaceable(&real);
+            Ok(Some((real, is_replaceable)))
         }
         _ => Err(format!(
             "volume {name} binds {path}, which is not allowed for this namespace on this node; add `{}` to its agent.yml",
@@ -369,6 +382,21 @@ async fn check_options(container: &Container, found: Volume) -> Result<Option<Pa
         )),
     };
     tokio::task::spawn_blocking(check).await.unwrap_or_else(|error| Err(error.to_string())).map_err(refused)
+}
+
+/// Returns whether the container must run without Unix sockets.
+async fn claim_mounts(
+    spec: &StartSpec,
+    container: &Container,
+    binds: &[VolumeBind],
+) -> Result<bool, DockerError> {
+    let (spec, policy) = (spec.clone(), container.volume_policy.clone());
+    let binds: Vec<Bind> = binds.iter().map(|it| it.bind.clone()).collect();
+    let claimed =
+        tokio::task::spawn_blocking(move || unix_sockets::claim_mounts(&spec, &binds, true, &policy));
+    let claimed = claimed.await.unwrap_or_else(|error| Err(ClaimError::Storage(error.to_string())));
+    claimed
+        .map_err(|error| DockerError::Volume { message: error.to_string(), job_fault: error.is_job_fault() })
 }
 
 /// Returns the kept volumes that a container mounts.

@@ -443,7 +443,8 @@ impl Manager {
         let id = exit.id.clone();
         match self.allocs.get(&AllocId(id.alloc)) {
             Some(handle) => {
-                handle.send(ToAlloc::Task(id.task, TaskEvent::Exited(to_attempt_exit(exit)))).await
+                let exit = to_attempt_exit(&self.shared.tasks, exit);
+                handle.send(ToAlloc::Task(id.task, TaskEvent::Exited(exit))).await
             }
             None => {
                 tracing::warn!(attempt = %id, "task without an allocation record exited");

@@ -72,8 +72,8 @@ async fn spawn_process(target: &Target, pidfd: &OwnedFd, argv: Vec<String>) -> R
     let pidfd_copy =
         pidfd.try_clone().map_err(|error| format!("cannot duplicate the task's pidfd: {error}"))?;
     let mut context = ExecContext::capture(target.pid, pidfd_copy).map_err(|error| error.to_string())?;
-    if let Some(environment) = target.environment.as_ref().filter(|_| context.has_lost_environment()) {
-        context.env = environment.rebuild(&target.id).await.unwrap_or(context.env);
+    if let Some(environment) = &target.environment {
+        environment.complete(&target.id, &mut context).await;
     }
     let spec = CommandSpec { argv, stdin: false, terminal: None };
     spawn(spec, context).await.map_err(|error| error.to_string())

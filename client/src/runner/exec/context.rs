@@ -41,6 +41,8 @@ pub struct ExecContext {
     pub env: Vec<(String, String)>,
     /// The user that the command runs as.
     pub user: UserIds,
+    /// Whether the command gets the filter of a task without Unix sockets. The caller sets it.
+    pub deny_unix_sockets: bool,
     pub(super) pid: u32,
     pub(super) workdir: File,
     pub(super) bounding: u64,
@@ -110,6 +112,7 @@ impl ExecContext {
         let context = Self {
             env: proc::environment(&environ),
             user: UserIds { uid: status.euid, gid: status.egid, groups: status.groups },
+            deny_unix_sockets: false,
             pid,
             workdir,
             bounding: status.capbnd.unwrap_or(0) & capability_mask,

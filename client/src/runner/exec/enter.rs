@@ -30,6 +30,7 @@ pub(super) enum Step {
     Mounts,
     Workdir,
     Descriptors,
+    UnixSockets,
     Capabilities,
     User,
     Privileges,
@@ -37,7 +38,7 @@ pub(super) enum Step {
 }
 
 impl Step {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Session,
         Self::Terminal,
         Self::Cgroup,
@@ -47,6 +48,7 @@ impl Step {
         Self::Mounts,
         Self::Workdir,
         Self::Descriptors,
+        Self::UnixSockets,
         Self::Capabilities,
         Self::User,
         Self::Privileges,
@@ -69,6 +71,7 @@ impl Step {
             Self::Mounts => "enter the task's mount namespace",
             Self::Workdir => "change to the task's working directory",
             Self::Descriptors => "close the agent's file descriptors",
+            Self::UnixSockets => "apply the task's seccomp filter",
             Self::Capabilities => "apply the task's capabilities",
             Self::User => "switch user",
             Self::Privileges => "set no_new_privs",
@@ -137,6 +140,10 @@ impl Entry {
         }
         process::fchdir(&context.workdir).map_err(at(Step::Workdir))?;
         close_descriptors(descriptors).map_err(at(Step::Descriptors))?;
+        if context.deny_unix_sockets {
+            let failed = |errno| (Step::UnixSockets, Errno::from_raw_os_error(errno as i32));
+            executor::deny_unix_sockets().map_err(failed)?;
+        }
         if self.is_root {
             self.switch_identity()?;
         }

@@ -9,7 +9,8 @@ use proto::model::ExitReason;
 
 use super::perform::{Context, with_node};
 use super::prepare::{resolve, with_task_context};
-use crate::drivers::AttemptId;
+use crate::drivers::{AttemptId, unix_sockets};
+use crate::runner::exec::context::ExecContext;
 
 /// The inputs from which the environments of an allocation's tasks are built.
 #[derive(Clone)]
@@ -58,8 +59,20 @@ impl TaskEnvironment {
         .await
     }
 
+    /// Adds to a captured context what the main process does not show: its seccomp filter, and the environment if it has
+    /// overwritten its own.
+    pub async fn complete(&self, id: &AttemptId, captured: &mut ExecContext) {
+        let dir = self.context.store.alloc_dir(AllocId(id.alloc));
+        captured.deny_unix_sockets = unix_sockets::denial(&dir, &id.task).is_some();
+        if captured.has_lost_environment()
+            && let Some(env) = self.rebuild(id).await
+        {
+            captured.env = env;
+        }
+    }
+
     /// Returns the environment that the task would get if it started now, or `None` if it could not start.
-    pub async fn rebuild(&self, id: &AttemptId) -> Option<Vec<(String, String)>> {
+    async fn rebuild(&self, id: &AttemptId) -> Option<Vec<(String, String)>> {
         let (alloc, task, spec) = (AllocId(id.alloc), id.task.clone(), self.spec.clone());
         let env = with_node(&self.context, alloc, spec.job_key(), move |node_settings, dir| {
             with_task_context(alloc, &spec, &task, node_settings, dir, |mut task| {

@@ -11,6 +11,7 @@ pub mod dirs;
 pub mod env_files;
 pub mod environment;
 pub mod files;
+mod hidden_dirs;
 pub mod node_settings;
 mod one_off;
 pub mod perform;

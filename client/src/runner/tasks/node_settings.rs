@@ -18,6 +18,8 @@ pub struct NodeSettings {
     /// The permissions of all namespaces. `users` and `volumes` allow nothing before [`Self::for_namespace`].
     pub permissions: Permissions,
     pub artifacts: crate::artifacts::Limits,
+    /// Where Docker listens, if it is installed.
+    pub docker_socket: Option<PathBuf>,
 }
 
 /// The access to the node that the agent's configuration grants to jobs.
@@ -37,6 +39,15 @@ impl Permissions {
     /// Returns the directories that any namespace may mount.
     pub fn directories(&self) -> impl Iterator<Item = PathBuf> {
         self.volumes.values().chain(&self.paths).map(|grant| grant.value.clone())
+    }
+
+    /// Returns the directories that a namespace without `allow_root` may mount.
+    pub fn restricted_directories(&self) -> impl Iterator<Item = PathBuf> {
+        let is_restricted = |grant: &&Grant<PathBuf>| match &grant.namespaces {
+            Namespaces::All => self.root != Namespaces::All,
+            Namespaces::Only(names) => !names.iter().all(|name| self.root.contains(name)),
+        };
+        self.volumes.values().chain(&self.paths).filter(is_restricted).map(|grant| grant.value.clone())
     }
 
     /// Returns the `volume.` attributes, by which the scheduler finds the nodes that allow a job's volumes, and
@@ -71,6 +82,7 @@ impl NodeSettings {
             allowed: all.paths.iter().filter_map(get).collect(),
             writable_by_jobs: all.directories().filter(|_| !allow_root).collect(),
             protected: self.users.protected.clone(),
+            claims_file: self.volumes.claims_file.clone().filter(|_| !allow_root),
         };
         settings
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use client_core::spec::Spec;
 use client_core::task_machine::{AttemptExit, TaskEvent};
+use executor::protocol::TAIL_BYTES_MAX;
 use pool::Owner;
 use proto::ids::{AllocId, JobKey};
 use proto::model::ExitReason;
@@ -24,11 +25,11 @@ use super::secrets::{self, TaskSecrets};
 use super::{artifacts, cleanup, one_off, templates};
 use crate::artifacts::Cache;
 use crate::discovery::lookup::Resolver;
-use crate::drivers::RefusalKind;
 use crate::drivers::{
     AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, ExitCause, Exited, Program, StartSpec,
     Unavailable,
 };
+use crate::drivers::{RefusalKind, unix_sockets};
 use crate::node::limits::Limits;
 use crate::node::problems::{Conditions, Problem};
 use crate::store::allocs::AllocStore;
@@ -288,9 +289,18 @@ pub fn attempt_id(alloc: AllocId, task: &str, attempt: u32) -> AttemptId {
     AttemptId { alloc: alloc.0, task: task.to_owned(), attempt }
 }
 
-/// Converts a driver's exit report for the task state machine.
+/// Converts a driver's exit report for the task state machine. If a task without Unix sockets has failed, the last line of
+/// its output says why it has none.
 #[must_use]
-pub fn to_attempt_exit(exit: Exited) -> AttemptExit {
+pub fn to_attempt_exit(context: &Context, mut exit: Exited) -> AttemptExit {
+    let has_failed =
+        !exit.stop_requested && matches!(exit.cause, ExitCause::Exit(1..) | ExitCause::Signal(_));
+    let dir = context.store.alloc_dir(AllocId(exit.id.alloc));
+    if let Some(line) = has_failed.then(|| unix_sockets::denial(&dir, &exit.id.task)).flatten() {
+        exit.tail = exit.tail.lines().chain([line.as_str()]).map(|line| format!("{line}\n")).collect();
+        let excess = exit.tail.len().saturating_sub(TAIL_BYTES_MAX);
+        exit.tail.drain(..(excess..).find(|at| exit.tail.is_char_boundary(*at)).unwrap_or(0));
+    }
     let reason = match exit.cause {
         _ if exit.stop_requested => ExitReason::Stopped,
         ExitCause::Exit(code) => ExitReason::Exit(code),

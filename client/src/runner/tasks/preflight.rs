@@ -130,7 +130,8 @@ impl<'a> TaskPaths<'a> {
         let Program::Command(command) = &self.start.program else { return Ok(()) };
         for target in self.start.binds.iter().map(|bind| &bind.target) {
             // The executor creates mount points in the task's own directories, and an outer mount may hold one.
-            let own = self.start.dirs.iter().map(PathBuf::as_path).chain([Path::new("/tmp")]);
+            let own = self.start.dirs.iter().chain(&self.start.isolation.hidden);
+            let own = own.map(PathBuf::as_path).chain([Path::new("/tmp")]);
             let outer = self.start.binds.iter().map(|bind| bind.target.as_path()).filter(|it| it != target);
             if !own.chain(outer).any(|dir| target.starts_with(dir)) && !target.exists() {
                 return Err(failed("mount", target.display(), Errno::ENOENT));

@@ -224,9 +224,7 @@ async fn task_context(
         ExecContextError::Exited { .. } => exited(),
         error => Error::new(Kind::Refused, error.to_string()).hint("run the node's agent as root"),
     })?;
-    if context.has_lost_environment() {
-        context.env = TaskEnvironment::new(&ops.tasks, spec).rebuild(attempt).await.unwrap_or(context.env);
-    }
+    TaskEnvironment::new(&ops.tasks, spec).complete(attempt, &mut context).await;
     if let Some(term) = term(command) {
         context.set_env("TERM", term);
     }

@@ -17,12 +17,14 @@ use super::container;
 use super::dirs::{self, TaskDirs};
 use super::env_files::{self, ReadEnvError};
 use super::files::{self, WriteFileError};
+use super::hidden_dirs::{self, HiddenPath};
 use super::node_settings::NodeSettings;
 use super::secrets::{SecretError, TaskSecrets};
 use super::user::{self, Identity, Login, UserError, UserPolicy};
 use super::variables::TaskVariables;
 use super::volumes::{self, HostVolume, VolumeError};
 use crate::drivers::isolation::{MissingVolume, UnknownName};
+use crate::drivers::unix_sockets::{ClaimError, claim_mounts};
 use crate::drivers::{self, AttemptId, Bind, Isolation, LogPolicy, LogSinks, StartSpec, UserIds};
 
 /// An error that occurs before a task is passed to the driver.
@@ -62,6 +64,10 @@ pub enum PrepareError {
     /// A volume cannot be resolved or is not allowed on this node.
     #[error(transparent)]
     HostVolume(VolumeError),
+    #[error(transparent)]
+    Hidden(#[from] HiddenPath),
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
     /// A directory could not be created.
     #[error("cannot create {}: {source}", path.display())]
     CreateDir { path: PathBuf, source: std::io::Error },
@@ -95,7 +101,8 @@ impl PrepareError {
             Self::Interpolate { .. } | Self::Expansion { .. } | Self::Path { .. } => ("interpolate", 0, true),
             Self::Container(_) => ("docker", 0, true),
             Self::Isolation(_) => ("isolation", 0, true),
-            Self::Mount(_) => ("volume", 0, true),
+            Self::Mount(_) | Self::Hidden(_) => ("volume", 0, true),
+            Self::Claim(error) => ("volume", 0, error.is_job_fault()),
             Self::HostVolume(error) => return error.reason(),
             Self::CreateDir { source, .. } => ("directory", source.raw_os_error().unwrap_or(0), false),
             Self::LogFile { source, .. } => ("logs.file", source.raw_os_error().unwrap_or(0), true),
@@ -181,6 +188,11 @@ pub fn prepare(
         start.user.as_ref(),
         rendered,
     )?;
+    // Only Docker's driver knows all the host paths of a container.
+    if spec.group.tasks[task_name].container().is_none() {
+        let has_container = spec.group.tasks.values().any(|task| task.container().is_some());
+        start.isolation.deny_unix_sockets = claim_mounts(&start, &[], has_container, &node_settings.volumes)?;
+    }
     if spec.one_off.is_some() {
         super::one_off::substitute_sleep(&mut start);
     }
@@ -204,8 +216,9 @@ pub(super) fn resolve(
         let mut start = build_start_spec(context, attempt, &host_volumes, dirs, users)?;
         secrets.add_to(&mut start)?;
         volumes::check_nested(&start, &host_volumes, policy).map_err(PrepareError::HostVolume)?;
-        if let drivers::Program::Container(container) = &mut start.program {
-            container::apply_permissions(container, node_settings);
+        match &mut start.program {
+            drivers::Program::Container(container) => container::apply_permissions(container, node_settings),
+            drivers::Program::Command(_) => hidden_dirs::apply(&mut start, node_settings, alloc_root)?,
         }
         Ok(start)
     })

@@ -14,6 +14,7 @@ pub fn node_settings(volumes: VolumePolicy) -> NodeSettings {
         volumes,
         permissions: Default::default(),
         artifacts: Default::default(),
+        docker_socket: None,
     }
 }
 

@@ -1,0 +1,88 @@
+//! Keeps a process away from the directories in which a container can create a socket.
+//!
+//! [`crate::drivers::unix_sockets`] covers the directories that a task mounts. A process could also reach the others
+//! by their paths on the node, or through `/proc/PID/root` of a container or process that has its UID.
+
+use std::path::{Path, PathBuf};
+
+use super::node_settings::NodeSettings;
+use crate::drivers::StartSpec;
+use crate::drivers::volume_policy::resolve_links;
+
+/// A process names a path that it cannot see.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{field}: {} is in {}, which containers can mount on this node, so a process sees it only through a volume; add the directory to `volumes` and `mounts`", path.display(), dir.display()
+)]
+pub struct HiddenPath {
+    field: &'static str,
+    path: PathBuf,
+    dir: PathBuf,
+}
+
+/// Gives a process its own PID namespace, and hides the other allocations and the directories that jobs can mount. Does
+/// nothing without Docker or with `allow_root`. Blocks on the disk.
+///
+/// # Errors
+/// If the command, the working directory or an argument is an existing path that the process would not see.
+pub(super) fn apply(start: &mut StartSpec, node: &NodeSettings, alloc_dir: &Path) -> Result<(), HiddenPath> {
+    if node.volumes.claims_file.is_none() || !node.docker_socket.as_deref().is_some_and(Path::exists) {
+        return Ok(());
+    }
+    let granted = node.permissions.restricted_directories();
+    let real = granted.filter_map(|dir| node.volumes.resolve_configured(&dir).ok());
+    let all = real.filter(|dir| can_hide(dir)).chain(alloc_dir.parent().map(Path::to_owned));
+    start.isolation.hidden = outermost(all.collect());
+    start.isolation.isolate.pid = true;
+    start.dirs.push(alloc_dir.to_owned());
+
+    let workdir = start.workdir.iter().map(|path| ("workdir", path.as_path()));
+    let args = start.args.iter().map(|arg| ("args", Path::new(arg)));
+    let named = [("command", Path::new(start.program.name()))].into_iter().chain(workdir).chain(args);
+    for (field, path) in named.filter(|(_, path)| path.is_absolute()) {
+        let Ok((real, _)) = resolve_links(path) else { continue };
+        let mut provided = start.binds.iter().map(|bind| &bind.target).chain(&start.dirs);
+        let is_provided =
+            |dir: &PathBuf| path.starts_with(dir) || real.starts_with(dir) || dir.starts_with(&real);
+        if let Some(dir) = start.isolation.hidden.iter().find(|dir| real.starts_with(dir))
+            && !provided.any(is_provided)
+            && real.exists()
+        {
+            return Err(HiddenPath { field, path: path.to_owned(), dir: dir.clone() });
+        }
+    }
+    Ok(())
+}
+
+/// No program could run without the system's directories. A container that may write to them controls the node anyway.
+fn can_hide(dir: &Path) -> bool {
+    let is_needed = proto::fs::is_system_path(dir) || ["/", "/var"].iter().any(|root| dir == Path::new(root));
+    !is_needed || dir.parent().is_some_and(|parent| parent.starts_with("/run"))
+}
+
+fn outermost(mut dirs: Vec<PathBuf>) -> Vec<PathBuf> {
+    dirs.sort();
+    dirs.dedup_by(|inner, outer| inner.starts_with(outer));
+    dirs
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn system_directories_stay_visible() {
+        for dir in ["/", "/var", "/run", "/etc/ssl", "/usr/share/zoneinfo"] {
+            assert!(!can_hide(Path::new(dir)), "{dir}");
+        }
+        for dir in ["/srv", "/var/log", "/var/lib/postgresql", "/run/app", "/home/ops/shop"] {
+            assert!(can_hide(Path::new(dir)), "{dir}");
+        }
+    }
+
+    #[test]
+    fn nested_directories_are_hidden_once() {
+        let dirs = ["/srv/a/b", "/srv-old", "/srv", "/srv/a", "/srv"].map(PathBuf::from).into();
+        assert_eq!(outermost(dirs), ["/srv", "/srv-old"].map(PathBuf::from));
+    }
+}
