@@ -2,6 +2,7 @@
 mod audit;
 mod canary;
 mod containers;
+mod descriptors;
 mod limits;
 mod node_limits;
 mod processes;
