@@ -1,16 +1,12 @@
 //! Chooses the host ports of an allocation, and decides which of them to check before a task starts.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
-use proto::model::{Group, Lifecycle, Network, Port};
-
-/// The range of dynamic ports. It lies above common service ports and below the kernel's ephemeral range.
-pub const DYNAMIC: RangeInclusive<u16> = 20_000..=32_000;
+use proto::model::{DYNAMIC_PORTS, Group, Lifecycle, Network, Port};
 
 /// All dynamic ports are in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no free port in the range {}-{} on this host", DYNAMIC.start(), DYNAMIC.end())]
+#[error("no free port in the range {}-{} on this host", DYNAMIC_PORTS.start(), DYNAMIC_PORTS.end())]
 pub struct NoFreePortError;
 
 /// Gives every requested port a number. Static ports and the ports in `kept` keep theirs. Any other port gets the
@@ -26,8 +22,9 @@ pub fn choose(
 ) -> Result<BTreeMap<String, u16>, NoFreePortError> {
     let mut chosen = kept;
     chosen.extend(requested.iter().filter_map(|(name, port)| Some((name.clone(), port.number?))));
-    let count = u64::from(DYNAMIC.end() - DYNAMIC.start()) + 1;
-    let mut candidates = (0..count).map(|offset| DYNAMIC.start() + ((seed % count + offset) % count) as u16);
+    let count = u64::from(DYNAMIC_PORTS.end() - DYNAMIC_PORTS.start()) + 1;
+    let mut candidates =
+        (0..count).map(|offset| DYNAMIC_PORTS.start() + ((seed % count + offset) % count) as u16);
     for name in requested.keys() {
         if !chosen.contains_key(name) {
             let number = candidates.find(|port| !chosen.values().any(|own| own == port) && is_free(*port));

@@ -49,7 +49,7 @@ impl Default for Limits {
             disk: Pool::new("disk operations", 64),
             renderings: Pool::new("template renderings", jobspec::sandbox::MAX_CHILDREN),
             artifacts: Pool::new("artifact downloads", 64),
-            ports: Pool::new("dynamic ports", client_core::ports::DYNAMIC.len()),
+            ports: Pool::new("dynamic ports", proto::model::DYNAMIC_PORTS.len()),
             secrets: Pool::new("KiB of secrets per node", 64 << 10),
             lookups: Pool::new("template lookups", 4096),
             consul_watches: Pool::new("blocking queries to Consul", 96),

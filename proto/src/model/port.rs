@@ -1,17 +1,22 @@
 //! Ports of a group.
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Group;
 use super::named::named_enum;
 use crate::encoding::is_default;
 
+/// The range of dynamic ports. It lies above common service ports and below the kernel's ephemeral range.
+pub const DYNAMIC_PORTS: RangeInclusive<u16> = 20_000..=32_000;
+
 /// A node port that is reserved for a group. See [`Group::reserved_port`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Port {
-    /// A static port number. If `None`, the agent chooses a free port from 20000 to 32000.
+    /// A static port number. If `None`, the agent chooses a free port from [`DYNAMIC_PORTS`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub number: Option<u16>,
     /// The port inside the container. Defaults to the node port.
@@ -27,7 +32,7 @@ pub struct Port {
 
 named_enum! {
     /// The transport protocols of a container's port.
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
     pub enum Protocol {
         #[default]
         Tcp = "tcp",

@@ -44,8 +44,8 @@ pub use tasks::{ImagePull, ServiceView, SignalResult, TaskUsage};
 pub use tokens::{LoginCode, NewToken, TokenList, TokenView};
 pub use uptime::{UptimeDay, UptimeList, UptimeView};
 pub use versions::{
-    Candidate, Change, Choice, Export, GroupPlan, History, ImageNote, ImageState, Plan, RunsPreview,
-    VersionView,
+    Candidate, Change, Choice, Export, GroupPlan, History, ImageNote, ImageState, OpenPort, Plan,
+    Publication, RunsPreview, VersionView,
 };
 
 use crate::ids::{AllocId, JobVersion, NodeId, Revision};

@@ -1,13 +1,14 @@
 //! Views of job versions: history, export and plan.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{List, RolloutPlan, Waiting};
 use crate::ids::{JobVersion, Revision};
-use crate::model::DeploymentStatus;
+use crate::model::{DeploymentStatus, Protocol};
 use crate::time::Timestamp;
 
 /// The retained versions of a job, newest first.
@@ -138,6 +139,33 @@ pub struct GroupPlan {
     /// The node rankings for the first few new allocations.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub choices: Vec<Choice>,
+    /// The ports that each allocation opens on its node, whether or not the plan changes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ports: Vec<OpenPort>,
+    /// The containers with `network: host`, by task name. They can listen on any port of the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_network: Vec<String>,
+}
+
+/// A port that an allocation opens on its node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct OpenPort {
+    pub name: String,
+    /// The number of a static port, or the lowest number that a dynamic port can get.
+    pub min: u16,
+    /// The number of a static port, or the highest number that a dynamic port can get.
+    pub max: u16,
+    /// How Docker publishes the port, which bypasses host firewalls such as ufw. Null if the task listens on the
+    /// node's network itself, and so chooses the protocol and the address.
+    pub published: Option<Publication>,
+}
+
+/// The protocol and the node address on which Docker publishes a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Publication {
+    pub protocol: Protocol,
+    /// Null means all addresses.
+    pub address: Option<IpAddr>,
 }
 
 /// The node ranking for one allocation.

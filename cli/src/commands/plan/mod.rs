@@ -2,6 +2,7 @@
 //! nodes.
 
 mod loss;
+mod ports;
 mod rollout;
 
 use std::path::PathBuf;
@@ -31,7 +32,8 @@ Examples:
   minijob plan --lose-domain sm1 web.yml  Simulate losing a failure domain
 
 Nothing is changed. Placements reflect the current state of the cluster and may
-differ when the job is submitted.";
+differ when the job is submitted. The plan also lists the ports that each group
+opens on its nodes.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -114,7 +116,12 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let plans = List { items: plans, next: None, revision, warnings: Vec::new() };
         out.write_json(&JsonOutput { plans, pruned: args.prune.then_some(pruned) })?;
     } else {
-        plans.iter().try_for_each(|plan| show(&mut out, plan))?;
+        for plan in &plans {
+            show(&mut out, plan)?;
+            for line in plan.groups.iter().flat_map(|(group, plan)| ports::lines(group, plan)) {
+                out.toned(line.tone, &line.text)?;
+            }
+        }
         for key in pruned {
             out.toned(Tone::Warn, &format!("{key}: would stop, no longer defined in the directory"))?;
         }

@@ -270,7 +270,9 @@ mod tests {
     fn ports_that_are_reserved_but_not_bound_are_skipped() {
         let (reserved, pool) = (ReservedPorts::default(), Pool::new("dynamic ports", 4));
         let assign = || reserved.assign(AllocId(2), &spec("web"), BTreeMap::new(), &pool);
-        reserved.lock().insert(AllocId(1), Reservation { ports: ports::DYNAMIC.collect(), permit: None });
+        reserved
+            .lock()
+            .insert(AllocId(1), Reservation { ports: proto::model::DYNAMIC_PORTS.collect(), permit: None });
         assert_eq!(assign(), Err(ports::NoFreePortError.to_string()));
         reserved.release(AllocId(1));
         let port = assign().expect("a port is free")["http"];

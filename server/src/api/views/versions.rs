@@ -2,8 +2,11 @@
 
 use jobspec::jobfile::explain;
 use proto::ids::NodeId;
+use proto::model::{DYNAMIC_PORTS, Group, Network, Port};
 use proto::names::alloc_name;
-use proto::view::{Candidate, Change, Choice, Export, GroupPlan, History, Plan, VersionView};
+use proto::view::{
+    Candidate, Change, Choice, Export, GroupPlan, History, OpenPort, Plan, Publication, VersionView,
+};
 use server_core::format::{node_name, runner_up_reason};
 use server_core::health::shortage;
 use server_core::job_diff::{CHANGES_IN_HISTORY, Difference, differences};
@@ -59,7 +62,9 @@ pub fn export(record: &JobRecord, version: &VersionRecord) -> Export {
 pub fn plan(state: &State, job: &proto::model::Job, outcome: &DryRun) -> Plan {
     let record = state.jobs.get(&job.key);
     let changes = record.map_or(Vec::new(), |record| differences(&record.current().job, job));
-    let group = |(name, group): (&String, &GroupDryRun)| (name.clone(), group_plan(state, group));
+    let group = |(name, group): (&String, &GroupDryRun)| {
+        (name.clone(), group_plan(state, group, job.groups.get(name).map(|spec| &**spec)))
+    };
     let allocs = record
         .iter()
         .flat_map(|record| record.runs.in_progress())
@@ -84,7 +89,8 @@ pub fn plan(state: &State, job: &proto::model::Job, outcome: &DryRun) -> Plan {
     }
 }
 
-fn group_plan(state: &State, group: &GroupDryRun) -> GroupPlan {
+/// `spec` is `None` for a removed group.
+fn group_plan(state: &State, group: &GroupDryRun, spec: Option<&Group>) -> GroupPlan {
     let place = |(node, count): (&NodeId, &u32)| (node_name(state, *node).into_owned(), *count);
     GroupPlan {
         desired: group.desired,
@@ -96,7 +102,30 @@ fn group_plan(state: &State, group: &GroupDryRun) -> GroupPlan {
         waiting: group.waiting.clone().map(shortage),
         rollout: group.rollout.clone(),
         choices: group.choices.iter().map(|one| choice(state, one)).collect(),
+        ports: spec.map(open_ports).unwrap_or_default(),
+        host_network: spec.map(host_network).unwrap_or_default(),
     }
+}
+
+/// Returns the ports of a group, except those of tasks that have only a private loopback interface.
+fn open_ports(group: &Group) -> Vec<OpenPort> {
+    let open = |(name, port): (&String, &Port)| {
+        let task = group.listener(name).and_then(|task| group.tasks.get(task));
+        let network = task.and_then(|task| task.container()).map(|container| container.network);
+        if network == Some(Network::None) || task.is_some_and(|task| task.confinement.isolate.network) {
+            return None;
+        }
+        let (min, max) = port.number.map_or(DYNAMIC_PORTS.into_inner(), |number| (number, number));
+        let publication = Publication { protocol: port.protocol, address: port.address };
+        let published = network.is_some_and(Network::publishes).then_some(publication);
+        Some(OpenPort { name: name.clone(), min, max, published })
+    };
+    group.ports.iter().filter_map(open).collect()
+}
+
+fn host_network(group: &Group) -> Vec<String> {
+    let containers = group.tasks.iter().filter_map(|(name, task)| Some((name, task.container()?)));
+    containers.filter(|(_, it)| it.network == Network::Host).map(|(name, _)| name.clone()).collect()
 }
 
 fn choice(state: &State, placed: &PlacementInfo) -> Choice {
