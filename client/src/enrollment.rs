@@ -169,7 +169,7 @@ impl Membership {
     }
 
     /// Enrolls again even though the certificate is valid. This is needed when the server has a different CA,
-    /// for example because it replaces lost servers. The server is trusted only if the join token pins its CA.
+    /// for example because it replaces lost servers, and after the node was purged. The server is trusted only if the join token pins its CA.
     /// Whether the agent belongs to its cluster is checked at registration.
     ///
     /// # Errors

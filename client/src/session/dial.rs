@@ -91,6 +91,12 @@ impl Dialer {
         Ok(AgentClient::new(channel).max_decoding_message_size(SERVER_MESSAGE_BYTES_MAX))
     }
 
+    /// Enrolls again after the servers have ended the agent's enrollment. Returns `None` without a join token.
+    pub(super) async fn reenroll(&self, server: &str) -> Option<Result<(), EnrollmentError>> {
+        let membership = self.membership.as_ref().filter(|it| it.has_join_token())?;
+        Some(membership.reenroll(host_and_port(server)).await)
+    }
+
     /// Returns the reason if the server closes connections because it rejects the agent's certificate.
     pub(super) async fn certificate_rejection(&self, server: &str) -> Option<String> {
         let connector = self.membership.as_ref()?.credentials().connector(ExpectedServer::default());

@@ -15,8 +15,9 @@ pub(super) enum Disconnect {
     Dial(#[from] DialError),
     #[error("the server refused: {}", with_hint(.0))]
     Refused(Error),
+    /// The agent is a duplicate, or its node was purged.
     #[error("{0}")]
-    Duplicate(String),
+    NotAdmitted(String),
     #[error("connection lost: {}", with_hint(.0))]
     Broken(Error),
     #[error("redirected to the leader: {0}")]

@@ -7,7 +7,7 @@ use super::List;
 use crate::ids::ServerId;
 use crate::time::Timestamp;
 
-/// All members, with servers first, including revoked members.
+/// All members, with servers first, including revoked members and every agent that has enrolled.
 pub type MemberList = List<MemberView>;
 
 /// One member.
@@ -18,6 +18,10 @@ pub struct MemberView {
     /// `server` or `agent`, or `unknown` for a revoked ID that matches no member.
     pub role: String,
     pub name: String,
+    /// Whether the member is a server of the cluster or a node. An agent is not until it has registered.
+    pub registered: bool,
+    /// Whether the agent's node was purged or replaced. The agent needs a new join token to return.
+    pub purged: bool,
     /// Whether the member is revoked.
     pub revoked: bool,
     /// When the member's certificates will have expired. The entry may be removed after that time.

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use support::cluster::pids;
 use support::command::{CommandOutput, clean_command};
 use support::job;
-use support::process::{kill_mentioning, signal};
+use support::process::{is_alive, kill_mentioning, signal};
 use support::wait::until;
 
 /// A generous timeout, for heavily loaded hosts.
 const TIMEOUT: Duration = Duration::from_secs(60);
+const MEMBERS: &[&str] = &["operator", "member", "list"];
 
 /// A single server with a cluster key. Dropping it kills the server and the processes of its agents.
 struct KeyedCluster {
@@ -100,6 +102,30 @@ impl KeyedCluster {
         let mut command = clean_command(args);
         command.env("MINIJOB_ADDR", &self.addr).env("MINIJOB_CA_FILE", self.path("s0/ca.pem"));
         command.env("MINIJOB_TOKEN", self.token()).output().expect("the command runs").into()
+    }
+
+    /// Returns the output of a command that must succeed.
+    #[track_caller]
+    fn ok(&self, args: &[&str]) -> String {
+        let answer = self.run(args);
+        assert_eq!(answer.code, 0, "{answer:?}");
+        answer.stdout
+    }
+
+    /// Waits until a command prints a line that contains all of `parts`.
+    fn wait_for_line(&self, args: &[&str], parts: &[&str]) {
+        until(TIMEOUT, &format!("{args:?} prints {parts:?}"), || {
+            let text = self.run(args).stdout;
+            let is_found = text.lines().any(|line| parts.iter().all(|part| line.contains(part)));
+            if is_found { Ok(()) } else { Err(text) }
+        });
+    }
+
+    /// Purges the only node, whose agent has been stopped.
+    fn purge(&self, name: &str) {
+        self.wait_for_nodes_up(&[]);
+        self.ok(&["node", "purge", name]);
+        self.wait_for_line(MEMBERS, &[name, "purged"]);
     }
 
     fn agent(&self, data: &str, name: &str, more: &[&str]) -> Daemon {
@@ -234,6 +260,84 @@ fn agent_can_be_revoked_and_reinstated() {
     assert!(changed(&["reinstate", "n0"]));
     assert!(!changed(&["reinstate", "n0"]));
     cluster.wait_for_nodes_up(&["n0"]);
+}
+
+/// The agent keeps a join token that is still valid, and a snapshot from before the purge is restored.
+#[test]
+fn purged_node_stops_its_tasks_and_returns_only_with_a_new_join_token() {
+    let cluster = KeyedCluster::start();
+    let token = cluster.path("token");
+    let renew_token =
+        || std::fs::write(&token, cluster.ok(&["join-token", "create", "-q"])).expect("written");
+    renew_token();
+    let agent = cluster.agent("n0", "n0", &["--join-token-file", &token]);
+    cluster.wait_for_nodes_up(&["n0"]);
+    std::fs::write(cluster.path("job.yml"), job::shell("web", 1, "while :; do sleep 1; done"))
+        .expect("written");
+    cluster.ok(&["run", &cluster.path("job.yml"), "--timeout", "60s"]);
+    let task = pids(&cluster.run(&["status", "web", "--json"]).json())[0];
+    cluster.ok(&["operator", "snapshot", "save", &cluster.path("snapshot")]);
+    drop(agent);
+    cluster.purge("n0");
+    assert!(is_alive(task));
+
+    let agent = cluster.agent("n0", "n0", &["--join-token-file", &token]);
+    agent.wait_for_log("the enrollment of node n0 has ended");
+    agent.wait_for_log("the join token is older than the purge");
+    until(TIMEOUT, "the task stops", || if is_alive(task) { Err(task.to_string()) } else { Ok(()) });
+    cluster.wait_for_line(&["audit"], &["denied", "agent `n0`", "agent register", "was purged"]);
+    cluster.wait_for_nodes_up(&[]);
+    assert_eq!(cluster.run(&["operator", "member", "reinstate", "n0"]).code, 1);
+
+    cluster.ok(&["operator", "snapshot", "restore", "--yes", &cluster.path("snapshot")]);
+    cluster.wait_for_nodes_up(&[]);
+    cluster.wait_for_line(MEMBERS, &["n0", "purged"]);
+
+    renew_token();
+    cluster.wait_for_nodes_up(&["n0"]);
+    cluster.wait_for_line(MEMBERS, &["n0", "member"]);
+    let audit = cluster.ok(&["audit"]);
+    assert_eq!(audit.matches("agent enroll n0").count(), 2, "{audit}");
+}
+
+#[test]
+fn purged_agent_of_a_server_can_be_revoked_and_returns_only_as_a_new_node() {
+    let cluster = KeyedCluster::start();
+    let start = || cluster.agent("n0", "n0", &["--join-token-file", &cluster.path("s0/join-token")]);
+    let agent = start();
+    cluster.wait_for_nodes_up(&["n0"]);
+    drop(agent);
+    cluster.purge("n0");
+    let agent = start();
+    agent.wait_for_log("its current join token failed");
+    cluster.wait_for_nodes_up(&[]);
+    cluster.ok(&["operator", "member", "revoke", "n0"]);
+    agent.wait_for_log("revoked");
+    drop(agent);
+    std::fs::remove_file(cluster.path("n0/node_id")).expect("the agent has an ID");
+    let _agent = start();
+    cluster.wait_for_nodes_up(&["n0"]);
+}
+
+/// The agent of another cluster can enroll, but its registration is refused.
+#[test]
+fn agent_that_never_registered_is_listed_and_can_be_revoked() {
+    let (cluster, other) = (KeyedCluster::start(), KeyedCluster::start());
+    let start = |of: &KeyedCluster| {
+        let args =
+            ["agent", "--servers", &of.addr, "--name", "n0", "--join-token-file", &of.path("s0/join-token")];
+        Daemon::spawn(&args, &cluster.path("n0"))
+    };
+    let agent = start(&other);
+    std::fs::write(other.path("job.yml"), job::shell("web", 1, "while :; do sleep 1; done"))
+        .expect("written");
+    other.ok(&["run", &other.path("job.yml"), "--timeout", "60s"]);
+    drop(agent);
+    let agent = start(&cluster);
+    cluster.wait_for_line(MEMBERS, &["n0", "not registered"]);
+    cluster.ok(&["operator", "member", "revoke", "n0"]);
+    cluster.wait_for_line(MEMBERS, &["n0", "revoked"]);
+    agent.wait_for_log("revoked");
 }
 
 /// The cluster key is rotated without downtime. The old key cannot be retired before the server has loaded

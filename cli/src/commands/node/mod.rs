@@ -45,7 +45,10 @@ pub enum NodeCommand {
     Uncordon(NodeArg),
     /// Move all allocations off a node and wait until it is empty
     Drain(drain::Args),
-    /// Remove a node that is down
+    /// Remove a node that is down, and end its enrollment
+    ///
+    /// If its agent returns, it stops the node's tasks. In a cluster with a key, it then needs a new token from
+    /// `minijob join-token create` to join again.
     Purge(NodeArg),
     /// Stop allocations that the servers do not know, as after a restore
     StopUnknown {

@@ -31,7 +31,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum MemberCommand {
-    /// List all servers and agents, including revoked ones
+    /// List all servers and agents, including revoked and purged ones
     List,
     /// Revoke the cluster access of a server or an agent
     Revoke(MemberArg),
@@ -70,17 +70,20 @@ fn list(global: &Global) -> Result<Exit, Failure> {
             Cell::toned(Tone::Strong, &member.name),
             member.role.as_str().into(),
             member.id.to_string().into(),
-            Cell::toned(tone, &state),
+            Cell::toned(tone, state),
         ]);
     }
     out.line(&table.render())?;
     Ok(Exit::SUCCESS)
 }
 
-fn state(member: &MemberView) -> (Tone, String) {
-    match member.revoked {
-        false => (Tone::Plain, "member".to_owned()),
-        true => (Tone::Bad, "revoked".to_owned()),
+fn state(member: &MemberView) -> (Tone, &'static str) {
+    match member {
+        MemberView { revoked: true, purged: true, .. } => (Tone::Bad, "revoked, purged"),
+        MemberView { revoked: true, .. } => (Tone::Bad, "revoked"),
+        MemberView { purged: true, .. } => (Tone::Dim, "purged"),
+        MemberView { registered: false, .. } => (Tone::Warn, "not registered"),
+        _ => (Tone::Plain, "member"),
     }
 }
 
@@ -100,7 +103,7 @@ fn reinstate(member: &str, global: &Global) -> Result<Exit, Failure> {
     let result = api_client::send(global, &ReinstateMember { name: member.to_owned() })?;
     let summary = if result.changed {
         format!(
-            "{member}: reinstated; an agent reconnects automatically, and a server must rejoin with an empty data directory"
+            "{member}: reinstated; an agent reconnects automatically unless it was purged, and a server must rejoin with an empty data directory"
         )
     } else {
         format!("{member}: nothing changed, it was not revoked")

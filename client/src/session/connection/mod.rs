@@ -41,8 +41,8 @@ use crate::store::standing::Standing;
 /// Timeout of a registration. It goes through the Raft log and may wait for a new leader.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The pause after a refusal as a duplicate. The servers keep their alert open while the attempts continue.
-const DUPLICATE_RETRY: Duration = Duration::from_secs(2);
+/// The pause after a refused registration. The alert about a duplicate stays open while the attempts continue.
+const ADMISSION_RETRY: Duration = Duration::from_secs(2);
 
 /// Capacity of the queue of server messages. Applying them writes to disk; heartbeat acknowledgements are
 /// delayed only when the queue is full.
@@ -97,7 +97,7 @@ pub async fn run(context: SessionContext, link: watch::Sender<LinkStatus>) {
         match reason {
             Disconnect::Redirect(leader) => selector.redirected(&leader),
             Disconnect::NodeChanged => {}
-            Disconnect::Duplicate(_) => selector.succeeded(server, DUPLICATE_RETRY * 2),
+            Disconnect::NotAdmitted(_) => selector.succeeded(server, ADMISSION_RETRY * 2),
             Disconnect::Timeout(_) => selector.timed_out(server),
             _ => selector.failed(),
         }
@@ -116,9 +116,9 @@ pub async fn run(context: SessionContext, link: watch::Sender<LinkStatus>) {
                 Disconnect::Stopped => {
                     return report_disconnect(&Disconnect::Stopped, &server, &context.dialer, &link);
                 }
-                reason @ Disconnect::Duplicate(_) => {
+                reason @ Disconnect::NotAdmitted(_) => {
                     on_disconnect(&mut selector, &server, reason);
-                    tokio::time::sleep(DUPLICATE_RETRY).await;
+                    tokio::time::sleep(ADMISSION_RETRY).await;
                 }
                 reason => on_disconnect(&mut selector, &server, reason),
             }
@@ -136,7 +136,7 @@ fn report_disconnect(reason: &Disconnect, server: &str, dialer: &Dialer, link: &
     let message = reason.explain();
     match reason {
         Disconnect::NodeChanged | Disconnect::Redirect(_) => tracing::info!(server, "{message}"),
-        Disconnect::Duplicate(_) if link.borrow().last_error.as_ref() == Some(&message) => {}
+        Disconnect::NotAdmitted(_) if link.borrow().last_error.as_ref() == Some(&message) => {}
         _ => tracing::warn!(server, "no session: {message}"),
     }
     link.send_replace(LinkStatus { last_error: Some(message), ..LinkStatus::default() });
@@ -168,7 +168,7 @@ async fn run_session(
     let mut orphans = context.manager.orphans();
     let reported_orphans = orphans.borrow_and_update().clone();
     let is_leaving = current_identity.leaving.is_some() || current_identity.is_shutting_down();
-    let session = match register(context, stream, current_identity).await {
+    let session = match register(context, server, stream, current_identity).await {
         Ok(session) => session,
         Err(reason) => return reason,
     };
@@ -243,6 +243,7 @@ async fn open_stream(dialer: &Dialer, server: String) -> Result<LeaderStream, Di
 
 async fn register(
     context: &SessionContext,
+    server: &str,
     stream: LeaderStream,
     identity: NodeIdentity,
 ) -> Result<Session, Disconnect> {
@@ -282,7 +283,15 @@ async fn register(
             if let Some(Ok(stops)) = refused.stops.map(assignments::complete_from_wire) {
                 context.manager.apply(stops, None).await.map_err(|_| Disconnect::Stopped)?;
             }
-            Err(Disconnect::Duplicate(refused.message))
+            let enrolled = if refused.must_enroll { context.dialer.reenroll(server).await } else { None };
+            Err(match enrolled {
+                Some(Ok(())) => Disconnect::NodeChanged,
+                Some(Err(error)) => Disconnect::NotAdmitted(format!(
+                    "{}; its current join token failed: {error}",
+                    refused.message
+                )),
+                None => Disconnect::NotAdmitted(refused.message),
+            })
         }
         Some(Down::Redirect(redirect)) => Err(Disconnect::Redirect(redirect.leader)),
         _ => Err(Disconnect::Protocol("unexpected response to a registration")),

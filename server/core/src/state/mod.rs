@@ -163,7 +163,7 @@ pub struct State {
     /// The join tokens, by ID. Expired ones are removed when a token is created or revoked.
     #[serde(with = "rows")]
     pub join_tokens: imbl::OrdMap<String, JoinTokenRecord>,
-    /// The newest certificate of each agent. An entry outlives its node, because the certificate does too.
+    /// The newest certificate of each agent. An entry outlives its node, so that the certificate can be refused.
     #[serde(with = "rows")]
     pub enrolled_agents: imbl::OrdMap<NodeId, EnrolledAgent>,
     /// Revoked members, by id.

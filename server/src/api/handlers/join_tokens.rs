@@ -78,6 +78,6 @@ impl Handler for RevokeJoinToken {
 }
 
 fn view((id, record): (&String, &JoinTokenRecord)) -> JoinTokenView {
-    let JoinTokenRecord { node, uses, used, expires_at, created_by, hash: _ } = record.clone();
+    let JoinTokenRecord { node, uses, used, expires_at, created_by, hash: _, created: _ } = record.clone();
     JoinTokenView { id: id.clone(), node, used, uses, expires_at, created_by }
 }

@@ -20,7 +20,7 @@ const REVOCATION_MARGIN: Duration = Duration::from_secs(24 * 3600);
 /// The role shown for a revoked ID that matches no member.
 const UNKNOWN: &str = "unknown";
 
-/// Lists all members, including revoked ones. Servers come first, and each role is sorted by name.
+/// Lists all members, including revoked ones and agents that are not nodes. Servers come first, and each role is sorted by name.
 impl Handler for ListMembers {
     async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<MemberList, Error> {
         let state = cluster.snapshot();
@@ -78,11 +78,16 @@ impl Handler for RevokeMember {
 /// must join as a new one. Changes nothing if the member is not revoked.
 ///
 /// # Errors
-/// `invalid` if the name is ambiguous.
+/// `invalid` if the name is ambiguous. `refused` for a purged agent that is not revoked.
 impl Handler for ReinstateMember {
     async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
         let state = call.cluster.snapshot();
         let found = find(&all_members(&state, &call.cluster.raft().members()), &self.name, true)?;
+        if found.purged && !found.revoked {
+            let error =
+                Error::new(ErrorKind::Refused, format!("node {} was purged, not revoked", found.name));
+            return Err(error.hint("restart its agent with a new token from `minijob join-token create`"));
+        }
         if !found.revoked {
             return Ok(unchanged(&state));
         }
@@ -95,29 +100,35 @@ fn unchanged(state: &State) -> WriteResult {
     WriteResult { revision: state.revision, ..WriteResult::default() }
 }
 
-/// Returns all servers, agents and revoked members by ID.
+fn unregistered(id: u64, role: &str, name: &str) -> MemberView {
+    let (id, role, name) = (ServerId(id), role.to_owned(), name.to_owned());
+    MemberView { id, role, name, registered: false, purged: false, revoked: false, revoked_until: None }
+}
+
+/// Returns all servers, nodes, enrolled agents and revoked members by ID.
 fn all_members(state: &State, servers: &[MemberStatus]) -> BTreeMap<ServerId, MemberView> {
-    let view = |id: u64, role: &str, name: &str| MemberView {
-        id: ServerId(id),
-        role: role.to_owned(),
-        name: name.to_owned(),
-        revoked: false,
-        revoked_until: None,
-    };
+    let view =
+        |id: u64, role: &str, name: &str| MemberView { registered: true, ..unregistered(id, role, name) };
     let of_servers =
         servers.iter().map(|status| view(status.member.id, Role::Server.as_str(), &status.member.name));
     let of_nodes = state.nodes.iter().map(|(id, node)| view(id.0, Role::Agent.as_str(), &node.identity.name));
     let mut all: BTreeMap<_, _> = of_servers.chain(of_nodes).map(|view| (view.id, view)).collect();
+    for (id, agent) in &state.enrolled_agents {
+        let member = all
+            .entry(ServerId(id.0))
+            .or_insert_with(|| unregistered(id.0, Role::Agent.as_str(), &agent.name));
+        member.purged = agent.purged.is_some();
+    }
     for (id, revocation) in &state.revoked {
         let member =
-            all.entry(ServerId(*id)).or_insert_with(|| view(*id, &revocation.role, &revocation.name));
+            all.entry(ServerId(*id)).or_insert_with(|| unregistered(*id, &revocation.role, &revocation.name));
         (member.revoked, member.revoked_until) = (true, Some(revocation.until));
     }
     all
 }
 
 /// Finds a member by ID or name. If several share the name, prefers those whose revocation state equals
-/// `revoked`.
+/// `revoked`, and among them those that were not purged.
 fn find(
     members: &BTreeMap<ServerId, MemberView>,
     name_or_id: &str,
@@ -132,13 +143,14 @@ fn find(
         return Ok(member.clone());
     }
     let named: Vec<&MemberView> = members.values().filter(|member| member.name == name_or_id).collect();
-    let preferred: Vec<&MemberView> = named.iter().copied().filter(|one| one.revoked == revoked).collect();
+    let mut preferred: Vec<&MemberView> =
+        named.iter().copied().filter(|one| one.revoked == revoked).collect();
+    if preferred.iter().any(|one| !one.purged) {
+        preferred.retain(|one| !one.purged);
+    }
     match (preferred.as_slice(), named.as_slice(), by_id) {
         ([one], _, _) | ([], [one, ..], _) => Ok((*one).clone()),
-        ([], [], Some(id)) => {
-            let (role, name) = (UNKNOWN.to_owned(), id.to_string());
-            Ok(MemberView { id, role, name, revoked: false, revoked_until: None })
-        }
+        ([], [], Some(id)) => Ok(unregistered(id.0, UNKNOWN, &id.to_string())),
         ([], [], None) => {
             let error = Error::new(ErrorKind::NotFound, format!("member `{name_or_id}` not found"));
             Err(error.hint("run `minijob operator member list` to see all members and their ids"))
@@ -160,11 +172,8 @@ mod tests {
 
     fn members(list: &[(u64, &str, &str, bool)]) -> BTreeMap<ServerId, MemberView> {
         let view = |(id, role, name, revoked): &(u64, &str, &str, bool)| MemberView {
-            id: ServerId(*id),
-            role: (*role).to_owned(),
-            name: (*name).to_owned(),
             revoked: *revoked,
-            revoked_until: None,
+            ..unregistered(*id, role, name)
         };
         list.iter().map(view).map(|view| (view.id, view)).collect()
     }
@@ -177,6 +186,15 @@ mod tests {
         assert_eq!(find(&all, "vm1", true).expect("the old one").id, ServerId(1));
         assert_eq!(find(&all, "s1", true).expect("not revoked, but still found").id, ServerId(3));
         assert_eq!(find(&all, &ServerId(1).to_string(), false).expect("by id").id, ServerId(1));
+    }
+
+    #[test]
+    fn name_lookup_prefers_a_member_that_was_not_purged() {
+        let mut all = members(&[(1, "agent", "vm1", false), (2, "agent", "vm1", false)]);
+        all.get_mut(&ServerId(1)).expect("listed").purged = true;
+        assert_eq!(find(&all, "vm1", false).expect("the successor").id, ServerId(2));
+        all.remove(&ServerId(2));
+        assert_eq!(find(&all, "vm1", false).expect("the purged one").id, ServerId(1));
     }
 
     #[test]

@@ -97,7 +97,7 @@ impl Handler for UncordonNode {
     }
 }
 
-/// Removes a down node and its lost allocations from the state.
+/// Removes a down node and its lost allocations from the state, and ends its enrollment.
 ///
 /// # Errors
 /// `refused` if the node is up.

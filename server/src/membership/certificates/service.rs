@@ -179,6 +179,9 @@ impl v1::enrollment_server::Enrollment for Service {
         request: Request<v1::GetOwnNodeRequest>,
     ) -> Result<Response<v1::GetOwnNodeResponse>, Status> {
         let (member, state) = (&agent(&request)?.member, self.cluster.snapshot());
+        if let Some(rejection) = state.reject_ended_enrollment(NodeId(member.id), &member.name) {
+            return Err(Error::from(rejection).into());
+        }
         let node = state.nodes.get(&NodeId(member.id)).filter(|node| node.identity.name == member.name);
         Ok(Response::new(v1::GetOwnNodeResponse {
             is_up: node.is_some_and(|node| node.liveness == Liveness::Up),

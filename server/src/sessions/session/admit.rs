@@ -1,4 +1,4 @@
-//! Holds a registration until it is known whether another agent uses the same node ID or name.
+//! Holds a registration until it is known whether another agent uses the same node ID or name, and refuses purged nodes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{ClusterEpoch, NodeId, Revision};
 use proto::model::{AllocStatus, Liveness, NodeIdentity};
+use proto::view::{AuditEntry, AuditResult};
 use proto::wire::v1::{self, server_message};
 use server_core::state::State;
 use server_core::state::admission::{self, Admission, Claim, Duplicate, Presence};
@@ -16,6 +17,7 @@ use super::super::Hub;
 use super::super::desired::stops_for_refused;
 use super::super::hub::Outgoing;
 use super::{SessionEnd, message, superseded};
+use crate::cluster::Actor;
 
 /// How long a registration is held before the agent must try again. The agent gives up after 10 s.
 const HOLD_MAX: Duration = Duration::from_secs(7);
@@ -70,7 +72,7 @@ pub(super) async fn admit(hub: &Hub, applicant: &Applicant<'_>, out: &Outgoing) 
         }
         let presence = |node| probed.get(&node).copied().unwrap_or(Presence::Silent);
         match admission::decide(&state, applicant.identity, claim, proto::time::now(), presence) {
-            Admission::Accept => return Ok(()),
+            Admission::Accept => return check_enrollment(hub, &state, applicant, out),
             Admission::Wait(_) if Instant::now() < until => sleep(HOLD_POLL).await,
             Admission::Wait(node) => {
                 let message = format!("node {node} has the same ID or name and is not responding");
@@ -80,12 +82,42 @@ pub(super) async fn admit(hub: &Hub, applicant: &Applicant<'_>, out: &Outgoing) 
             Admission::Refuse { node, duplicate, is_confirmed } => {
                 let refused = refusal(&state, applicant, node, duplicate, is_confirmed);
                 hub.duplicates().report(hub.cluster(), node, &refused.message).await;
-                out.try_send(Ok(v1::ServerMessage { kind: Some(server_message::Kind::Refused(refused)) }))
-                    .ok();
-                return Err(SessionEnd::Disconnected);
+                return Err(refuse(out, refused));
             }
         }
     }
+}
+
+/// Refuses an agent whose enrollment has ended. It still gets the stops for its removed allocations, which would
+/// otherwise keep running beside their replacements.
+fn check_enrollment(
+    hub: &Hub,
+    state: &State,
+    applicant: &Applicant<'_>,
+    out: &Outgoing,
+) -> Result<(), SessionEnd> {
+    let NodeIdentity { id, name, .. } = applicant.identity;
+    let Some(rejection) = state.reject_ended_enrollment(*id, name) else { return Ok(()) };
+    let message = format!("{}; {}", rejection.message, rejection.hint);
+    let actor = Actor::new(format!("agent `{name}`"), applicant.source.map(|source| source.to_canonical()));
+    let entry = actor.entry("agent register", format!("{name} ({id})"));
+    hub.cluster().audit_later(AuditEntry {
+        result: AuditResult::Denied,
+        message: rejection.message,
+        ..entry
+    });
+    let stops = Some(stops(state, applicant, false));
+    Err(refuse(out, v1::Refused { message, stops, must_enroll: true, ..v1::Refused::default() }))
+}
+
+fn refuse(out: &Outgoing, refused: v1::Refused) -> SessionEnd {
+    out.try_send(Ok(v1::ServerMessage { kind: Some(server_message::Kind::Refused(refused)) })).ok();
+    SessionEnd::Disconnected
+}
+
+fn stops(state: &State, applicant: &Applicant<'_>, is_clone: bool) -> v1::CompleteSet {
+    let stops = stops_for_refused(state, applicant.identity.id, applicant.reported, is_clone);
+    v1::CompleteSet { more: true, ..message::complete_part(state, stops) }
 }
 
 async fn probe(hub: &Hub, node: NodeId, instance: u64) -> Presence {
@@ -108,7 +140,6 @@ fn refusal(
     is_confirmed: bool,
 ) -> v1::Refused {
     let is_clone = duplicate == Duplicate::NodeId && is_confirmed;
-    let stops = stops_for_refused(state, applicant.identity.id, applicant.reported, is_clone);
     let stored = match duplicate {
         _ if !is_confirmed => v1::Duplicate::Unspecified,
         Duplicate::NodeId => v1::Duplicate::NodeId,
@@ -118,7 +149,8 @@ fn refusal(
     v1::Refused {
         duplicate: stored.into(),
         message: explain(applicant, original, duplicate),
-        stops: Some(v1::CompleteSet { more: true, ..message::complete_part(state, stops) }),
+        stops: Some(stops(state, applicant, is_clone)),
+        must_enroll: false,
     }
 }
 

@@ -47,8 +47,8 @@ impl State {
         self.node_written(true)
     }
 
-    /// Removes a node that is down, along with its allocations. If its agent returns, it registers as a new
-    /// node and its allocations are unknown to the servers.
+    /// Removes a node that is down, along with its allocations, and ends its enrollment. If its agent returns,
+    /// it receives stops for those allocations.
     pub(super) fn purge_node(&mut self, id: NodeId, actor: &str, changes: &mut Changes) -> Outcome {
         let Some(node) = self.nodes.get(&id).cloned() else { return Outcome::Rejected(node_not_found(id)) };
         if let Some(rejection) = self.reject_purge(&node, self.now) {
@@ -56,7 +56,9 @@ impl State {
         }
         self.remove_node(id, changes);
         let name = &node.identity.name;
-        let text = format!("node {name} ({id}) was purged by {actor}");
+        let effect =
+            if self.authority.is_some() { "; its agent needs a new join token to return" } else { "" };
+        let text = format!("node {name} ({id}) was purged by {actor}{effect}");
         self.record(changes, EventDraft::info(EventKind::NodePurged, Subject::default(), text));
         self.node_written(true)
     }
@@ -86,6 +88,7 @@ impl State {
             self.remove_purged_node_alloc(alloc, changes);
         }
         self.sync_orphans(id, changes);
+        self.end_enrollment(id);
         self.nodes.remove(&id);
         self.events.remove_node(id);
         let keys: Vec<JobKey> = self.jobs.iter().map(|(key, _)| key.clone()).collect();

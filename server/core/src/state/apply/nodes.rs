@@ -30,6 +30,7 @@ impl State {
             .reject_stale_registration(&identity, seen)
             .or_else(|| self.reject_identity_conflict(&identity))
             .or_else(|| self.reject_name_takeover(&identity))
+            .or_else(|| self.reject_ended_enrollment(identity.id, &identity.name))
             .or_else(|| {
                 self.authority
                     .as_ref()

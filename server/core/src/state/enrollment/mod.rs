@@ -2,6 +2,8 @@
 //!
 //! A node ID belongs to the holder of the key that enrolled last. Renewals keep that key. A name belongs to the node that
 //! is registered under it. Only a token that an administrator created for that name overrides either.
+//!
+//! Removing a node ends its enrollment. Its key is accepted again only with a join token that was created afterward.
 
 use std::time::Duration;
 
@@ -31,14 +33,17 @@ pub struct JoinTokenRecord {
     pub used: u32,
     pub expires_at: Timestamp,
     pub created_by: String,
+    pub created: Revision,
 }
 
 /// The newest certificate of an agent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnrolledAgent {
-    pub(super) name: String,
-    /// The hash of the certificate's public key.
-    key: [u8; 32],
+    pub name: String,
+    /// When the agent's node was purged or replaced, unless the agent has enrolled again since.
+    pub purged: Option<Revision>,
+    /// The hash of the certificate's public key. `None` for a purged node whose enrollment a restore had lost.
+    key: Option<[u8; 32]>,
     /// The ID of the join token, until the first renewal. Repeating the enrollment does not count as a use.
     token: Option<String>,
     /// Whether the next registration may take the name from another node.
@@ -47,6 +52,12 @@ pub struct EnrolledAgent {
     /// The expiry of the certificate that the agent presented for its last renewal, or 0. An older certificate, as
     /// in an old copy of its data directory, cannot be renewed once it has expired.
     renewed: u64,
+}
+
+impl EnrolledAgent {
+    fn accepts(&self, key: &[u8; 32]) -> bool {
+        self.key.is_none_or(|own| own == *key)
+    }
 }
 
 /// A change of the join tokens or of the enrolled agents.
@@ -102,8 +113,12 @@ impl State {
         let refuse =
             |message: &str, hint: &str| Some(Rejection::new(ErrorKind::Forbidden, message).hint(hint));
         let (enrolled, registered) = (self.enrolled_agents.get(node), self.nodes.get(node));
-        let has_key = enrolled.is_some_and(|enrolled| enrolled.key == *key);
+        let has_key = enrolled.is_some_and(|enrolled| enrolled.accepts(key));
+        let ended = self.reject_ended_enrollment(*node, name);
         let (id, hash) = match credential {
+            AgentCredential::Certificate { .. } if ended.is_some() => return ended,
+            // This token stays on a server's host, so it shows no decision to add the node again.
+            AgentCredential::ServerToken if has_key && ended.is_some() => return ended,
             AgentCredential::ServerToken => return self.reject_ambiguous_member(node.0, name, &[]),
             AgentCredential::JoinToken { id, hash } => (id, hash),
             AgentCredential::Certificate { expiry, is_expired: true }
@@ -118,6 +133,12 @@ impl State {
         else {
             return refuse(&format!("the join token is unknown, revoked or expired (ID {id})"), create);
         };
+        if has_key && enrolled.and_then(|it| it.purged).is_some_and(|purged| token.created < purged) {
+            return refuse(
+                &format!("the join token is older than the purge of node {name} (ID {id})"),
+                create,
+            );
+        }
         if token.uses.is_some_and(|uses| token.used >= uses) && !self.is_repeated(request, id) {
             return refuse(&format!("the join token has no uses left (ID {id})"), create);
         }
@@ -143,11 +164,36 @@ impl State {
         taken.or_else(|| self.reject_ambiguous_member(node.0, name, &[]))
     }
 
+    /// Rejects the certificates of a node that was purged or replaced. Once the records are at their limit, it also
+    /// rejects an agent without a record, because that record may have been dropped.
+    #[must_use]
+    pub fn reject_ended_enrollment(&self, node: NodeId, name: &str) -> Option<Rejection> {
+        let cause = match self.enrolled_agents.get(&node) {
+            Some(enrolled) => enrolled.purged.map(|_| "it was purged or replaced".to_owned())?,
+            None if self.enrolled_agents.len() < MAX_UNREGISTERED || self.nodes.get(&node).is_some() => {
+                return None;
+            }
+            None => format!("the servers keep only {MAX_UNREGISTERED} agents that are not registered"),
+        };
+        let message = format!("the enrollment of node {name} has ended, because {cause}");
+        let hint = "to add it again, restart its agent with a new token from `minijob join-token create`; on a \
+                    server's host, delete `node_id` in the agent's data directory and restart the agent";
+        Some(Rejection::new(ErrorKind::Forbidden, message).hint(hint))
+    }
+
+    /// Ends the enrollment of a node that is being removed. Agents of a cluster without a CA do not enroll.
+    pub(super) fn end_enrollment(&mut self, node: NodeId) {
+        let Some(record) = self.nodes.get(&node).filter(|_| self.authority.is_some()) else { return };
+        let unrecorded = || EnrolledAgent { name: record.identity.name.clone(), ..EnrolledAgent::default() };
+        let enrolled = self.enrolled_agents.entry(node).or_insert_with(unrecorded);
+        (enrolled.purged, enrolled.token) = (Some(self.revision), None);
+    }
+
     /// Rejects a key other than the one with which the node enrolled last. Accepts any key for a node without a
     /// record, which has enrolled after the backup that was restored.
     #[must_use]
     pub fn reject_replaced_key(&self, node: NodeId, key: &[u8; 32]) -> Option<Rejection> {
-        let name = &self.enrolled_agents.get(&node).filter(|it| it.key != *key)?.name;
+        let name = &self.enrolled_agents.get(&node).filter(|it| !it.accepts(key))?.name;
         let message = format!(
             "the servers have another key for node {name}: it has enrolled again, or an older snapshot was restored"
         );
@@ -189,7 +235,7 @@ impl State {
     fn is_repeated(&self, request: &Certification, token: &String) -> bool {
         let enrolled = self.enrolled_agents.get(&request.node);
         enrolled.is_some_and(|it| {
-            (it.key, &it.name, it.token.as_ref()) == (request.key, &request.name, Some(token))
+            (it.key, &it.name, it.token.as_ref()) == (Some(request.key), &request.name, Some(token))
         })
     }
 
@@ -211,6 +257,7 @@ impl State {
                     used: 0,
                     expires_at,
                     created_by,
+                    created: self.revision,
                 });
                 None
             }
@@ -230,8 +277,8 @@ impl State {
         if let Some(rejection) = self.reject_certification(&request, self.now) {
             return Outcome::Rejected(rejection);
         }
-        let (name, key, issued) = (request.name.clone(), request.key, self.revision);
-        let new = EnrolledAgent { name, key, token: None, may_replace: false, issued, renewed: 0 };
+        let (name, key, issued) = (request.name.clone(), Some(request.key), self.revision);
+        let new = EnrolledAgent { name, key, issued, ..EnrolledAgent::default() };
         let enrolled = match (&request.credential, self.enrolled_agents.get(&request.node).cloned()) {
             (AgentCredential::JoinToken { id, .. }, Some(known)) if self.is_repeated(&request, id) => known,
             (AgentCredential::JoinToken { id, .. }, _) => {
@@ -258,125 +305,4 @@ impl State {
 }
 
 #[cfg(test)]
-mod tests {
-    use proto::model::NodeIdentity;
-
-    use super::*;
-    use crate::state::{Authority, Kind};
-    use crate::testing::{World, node_identity};
-
-    const HOUR: Duration = Duration::from_secs(3600);
-
-    /// Returns the message of the rejection, or `ok`.
-    fn apply(world: &mut World, kind: Kind) -> String {
-        match world.state.apply_at(world.state.now, kind).outcome {
-            Outcome::Rejected(rejection) => rejection.message,
-            _ => "ok".into(),
-        }
-    }
-
-    /// Creates a cluster with the tokens `any`, `once`, and `n1` for the node of that name.
-    fn world() -> World {
-        let mut world = World::new(0);
-        world.apply(Kind::PutAuthority(Authority {
-            sealed_with: Default::default(),
-            sealed: vec![],
-            trust: "ca".into(),
-        }));
-        for (id, node, uses) in
-            [("any", None, None), ("once", None, Some(1)), ("n1", Some("n1".into()), None)]
-        {
-            let change =
-                EnrollmentChange::CreateToken { id: id.into(), hash: [1; 32], node, uses, ttl: HOUR };
-            world.apply(Kind::Enrollment(change));
-        }
-        world
-    }
-
-    fn certify(world: &mut World, credential: &str, node: u64, name: &str, key: u8) -> String {
-        let credential = match credential {
-            "valid" => AgentCredential::Certificate { expiry: 2, is_expired: false },
-            "expired" => AgentCredential::Certificate { expiry: 2, is_expired: true },
-            "older" => AgentCredential::Certificate { expiry: 1, is_expired: true },
-            "forged" => AgentCredential::JoinToken { id: "any".into(), hash: [2; 32] },
-            id => AgentCredential::JoinToken { id: id.into(), hash: [1; 32] },
-        };
-        let request = Certification { node: NodeId(node), name: name.into(), key: [key; 32], credential };
-        apply(world, Kind::Enrollment(EnrollmentChange::Certify(request)))
-    }
-
-    fn register(world: &mut World, node: u64) -> String {
-        let identity = NodeIdentity { id: NodeId(node), name: "n1".into(), ..node_identity(0) };
-        apply(world, Kind::RegisterNode { identity, reported: vec![], seen: None })
-    }
-
-    #[test]
-    fn a_token_does_not_give_access_to_an_existing_node() {
-        let mut world = world();
-        assert_eq!(certify(&mut world, "once", 1, "n1", 1), "ok");
-        assert_eq!(register(&mut world, 1), "ok");
-        for (credential, node, name, key, expected) in [
-            ("once", 1, "n1", 1, "ok"),
-            ("once", 2, "n2", 2, "no uses left"),
-            ("once", 1, "n1", 9, "no uses left"),
-            ("forged", 2, "n2", 2, "unknown, revoked or expired"),
-            ("any", 1, "n1", 9, "belongs to node n1"),
-            ("any", 1, "other", 9, "belongs to node n1"),
-            ("any", 2, "n1", 2, "another node has the name"),
-            ("any", 2, "n2", 2, "ok"),
-            ("any", 2, "n2", 9, "belongs to node n2"),
-            ("n1", 2, "n1", 9, "belongs to node n2"),
-            ("n1", 3, "n3", 3, "is for node n1"),
-            ("older", 1, "n1", 1, "ok"),
-            ("valid", 1, "n1", 5, "another key for node n1"),
-            ("valid", 1, "n1", 1, "ok"),
-            ("older", 1, "n1", 1, "newest certificate"),
-            ("expired", 1, "n1", 1, "ok"),
-            ("any", 1, "n1", 1, "ok"),
-            ("n1", 1, "n1", 6, "ok"),
-            ("valid", 1, "n1", 1, "another key for node n1"),
-            ("expired", 1, "n1", 1, "newest certificate"),
-            ("any", 1, "n1", 1, "belongs to node n1"),
-            ("valid", 7, "enrolled-after-the-backup", 7, "ok"),
-        ] {
-            let outcome = certify(&mut world, credential, node, name, key);
-            assert!(
-                outcome.contains(expected) && (outcome == "ok") == (expected == "ok"),
-                "{credential} {node} {name} {key}: {outcome}"
-            );
-        }
-        world.apply(Kind::Enrollment(EnrollmentChange::RevokeToken { id: "n1".into() }));
-        assert!(certify(&mut world, "n1", 1, "n1", 6).contains("revoked"));
-        world.state.apply_at(world.state.now.plus(HOUR), Kind::Tick);
-        assert!(certify(&mut world, "any", 4, "n4", 4).contains("expired"));
-    }
-
-    #[test]
-    fn a_name_cannot_spell_the_id_of_another_node() {
-        let mut world = world();
-        let (id, spelled) = (NodeId(1).to_string(), "dbserver00001".parse::<NodeId>().unwrap().0);
-        assert_eq!(certify(&mut world, "any", 1, "DBserver00001", 1), "ok");
-        for (node, name) in [(2, id.as_str()), (2, &id.to_uppercase()), (2, &id[..4]), (spelled, "evil")] {
-            assert!(certify(&mut world, "any", node, name, 2).contains("can be confused"), "{name}");
-            let identity = NodeIdentity { id: NodeId(node), name: name.into(), ..node_identity(0) };
-            let outcome = apply(&mut world, Kind::RegisterNode { identity, reported: vec![], seen: None });
-            assert!(outcome.contains("can be confused"), "{name}: {outcome}");
-        }
-        assert_eq!(certify(&mut world, "any", 2, &id[..3], 2), "ok");
-        assert!(certify(&mut world, "forged", 3, "n3", 3).contains("(ID any)"));
-    }
-
-    #[test]
-    fn only_a_token_for_the_name_replaces_a_node_and_only_once() {
-        let mut world = world();
-        for (token, node) in [("n1", 1), ("any", 2), ("n1", 3)] {
-            assert_eq!(certify(&mut world, token, node, "n1", 1), "ok", "the name is still free");
-        }
-        assert_eq!(register(&mut world, 1), "ok");
-        world.lose(NodeId(1));
-        assert_eq!(register(&mut world, 2), "another node has the name n1");
-        assert_eq!(register(&mut world, 3), "ok");
-        world.lose(NodeId(3));
-        assert_eq!(register(&mut world, 1), "another node has the name n1");
-    }
-}
+mod tests;
