@@ -29,12 +29,26 @@ fn default_deny_firewall_breaks_no_job_and_misses_published_ports() {
         container("published", script, &serve("{static: 8002, to: 80}")),
         container("local", script, &serve("{static: 8003, to: 80, address: 127.0.0.1}")),
     ]);
+    let plan = machine.run_ok("minijob plan jobs.yml");
+    for line in [
+        "process: listens on port 8001, on the addresses that the program chooses; the host firewall applies",
+        "published: publishes port 8002 (TCP) on all addresses; Docker bypasses host firewalls such as ufw",
+        "local: publishes port 8003 (TCP) on 127.0.0.1",
+    ] {
+        assert!(plan.lines().any(|it| it == line), "{plan}");
+    }
     let [process, published, local] = [8001, 8002, 8003].map(|port| machine.forward(port));
     assert!(responds(published), "Docker's rules come before those of ufw");
     assert!(!responds(process));
     assert!(!responds(local));
     machine.run_ok("ufw allow 8001/tcp");
     assert!(responds(process));
+    // The rule from the production guide, with a network that the test is not in.
+    machine.run_ok(
+        "iptables -I DOCKER-USER -i eth0 -p tcp ! -s 192.0.2.0/24 -m conntrack --ctdir ORIGINAL --ctorigdstport 8002 -j DROP",
+    );
+    assert!(!responds(published));
+    machine.run_ok("curl --silent --fail http://127.0.0.1:8002/passwd");
 }
 
 #[test]

@@ -1,4 +1,3 @@
-
 use proto::model::NodeIdentity;
 
 use super::*;
