@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::AllocId;
-use proto::model::{AllocState, CheckResult, ExitReason, TaskExit};
+use proto::model::{AllocState, CheckResult, TaskExit};
 use proto::names::group_name;
 use proto::time::Timestamp;
 use proto::view::{AllocRole, AllocView, JobStatus, TaskView, Waiting};
@@ -152,10 +152,7 @@ fn new_exits<'a>(
 }
 
 fn exit_line(subject: &str, task: &TaskView, end: &TaskExit, now: Timestamp) -> Line {
-    let ran = match end.reason {
-        ExitReason::StartFailed { .. } => String::new(),
-        _ => format!(" after {}", format_duration(end.ran)),
-    };
+    let ran = end.known_duration().map(|ran| format!(" after {}", format_duration(ran))).unwrap_or_default();
     let text = format!("{subject}: {}{ran}{}", end.reason, format_next_attempt(task, now));
     Line::new(Tone::Bad, text).tail(&end.tail, ATTEMPT_TAIL_LINES)
 }

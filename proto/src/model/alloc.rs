@@ -205,6 +205,19 @@ pub struct TaskExit {
     pub tail: String,
 }
 
+impl TaskExit {
+    /// Returns the duration to show with the reason. A failed start has none, the time of an interruption is not
+    /// known, and an attempt whose end was not observed reports zero.
+    #[must_use]
+    pub fn known_duration(&self) -> Option<Duration> {
+        match self.reason {
+            ExitReason::StartFailed { .. } | ExitReason::NodeRebooted | ExitReason::DockerRestarted => None,
+            ExitReason::Unknown | ExitReason::Removed if self.ran.is_zero() => None,
+            _ => Some(self.ran),
+        }
+    }
+}
+
 /// The lifecycle phase of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::model::{AllocState, Desired, ExitReason, Protocol, TaskExit, TaskPhase, TaskStatus};
+use proto::model::{AllocState, Desired, Protocol, TaskExit, TaskPhase, TaskStatus};
 use proto::view::{AllocRole, AllocView, TaskView};
 use server_core::format::{approx_duration, node_name};
 use server_core::health::{RescheduleInfo, after_failure};
@@ -103,10 +103,8 @@ fn task(task: &TaskStatus) -> TaskView {
     }
 }
 
-/// Describes an exit, such as `exit code 7 after 2.3s`. A failed start has no duration.
+/// Describes an exit, such as `exit code 7 after 2.3s`.
 fn exit_text(end: &TaskExit) -> String {
-    if matches!(end.reason, ExitReason::StartFailed { .. }) {
-        return end.reason.to_string();
-    }
-    format!("{} after {}", end.reason, approx_duration(end.ran))
+    let ran = end.known_duration().map(|ran| format!(" after {}", approx_duration(ran)));
+    format!("{}{}", end.reason, ran.unwrap_or_default())
 }

@@ -274,6 +274,19 @@ fn start_failure_without_attempts_is_not_retried() {
 }
 
 #[test]
+fn exit_that_was_not_observed_has_no_duration() {
+    for reason in [ExitReason::NodeRebooted, ExitReason::DockerRestarted, ExitReason::Unknown] {
+        let mut world = World::new(1);
+        world.put(&job("web", 1));
+        let (id, mut task) = (world.place("web", 0, 1), cannot_start(&world, "web"));
+        let exit = task.last_exit.as_mut().expect("a failed start is an exit");
+        (exit.reason, exit.ran) = (reason.clone(), Duration::ZERO);
+        world.report(id, AllocState::Failed, vec![task]);
+        assert_eq!(status(&world, "web").allocs[0].tasks[0].last_exit_text, reason.to_string());
+    }
+}
+
+#[test]
 fn common_next_step_is_stated_once() {
     let mut world = World::new(1);
     world.put(&job("web", 3));

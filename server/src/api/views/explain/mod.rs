@@ -359,10 +359,11 @@ fn status_lines(state: &State, alloc: &Alloc) -> Vec<ExplanationLine> {
 
 fn of_task(name: &str, task: &TaskStatus) -> Option<ExplanationLine> {
     let end = task.last_exit.as_ref();
-    let last = end.map_or(String::new(), |end| match end.reason {
-        ExitReason::StartFailed { .. } => format!(": {}", end.reason),
-        ExitReason::NodeRebooted => format!("; its last attempt was {}", end.reason),
-        _ => format!("; its last attempt ended after {}: {}", approx_duration(end.ran), end.reason),
+    let last = end.map_or(String::new(), |end| match (&end.reason, end.known_duration()) {
+        (reason @ ExitReason::StartFailed { .. }, _) => format!(": {reason}"),
+        (reason, _) if reason.is_interruption() => format!("; its last attempt was {reason}"),
+        (reason, None) => format!("; its last attempt ended: {reason}"),
+        (reason, Some(ran)) => format!("; its last attempt ended after {}: {reason}", approx_duration(ran)),
     });
     let tail = end.map(|end| end.tail.clone()).unwrap_or_default();
     let attempt = attempt_label(task);
