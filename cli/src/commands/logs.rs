@@ -208,16 +208,13 @@ pub async fn stream(
     let (mut disconnected, mut read) = (false, ReadOutcome::Empty);
     loop {
         let mut sink = LogSink { merger: &mut merger, out, read: &mut read, disconnected: &mut disconnected };
-        let error = match stream_once(servers, &request, &mut sink, stderr).await {
+        let error = match stream_once(servers, &mut request, &mut sink, stderr).await {
             Ok(()) => return Ok(read),
             Err(Failure::Rejected(error)) if request.follow && is_transient(&error) => error,
             Err(failure) => return Err(failure),
         };
         if !disconnected {
             stderr.notice(&format!("{}; reconnecting", error.message));
-            // Resume at the end to avoid duplicates. Output written while disconnected remains in the log
-            // files.
-            (request.tail, request.since) = (Some(0), None);
         }
         disconnected = true;
         tokio::time::sleep(RETRY_DELAY * 2).await;
@@ -237,17 +234,21 @@ struct LogSink<'a> {
     disconnected: &'a mut bool,
 }
 
+/// Once output has been printed, `request` is changed to resume at the end, which avoids duplicates.
 async fn stream_once(
     servers: &Servers,
-    request: &Logs,
+    request: &mut Logs,
     sink: &mut LogSink<'_>,
     stderr: Stderr,
 ) -> Result<(), Failure> {
-    let document = &encode(request)?;
+    let document = &encode(&*request)?;
     let call = |client| async move { api_client::streams(client).logs(document.clone()).await };
     let mut chunks = servers.call(call).await?;
     if std::mem::take(sink.disconnected) {
-        stderr.notice("reconnected; run `minijob logs --tail N` to see missed output");
+        stderr.notice(match request.tail {
+            Some(0) => "reconnected; run `minijob logs --tail N` to see missed output",
+            _ => "reconnected",
+        });
     }
     while let Some(chunk) = chunks.message().await.map_err(|status| api_client::stream_error(&status))? {
         if *sink.read == ReadOutcome::Empty {
@@ -258,7 +259,10 @@ async fn stream_once(
             if chunk.missing {
                 *sink.read = ReadOutcome::Partial;
             }
-        } else if sink.out.json {
+            continue;
+        }
+        (request.tail, request.since) = (Some(0), None);
+        if sink.out.json {
             write_json_lines(&chunk, sink.merger, sink.out)?;
         } else {
             let time = request

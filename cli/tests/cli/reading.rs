@@ -470,6 +470,17 @@ fn followed_logs_reconnect_without_duplicates() {
 }
 
 #[test]
+fn followed_logs_request_the_history_until_output_has_arrived() {
+    let notice = LogChunk { notice: "skipped 1 allocation".into(), ..LogChunk::default() };
+    let streams = [(vec![notice], StreamEnd::Break), (vec![chunk(0, "a\n")], StreamEnd::Done)];
+    let server = log_server(1, streams.into());
+    let output = Sandbox::new().run_against(&server.url(), &["logs", "-f", "-n", "5", "web"]);
+    assert!(output.stdout == "a\n" && output.stderr.ends_with("minijob: reconnected\n"), "{output:?}");
+    let tails: Vec<Option<u32>> = server.script().log_requests.iter().map(|request| request.tail).collect();
+    assert_eq!(tails, [Some(5), Some(5)]);
+}
+
+#[test]
 fn broken_log_stream_is_an_error_without_follow() {
     let server = log_server(1, vec![(vec![chunk(0, "a\n")], StreamEnd::Break)]);
     Sandbox::new().run_against(&server.url(), &["logs", "web"]).expect(
