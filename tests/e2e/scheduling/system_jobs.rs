@@ -20,6 +20,16 @@ fn node_slots(slots: &[(&str, u64)]) -> BTreeMap<String, u64> {
     slots.iter().map(|(node, slot)| ((*node).to_owned(), *slot)).collect()
 }
 
+#[test]
+fn system_task_is_restarted_after_exit_code_0() {
+    let cluster = Cluster::start(1);
+    let script = "[ -e ran ] && exec sleep 100000; touch ran";
+    assert_eq!(cluster.submit_with(&daemon("exporter", "system", script, ""), &["--detach"]).code, 0);
+    cluster.wait_job("exporter", "the second attempt runs", |status| {
+        status["running"] == 1 && live(status).any(|alloc| alloc["tasks"][0]["last_exit"].is_object())
+    });
+}
+
 /// A system job runs on every eligible node, including nodes that join later. A lost node that returns gets
 /// its previous slot.
 #[test]

@@ -23,7 +23,7 @@ pub struct TaskPolicy<'a> {
 impl<'a> TaskPolicy<'a> {
     /// Returns the policy for one task, or `None` if the group has no such task.
     ///
-    /// Long-running tasks (the main tasks of a service, and all sidecars) restart after exit code 0 if the
+    /// Long-running tasks (the main tasks of a service or system job, and all sidecars) restart after exit code 0 if the
     /// restart policy applies to any exit.
     #[must_use]
     pub fn for_task(
@@ -35,7 +35,7 @@ impl<'a> TaskPolicy<'a> {
     ) -> Option<Self> {
         let lifecycle = group.tasks.get(task)?.lifecycle;
         let is_long_running = match lifecycle {
-            Lifecycle::Main => kind == JobType::Service,
+            Lifecycle::Main => !kind.is_batch(),
             other => other.is_sidecar(),
         };
         let restart = group.restart_of(task);
