@@ -4,7 +4,7 @@
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -12,14 +12,14 @@ use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::StreamExt as _;
-use http_body::{Body as _, Frame, SizeHint};
+use http_body::Body as _;
 use pool::{Owner, Permit, Pool};
 use proto::error::{Error, Kind};
 use proto::units::show_duration;
 use proto::wire::MESSAGE_BYTES;
 
 use super::access::is_grpc;
-use super::revocation::last_frame;
+use super::body::{end_with, intercept};
 use super::{HTTP_BODY_BYTES, routes};
 use crate::limits::Budget;
 
@@ -125,7 +125,21 @@ impl Ticket {
     pub(super) fn respond(self: Arc<Self>, response: Response, is_grpc: bool) -> Result<Response, Error> {
         let bytes = response.body().size_hint().exact().unwrap_or_default();
         self.reserve(bytes as usize).map_err(Error::with_unknown_outcome)?;
-        Ok(response.map(|body| Body::new(LimitedResponse { body, ticket: self, is_grpc })))
+        Ok(response.map(|body| self.limit_response(body, is_grpc)))
+    }
+
+    fn limit_response(self: Arc<Self>, body: Body, is_grpc: bool) -> Body {
+        intercept(body, move |body, context| {
+            let Some(frame) = ready!(Pin::new(&mut *body).poll_frame(context)?) else {
+                return Poll::Ready(None);
+            };
+            if let Err(error) = self.reserve(frame.data_ref().map_or(0, Bytes::len)) {
+                return end_with(body, error.with_unknown_outcome(), is_grpc);
+            }
+            Poll::Ready(Some(Ok(
+                frame.map_data(|data| Bytes::from_owner(Unsent { data, _ticket: self.clone() }))
+            )))
+        })
     }
 }
 
@@ -157,12 +171,6 @@ impl MessageLengths {
     }
 }
 
-struct LimitedResponse {
-    body: Body,
-    ticket: Arc<Ticket>,
-    is_grpc: bool,
-}
-
 /// Keeps the ticket while data waits in the connection's buffer. That can outlast the body.
 struct Unsent {
     data: Bytes,
@@ -172,34 +180,6 @@ struct Unsent {
 impl AsRef<[u8]> for Unsent {
     fn as_ref(&self) -> &[u8] {
         &self.data
-    }
-}
-
-impl http_body::Body for LimitedResponse {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)?) else {
-            return Poll::Ready(None);
-        };
-        if let Err(error) = self.ticket.reserve(frame.data_ref().map_or(0, Bytes::len)) {
-            self.body = Body::empty();
-            return Poll::Ready(Some(last_frame(error.with_unknown_outcome(), self.is_grpc)));
-        }
-        let frame = frame.map_data(|data| Bytes::from_owner(Unsent { data, _ticket: self.ticket.clone() }));
-        Poll::Ready(Some(Ok(frame)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

@@ -1,20 +1,20 @@
 //! Ends open requests, such as streams and blocking reads, when their token is revoked or expires.
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
-use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use http_body::{Body as _, Frame, SizeHint};
+use http_body::Body as _;
 use proto::error::{Error, Kind};
 
 use super::access::is_grpc;
+use super::body::{end_with, intercept};
 use super::credential::Credential;
 use crate::cluster::Cluster;
 
@@ -36,7 +36,7 @@ pub(super) async fn run_while_valid(
     let (invalid, is_grpc) =
         (until_invalid(cluster.clone(), credential).boxed().shared(), is_grpc(request.uri()));
     // The response body is not polled while the client reads nothing, so the input of `exec` must end by itself.
-    let response = next.run(request.map(|body| Interruptible::wrap(body, &invalid, false)));
+    let response = next.run(request.map(|body| interruptible(body, &invalid, false)));
     if may_revoke_itself {
         return Ok(response.await);
     }
@@ -45,7 +45,7 @@ pub(super) async fn run_while_valid(
         response = response => Ok(match response.body().size_hint().exact() {
             // The body is complete and not a stream.
             Some(_) => response,
-            None => response.map(|body| Interruptible::wrap(body, &invalid, is_grpc)),
+            None => response.map(|body| interruptible(body, &invalid, is_grpc)),
         }),
         error = invalid.clone() => Err(error),
     }
@@ -63,55 +63,14 @@ async fn until_invalid(cluster: Cluster, credential: Credential) -> Error {
     }
 }
 
-/// Ends a body with an error: in gRPC trailers, or else by aborting the transfer.
-pub(super) fn last_frame(error: Error, has_trailers: bool) -> Result<Frame<Bytes>, axum::Error> {
-    let (status, mut trailers) = (tonic::Status::from(error), http::HeaderMap::new());
-    match has_trailers && status.add_header(&mut trailers).is_ok() {
-        true => Ok(Frame::trailers(trailers)),
-        false => Err(axum::Error::new(status)),
+/// Returns a body that ends with an error when the credential becomes invalid.
+fn interruptible(body: Body, invalid: &Invalid, has_trailers: bool) -> Body {
+    if body.is_end_stream() {
+        return body;
     }
-}
-
-/// A body that ends with an error when the credential becomes invalid.
-struct Interruptible {
-    body: Body,
-    /// `None` after the interruption.
-    invalid: Option<Invalid>,
-    /// Whether to send the error as gRPC trailers. Otherwise the transfer is aborted.
-    has_trailers: bool,
-}
-
-impl Interruptible {
-    fn wrap(body: Body, invalid: &Invalid, has_trailers: bool) -> Body {
-        if body.is_end_stream() {
-            body
-        } else {
-            Body::new(Self { body, invalid: Some(invalid.clone()), has_trailers })
-        }
-    }
-}
-
-impl http_body::Body for Interruptible {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Some(Poll::Ready(error)) = self.invalid.as_mut().map(|invalid| invalid.poll_unpin(context))
-        else {
-            return Pin::new(&mut self.body).poll_frame(context);
-        };
-        (self.body, self.invalid) = (Body::empty(), None);
-        Poll::Ready(Some(last_frame(error, self.has_trailers)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
+    let mut invalid = invalid.clone().fuse();
+    intercept(body, move |body, context| match invalid.poll_unpin(context) {
+        Poll::Ready(error) => end_with(body, error, has_trailers),
+        Poll::Pending => Pin::new(body).poll_frame(context),
+    })
 }
