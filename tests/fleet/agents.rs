@@ -76,6 +76,7 @@ impl Fleet {
             health: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
         };
         AllocStatus::new(alloc.id, self.reports, state, vec![task])
     }

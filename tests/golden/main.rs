@@ -150,6 +150,7 @@ impl History {
             health: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
         };
         let statuses = vec![AllocStatus::new(id, self.log.len() as u64, state, vec![task])];
         self.apply_internal(Kind::AllocStatus { node: alloc.node, generation, statuses });

@@ -272,6 +272,7 @@ impl World {
             health: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
         };
         AllocStatus::new(alloc.id, self.reports, state, vec![task])
     }

@@ -204,6 +204,7 @@ impl Copy {
             health: check.map(|status| CheckResult { status, since: self.since, message: String::new() }),
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
         };
         self.seq += 1;
         self.is_reported = true;

@@ -201,6 +201,7 @@ impl Sim {
                     at: wall,
                     ran: end.ran,
                     tail: String::new(),
+                    oom_kills: Default::default(),
                 })
             }
         };

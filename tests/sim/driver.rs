@@ -45,6 +45,7 @@ pub fn exit_report(attempt: &Attempt, process: &Process) -> Exited {
         id: AttemptId { alloc: attempt.alloc.0, task: attempt.task.clone(), attempt: attempt.number },
         cause: if is_fenced { ExitCause::Lease } else { ExitCause::Exit(0) },
         dropped_bytes: 0,
+        oom_kills: Default::default(),
         stop_requested: process.stopping,
         at_ms: 0,
         ran_ms: ran.as_millis() as u64,

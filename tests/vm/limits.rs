@@ -46,6 +46,9 @@ fn limits_are_enforced_and_usage_is_reported() {
     for job in BOTH {
         let status =
             machine.wait_json(&format!("status {job}"), |status| status["allocs"][0]["state"] == "failed");
-        assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"], "oom", "{status}");
+        assert_eq!(
+            status["allocs"][0]["tasks"][0]["last_exit"]["reason"]["oom"]["node_exhausted"], false,
+            "{status}"
+        );
     }
 }

@@ -168,7 +168,7 @@ fn empty_status_suggests_submitting_a_job() {
 #[test]
 fn job_status_shows_allocations_failures_and_wait_reasons() {
     let exit = TaskExit {
-        reason: ExitReason::Oom,
+        reason: ExitReason::Oom(proto::model::Oom { limit_bytes: Some(64 << 20), node_exhausted: false }),
         at: three_minutes_ago(),
         ran: std::time::Duration::from_secs(9),
         tail: "loading\n".into(),
@@ -201,7 +201,7 @@ fn job_status_shows_allocations_failures_and_wait_reasons() {
          \n\
          ALLOCATION  ID        NODE  VERSION  STATE    ATTEMPT  SINCE   LAST EXIT\n\
          web.0       {}  n1    1        healthy  1 of 4   3m ago\n\
-         web.1       {}  n1    1        backoff  2 of 4   3m ago  killed by the kernel: out of memory, 3m ago; restarting in 2h\n\
+         web.1       {}  n1    1        backoff  2 of 4   3m ago  killed by the kernel: out of memory at the task's limit of 64MiB, 3m ago; restarting in 2h\n\
          web.2       {}  n1    1        failed   4 of 4   3m ago  exit code 7, 3m ago\n\
          \n\
          last output of web.2 (v1, exit code 7, 3m ago):\n\
@@ -213,7 +213,7 @@ fn job_status_shows_allocations_failures_and_wait_reasons() {
     sandbox.run_against(&server.url(), &["status", "web"]).expect(0, &expected, "");
     let json = sandbox.run_against(&server.url(), &["status", "--json", "web"]).json();
     assert_eq!(json["groups"]["web"]["waiting"]["count"], 1);
-    assert_eq!(json["allocs"][1]["tasks"][0]["last_exit"]["reason"], "oom");
+    assert_eq!(json["allocs"][1]["tasks"][0]["last_exit"]["reason"]["oom"]["limit_bytes"], 64 << 20);
 }
 
 #[test]

@@ -137,6 +137,7 @@ pub fn task(name: &str, phase: &str) -> TaskView {
         next_start_at: None,
         last_exit: None,
         last_exit_text: String::new(),
+        oom_kills: None,
         health: None,
         usage: None,
         pull: None,

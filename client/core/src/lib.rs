@@ -19,6 +19,7 @@ pub mod images;
 pub mod lifecycle;
 pub mod node_conditions;
 pub mod one_off;
+pub mod oom;
 pub mod ports;
 pub mod problems;
 pub mod registry;

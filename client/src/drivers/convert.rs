@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use client_core::oom::AttemptKills;
 use executor::protocol::{self, ExitKind, Id};
 
 use super::{
@@ -92,6 +93,10 @@ fn to_protocol_isolation(
     }
 }
 
+pub(crate) const fn to_attempt_kills(kills: protocol::OomKills) -> AttemptKills {
+    AttemptKills { count: kills.count, node_exhausted: kills.node_exhausted }
+}
+
 impl From<AttemptId> for Id {
     fn from(id: AttemptId) -> Id {
         Id { alloc: id.alloc, task: id.task, attempt: id.attempt }
@@ -140,6 +145,7 @@ impl From<protocol::Exited> for Exited {
             ran_ms: ended.ran_ms,
             tail: ended.tail,
             dropped_bytes: ended.dropped_bytes,
+            oom_kills: ended.oom_kills,
         }
     }
 }

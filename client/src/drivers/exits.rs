@@ -1,13 +1,54 @@
-//! Uncollected exits and subscriptions to them.
+//! Exits, the list of uncollected ones, and subscriptions to it.
 //!
 //! A subscription is a cursor into one shared list, so a slow subscriber uses no memory and misses nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use executor::protocol::OomKills;
 use tokio::sync::watch;
 
-use super::{AttemptId, Exited};
+use super::AttemptId;
+
+/// The reason that the main process exited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExitCause {
+    /// Exited with this code.
+    Exit(i32),
+    /// Killed by a signal other than the driver's SIGKILL.
+    Signal(i32),
+    /// Killed by the kernel's OOM killer.
+    Oom,
+    /// The container was removed externally.
+    Removed,
+    /// Killed by the driver after the stop timeout.
+    Killed,
+    /// Fenced: signaled shortly before the deadline and killed when it expired.
+    Lease,
+    /// The container ended together with the Docker daemon.
+    DockerRestarted,
+    /// The cause is unknown.
+    Lost,
+}
+
+/// The exit of an attempt. None of its processes are running anymore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Exited {
+    pub id: AttemptId,
+    pub cause: ExitCause,
+    /// Whether a stop was requested before the exit.
+    pub stop_requested: bool,
+    /// Exit time in Unix milliseconds.
+    pub at_ms: u64,
+    /// Run time in milliseconds, measured on a monotonic clock.
+    pub ran_ms: u64,
+    /// The last output, at most 4 KiB.
+    pub tail: String,
+    /// Bytes of output that were dropped, for example because of a full disk or a slow journal.
+    pub dropped_bytes: u64,
+    /// The count is at least 1 if `cause` is [`ExitCause::Oom`].
+    pub oom_kills: OomKills,
+}
 
 /// The list of uncollected exits. Every driver bounds the number of such attempts, which bounds this list.
 #[derive(Debug, Clone)]
@@ -126,7 +167,6 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ExitCause;
     use super::*;
 
     fn exit(attempt: u32, code: i32) -> Exited {
@@ -138,6 +178,7 @@ mod tests {
             ran_ms: 0,
             tail: String::new(),
             dropped_bytes: 0,
+            oom_kills: OomKills::default(),
         }
     }
 

@@ -5,7 +5,7 @@
 //! containers, and [`router`] chooses between the two.
 
 pub mod container;
-mod convert;
+pub(crate) mod convert;
 pub mod docker;
 pub mod exits;
 pub mod isolation;
@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
+use client_core::oom::AttemptKills;
 pub use container::Container;
 use docker::exec::{Exec, ExecRequest};
 use docker::foreign::ForeignContainers;
@@ -32,7 +33,7 @@ pub use executor::credentials::UserIds;
 use executor::leftovers::TaskFacts;
 pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
 pub use executor::protocol::RefusalKind;
-pub use exits::ExitStream;
+pub use exits::{ExitCause, ExitStream, Exited};
 pub use isolation::{Bind, Isolation};
 use proto::error::{Error, Kind};
 use proto::ids::AllocId;
@@ -204,44 +205,6 @@ pub struct Unavailable {
 pub struct Refused {
     pub kind: RefusalKind,
     pub message: String,
-}
-
-/// The reason that the main process exited.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ExitCause {
-    /// Exited with this code.
-    Exit(i32),
-    /// Killed by a signal other than the driver's SIGKILL.
-    Signal(i32),
-    /// Killed by the kernel's OOM killer.
-    Oom,
-    /// The container was removed externally.
-    Removed,
-    /// Killed by the driver after the stop timeout.
-    Killed,
-    /// Fenced: signaled shortly before the deadline and killed when it expired.
-    Lease,
-    /// The container ended together with the Docker daemon.
-    DockerRestarted,
-    /// The cause is unknown.
-    Lost,
-}
-
-/// The exit of an attempt. None of its processes are running anymore.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Exited {
-    pub id: AttemptId,
-    pub cause: ExitCause,
-    /// Whether a stop was requested before the exit.
-    pub stop_requested: bool,
-    /// Exit time in Unix milliseconds.
-    pub at_ms: u64,
-    /// Run time in milliseconds, measured on a monotonic clock.
-    pub ran_ms: u64,
-    /// The last output, at most 4 KiB.
-    pub tail: String,
-    /// Bytes of output that were dropped, for example because of a full disk or a slow journal.
-    pub dropped_bytes: u64,
 }
 
 /// An attempt that the driver tracks.
@@ -419,6 +382,11 @@ pub trait Driver: Send + Sync {
     /// Measures the current resource usage of an attempt. For an exited attempt, returns the last
     /// measurement.
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>>;
+
+    /// Returns the attempts that have had OOM kills and whose main process is running.
+    fn oom_kills(&self) -> BoxFuture<'_, Result<Vec<(AttemptId, AttemptKills)>, Unavailable>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 
     /// Returns the kept anonymous volumes of a task's last attempt, until it is collected. Makes no request.
     fn kept_volumes(&self, alloc: AllocId, task: &str) -> Vec<String> {

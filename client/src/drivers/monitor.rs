@@ -39,8 +39,10 @@ pub(super) async fn run(driver: &ProcessDriver) -> Infallible {
         };
         tokio::select! {
             Some(exit) = exits.next() => report(&exit.id, exit.dropped_bytes),
-            _ = poll.tick() => match driver.dropped_output().await {
-                Ok(dropped) => {
+            _ = poll.tick() => match driver.items(true).await {
+                Ok(items) => {
+                    let dropped = items.into_iter().map(|item| (item.id.into(), item.dropped_bytes));
+                    let dropped: HashMap<AttemptId, u64> = dropped.collect();
                     conditions.clear("executor");
                     dropped.iter().filter(|_| known.is_some()).for_each(|(id, bytes)| report(id, *bytes));
                     known = Some(dropped);

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use client_core::oom::AttemptKills;
 use executor::protocol::frame::FRAME_BYTES_MAX;
 use executor::protocol::{self, Hello, Request, RequestBody, Response, ResponseBody, VERSION, frame};
 use executor::{Connector, with_short_path};
@@ -20,7 +21,7 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::convert::to_start_request;
+use super::convert::{to_attempt_kills, to_start_request};
 use super::exits::{ExitQueue, ExitStream};
 use super::{
     AttemptId, AttemptInfo, AttemptState, BoxFuture, Driver, Reply, StartFailure, StartSpec, Started,
@@ -213,25 +214,14 @@ impl Driver for ProcessDriver {
 
     fn list(&self) -> BoxFuture<'_, Result<Vec<AttemptInfo>, Unavailable>> {
         Box::pin(async move {
-            let mut attempts = Vec::new();
-            let mut after = 0;
-            loop {
-                match self
-                    .call(RequestBody::List(protocol::List { after, only_dropping: false }), true)
-                    .await?
-                {
-                    ResponseBody::Listing(page) => {
-                        let matching = page.items.into_iter().filter(|item| item.external == self.externals);
-                        attempts.extend(matching.map(|item| self.attempt_info(item)));
-                        if page.next == 0 {
-                            return Ok(attempts);
-                        }
-                        after = page.next;
-                    }
-                    other => return Err(unexpected(&other)),
-                }
-            }
+            let items = self.items(false).await?.into_iter().filter(|item| item.external == self.externals);
+            Ok(items.map(|item| self.attempt_info(item)).collect())
         })
+    }
+
+    fn oom_kills(&self) -> BoxFuture<'_, Result<Vec<(AttemptId, AttemptKills)>, Unavailable>> {
+        let of_item = |item: protocol::Item| Some((item.id.into(), to_attempt_kills(item.oom_kills?)));
+        Box::pin(async move { Ok(self.items(true).await?.into_iter().filter_map(of_item).collect()) })
     }
 
     fn conditions(&self) -> Conditions {
@@ -278,13 +268,18 @@ impl Driver for ProcessDriver {
 }
 
 impl ProcessDriver {
-    /// Returns the number of dropped output bytes of the attempts that have any, up to one page.
-    pub(super) async fn dropped_output(&self) -> Result<HashMap<AttemptId, u64>, Unavailable> {
-        match self.call(RequestBody::List(protocol::List { after: 0, only_dropping: true }), true).await? {
-            ResponseBody::Listing(page) => {
-                Ok(page.items.into_iter().map(|item| (item.id.into(), item.dropped_bytes)).collect())
+    /// Lists processes and containers. See [`protocol::List::only_affected`].
+    pub(super) async fn items(&self, only_affected: bool) -> Result<Vec<protocol::Item>, Unavailable> {
+        let (mut items, mut after) = (Vec::new(), 0);
+        loop {
+            let response =
+                self.call(RequestBody::List(protocol::List { after, only_affected }), true).await?;
+            let ResponseBody::Listing(page) = response else { return Err(unexpected(&response)) };
+            items.extend(page.items);
+            if page.next == 0 {
+                return Ok(items);
             }
-            other => Err(unexpected(&other)),
+            after = page.next;
         }
     }
 

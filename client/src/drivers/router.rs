@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_core::oom::AttemptKills;
 use executor::leftovers::TaskFacts;
 use proto::ids::AllocId;
 use proto::model::Auth;
@@ -142,6 +143,11 @@ impl Driver for DriverRouter {
 
     fn stats(&self, id: AttemptId) -> BoxFuture<'_, Reply<Usage>> {
         self.driver_for(&id).stats(id)
+    }
+
+    fn oom_kills(&self) -> BoxFuture<'_, Result<Vec<(AttemptId, AttemptKills)>, Unavailable>> {
+        // The executor counts the kills in containers too.
+        self.processes.oom_kills()
     }
 
     fn kept_volumes(&self, alloc: AllocId, task: &str) -> Vec<String> {

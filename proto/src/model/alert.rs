@@ -66,7 +66,7 @@ kinds! {
     CheckFailing = "check_failing", Warning;
     /// A task failed and will be restarted.
     TaskFailed = "task_failed", Warning;
-    /// A task ran out of memory and was killed by the kernel.
+    /// The kernel killed a process of a task, because the task or its node ran out of memory.
     OutOfMemory = "oom", Warning;
     /// A group of a service has no healthy allocation.
     JobDown = "job_down", Critical;
@@ -275,13 +275,13 @@ pub struct Mute {
 }
 
 impl Mute {
-    /// Returns the subject to mute for an alert. The mute of a job also covers its deployments and rollouts, such as
+    /// Returns the subject to mute for an alert. The mute of a job also covers its OOM kills, deployments and rollouts, such as
     /// `deployment default/web v3`.
     #[must_use]
     pub fn subject_for(alert_subject: &str) -> String {
         let mut words = alert_subject.split(' ');
         match (words.next(), words.next()) {
-            (Some("deployment" | "rollout"), Some(job)) => format!("job {job}"),
+            (Some("deployment" | "rollout" | "memory"), Some(job)) => format!("job {job}"),
             (Some("maintenance" | "restart"), Some(node)) => format!("node {node}"),
             _ => alert_subject.to_owned(),
         }

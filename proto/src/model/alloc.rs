@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::named::named_enum;
-use super::{CheckResult, Reason};
+use super::{CheckResult, Oom, OomKills, Reason};
 use crate::encoding::{millis, optional_millis};
 use crate::ids::{AllocId, JobKey, JobVersion};
 use crate::names::alloc_name;
@@ -111,8 +111,8 @@ pub enum ExitReason {
     Exit(i32),
     /// The task was killed by a signal that minijob did not send.
     Signal(i32),
-    /// The task ran out of memory and was killed by the kernel.
-    Oom,
+    /// The kernel killed the task, because the task or its node ran out of memory.
+    Oom(Oom),
     /// minijob stopped the task, with or without SIGKILL.
     Stopped,
     /// The task exceeded `max_run`.
@@ -171,7 +171,7 @@ impl fmt::Display for ExitReason {
         match self {
             Self::Exit(code) => write!(f, "exit code {code}"),
             Self::Signal(number) => write!(f, "killed by signal {number}{}", signal_name(*number)),
-            Self::Oom => f.write_str("killed by the kernel: out of memory"),
+            Self::Oom(oom) => write!(f, "killed by the kernel: {oom}"),
             Self::Stopped => f.write_str("stopped"),
             Self::Timeout => f.write_str("ran longer than max_run"),
             Self::StartFailed { message, .. } => write!(f, "could not start: {message}"),
@@ -274,6 +274,9 @@ pub struct TaskStatus {
     /// agent knows them, because it has the image.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub kept_volumes: Vec<String>,
+    /// The OOM kills in all attempts so far, including those of the main process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oom_kills: Option<OomKills>,
 }
 
 impl TaskStatus {
@@ -349,11 +352,15 @@ mod tests {
 
     #[test]
     fn exit_reasons_have_distinct_messages() {
-        let shown: Vec<String> =
-            [ExitReason::Signal(9), ExitReason::Oom, ExitReason::Stopped, ExitReason::Timeout]
-                .iter()
-                .map(ToString::to_string)
-                .collect();
+        let shown: Vec<String> = [
+            ExitReason::Signal(9),
+            ExitReason::Oom(Oom::default()),
+            ExitReason::Stopped,
+            ExitReason::Timeout,
+        ]
+        .iter()
+        .map(ToString::to_string)
+        .collect();
         assert_eq!(shown[0], "killed by signal 9 (SIGKILL)");
         assert_eq!(ExitReason::Signal(10).to_string(), "killed by signal 10 (SIGUSR1)");
         assert_eq!(ExitReason::Signal(40).to_string(), "killed by signal 40", "signal 40 has no name");

@@ -55,6 +55,8 @@ named_enum! {
         TaskStarted = "task_started",
         /// A task exited or was killed.
         TaskExited = "task_exited",
+        /// The kernel killed processes of a task for lack of memory. A kill that ends the task is a `task_exited` event.
+        TaskOomKilled = "task_oom_killed",
         /// A task's health checks started failing.
         TaskUnhealthy = "task_unhealthy",
         /// A task's health checks are passing again.

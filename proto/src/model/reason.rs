@@ -87,7 +87,7 @@ impl From<&ExitReason> for Reason {
         match reason {
             ExitReason::Exit(_) => Self::Exit,
             ExitReason::Signal(_) => Self::Signal,
-            ExitReason::Oom => Self::Oom,
+            ExitReason::Oom(_) => Self::Oom,
             ExitReason::Stopped => Self::Stopped,
             ExitReason::Timeout => Self::Timeout,
             ExitReason::StartFailed { .. } => Self::StartFailed,

@@ -51,7 +51,8 @@ pub use versions::{
 use crate::ids::{AllocId, JobVersion, NodeId, Revision};
 pub use crate::model::Health;
 use crate::model::{
-    AllocState, CheckResult, Eligibility, Event, JobType, Liveness, Resources, Run, RunStatus, TaskExit,
+    AllocState, CheckResult, Eligibility, Event, JobType, Liveness, OomKills, Resources, Run, RunStatus,
+    TaskExit,
 };
 use crate::time::Timestamp;
 
@@ -363,6 +364,9 @@ pub struct TaskView {
     pub last_exit: Option<TaskExit>,
     /// Human-readable form of `last_exit`. May be empty.
     pub last_exit_text: String,
+    /// The processes that the kernel killed for lack of memory, in all attempts so far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oom_kills: Option<OomKills>,
     /// The health check result, if the task is running and has checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<CheckResult>,

@@ -10,8 +10,8 @@ use super::v1::volume_source::Source;
 use super::{BadMessage, required, v1};
 use crate::ids::{AllocId, JobKey, JobVersion};
 use crate::model::{
-    AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, TaskExit, TaskPhase,
-    TaskStatus, VolumeSource,
+    AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, ExitReason, Oom, OomKills, TaskExit,
+    TaskPhase, TaskStatus, VolumeSource,
 };
 use crate::names::is_name;
 use crate::time::{Timestamp, millis};
@@ -159,6 +159,9 @@ fn task_to_wire(task: &TaskStatus) -> v1::TaskStatus {
         health: task.health.as_ref().map(check_result_to_wire),
         templates_changed: task.templates_changed,
         kept_volumes: task.kept_volumes.clone(),
+        oom_kills: task
+            .oom_kills
+            .map(|it| v1::OomKills { count: it.count, last: Some(oom_to_wire(it.last)) }),
     }
 }
 
@@ -185,7 +188,18 @@ fn task_from_wire(task: v1::TaskStatus) -> Result<TaskStatus, BadMessage> {
         health: task.health.map(check_result_from_wire).transpose()?,
         templates_changed: task.templates_changed,
         kept_volumes: kept_volumes.map(|name| truncated(name, MAX_MESSAGE_BYTES)).collect(),
+        oom_kills: task
+            .oom_kills
+            .map(|it| OomKills { count: it.count, last: oom_from_wire(it.last.unwrap_or_default()) }),
     })
+}
+
+const fn oom_to_wire(oom: Oom) -> v1::Oom {
+    v1::Oom { limit_bytes: oom.limit_bytes, node_exhausted: oom.node_exhausted }
+}
+
+const fn oom_from_wire(oom: v1::Oom) -> Oom {
+    Oom { limit_bytes: oom.limit_bytes, node_exhausted: oom.node_exhausted }
 }
 
 fn check_result_to_wire(result: &CheckResult) -> v1::CheckResult {
@@ -234,7 +248,7 @@ pub fn reason_to_wire(reason: &ExitReason) -> v1::ExitReason {
     let kind = match reason {
         ExitReason::Exit(code) => Kind::Exit(*code),
         ExitReason::Signal(number) => Kind::Signal(*number),
-        ExitReason::Oom => Kind::Oom(Empty {}),
+        ExitReason::Oom(oom) => Kind::Oom(oom_to_wire(*oom)),
         ExitReason::Stopped => Kind::Stopped(Empty {}),
         ExitReason::Timeout => Kind::Timeout(Empty {}),
         ExitReason::StartFailed { step, errno, message, job_fault } => Kind::StartFailed(StartFailed {
@@ -262,7 +276,7 @@ pub fn reason_from_wire(reason: v1::ExitReason) -> Result<ExitReason, BadMessage
     Ok(match required(reason.kind, "reason")? {
         Kind::Exit(code) => ExitReason::Exit(code),
         Kind::Signal(number) => ExitReason::Signal(number),
-        Kind::Oom(_) => ExitReason::Oom,
+        Kind::Oom(oom) => ExitReason::Oom(oom_from_wire(oom)),
         Kind::Stopped(_) => ExitReason::Stopped,
         Kind::Timeout(_) => ExitReason::Timeout,
         Kind::StartFailed(failed) => ExitReason::StartFailed {

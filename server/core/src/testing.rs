@@ -162,6 +162,7 @@ impl World {
                 health: None,
                 templates_changed: false,
                 kept_volumes: Vec::new(),
+                oom_kills: None,
             };
             let status = AllocStatus::new(alloc.id, self.reports - 1000, state, vec![task]);
             self.report_on(alloc.node, status);

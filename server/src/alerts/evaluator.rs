@@ -214,7 +214,7 @@ impl Evaluator {
             }
             EventKind::TaskExited | EventKind::RunEnded => event.severity > Severity::Info,
             EventKind::AllocFailed | EventKind::TaskUnhealthy | EventKind::Unplaceable => true,
-            EventKind::DeploymentFailed | EventKind::RolloutHalted => true,
+            EventKind::DeploymentFailed | EventKind::RolloutHalted | EventKind::TaskOomKilled => true,
             EventKind::NodeLost | EventKind::MassLoss => true,
             EventKind::MonitoredDown | EventKind::ChannelDown => true,
             // A stop resolves the job's alert, so that a failure after the next start is a separate one.

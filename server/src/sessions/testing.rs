@@ -278,6 +278,7 @@ fn observed(id: u64, seq: u64, state: AllocState) -> AllocStatus {
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     };
     AllocStatus::new(proto::ids::AllocId(id), seq, state, vec![task])
 }

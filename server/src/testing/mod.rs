@@ -68,6 +68,7 @@ pub(crate) fn running(name: &str, at: Timestamp) -> TaskStatus {
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     }
 }
 

@@ -103,7 +103,10 @@ fn container_exit_reasons_are_reported() {
         "name: greedy\ntype: batch\nimage: {IMAGE}\nargs: [sh, -c, 'exec tail /dev/zero']\nresources: {{memory: 16MiB}}\n{once}\n"
     );
     assert_eq!(cluster.submit_with(&greedy, &["--wait", "--exit-code"]).code, 137);
-    assert_eq!(task(&cluster.status("greedy").expect("job status"))["last_exit"]["reason"], "oom");
+    assert_eq!(
+        task(&cluster.status("greedy").expect("job status"))["last_exit"]["reason"]["oom"]["node_exhausted"],
+        false
+    );
 
     let stubborn = "trap '' TERM; while true; do sleep 0.05; done";
     cluster.submit(&container("stubborn", "service", stubborn, "stop_timeout: 500ms"));

@@ -53,7 +53,10 @@ fn oom_and_timeout_have_distinct_exit_reasons() {
     let greedy = cluster.submit_with(&greedy, &["--wait", "--exit-code"]);
     assert_eq!(greedy.code, 137, "{greedy:?}");
     let status = cluster.status("greedy").expect("job status");
-    assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"], "oom", "{status}");
+    assert_eq!(
+        status["allocs"][0]["tasks"][0]["last_exit"]["reason"]["oom"]["node_exhausted"], false,
+        "{status}"
+    );
     let shown = cluster.run(&["status", "greedy"]).stdout;
     assert!(shown.contains("memory"), "{shown}");
 }

@@ -199,7 +199,10 @@ fn memory_limit_is_enforced_under_systemd_cgroups() {
     let greedy = host.run("minijob run greedy.yml --wait --exit-code");
     assert_eq!(greedy.code, 137, "{greedy:?} {}", host.logs());
     let status = host.run("minijob status greedy --json").json();
-    assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"], "oom", "{status}");
+    assert_eq!(
+        status["allocs"][0]["tasks"][0]["last_exit"]["reason"]["oom"]["node_exhausted"], false,
+        "{status}"
+    );
 }
 
 fn read_number(path: &Path) -> u64 {

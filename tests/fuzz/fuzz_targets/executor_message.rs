@@ -74,7 +74,7 @@ fn seeds() -> Vec<Vec<u8>> {
         RequestBody::Start(Box::new(start)),
         RequestBody::Signal(Signal { id: id.clone(), signal: 1 }),
         RequestBody::Stop(Stop { id: id.clone(), signal: 15, timeout_ms: 5000 }),
-        RequestBody::List(List { after: 3, only_dropping: false }),
+        RequestBody::List(List { after: 3, only_affected: false }),
         RequestBody::Collect(Collect { id: id.clone() }),
         RequestBody::SetDeadline(SetDeadline { id: id.clone(), boot_ms: 99 }),
         RequestBody::Shutdown(Shutdown {}),

@@ -72,6 +72,7 @@ pub fn status(id: u64, seq: u64, state: AllocState) -> AllocStatus {
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     };
     AllocStatus::new(AllocId(id), seq, state, vec![task])
 }

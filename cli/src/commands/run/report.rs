@@ -422,7 +422,7 @@ fn shell_exit_code(reason: &ExitReason) -> u8 {
     match reason {
         ExitReason::Exit(code) => u8::try_from(*code).unwrap_or(Exit::FAILED.0),
         ExitReason::Signal(number) => u8::try_from(128 + *number).unwrap_or(Exit::FAILED.0),
-        ExitReason::Oom => 137,
+        ExitReason::Oom(_) => 137,
         ExitReason::Timeout => 124,
         ExitReason::StartFailed { .. } => 127,
         _ => Exit::FAILED.0,

@@ -25,6 +25,9 @@ pub(in crate::commands) fn show(out: &mut Out, alloc: &AllocView, now: Timestamp
     show_checks(out, &alloc.tasks, now)?;
     show_usage(out, &alloc.tasks)?;
     for task in &alloc.tasks {
+        if let Some(kills) = task.oom_kills {
+            out.toned(Tone::Warn, &format!("warning: task {}: {kills}", task.name))?;
+        }
         if let Some(end) = failed_exit(task) {
             let heading = format!("last output of {} ({}, {}):", task.name, end.reason, ago(now, end.at));
             show_tail(out, &heading, &last_lines(&end.tail, FAILURE_TAIL_LINES))?;

@@ -42,6 +42,7 @@ pub(super) fn json_event(line: &Line, now: Timestamp) -> JsonEvent<'_> {
         StatusEventKind::Note => JsonEvent { event: "note", ..plain },
         StatusEventKind::Stopping => JsonEvent { event: "stopping", ..plain },
         StatusEventKind::Stopped => JsonEvent { event: "stopped", ..plain },
+        StatusEventKind::OomKilled => JsonEvent { event: "oom_killed", ..plain },
         StatusEventKind::Started { pid, attempt, at } => JsonEvent {
             event: "started",
             time: at.unwrap_or(now),

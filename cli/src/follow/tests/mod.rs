@@ -128,6 +128,7 @@ fn task(phase: &str) -> TaskView {
         next_start_at: None,
         last_exit: None,
         last_exit_text: String::new(),
+        oom_kills: None,
         health: None,
         usage: None,
         pull: None,

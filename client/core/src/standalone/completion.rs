@@ -66,7 +66,7 @@ pub fn exit_code(end: &TaskExit) -> u8 {
     match &end.reason {
         ExitReason::Exit(code) => u8::try_from(*code).unwrap_or(1),
         ExitReason::Signal(number) => u8::try_from(*number).map_or(1, |number| number.saturating_add(128)),
-        ExitReason::Oom => 137,
+        ExitReason::Oom(_) => 137,
         ExitReason::Stopped => 0,
         ExitReason::Timeout => 124,
         ExitReason::StartFailed { errno: ENOENT, .. } => 127,
@@ -103,6 +103,7 @@ mod tests {
             health: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
         }
     }
 
@@ -165,7 +166,7 @@ mod tests {
             (ExitReason::Exit(0), 0),
             (ExitReason::Exit(255), 255),
             (ExitReason::Signal(15), 143),
-            (ExitReason::Oom, 137),
+            (ExitReason::Oom(proto::model::Oom::default()), 137),
             (ExitReason::Timeout, 124),
             (failed(2), 127),
             (failed(13), 126),

@@ -24,6 +24,8 @@ pub enum StatusEventKind {
     /// The task was stopped while it was not running, either before its first attempt or between two
     /// attempts.
     Stopped,
+    /// The kernel killed processes for lack of memory, apart from a kill that ended the task.
+    OomKilled,
     Started {
         pid: u32,
         /// The attempt number within the allocation, starting at 1.
@@ -66,6 +68,9 @@ pub fn status_events(before: Option<&TaskStatus>, after: &TaskStatus, kind: JobT
     let was_stopping = before.is_some_and(|before| before.phase == TaskPhase::Stopping);
     if after.phase == TaskPhase::Stopping && !was_stopping {
         events.push(StatusEvent { kind: StatusEventKind::Stopping, text: "stopping".to_owned() });
+    }
+    if let Some(kills) = after.oom_kills_besides_exit(before) {
+        events.push(StatusEvent { kind: StatusEventKind::OomKilled, text: kills.to_string() });
     }
     let previous_exit = before.and_then(|before| before.last_exit.as_ref());
     if let Some(end) = after.last_exit.as_ref().filter(|end| previous_exit != Some(*end)) {
@@ -197,6 +202,7 @@ mod tests {
             health: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
         }
     }
 

@@ -5,15 +5,17 @@
 
 use std::time::Duration;
 
-use proto::model::{CheckResult, ExitReason, RestartOn, TaskExit};
+use proto::model::{CheckResult, ExitReason, OomKills, RestartOn, TaskExit};
 use proto::time::{BootTime, Timestamp};
 use serde::{Deserialize, Serialize};
 
 pub use self::policy::TaskPolicy;
 pub use self::status::status;
+use crate::oom::AttemptKills;
 use crate::restart::{self, RestartDecision, RestartTracker};
 
 mod interruption;
+mod oom;
 mod policy;
 mod status;
 
@@ -75,6 +77,10 @@ pub struct TaskState {
     pub is_from_earlier_boot: bool,
     /// The number of attempts that reboots or restarts of Docker have ended in quick succession.
     pub interruptions: u32,
+    /// The OOM kills in all attempts.
+    pub oom_kills: Option<OomKills>,
+    /// How many of those kills belong to the current attempt.
+    pub attempt_oom_kills: u64,
 }
 
 impl Default for TaskState {
@@ -91,8 +97,10 @@ impl Default for TaskState {
             check_failure: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
             is_from_earlier_boot: false,
             interruptions: 0,
+            attempt_oom_kills: 0,
         }
     }
 }
@@ -136,6 +144,8 @@ pub enum TaskEvent {
     PrepareFailed { reason: ExitReason },
     /// The templates were rendered again. `changed` is the new value of [`TaskState::templates_changed`].
     Rendered { attempt: u32, changed: bool },
+    /// The attempt is still running after these OOM kills. Repeating the event has no effect.
+    OomKilled { attempt: u32, kills: AttemptKills },
     /// The attempt has exited and all of its processes are gone.
     Exited(AttemptExit),
     /// A health check reached its restart limit, so the task must be restarted.
@@ -168,6 +178,21 @@ pub struct AttemptExit {
     pub ran: Duration,
     /// The last lines of the attempt's output.
     pub tail: String,
+    pub oom_kills: AttemptKills,
+}
+
+impl AttemptExit {
+    /// Creates the exit of an attempt about which the driver knows nothing.
+    fn unobserved(attempt: u32, reason: ExitReason, at: Timestamp) -> Self {
+        Self {
+            attempt,
+            reason,
+            at,
+            ran: Duration::ZERO,
+            tail: String::new(),
+            oom_kills: AttemptKills::default(),
+        }
+    }
 }
 
 /// A side effect of a step. Effects must be performed in the order in which they are returned.
@@ -206,8 +231,7 @@ pub fn step(state: TaskState, event: TaskEvent, rules: TaskPolicy<'_>, now: Now)
             if attempt != state.attempt || !matches!(state.phase, Phase::Starting | Phase::Stopping) {
                 return unchanged(state);
             }
-            let end = AttemptExit { attempt, reason, at: now.wall, ran: Duration::ZERO, tail: String::new() };
-            handle_exit(state, end, rules, now)
+            handle_exit(state, AttemptExit::unobserved(attempt, reason, now.wall), rules, now)
         }
         TaskEvent::PrepareFailed { reason } => match state.phase {
             Phase::Waiting => end_without_attempt(state, Phase::Ended(Outcome::Failed), reason, now),
@@ -221,6 +245,7 @@ pub fn step(state: TaskState, event: TaskEvent, rules: TaskPolicy<'_>, now: Now)
             // The flag is saved so that an agent restart does not clear it for a moment.
             (TaskState { templates_changed: changed, ..state }, vec![Effect::Save, Effect::Report])
         }
+        TaskEvent::OomKilled { attempt, kills } => oom::step_killed(state, attempt, kills, rules),
         TaskEvent::Exited(end) => step_exited(state, end, rules, now),
         TaskEvent::Unknown { attempt } if attempt == state.attempt => handle_unknown(state, rules, now),
         TaskEvent::Canceled { attempt } if attempt == state.attempt => handle_canceled(state, rules, now),
@@ -238,7 +263,9 @@ fn unchanged(state: TaskState) -> (TaskState, Vec<Effect>) {
 fn requeue(state: TaskState) -> (TaskState, Vec<Effect>) {
     let next = match state.phase {
         Phase::Backoff(_) => TaskState { phase: Phase::Waiting, started_at: None, ..state },
-        Phase::Ended(Outcome::Complete) => TaskState { attempt: state.attempt, ..TaskState::default() },
+        Phase::Ended(Outcome::Complete) => {
+            TaskState { attempt: state.attempt, oom_kills: state.oom_kills, ..TaskState::default() }
+        }
         _ => return unchanged(state),
     };
     (next, vec![Effect::Save, Effect::Report])
@@ -314,6 +341,7 @@ fn handle_exit(
 ) -> (TaskState, Vec<Effect>) {
     let attempt = state.attempt;
     let check_failure = state.check_failure.take();
+    oom::add_exit(&mut state, &mut end, rules);
     if state.is_from_earlier_boot && interruption::is_caused_by_reboot(&end.reason, rules) {
         end.reason = ExitReason::NodeRebooted;
     }
@@ -411,13 +439,7 @@ fn handle_unknown(state: TaskState, rules: TaskPolicy<'_>, now: Now) -> (TaskSta
             (state, vec![Effect::Start(attempt)])
         }
         Phase::Running | Phase::Stopping => {
-            let end = AttemptExit {
-                attempt: state.attempt,
-                reason: ExitReason::Unknown,
-                at: now.wall,
-                ran: Duration::ZERO,
-                tail: String::new(),
-            };
+            let end = AttemptExit::unobserved(state.attempt, ExitReason::Unknown, now.wall);
             handle_exit(state, end, rules, now)
         }
         Phase::Backoff(until) => (state, vec![Effect::Timer(until)]),

@@ -18,6 +18,8 @@ pub struct TaskPolicy<'a> {
     pub restart: &'a Restart,
     /// Whether the task exceeded `max_run`, in which case a stop counts as a failure.
     pub timed_out: bool,
+    /// The memory limit in bytes.
+    pub memory_limit: Option<u64>,
 }
 
 impl<'a> TaskPolicy<'a> {
@@ -33,7 +35,8 @@ impl<'a> TaskPolicy<'a> {
         group: &'a Group,
         timed_out: bool,
     ) -> Option<Self> {
-        let lifecycle = group.tasks.get(task)?.lifecycle;
+        let spec = group.tasks.get(task)?;
+        let lifecycle = spec.lifecycle;
         let is_long_running = match lifecycle {
             Lifecycle::Main => !kind.is_batch(),
             other => other.is_sidecar(),
@@ -47,6 +50,7 @@ impl<'a> TaskPolicy<'a> {
             resumes: !kind.is_batch() && lifecycle != Lifecycle::Poststop,
             restart,
             timed_out: timed_out && lifecycle == Lifecycle::Main,
+            memory_limit: spec.limits.memory_bytes,
         })
     }
 }

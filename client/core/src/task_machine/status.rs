@@ -34,5 +34,6 @@ pub fn status(name: &str, state: &TaskState, policy: &Restart, now: Now) -> Task
             .filter(|_| state.phase == Phase::Running || state.check_failure.is_some()),
         templates_changed: state.templates_changed,
         kept_volumes: state.kept_volumes.clone(),
+        oom_kills: state.oom_kills,
     }
 }

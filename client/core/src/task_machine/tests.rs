@@ -16,6 +16,7 @@ fn rules(kind: JobType, restart: &Restart) -> TaskPolicy<'_> {
         resumes: !kind.is_batch(),
         restart,
         timed_out: false,
+        memory_limit: Some(64 << 20),
     }
 }
 
@@ -34,6 +35,7 @@ fn end(attempt: u32, reason: ExitReason, ms: u64) -> TaskEvent {
         at: at(ms).wall,
         ran: Duration::from_millis(5),
         tail: "last output".into(),
+        oom_kills: Default::default(),
     })
 }
 
@@ -140,8 +142,29 @@ fn failed_start_follows_the_restart_policy() {
 }
 
 #[test]
+fn oom_kills_add_up_over_attempts_and_repeated_reports_change_nothing() {
+    let kills = |count| AttemptKills { count, node_exhausted: true };
+    let killed = |attempt, count| TaskEvent::OomKilled { attempt, kills: kills(count) };
+    let TaskEvent::Exited(last) = end(1, ExitReason::Oom(Default::default()), 4) else { unreachable!() };
+    let last = TaskEvent::Exited(AttemptExit { oom_kills: kills(3), ..last });
+    let mut events = vec![TaskEvent::Start, started(1), killed(1, 2), killed(1, 2)];
+    let policy = Restart { delay: Duration::ZERO, ..POLICY };
+    assert_eq!(run(JobType::Service, &policy, events.clone()).1, []);
+    events.extend([last, killed(1, 3), TaskEvent::Timer, started(2), killed(1, 3), killed(2, 1)]);
+    let (state, _) = run(JobType::Service, &policy, events);
+    let last = proto::model::Oom { limit_bytes: Some(64 << 20), node_exhausted: true };
+    assert_eq!(state.oom_kills, Some(OomKills { count: 4, last }));
+    assert_eq!(state.last_exit.unwrap().reason, ExitReason::Oom(last));
+}
+
+#[test]
 fn exit_that_races_a_stop_counts_as_stopped() {
-    for reason in [ExitReason::Exit(0), ExitReason::Exit(1), ExitReason::Signal(15), ExitReason::Oom] {
+    for reason in [
+        ExitReason::Exit(0),
+        ExitReason::Exit(1),
+        ExitReason::Signal(15),
+        ExitReason::Oom(proto::model::Oom { limit_bytes: Some(64 << 20), node_exhausted: false }),
+    ] {
         let events = vec![TaskEvent::Start, started(1), TaskEvent::Stop, end(1, reason, 3)];
         let (state, _) = run(JobType::Batch, &POLICY, events);
         assert_eq!(state.phase, Phase::Ended(Outcome::Stopped));
@@ -331,6 +354,7 @@ fn event_of(step: &Step, state: &TaskState, now: Now) -> TaskEvent {
             at: now.wall,
             ran: Duration::from_millis(*ran),
             tail: String::new(),
+            oom_kills: Default::default(),
         }),
     }
 }

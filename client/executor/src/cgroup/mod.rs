@@ -11,6 +11,7 @@
 
 mod limits;
 mod mounts;
+pub(crate) mod oom;
 mod stale;
 mod usage;
 
@@ -165,6 +166,9 @@ impl Cgroups {
             make().map_err(LimitError::Group)?;
         }
         created.others = self.set_limits(slot, isolation)?;
+        if isolation.memory_bytes.is_none() {
+            created.others.extend(self.account_memory(slot));
+        }
         Ok(created)
     }
 

@@ -6,7 +6,7 @@ use std::fs;
 use procfs::FromRead as _;
 use procfs::process::Status;
 
-use super::{Cgroups, Hierarchy};
+use super::Cgroups;
 use crate::process::tree;
 use crate::protocol::Usage;
 
@@ -51,22 +51,10 @@ impl Cgroups {
         }
         found
     }
-
-    /// Returns how many of the slot's processes the OOM killer has killed, whether for the slot's limit or
-    /// for host memory. Returns `None` without memory accounting. Cgroups are never reused, so the count
-    /// starts at zero.
-    pub(crate) fn oom_kills(&self, slot: u64) -> Option<u64> {
-        let file = |item: &Hierarchy| match item.v2 {
-            true => Some("memory.events"),
-            false => item.has("memory").then_some("memory.oom_control"),
-        };
-        let counts = |item: &Hierarchy| fs::read_to_string(self.group(item, slot).join(file(item)?)).ok();
-        self.hierarchies.iter().find_map(|item| field(&counts(item)?, "oom_kill"))
-    }
 }
 
 /// Returns the value of `key` in a file of `key value` lines.
-fn field(text: &str, key: &str) -> Option<u64> {
+pub(super) fn field(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
@@ -101,6 +89,5 @@ mod tests {
         );
         assert!(usage.cpu_us.is_some() && usage.processes == 1);
         assert_eq!(Cgroups::none().usage(1, &[]), Usage::default());
-        assert_eq!(Cgroups::none().oom_kills(1), None);
     }
 }

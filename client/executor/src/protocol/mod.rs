@@ -3,9 +3,11 @@
 //! The agent sends [`Request`] frames and receives [`Response`] frames. A response with `seq` 0 is an
 //! unsolicited exit notification.
 
+mod exit;
 pub mod frame;
 pub mod isolation;
 
+pub use exit::{ExitKind, Exited, OomKills};
 pub use isolation::{Bind, Isolation, Rlimit};
 
 /// Bytes of final output reported with an exit. They are replicated through Raft, so the limit is small.
@@ -216,9 +218,9 @@ pub struct List {
     /// Only slots greater than this one are returned.
     #[prost(uint64, tag = "1")]
     pub after: u64,
-    /// Returns only the attempts that have dropped output.
+    /// Returns only the attempts that have dropped output or OOM kills.
     #[prost(bool, tag = "2")]
-    pub only_dropping: bool,
+    pub only_affected: bool,
 }
 
 /// Discards an attempt that has exited.
@@ -377,62 +379,9 @@ pub struct Item {
     /// The number of output bytes that could not be written so far.
     #[prost(uint64, tag = "7")]
     pub dropped_bytes: u64,
-}
-
-/// Why the main process exited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
-#[repr(i32)]
-pub enum ExitKind {
-    /// The status is unknown, because the executor and the reaper both died or the host went down.
-    Lost = 0,
-    /// The process exited, and `code` is its exit code.
-    Exit = 1,
-    /// The process died of a signal other than the executor's SIGKILL, and `code` is the signal number.
-    Signal = 2,
-    /// The OOM killer killed the process.
-    Oom = 3,
-    /// The executor sent SIGKILL after the stop timeout.
-    Killed = 4,
-    /// The fence expired. The process received its stop signal shortly before the deadline, or SIGKILL at the
-    /// deadline.
-    Lease = 5,
-}
-
-/// The exit of an attempt, reported once all of its processes are gone.
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct Exited {
-    #[prost(message, required, tag = "1")]
-    pub id: Id,
-    #[prost(enumeration = "ExitKind", tag = "2")]
-    pub cause: i32,
-    /// The exit code or signal number, depending on `cause`.
-    #[prost(int32, tag = "3")]
-    pub code: i32,
-    /// Whether a stop was requested before the main process exited.
-    #[prost(bool, tag = "4")]
-    pub stopped: bool,
-    /// The wall-clock time of the exit.
-    #[prost(uint64, tag = "5")]
-    pub at_wall_ms: u64,
-    /// The boot time of the exit.
-    #[prost(uint64, tag = "6")]
-    pub at_boot_ms: u64,
-    /// The run time, measured on the boot clock.
-    #[prost(uint64, tag = "7")]
-    pub ran_ms: u64,
-    /// The last output, at most 4 KiB.
-    #[prost(string, tag = "8")]
-    pub tail: String,
-    /// The number of output bytes that could not be written.
-    #[prost(uint64, tag = "9")]
-    pub dropped_bytes: u64,
-    /// The PID of the main process.
-    #[prost(uint32, tag = "10")]
-    pub pid: u32,
-    /// Whether another program started the process. Only that program knows the exit status, so `cause`
-    /// covers only the executor's own actions.
-    #[prost(bool, tag = "11")]
-    pub external: bool,
+    /// Present if there are any and the main process is running. The exit has the final count.
+    #[prost(message, optional, tag = "8")]
+    pub oom_kills: Option<OomKills>,
 }
 
 /// Why a request was rejected.

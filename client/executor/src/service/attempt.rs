@@ -166,9 +166,8 @@ impl Attempt {
         !self.tail.is_empty()
     }
 
-    /// Builds the exit report and stores it in the record. `oom` is called only for a SIGKILL that the
-    /// executor did not send.
-    pub(super) fn record_exit(&mut self, wall_ms: u64, boot_ms: u64, oom: impl FnOnce() -> bool) -> Exited {
+    /// Builds the exit report and stores it in the record.
+    pub(super) fn record_exit(&mut self, wall_ms: u64, boot_ms: u64) -> Exited {
         self.extra.finish();
         let record = &self.record;
         let (cause, code) = match record.external {
@@ -176,7 +175,7 @@ impl Attempt {
             true => {
                 (record.killed.and_then(|cause| ExitKind::try_from(cause).ok()).unwrap_or(ExitKind::Lost), 0)
             }
-            false => cause(record.wait_status, record.killed, oom),
+            false => cause(record.wait_status, record.killed, record.oom.kills.preceded_exit),
         };
         // Once the fence has sent the stop signal, any exit is attributed to the fence.
         let fenced_off = record.fenced && !record.stopping && (record.external || cause != ExitKind::Lost);
@@ -193,6 +192,7 @@ impl Attempt {
             dropped_bytes: self.dropped_bytes(),
             pid: record.pid,
             external: record.external,
+            oom_kills: record.oom.kills,
         };
         self.record.exit = Some(ended.clone());
         ended
@@ -214,7 +214,7 @@ pub(super) fn extra_writer(
     })
 }
 
-fn cause(status: Option<i32>, killed: Option<i32>, oom: impl FnOnce() -> bool) -> (ExitKind, i32) {
+fn cause(status: Option<i32>, killed: Option<i32>, follows_oom_kill: bool) -> (ExitKind, i32) {
     let Some(status) = status else { return (ExitKind::Lost, 0) };
     if !libc::WIFSIGNALED(status) {
         return (ExitKind::Exit, libc::WEXITSTATUS(status));
@@ -222,7 +222,7 @@ fn cause(status: Option<i32>, killed: Option<i32>, oom: impl FnOnce() -> bool) -
     let signal = libc::WTERMSIG(status);
     match killed.and_then(|cause| ExitKind::try_from(cause).ok()) {
         Some(cause) if signal == libc::SIGKILL => (cause, signal),
-        _ if signal == libc::SIGKILL && oom() => (ExitKind::Oom, signal),
+        _ if signal == libc::SIGKILL && follows_oom_kill => (ExitKind::Oom, signal),
         _ => (ExitKind::Signal, signal),
     }
 }
@@ -285,7 +285,7 @@ mod tests {
         assert!(!attempt.may_move_fence(9000), "the attempt is already stopping");
         assert!(attempt.may_move_fence(4500), "an earlier deadline is safe");
         attempt.record.wait_status = Some(0);
-        assert_eq!(attempt.record_exit(0, 0, || false).cause, i32::from(ExitKind::Lease));
+        assert_eq!(attempt.record_exit(0, 0).cause, i32::from(ExitKind::Lease));
     }
 
     #[test]
@@ -320,12 +320,12 @@ mod tests {
     #[test]
     fn sigkill_after_stop_timeout_is_not_an_oom_kill() {
         let killed = Some(ExitKind::Killed.into());
-        assert_eq!(cause(Some(libc::SIGKILL), killed, || true), (ExitKind::Killed, 9));
-        assert_eq!(cause(Some(libc::SIGKILL), None, || true), (ExitKind::Oom, 9));
-        assert_eq!(cause(Some(libc::SIGKILL), None, || false), (ExitKind::Signal, 9));
-        assert_eq!(cause(Some(libc::SIGTERM), killed, || true), (ExitKind::Signal, 15));
-        assert_eq!(cause(Some(7 << 8), killed, || true), (ExitKind::Exit, 7));
-        assert_eq!(cause(None, killed, || true), (ExitKind::Lost, 0));
+        assert_eq!(cause(Some(libc::SIGKILL), killed, true), (ExitKind::Killed, 9));
+        assert_eq!(cause(Some(libc::SIGKILL), None, true), (ExitKind::Oom, 9));
+        assert_eq!(cause(Some(libc::SIGKILL), None, false), (ExitKind::Signal, 9));
+        assert_eq!(cause(Some(libc::SIGTERM), killed, true), (ExitKind::Signal, 15));
+        assert_eq!(cause(Some(7 << 8), killed, true), (ExitKind::Exit, 7));
+        assert_eq!(cause(None, killed, true), (ExitKind::Lost, 0));
     }
 
     #[test]
@@ -335,10 +335,10 @@ mod tests {
             attempt.append_tail(format!("line {line}\n").as_bytes());
         }
         attempt.append_tail(&[0xff; 100]);
-        let text = attempt.record_exit(0, 0, || false).tail;
+        let text = attempt.record_exit(0, 0).tail;
         assert!(text.len() <= TAIL_BYTES_MAX);
         assert!(text.starts_with("line "), "{text:.20}");
         attempt.append_tail(&[b'x'; 100_000]);
-        assert_eq!(attempt.record_exit(0, 0, || false).tail.len(), TAIL_BYTES_MAX);
+        assert_eq!(attempt.record_exit(0, 0).tail.len(), TAIL_BYTES_MAX);
     }
 }

@@ -10,6 +10,7 @@ use super::Executor;
 use super::attempt::Attempt;
 use super::lifecycle::new_record;
 use super::record::Record;
+use crate::cgroup::oom::container_cgroup;
 use crate::clock;
 use crate::link::Message;
 use crate::process::{pidfd, tree};
@@ -36,11 +37,16 @@ impl Executor {
         let slot = self.next_slot;
         self.next_slot += 1;
         let ran = Duration::from_millis(clock::wall_ms().saturating_sub(external.started_wall_ms));
+        // The kernel log may still have kills of an earlier run of this container, whose cgroup had the same name.
+        self.count_oom_kills(&[]);
+        let memberships =
+            std::fs::read_to_string(format!("/proc/{}/cgroup", external.pid)).unwrap_or_default();
         let record = Record {
             pid: external.pid,
             confirmed: true,
             foreign: true,
             external: true,
+            memory_cgroup: container_cgroup(&memberships),
             started_wall_ms: external.started_wall_ms,
             started_boot_ms: now.saturating_sub(ran.as_millis() as u64),
             ..new_record(start, slot, now)
@@ -52,6 +58,7 @@ impl Executor {
         self.by_id.insert(record.id.clone(), slot);
         self.by_pid.insert(record.pid, slot);
         self.attempts.insert(slot, Attempt::new(record, [None, None], true));
+        self.count_oom_kills(&[slot]);
         self.drive(slot, now);
         Ok(Started { pid: external.pid, at_wall_ms: external.started_wall_ms })
     }

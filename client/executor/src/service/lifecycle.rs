@@ -56,6 +56,7 @@ impl Executor {
         let (pid, pipes) = outcome?;
         record.pid = pid;
         record.confirmed = true;
+        record.memory_cgroup = self.shared.cgroups.memory_cgroup(slot);
         let started = Started { pid, at_wall_ms: record.started_wall_ms };
         self.update_reaper(&record);
         self.journal.put(&record);
@@ -165,7 +166,9 @@ impl Executor {
 
     /// Handles the exit of the main process.
     pub(super) fn main_exited(&mut self, slot: u64, status: Option<i32>) {
+        self.count_oom_kills(&[slot]);
         let Some(attempt) = self.attempts.get_mut(&slot) else { return };
+        attempt.record.oom.note_main_exit(clock::boot_ms());
         attempt.main_alive = false;
         let known = status.filter(|&status| status != STATUS_LOST);
         attempt.record.wait_status = known.or(attempt.record.wait_status);
@@ -260,8 +263,7 @@ impl Executor {
         }
         self.close_output(slot);
         self.record_usage(slot, &[]);
-        let cgroups = &self.shared.cgroups;
-        let oom = || cgroups.oom_kills(slot).is_some_and(|kills| kills > 0);
+        self.count_oom_kills(&[slot]);
         let Some(attempt) = self.attempts.get_mut(&slot) else { return };
         if attempt.restored && !attempt.has_tail() {
             attempt.reload_tail();
@@ -272,7 +274,7 @@ impl Executor {
             attempt.record.wait_status = None;
         }
         attempt.note_leftovers();
-        attempt.record_exit(clock::wall_ms(), clock::boot_ms(), oom);
+        attempt.record_exit(clock::wall_ms(), clock::boot_ms());
         // Close the log files. Only the exit report is needed from here on.
         attempt.sinks = Default::default();
         let record = attempt.record.clone();
@@ -354,7 +356,7 @@ impl Executor {
         }
     }
 
-    fn update_reaper(&self, record: &Record) {
+    pub(super) fn update_reaper(&self, record: &Record) {
         // Ignore errors. The next read detects a dead reaper.
         let _ = self.link.send(&Message::Update { slot: record.slot, record: record.encode_to_vec() });
     }

@@ -9,6 +9,7 @@ mod external;
 mod idle;
 mod journal;
 mod lifecycle;
+mod oom;
 mod output;
 mod record;
 mod requests;
@@ -147,6 +148,7 @@ struct Executor {
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
     idle: idle::Idle,
+    oom: oom::OomMonitor,
     reaper_lost: bool,
     /// The maximum number of running attempts, derived from the open-file limit. Each attempt needs two
     /// pipes, up to two log files, and headroom.
@@ -232,6 +234,7 @@ impl Executor {
             connections: BTreeMap::new(),
             next_connection: 1,
             idle,
+            oom: oom::OomMonitor::new(),
             reaper_lost: false,
             running_max: crate::process::files_max().saturating_sub(64) / 5,
         })

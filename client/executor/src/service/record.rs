@@ -1,5 +1,6 @@
 //! The persistent record of an attempt, kept by the reaper and in the journal.
 
+use super::oom::OomTally;
 use crate::isolation::pid_namespace::Init;
 use crate::protocol::{ExitKind, Exited, ExtraOutput, Id, Usage, User};
 
@@ -77,6 +78,11 @@ pub struct Record {
     /// Whether another program started the process.
     #[prost(bool, tag = "24")]
     pub external: bool,
+    /// The directory of the cgroup that counts the attempt's OOM kills.
+    #[prost(string, optional, tag = "25")]
+    pub memory_cgroup: Option<String>,
+    #[prost(message, required, tag = "26")]
+    pub oom: OomTally,
     /// Output destinations in addition to the log files.
     #[prost(message, optional, tag = "30")]
     pub extra_output: Option<ExtraOutput>,

@@ -70,7 +70,7 @@ impl Executor {
             RequestBody::Hello(_) => refuse(RefusalKind::Invalid, "duplicate hello"),
             RequestBody::Start(start) => self.handle_start(&start),
             RequestBody::Signal(Signal { id, signal }) => match self.running(&id) {
-                Err(response) => response,
+                Err(response) => *response,
                 Ok(_) if !(1..=64).contains(&signal) => refuse(RefusalKind::Invalid, "invalid signal number"),
                 Ok(slot) => {
                     self.signal_main(slot, signal);
@@ -78,14 +78,14 @@ impl Executor {
                 }
             },
             RequestBody::Stop(Stop { id, signal, timeout_ms }) => match self.running(&id) {
-                Err(response) => response,
+                Err(response) => *response,
                 Ok(_) if !(0..=64).contains(&signal) => refuse(RefusalKind::Invalid, "invalid signal number"),
                 Ok(slot) => {
                     self.stop(slot, signal, timeout_ms);
                     ResponseBody::Done(Done {})
                 }
             },
-            RequestBody::List(list) => self.list(list.after, list.only_dropping),
+            RequestBody::List(list) => self.list(list.after, list.only_affected),
             RequestBody::Collect(collect) => match self.by_id.get(&collect.id) {
                 None => ResponseBody::Done(Done {}),
                 Some(slot) if self.lingering.contains(slot) || !self.has_exited(*slot) => {
@@ -97,7 +97,7 @@ impl Executor {
                 }
             },
             RequestBody::SetDeadline(fence) => match self.running(&fence.id) {
-                Err(response) => response,
+                Err(response) => *response,
                 Ok(slot) => {
                     self.set_deadline(slot, fence.boot_ms);
                     ResponseBody::Done(Done {})
@@ -146,14 +146,16 @@ impl Executor {
         }
     }
 
-    fn list(&self, after: u64, only_dropping: bool) -> ResponseBody {
+    fn list(&mut self, after: u64, only_affected: bool) -> ResponseBody {
+        self.poll_oom_kills();
         let mut items = Vec::new();
         for (&slot, attempt) in self.attempts.range(after + 1..) {
             if items.len() == LIST_PAGE {
                 break;
             }
             let (record, dropped_bytes) = (&attempt.record, attempt.dropped_bytes());
-            if only_dropping && dropped_bytes == 0 {
+            let oom_kills = Some(record.oom.kills).filter(|kills| kills.count > 0 && attempt.main_alive);
+            if only_affected && dropped_bytes == 0 && oom_kills.is_none() {
                 continue;
             }
             // Omit the tail to keep pages small. Exit notifications include it.
@@ -169,6 +171,7 @@ impl Executor {
                     stopping: record.stopping,
                     external: record.external,
                     dropped_bytes,
+                    oom_kills,
                 },
             ));
         }
@@ -182,10 +185,10 @@ impl Executor {
 
     /// Returns the slot of a running attempt, or the response to send instead. A request for an exited
     /// attempt succeeds, because nothing is left to do.
-    fn running(&self, id: &Id) -> Result<u64, ResponseBody> {
+    fn running(&self, id: &Id) -> Result<u64, Box<ResponseBody>> {
         match self.by_id.get(id) {
-            None => Err(refuse(RefusalKind::Unknown, "attempt not found in the executor")),
-            Some(&slot) if self.has_exited(slot) => Err(ResponseBody::Done(Done {})),
+            None => Err(refuse(RefusalKind::Unknown, "attempt not found in the executor").into()),
+            Some(&slot) if self.has_exited(slot) => Err(ResponseBody::Done(Done {}).into()),
             Some(&slot) => Ok(slot),
         }
     }

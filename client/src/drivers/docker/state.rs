@@ -1,6 +1,7 @@
 //! Combines the reports of Docker and the executor into the exit result of a container.
 
 use bollard::models::ContainerState;
+use executor::protocol::OomKills;
 use proto::time::Timestamp;
 
 use crate::drivers::{AttemptId, ExitCause, Exited};
@@ -41,7 +42,16 @@ pub(super) fn exit_result(
         ran_ms,
         tail: String::new(),
         dropped_bytes: 0,
+        oom_kills: oom_kills(state, observed),
     }
+}
+
+/// Returns the kills that the executor counted. If it found none, for example because the container exited at once,
+/// Docker may know that there was one.
+fn oom_kills(state: Option<&ContainerState>, observed: Option<&Exited>) -> OomKills {
+    let has_kill = state.is_some_and(|state| state.oom_killed == Some(true));
+    let of_docker = OomKills { count: has_kill.into(), node_exhausted: false, preceded_exit: has_kill };
+    observed.map(|observed| observed.oom_kills).filter(|kills| kills.count > 0).unwrap_or(of_docker)
 }
 
 /// Corrects the exit of a container that ended together with the executor, as in a power failure. Docker then reports
@@ -61,7 +71,7 @@ fn exit_cause(state: Option<&ContainerState>, observed: Option<&Exited>) -> Exit
         // A fenced container counts as fenced, whatever its exit code.
         ExitCause::Lease => ExitCause::Lease,
         ExitCause::Killed if code == KILLED => ExitCause::Killed,
-        _ if code == KILLED && state.oom_killed == Some(true) => ExitCause::Oom,
+        _ if code == KILLED && oom_kills(Some(state), observed).preceded_exit => ExitCause::Oom,
         _ => match i32::try_from(code) {
             // Docker reports a signal as 128 + N, like a shell. Programs that exit with such a code mean the
             // same.
@@ -89,6 +99,7 @@ mod tests {
             ran_ms: 500,
             tail: String::new(),
             dropped_bytes: 0,
+            oom_kills: OomKills::default(),
         }
     }
 
@@ -124,6 +135,15 @@ mod tests {
             exit_result(&id(), Some(&oom(3)), None).cause,
             ExitCause::Exit(3),
             "only a child process was killed"
+        );
+        assert_eq!(exit_result(&id(), Some(&oom(3)), None).oom_kills.count, 1);
+        let earlier = OomKills { count: 2, node_exhausted: false, preceded_exit: false };
+        let observed = Exited { oom_kills: earlier, ..executor_exit(ExitCause::Lost, false) };
+        let exit = exit_result(&id(), Some(&oom(137)), Some(&observed));
+        assert_eq!(
+            (exit.cause, exit.oom_kills),
+            (ExitCause::Signal(9), earlier),
+            "workers were killed long ago"
         );
     }
 

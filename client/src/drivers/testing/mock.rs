@@ -246,6 +246,7 @@ impl Mock {
             ran_ms: attempt.start_instant.elapsed().as_millis() as u64,
             tail: attempt.tail.clone(),
             dropped_bytes: 0,
+            oom_kills: Default::default(),
         };
         attempt.usage = Usage { memory_bytes: Some(0), processes: 0, ..attempt.usage };
         attempt.exit = Some(exit.clone());

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client_core::assignments::{AssignmentUpdate, ForeignClusterError, Position};
+use client_core::task_machine::TaskEvent;
 use proto::error::{Error, Kind};
 use proto::ids::{AllocId, ClusterEpoch, Revision};
 use proto::time::BootTime;
@@ -51,6 +52,7 @@ pub(super) enum Message {
     StopAll(ShutdownReason, oneshot::Sender<()>),
     StartOneOff(Box<v1::OpenExec>, oneshot::Sender<Result<OneOffAlloc, Error>>),
     OneOffEnded(AllocId),
+    Task(AttemptId, TaskEvent),
     Swept(Sweep),
     OrphansStopped(BTreeSet<AllocId>),
     EarlierExecutors(Vec<String>),

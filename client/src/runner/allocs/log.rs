@@ -14,6 +14,9 @@ pub(super) fn task_event(alloc: AllocId, task: &str, event: &TaskEvent, has_proc
         TaskEvent::PrepareFailed { reason } => {
             tracing::warn!(%alloc, task, %reason, "task cannot be prepared")
         }
+        TaskEvent::OomKilled { attempt, kills } => {
+            tracing::warn!(%alloc, task, attempt, kills.count, kills.node_exhausted, "OOM kills in a running task");
+        }
         TaskEvent::Exited(AttemptExit { attempt, reason, ran, .. }) => {
             tracing::info!(%alloc, task, attempt, %reason, ?ran, "task exited");
         }

@@ -158,6 +158,7 @@ pub fn spawn(parts: ManagerConfig, exits: ExitStream) -> Handle {
     tracker.spawn(manager.shared.token.clone().run_until_cancelled_owned(poller));
     one_offs.into_iter().for_each(|id| manager.remove_one_off_after(id, async {}));
     manager.stop_orphans(orphans);
+    manager.watch_oom_kills();
     manager.sync_gate();
     manager.publish_min_fence();
     tracker.spawn(manager.run(exits));
@@ -244,6 +245,7 @@ impl Manager {
             }
             Message::StartOneOff(request, reply) => drop(reply.send(self.start_one_off(*request).await)),
             Message::OneOffEnded(id) => self.remove_one_off(id).await,
+            Message::Task(id, event) => self.send_to(AllocId(id.alloc), ToAlloc::Task(id.task, event)).await,
             Message::Swept(sweep) => self.reconcile(sweep).await,
             Message::OrphansStopped(ids) => {
                 self.orphans.send_modify(|stopping| stopping.retain(|id| !ids.contains(id)));

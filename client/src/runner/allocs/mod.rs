@@ -13,6 +13,7 @@ pub mod limits;
 mod log;
 pub mod manager;
 pub mod one_off;
+mod oom;
 pub mod orphans;
 pub mod outbox;
 mod ports;

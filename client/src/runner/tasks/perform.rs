@@ -12,7 +12,7 @@ use client_core::task_machine::{AttemptExit, TaskEvent};
 use executor::protocol::TAIL_BYTES_MAX;
 use pool::Owner;
 use proto::ids::{AllocId, JobKey};
-use proto::model::ExitReason;
+use proto::model::{ExitReason, Oom};
 use proto::time::{BootTime, Timestamp};
 use tokio::sync::watch;
 use tokio::task::JoinError;
@@ -25,6 +25,7 @@ use super::secrets::{self, TaskSecrets};
 use super::{artifacts, cleanup, one_off, templates};
 use crate::artifacts::Cache;
 use crate::discovery::lookup::Resolver;
+use crate::drivers::convert::to_attempt_kills;
 use crate::drivers::{
     AttemptId, DRIVER_RETRY_FIRST, DRIVER_RETRY_MAX, Driver, ExitCause, Exited, Program, StartSpec,
     Unavailable,
@@ -305,7 +306,8 @@ pub fn to_attempt_exit(context: &Context, mut exit: Exited) -> AttemptExit {
         _ if exit.stop_requested => ExitReason::Stopped,
         ExitCause::Exit(code) => ExitReason::Exit(code),
         ExitCause::Signal(number) => ExitReason::Signal(number),
-        ExitCause::Oom => ExitReason::Oom,
+        // The task state machine adds the circumstances.
+        ExitCause::Oom => ExitReason::Oom(Oom::default()),
         ExitCause::Killed => ExitReason::Stopped,
         ExitCause::Lease => ExitReason::Lease,
         ExitCause::Removed => ExitReason::Removed,
@@ -318,6 +320,7 @@ pub fn to_attempt_exit(context: &Context, mut exit: Exited) -> AttemptExit {
         at: Timestamp(exit.at_ms),
         ran: Duration::from_millis(exit.ran_ms),
         tail: exit.tail,
+        oom_kills: to_attempt_kills(exit.oom_kills),
     }
 }
 

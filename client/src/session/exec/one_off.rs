@@ -108,7 +108,7 @@ async fn wait_for_start(
     }
     match wait_for_exit(view).await {
         // The exit of a short task can arrive before its start.
-        ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom => Ok(()),
+        ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom(_) => Ok(()),
         reason => Err(to_end(reason)),
     }
 }

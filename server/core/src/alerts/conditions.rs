@@ -332,7 +332,7 @@ fn leading_words(message: &str) -> &str {
     message.split(|c: char| c.is_ascii_digit() || ":;(".contains(c)).next().unwrap_or_default()
 }
 
-/// Returns the problems of nodes, external services, alert channels, deployments and API tokens.
+/// Returns the problems of nodes, external services, alert channels, deployments, OOM kills and API tokens.
 #[must_use]
 pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let nodes = || state.nodes.iter().map(|(_, node)| node);
@@ -348,7 +348,8 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let jobs: Vec<_> =
         state.jobs.iter().map(|(_, record)| record).filter(|it| it.runs.cursor.is_none()).collect();
     let rollouts = jobs.iter().flat_map(|record| super::rollouts::conditions(state, record, now));
-    let troubles = lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts);
+    let memory = state.jobs.iter().filter_map(|(_, record)| super::memory::oom_kills(state, record, now));
+    let troubles = lost.chain(mass_loss(state, now)).chain(channels).chain(rollouts).chain(memory);
     let secrets = jobs.iter().filter_map(|it| super::rollouts::outdated_secrets(state, it, now));
     let external = nodes().flat_map(|node| external_services_down(state, node));
     let tokens = state.tokens.values().filter_map(|token| super::tokens::expiring(token, now));

@@ -7,6 +7,7 @@ pub mod conditions;
 mod interruptions;
 mod jobs;
 mod maintenance;
+mod memory;
 mod observed;
 pub mod render;
 mod rollouts;

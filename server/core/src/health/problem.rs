@@ -69,7 +69,7 @@ impl JobProblem {
         let kind = match reason {
             _ if reason.is_interruption() => AlertKind::NodeRestarted,
             _ if exits >= CRASH_LOOP_EXITS => AlertKind::CrashLoop,
-            ExitReason::Oom => AlertKind::OutOfMemory,
+            ExitReason::Oom(_) => AlertKind::OutOfMemory,
             _ => AlertKind::TaskFailed,
         };
         Self { kind, exited: Some(alloc.id), ..self.of(alloc, Some(task), &failure) }

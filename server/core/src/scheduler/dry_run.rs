@@ -340,6 +340,7 @@ fn report(state: &mut State, id: AllocId, next: AllocState, now: Timestamp) {
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     });
     let seq = alloc.reported.1.saturating_add(1);
     let status = AllocStatus::new(id, seq, next, task.into_iter().collect());

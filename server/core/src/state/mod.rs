@@ -31,6 +31,7 @@ mod members;
 mod node_slots;
 mod node_table;
 mod nodes;
+mod oom;
 pub mod passwords;
 mod plan;
 mod ports;
@@ -84,6 +85,7 @@ pub use node_slots::NodeSlots;
 pub use node_table::{FittingNode, Load, NodeTable, ResourceRequest, Row, RowIndex, Score, Utilization};
 pub use nodes::ALLOCS_PER_NODE;
 pub use nodes::Nodes;
+pub use oom::OomSeries;
 pub use plan::{
     DecidingScore, PlaceReason, Plan, PlanItem, PlanStep, PlanStop, PlanUpdate, PlanWait, RolloutStep,
     RunnerUp, SlotRange,

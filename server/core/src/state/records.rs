@@ -65,6 +65,9 @@ pub struct JobRecord {
     /// The task exits of the live and the failed allocations that have had any.
     #[serde(with = "rows")]
     pub exits: imbl::OrdMap<AllocId, Arc<super::ExitHistory>>,
+    /// The recent OOM kills, ordered by the latest kill.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub oom_series: Vec<super::OomSeries>,
     /// The completion event of a batch job has been recorded.
     pub completion_recorded: bool,
     /// The last revision at which an allocation stopped serving unexpectedly or the deployment changed. Rollout

@@ -97,6 +97,7 @@ fn task(task: &TaskStatus) -> TaskView {
         next_start_at,
         last_exit: task.last_exit.clone(),
         last_exit_text: task.last_exit.as_ref().map_or(String::new(), exit_text),
+        oom_kills: task.oom_kills,
         health: task.health.clone(),
         usage: None,
         pull: None,

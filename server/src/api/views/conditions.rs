@@ -1,24 +1,38 @@
-//! The node conditions that affect a job.
+//! The node conditions and OOM kills that affect a job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::ids::NodeId;
 use proto::model::{BlockedStarts, Group, Liveness, MonitoredResource, NodeIdentity};
+use proto::time::Timestamp;
 use proto::view::ExplanationLine;
-use server_core::state::{Alloc, JobRecord, NodeRecord, State};
+use server_core::format::{approx_duration, node_name};
+use server_core::state::{Alloc, JobRecord, NodeRecord, OomSeries, State};
 
 /// Maximum number of conditions listed for a job.
 const MAX_LISTED: usize = 10;
 
 /// Describes the problems that nodes report for the allocations of a job, and those that would keep its tasks
 /// from restarting.
-pub(super) fn of_job(state: &State, record: &JobRecord) -> Vec<ExplanationLine> {
+pub(super) fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Vec<ExplanationLine> {
     let all = record.live.iter().chain(&record.terminal).filter_map(|id| state.allocs.get(*id));
     let mut lines = of_allocs(state, record, all);
     lines.extend(
         after_restore(state, record).into_iter().take(MAX_LISTED).map(|it| ExplanationLine::new(None, it)),
     );
+    lines.extend(oom_kills(state, record, now));
     lines
+}
+
+/// Describes the OOM kills that are recent or happened in an allocation that still runs, latest first.
+fn oom_kills(state: &State, record: &JobRecord, now: Timestamp) -> Vec<ExplanationLine> {
+    let describe = |series: &OomSeries| {
+        let (text, age) = (series.describe(&node_name(state, series.node)), now.since(series.last_at));
+        ExplanationLine::new(None, format!("{text}; last reported {} ago", approx_duration(age)))
+    };
+    let shown =
+        record.oom_series.iter().rev().filter(|it| it.is_ongoing(now) || record.live.contains(&it.alloc));
+    shown.take(MAX_LISTED).map(describe).collect()
 }
 
 /// Describes the job's unknown allocations, and its nodes whose status is still that of a restored backup.

@@ -64,7 +64,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         ((*name).to_owned(), group_status(state, record, name, group_count))
     };
     let parameters = record.current().job.parameters.iter().flatten();
-    let conditions = conditions::of_job(state, record).into_iter().map(|line| line.text);
+    let conditions = conditions::of_job(state, record, now).into_iter().map(|line| line.text);
     JobStatus {
         summary: summary(record, &counts, job_health(state, record, &counts, now)),
         created_at: record.created_at,

@@ -370,7 +370,15 @@ fn exhausted_batch_job_reports_no_retry() {
     work.groups.values_mut().for_each(|group| group.reschedule.attempts = Some(0));
     world.put(&work);
     let id = world.place("sum", 0, 1);
-    let task = TaskStatus { phase: TaskPhase::Ended, ..backoff(&world, "sum", ExitReason::Oom, 4) };
+    let task = TaskStatus {
+        phase: TaskPhase::Ended,
+        ..backoff(
+            &world,
+            "sum",
+            ExitReason::Oom(proto::model::Oom { limit_bytes: Some(64 << 20), node_exhausted: false }),
+            4,
+        )
+    };
     world.report(id, AllocState::Failed, vec![task]);
     let shown = status(&world, "sum");
     assert_eq!(shown.summary.health, Health::Failing);

@@ -135,6 +135,7 @@ mod tests {
             next_start_at: None,
             last_exit: None,
             last_exit_text: String::new(),
+            oom_kills: None,
             health: None,
             usage,
             pull: None,

@@ -94,7 +94,14 @@ impl Simulation {
 
     fn ended(&self, attempt: u32, reason: ExitReason) -> TaskEvent {
         let (at, ran) = (self.now().wall, Duration::from_millis(5));
-        TaskEvent::Exited(AttemptExit { attempt, reason, at, ran, tail: String::new() })
+        TaskEvent::Exited(AttemptExit {
+            attempt,
+            reason,
+            at,
+            ran,
+            tail: String::new(),
+            oom_kills: Default::default(),
+        })
     }
 
     /// Simulates an agent crash and restart. Only the persisted state survives.

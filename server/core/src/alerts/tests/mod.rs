@@ -2,6 +2,7 @@
 
 mod interruptions;
 mod maintenance;
+mod memory;
 mod runs;
 mod tokens;
 
@@ -422,7 +423,8 @@ fn new_leader_does_not_restart_the_waiting_time() {
 #[test]
 fn crash_that_is_reported_together_with_its_restart_notifies() {
     let mut cluster = Cluster::new(1, job("web", 2), ONE_CHANNEL);
-    let exit = cluster.exit(ExitReason::Oom);
+    let exit = cluster
+        .exit(ExitReason::Oom(proto::model::Oom { limit_bytes: Some(64 << 20), node_exhausted: false }));
     cluster.report(cluster.slot(0), |task| {
         restarted(task);
         task.last_exit = exit;

@@ -58,6 +58,7 @@ impl Cluster {
             health: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
         };
         self.seq += 1;
         self.world.report(0, AllocStatus::new(self.world.live("web")[0], self.seq, state, vec![task]));

@@ -46,6 +46,7 @@ fn report_running(world: &mut World, id: AllocId) {
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     };
     world.report_on(alloc.node, AllocStatus::new(id, 1, AllocState::Running, vec![task]));
 }

@@ -66,6 +66,7 @@ fn report_fenced(world: &mut World, id: AllocId) {
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     };
     let node = world.alloc(id).node;
     world.report_on(node, AllocStatus::new(id, 99, AllocState::Failed, vec![task]));

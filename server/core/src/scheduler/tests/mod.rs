@@ -108,6 +108,7 @@ fn ended_task(name: &str, reason: ExitReason) -> TaskStatus {
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     }
 }
 

@@ -236,6 +236,7 @@ fn report_failed(world: &mut World, alloc: &Alloc, reason: ExitReason) {
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     };
     let status = AllocStatus::new(alloc.id, 99_999, AllocState::Failed, vec![task]);
     world.report_on(alloc.node, status);

@@ -174,7 +174,7 @@ impl State {
 #[rustfmt::skip]
 fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
     let JobRecord {
-        created_at, versions, groups, health, runs, exits, rebalance,
+        created_at, versions, groups, health, runs, exits, rebalance, oom_series,
         key: _, stopped: _, purge: _, created: _, modified: _, live: _, terminal: _, filled: _, replacements: _,
         lost: _, volume_bindings: _, events: _, completion_recorded: _, steps_valid_from: _, failed_version: _, node: _,
         origin: _, last_alert_before_start: _,
@@ -184,6 +184,7 @@ fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
     groups.values_mut().for_each(|group| visit_group(group, visit));
     Arc::make_mut(health).iter_mut().for_each(|interval| visit(Record, &mut interval.since));
     visit_runs(runs, visit);
+    oom_series.iter_mut().flat_map(|it| [&mut it.since, &mut it.last_at]).for_each(|time| visit(Record, time));
     rebalance.progress_at.iter_mut().for_each(|time| visit(Timer, time));
     for (id, mut history) in std::mem::take(exits) {
         Arc::make_mut(&mut history).for_each_time(&mut |time| visit(Record, time));

@@ -161,6 +161,7 @@ impl State {
             health: Default::default(),
             events: Default::default(),
             exits: Default::default(),
+            oom_series: Vec::new(),
             completion_recorded: false,
             steps_valid_from: Default::default(),
             failed_version: None,

@@ -154,6 +154,7 @@ mod tests {
             health: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
         };
         let status = AllocStatus::new(AllocId(id), at.0, alloc, vec![task]);
         state.record_alloc((JobKey::new("default", "web"), "web", 0), &status, &mut Changes::default());

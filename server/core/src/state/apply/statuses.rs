@@ -186,6 +186,7 @@ impl State {
     fn record_task_events(&mut self, before: &Alloc, after: &Alloc, changes: &mut Changes) {
         for task in after.tasks.iter() {
             let earlier = before.tasks.iter().find(|previous| previous.name == task.name);
+            self.record_oom_kills(earlier, task, after, changes);
             if let Some(draft) = task_exit_event(earlier, task, after, self.now) {
                 self.track_exit(before, &task.name, draft.reason);
                 if let Some(exit) = task.last_exit.as_ref().filter(|exit| exit.reason.is_interruption()) {
@@ -208,6 +209,26 @@ impl State {
                 self.record(changes, EventDraft::info(EventKind::TaskStarted, subject, text));
             }
         }
+    }
+
+    fn record_oom_kills(
+        &mut self,
+        earlier: Option<&TaskStatus>,
+        task: &TaskStatus,
+        alloc: &Alloc,
+        changes: &mut Changes,
+    ) {
+        let besides_exit = task.oom_kills_besides_exit(earlier);
+        // The job's alert reports the exits of its occupants. It omits a replacement, and a run that is retried.
+        let is_exit_alerted = alloc.is_occupant() && alloc.run.is_none();
+        if let Some(kills) = if is_exit_alerted { besides_exit } else { task.oom_kills_since(earlier) } {
+            self.track_oom_kills(alloc, &task.name, kills, besides_exit.is_none());
+        }
+        let Some(kills) = besides_exit else { return };
+        let text = format!("task {} of {}: {kills}", task.name, alloc.name());
+        let subject = Subject { task: Some(task.name.clone()), ..subject_of(alloc) };
+        let draft = EventDraft::info(EventKind::TaskOomKilled, subject, text);
+        self.record(changes, draft.severity(Severity::Warning).reason(Reason::Oom));
     }
 }
 

@@ -46,7 +46,7 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
         .extend(server_core::format::colocation(state, record).map(|text| ExplanationLine::new(None, text)));
     present.extend(super::run_status::present(record));
     present.extend(rollout::failure(state, record, now));
-    present.extend(super::conditions::of_job(state, record));
+    present.extend(super::conditions::of_job(state, record, now));
     present.extend(record.groups.iter().filter_map(|(group, group_state)| {
         let wait = group_state.wait.as_ref()?;
         let unplaced = RescheduleInfo::new(state, record, group)?.waiting()?;

@@ -238,6 +238,7 @@ impl Cluster {
             health: (is_sick && phase == TaskPhase::Running).then_some(failing),
             templates_changed: self.stale.contains(&alloc.id),
             kept_volumes: Vec::from_iter(has_volume.then(|| format!("kept-{}", alloc.index))),
+            oom_kills: None,
             phase,
         };
         AllocStatus::new(alloc.id, alloc.reported.1 + 1, state, vec![task])

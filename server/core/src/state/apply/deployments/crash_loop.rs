@@ -11,7 +11,7 @@ impl Alloc {
     /// node or an image registry is no crash.
     pub fn crashes(&self) -> impl Iterator<Item = (&TaskStatus, &TaskExit)> {
         let is_crash = |exit: &&TaskExit| match exit.reason {
-            ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom => true,
+            ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom(_) => true,
             ExitReason::Timeout | ExitReason::CheckFailed { .. } => true,
             ExitReason::StartFailed { job_fault, .. } => job_fault,
             ExitReason::Stopped | ExitReason::Lease | ExitReason::Unknown | ExitReason::Removed => false,

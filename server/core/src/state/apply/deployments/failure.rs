@@ -260,7 +260,7 @@ fn crash_of(task: &TaskStatus, is_tolerant: bool) -> Option<&TaskExit> {
         ExitReason::StartFailed { job_fault, .. } => job_fault,
         _ if is_tolerant && task.phase != TaskPhase::Ended => false,
         ExitReason::Exit(0) => is_restarted,
-        ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom => true,
+        ExitReason::Exit(_) | ExitReason::Signal(_) | ExitReason::Oom(_) => true,
         ExitReason::Timeout | ExitReason::CheckFailed { .. } => true,
         ExitReason::Stopped | ExitReason::Lease | ExitReason::Unknown | ExitReason::Removed => false,
         ExitReason::NodeRebooted | ExitReason::DockerRestarted => false,

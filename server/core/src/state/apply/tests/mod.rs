@@ -54,6 +54,7 @@ fn status(
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     };
     AllocStatus::new(id, seq, state, vec![task])
 }

@@ -148,6 +148,7 @@ fn task_status() -> impl Strategy<Value = TaskStatus> {
             health: None,
             templates_changed: false,
             kept_volumes: Vec::new(),
+            oom_kills: None,
         },
     )
 }
@@ -156,7 +157,7 @@ fn reason() -> impl Strategy<Value = ExitReason> {
     let failed = ("[a-z]{1,5}", any::<i32>(), "\\PC{0,9}")
         .prop_map(|(step, errno, message)| ExitReason::StartFailed { step, errno, message, job_fault: true });
     let plain = vec![
-        ExitReason::Oom,
+        ExitReason::Oom(proto::model::Oom { limit_bytes: Some(64 << 20), node_exhausted: false }),
         ExitReason::Stopped,
         ExitReason::Timeout,
         ExitReason::CheckFailed { message: "GET /: 503".into() },
@@ -472,6 +473,7 @@ fn the_registration_of_a_full_node_fits_in_one_command() {
         health: Some(CheckResult { status: CheckStatus::Passing, since: now, message: String::new() }),
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     };
     let status = AllocStatus::new(AllocId(1 << 40), 100_000, AllocState::Running, vec![task; 2]);
     let resources = Resources { cpu_millis: 1000, memory_bytes: 1 << 30 };

@@ -251,6 +251,7 @@ fn end(world: &mut World, at: usize, code: i32, permanent: bool) {
         health: None,
         templates_changed: false,
         kept_volumes: Vec::new(),
+        oom_kills: None,
     };
     let ports = [("d".to_owned(), 20_000 + (alloc.reported.1 % 2) as u16)].into();
     let status = AllocStatus { ports, ..AllocStatus::new(alloc.id, alloc.reported.1 + 1, state, vec![task]) };

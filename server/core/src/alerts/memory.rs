@@ -1,0 +1,39 @@
+//! The alert for OOM kills that the health of a job does not show. It has a subject of its own, so that it neither
+//! hides a failure of the job nor keeps the job's alert open.
+
+use proto::model::{Alert, AlertKind, Reason};
+use proto::time::Timestamp;
+
+use super::conditions::{Condition, MAX_CAUSES, ObservedCause, new_alert, subject_of_job};
+use crate::format::node_name;
+use crate::state::{JobRecord, OomSeries, State};
+
+pub(super) fn oom_kills(state: &State, record: &JobRecord, now: Timestamp) -> Option<Condition> {
+    let key = &record.key;
+    let cause = |series: &OomSeries| {
+        let (subject, node) =
+            (format!("memory {}/{}", key.namespace, key.name), node_name(state, series.node));
+        let alert = Alert {
+            namespace: Some(key.namespace.clone()),
+            job: Some(key.name.clone()),
+            alloc: Some(series.alloc_name.clone()),
+            task: Some(series.task.clone()),
+            node: Some(node.to_string()),
+            reason: Reason::Oom,
+            next: format!("minijob why {key}"),
+            ..new_alert(
+                AlertKind::OutOfMemory,
+                subject,
+                series.since,
+                format!("{key}: {}", series.describe(&node)),
+            )
+        };
+        let id = format!("{}/{}: {}", series.group, series.task, series.kills.last);
+        let caused_by = series.has_only_exits.then(|| subject_of_job(key));
+        ObservedCause { caused_by, ..ObservedCause::new(alert, &id) }
+    };
+    let ongoing = record.oom_series.iter().rev().filter(|series| series.is_ongoing(now));
+    let causes: Vec<ObservedCause> = ongoing.take(MAX_CAUSES).map(cause).collect();
+    let alert = causes.first()?.alert.clone();
+    Some(Condition { causes, job_alerts: record.current().job.alerts.clone(), ..alert.into() })
+}
