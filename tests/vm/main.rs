@@ -11,4 +11,5 @@ mod limits;
 mod machine;
 mod minijob;
 mod network;
+mod oom;
 mod restarts;

@@ -1,4 +1,5 @@
 //! Alerts and their delivery to real receivers.
 
 mod notifications;
+mod oom;
 mod receivers;
