@@ -48,7 +48,6 @@ impl Node {
     fn process(&self, script: &str) -> Value {
         json!({
             "command": "/bin/sh", "args": ["-ec", script], "env": {"TOOL": self.tool}, "resources": {"cpu": "1m"},
-            "mounts": [],
         })
     }
 
@@ -63,7 +62,8 @@ impl Node {
     fn mounting(&self, mut task: Value, dir: &str, read_only: bool) -> Value {
         task["volumes"] = json!({"v": {"path": self.srv.join(dir), "create": true, "shared": true}});
         let mount = json!({"volume": "v", "to": "/mnt", "read_only": read_only});
-        task["mounts"].as_array_mut().expect("an array").push(mount);
+        // A process with mounts has a private `/tmp`, which would hide the program.
+        task["mounts"] = json!([mount, {"volume": "tool", "to": self.tool, "read_only": true}]);
         task
     }
 
@@ -121,8 +121,8 @@ fn process_beside_a_container_has_no_unix_sockets() {
     service["services"] =
         json!([{"task": "main", "checks": [{"script": ["sh", "-c", check], "interval": "1s"}]}]);
     node.serve("mixed", service);
-    assert_eq!(node.probe(&["mixed", "--task", "main"]), RESTRICTED);
-    assert!(node.probe(&["mixed", "--task", "box"]).contains(" unix "));
+    assert_eq!(node.probe(&["mixed", "main"]), RESTRICTED);
+    assert!(node.probe(&["mixed", "box"]).contains(" unix "));
 }
 
 #[test]
