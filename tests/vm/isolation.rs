@@ -27,17 +27,12 @@ fn jobs_are_separated_and_secrets_stay_in_memory() {
     let pid = machine.wait_task("victim", 1)["pid"].clone();
     let key = machine.run_ok(&format!("realpath /proc/{pid}/cwd/key"));
     let dir = machine.run_ok(&format!("realpath /proc/{pid}/cwd"));
+    machine.run_ok(&format!("minijob exec victim -- sh -ec 'cat {key}; ls {dir}'"));
+    let is_hidden = format!("test ! -e {dir} -a ! -e /srv/data/note; ! pgrep -f \"echo [p]rivate\"");
+    machine.run_ok(&format!("minijob exec intruder -- sh -ec '{is_hidden}'"));
     for access in [
-        format!("kill -0 {pid}"),
-        format!("cat /proc/{pid}/environ"),
-        format!("cat {key}"),
-        format!("ls {dir}"),
-    ] {
-        machine.run_ok(&format!("minijob exec victim -- sh -c '{access}'"));
-        assert_denied(&machine, "intruder", &access);
-    }
-    for access in [
-        "cat /srv/data/note",
+        &format!("cat {key}"),
+        "ls /srv/data",
         "cat /var/lib/minijob/server/token",
         "docker ps",
         "echo max >/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/cgroup.max.depth",
