@@ -290,11 +290,13 @@ fn purged_node_stops_its_tasks_and_returns_only_with_a_new_join_token() {
     assert_eq!(cluster.run(&["operator", "member", "reinstate", "n0"]).code, 1);
 
     cluster.ok(&["operator", "snapshot", "restore", "--yes", &cluster.path("snapshot")]);
-    cluster.wait_for_nodes_up(&[]);
     cluster.wait_for_line(MEMBERS, &["n0", "purged"]);
 
     renew_token();
-    cluster.wait_for_nodes_up(&["n0"]);
+    until(TIMEOUT, "the job runs again", || {
+        let status = cluster.run(&["status", "web", "--json"]).json();
+        if pids(&status).into_iter().any(is_alive) { Ok(()) } else { Err(status.to_string()) }
+    });
     cluster.wait_for_line(MEMBERS, &["n0", "member"]);
     let audit = cluster.ok(&["audit"]);
     assert_eq!(audit.matches("agent enroll n0").count(), 2, "{audit}");
