@@ -148,10 +148,12 @@ fn oom_kills_add_up_over_attempts_and_repeated_reports_change_nothing() {
     let TaskEvent::Exited(last) = end(1, ExitReason::Oom(Default::default()), 4) else { unreachable!() };
     let last = TaskEvent::Exited(AttemptExit { oom_kills: kills(3), ..last });
     let mut events = vec![TaskEvent::Start, started(1), killed(1, 2), killed(1, 2)];
-    let policy = Restart { delay: Duration::ZERO, ..POLICY };
-    assert_eq!(run(JobType::Service, &policy, events.clone()).1, []);
-    events.extend([last, killed(1, 3), TaskEvent::Timer, started(2), killed(1, 3), killed(2, 1)]);
-    let (state, _) = run(JobType::Service, &policy, events);
+    assert_eq!(run(JobType::Service, &POLICY, events.clone()).1, []);
+    events.extend([last, killed(1, 3)]);
+    let (mut state, _) = run(JobType::Service, &POLICY, events);
+    for event in [TaskEvent::Timer, started(2), killed(1, 3), killed(2, 1)] {
+        state = step(state, event, rules(JobType::Service, &POLICY), at(60_000)).0;
+    }
     let last = proto::model::Oom { limit_bytes: Some(64 << 20), node_exhausted: true };
     assert_eq!(state.oom_kills, Some(OomKills { count: 4, last }));
     assert_eq!(state.last_exit.unwrap().reason, ExitReason::Oom(last));
