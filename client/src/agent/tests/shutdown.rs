@@ -34,6 +34,21 @@ async fn allocations_resume_after_host_shutdown() {
     assert_eq!(fixture.attempts(), [2, 2]);
 }
 
+/// systemd can signal a task before the agent, which then registers again to announce the shutdown.
+#[tokio::test(start_paused = true)]
+async fn halted_allocation_is_neither_registered_as_ended_nor_collected() {
+    let mut fixture = Fixture::new().await;
+    fixture.run(1, scripted(JobType::Service, &[("web", "run forever")])).await;
+    fixture.until(1, "running", |status| status.state == AllocState::Running).await;
+    let views = async || fixture.manager().views().await.expect("agent is running");
+    let before = views().await[&AllocId(1)].to_wire();
+    fixture.agent.as_ref().expect("agent is running").halt().await.expect("agent is running");
+    let halted = &views().await[&AllocId(1)];
+    assert_eq!(halted.status.state, AllocState::Stopped);
+    assert_eq!(halted.to_wire(), before);
+    assert!(halted.gc_candidate().is_none() && !halted.to_existing().has_ended);
+}
+
 #[tokio::test(start_paused = true)]
 async fn sidecars_stop_after_main_tasks_on_host_shutdown() {
     let mut fixture = Fixture::new().await;

@@ -213,6 +213,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         cluster_epoch: record.cluster_epoch,
         spec: spec.clone(),
         status: initial_status,
+        before_halt: None,
         running: BTreeMap::new(),
         released_at: record.released_at,
         leftovers: None,
@@ -460,7 +461,10 @@ impl Alloc {
             self.record.tasks.iter().filter(|(name, task)| {
                 running(task.phase) && task.pid != 0 && !self.starts.is_requested(name)
             });
+        let before_halt =
+            self.record.flags.node_shutdown.then(|| Arc::new(self.view.borrow().lasting_status().clone()));
         self.view.send_replace(View {
+            before_halt,
             cluster_epoch: self.record.cluster_epoch,
             spec: self.spec.clone(),
             status,

@@ -222,8 +222,7 @@ impl Manager {
                 self.renew_fences(sent, &withheld).await;
                 let _ = reply.send(());
             }
-            // Exits during a host shutdown must not be reported, and a registration would report them, so do
-            // not respond.
+            // The agent is about to exit and reports no more statuses, so it does not register again.
             Message::Registration(_) if self.shutdown == Some(ShutdownReason::HostShutdown) => {}
             Message::Registration(reply) => {
                 let allocs = self.allocs.values().map(alloc::Handle::view);

@@ -10,7 +10,6 @@ use proto::model::ExitReason;
 
 use super::alloc::Alloc;
 use super::manager::Manager;
-use super::shutdown::ShutdownReason;
 use crate::node::problems::Problem;
 use crate::runner::tasks::secrets::redactor;
 use crate::store::secrets;
@@ -79,12 +78,12 @@ impl Manager {
 
     /// Brings the stored secrets in line with the allocations, and with those in `live` that are about to start.
     pub(super) async fn sync_secrets(&mut self, mut live: BTreeSet<AllocId>) {
-        // The allocations that a host shutdown has halted resume if the host does not reboot after all.
-        let is_halted = self.shutdown == Some(ShutdownReason::HostShutdown);
-        if is_halted || (self.secrets.is_clean && self.secrets.by_alloc.is_empty()) {
+        if self.secrets.is_clean && self.secrets.by_alloc.is_empty() {
             return;
         }
-        let running = self.allocs.iter().filter(|(_, handle)| !handle.view().status.state.is_terminal());
+        // The allocations that a host shutdown has halted resume if the host does not reboot after all.
+        let running =
+            self.allocs.iter().filter(|(_, handle)| !handle.view().lasting_status().state.is_terminal());
         live.extend(running.map(|(id, _)| *id));
         self.secrets.by_alloc.retain(|id, _| live.contains(id));
         self.secrets.permits.retain(|id, _| live.contains(id));

@@ -17,8 +17,9 @@ pub struct View {
     /// The cluster epoch in which the allocation was assigned.
     pub cluster_epoch: ClusterEpoch,
     pub spec: Arc<Spec>,
-    /// The status that is reported to the servers.
     pub status: AllocStatus,
+    /// The last status before a shutdown of the host halted the allocation, which resumes from it after the reboot.
+    pub before_halt: Option<Arc<AllocStatus>>,
     /// Attempt numbers, by task, that the driver should list as running.
     pub running: BTreeMap<String, u32>,
     /// When the servers confirmed that the allocation is terminal.
@@ -28,10 +29,16 @@ pub struct View {
 }
 
 impl View {
+    /// Returns the status that the servers may see and that outlasts a reboot. A halt is no end of the allocation.
+    #[must_use]
+    pub fn lasting_status(&self) -> &AllocStatus {
+        self.before_halt.as_deref().unwrap_or(&self.status)
+    }
+
     /// Returns the input for deciding how to apply assignments.
     #[must_use]
     pub fn to_existing(&self) -> LocalAlloc {
-        LocalAlloc { spec: self.spec.clone(), has_ended: self.status.state.is_terminal() }
+        LocalAlloc { spec: self.spec.clone(), has_ended: self.lasting_status().state.is_terminal() }
     }
 
     /// Returns the input for garbage collection, or `None` if the allocation is not terminal.
@@ -39,7 +46,7 @@ impl View {
     pub fn gc_candidate(&self) -> Option<TerminalAlloc> {
         let ended_at = self.status.tasks.iter().filter_map(|task| Some(task.last_exit.as_ref()?.at)).max();
         let retain = retention::retain(&self.spec.group);
-        self.status.state.is_terminal().then(|| TerminalAlloc {
+        self.lasting_status().state.is_terminal().then(|| TerminalAlloc {
             id: self.status.id,
             job: JobKey::new(&self.spec.namespace, &self.spec.job),
             run: self.spec.run.as_ref().map(|run| run.id),
@@ -53,7 +60,8 @@ impl View {
     /// Converts the snapshot for a registration request.
     #[must_use]
     pub fn to_wire(&self) -> v1::ReportedAlloc {
-        let status = AllocStatus { origin: Some(Box::new(self.spec.origin())), ..self.status.clone() };
+        let status =
+            AllocStatus { origin: Some(Box::new(self.spec.origin())), ..self.lasting_status().clone() };
         v1::ReportedAlloc {
             cluster_epoch: self.cluster_epoch.0,
             status: Some(status::to_wire(&status)),
