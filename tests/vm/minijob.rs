@@ -20,7 +20,7 @@ impl Machine {
         assert!(status.expect("strip is installed").success());
         let machine = Self::start();
         machine.upload(stripped.path(), "minijob");
-        machine.run_ok("install minijob /usr/local/bin/");
+        machine.run_ok("install minijob /usr/local/bin/; sync /usr/local/bin/minijob");
         machine
     }
 
@@ -84,7 +84,7 @@ impl Machine {
         );
         self.run_ok("chmod +x /usr/local/bin/notify; minijob alert add command /usr/local/bin/notify");
         assert_eq!(self.notifications().len(), 1, "the test notification");
-        self.run_ok(&format!(": >{NOTIFICATIONS}; sync {NOTIFICATIONS}"));
+        self.run_ok(&format!(": >{NOTIFICATIONS}; sync {NOTIFICATIONS} /usr/local/bin/notify"));
     }
 
     pub(crate) fn notifications(&self) -> Vec<Value> {

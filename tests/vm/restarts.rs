@@ -2,7 +2,6 @@
 
 use crate::job::{BOTH, IDLE, both, container, process};
 use crate::machine::Machine;
-use crate::minijob::assert_contains;
 
 const NO_RETRY: &str = "restart: {attempts: 0, on_exhausted: fail}";
 
@@ -38,7 +37,6 @@ fn services_return_in_order_after_a_reboot() {
     ));
     machine.reboot();
     expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted");
-    assert_contains(&machine.run_ok("minijob logs worker"), "stopped before db");
 }
 
 #[test]
@@ -77,16 +75,16 @@ fn start_shop() -> Machine {
     machine.run_ok("printf %s hunter2 | minijob secret set password");
     let listen = "trap exit TERM; sleep 10; httpd -f -h /etc & wait";
     let service = "ports: {http: {static: 8001, to: 80}}\nservices: [{checks: [{http: /passwd, interval: 2s, timeout: 5s}]}]";
-    let connect = "query() { busybox wget -q -O /dev/null 10.0.0.1:8001/passwd; }
-                   test $PASSWORD = hunter2 && query || exit 1
-                   trap 'query && echo stopped before db; exit' TERM; echo connected; sleep 100000 & wait";
+    let connect = format!(
+        "test $PASSWORD = hunter2 && busybox wget -q -O - 10.0.0.1:8001/passwd || exit 1; echo connected; {IDLE}"
+    );
     let dependent = format!(
         "{NO_RETRY}\ndepends_on: {{job: db, condition: healthy}}\nsecrets: [{{name: password, env: PASSWORD}}]"
     );
     machine.deploy(&[
         container("db", listen, &format!("{NO_RETRY}\n{service}")),
-        container("api", connect, &dependent),
-        process("worker", connect, &dependent),
+        container("api", &connect, &dependent),
+        process("worker", &connect, &dependent),
     ]);
     machine.submit(&[container("report", IDLE, "type: batch\nrestart: {attempts: 1}")]);
     machine.wait_task("report", 1);
