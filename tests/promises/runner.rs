@@ -72,7 +72,7 @@ fn promises_hold_for_every_seed() {
 /// Each of these seeds once showed a fault of the product that the first seeds do not reach.
 #[test]
 fn promises_hold_for_seeds_that_found_faults() {
-    for seed in [259, 460, 742, 1384, 2124, 2235, 4219, 4652, 4709, 4728] {
+    for seed in [259, 460, 742, 1384, 1838, 2124, 2235, 4219, 4652, 4709, 4728] {
         let findings = world::run(&generate::script(seed), Bug::None, false);
         assert!(findings.violations.is_empty(), "seed {seed}: {:?}", findings.violations);
     }

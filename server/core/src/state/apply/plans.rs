@@ -329,7 +329,20 @@ impl State {
         self.bind_volumes(update.alloc);
     }
 
+    /// A dependency does not wait for the slots that cannot be placed, so a change of their number can meet it.
     fn apply_wait(&mut self, wait: PlanWait, changes: &mut Changes) {
+        let (job, group) = (wait.job.clone(), wait.group.clone());
+        let unplaced = |state: &Self| state.jobs.get(&job).map(|record| record.unplaced_slots(&group));
+        let before = unplaced(self);
+        self.store_wait(wait, changes);
+        let Some(record) = self.jobs.get(&job).filter(|_| unplaced(self) != before) else { return };
+        let has_inner_order = record.current().job.groups.values().any(|group| !group.depends_on.is_empty());
+        if has_inner_order || self.dependents.of(&job).next().is_some() {
+            changes.jobs.insert(job);
+        }
+    }
+
+    fn store_wait(&mut self, wait: PlanWait, changes: &mut Changes) {
         let now = self.now;
         let Some(record) = self.jobs.get_mut(&wait.job) else { return };
         if record.stopped || record.current().version != wait.version {
