@@ -2,6 +2,7 @@
 
 use crate::job::{BOTH, IDLE, both, container, process};
 use crate::machine::Machine;
+use crate::minijob::RAISE_TIMEOUTS;
 
 const NO_RETRY: &str = "restart: {attempts: 0, on_exhausted: fail}";
 
@@ -36,6 +37,20 @@ fn services_return_in_order_after_a_reboot() {
         "systemd-run --remain-after-exit -p After=minijob-agent.service -p 'ExecStop=/bin/sh -c \"kill {pid}; sleep 10\"' true"
     ));
     machine.reboot();
+    expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted");
+}
+
+/// With the default `node_timeout`, most reboots take long enough for this.
+#[test]
+#[ignore = "needs the virtual machine of `tests/run --long vm`"]
+fn services_return_in_order_on_a_node_that_was_reported_as_down() {
+    let machine = start_shop();
+    machine.run_ok("systemctl disable --no-reload minijob-agent");
+    machine.run_ok("minijob operator settings set node_timeout=20s");
+    machine.reboot();
+    machine.wait_json("node status s1", |node| node["liveness"] == "down");
+    machine.run_ok(RAISE_TIMEOUTS);
+    machine.run_ok("systemctl start minijob-agent");
     expect_recovery(&machine, &["db", "api", "worker"], "the node rebooted");
 }
 
