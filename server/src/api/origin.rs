@@ -63,7 +63,7 @@ fn check_host<'a>(mut allowed: impl Iterator<Item = &'a str>, host: &str) -> Res
     let shown: String = host.chars().take(100).collect();
     let error = Error::new(Kind::Forbidden, format!("`{shown}` is not a known host name of this server"));
     Err(error.hint(format!(
-        "use the server's IP address, or start the server with that name in --advertise; {PROXY_HINT}"
+        "use the server's IP address, or start the server with that name in --advertise or --join; {PROXY_HINT}"
     )))
 }
 

@@ -171,7 +171,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
     bootstrap_single_server_ca(certificates.as_ref(), waits_for_peers).map_err(StartError::Certificates)?;
     let peers = {
         let (dial, certificates, cluster) = (dialers.by_key, certificates.clone(), cluster_id);
-        membership::Config { data_dir, own, join, expect, dial, certificates, cluster }
+        membership::Config { data_dir, own, join: join.clone(), expect, dial, certificates, cluster }
     };
     let membership = Membership::new(peers, cluster.clone()).map_err(StartError::Membership)?;
     let leases = LeaseTable::default();
@@ -200,7 +200,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         forward: api::Forwarder::new(dialers.members),
         membership: certificates.is_some().then(|| membership.clone()),
         secret_store,
-        hosts: [advertised.as_str(), name.as_str()].iter().map(|host| host_of(host)).collect(),
+        hosts: [&advertised, &name].into_iter().chain(&join).map(|host| host_of(host)).collect(),
         name: name.as_str().into(),
         address: advertised.as_str().into(),
         metrics,
