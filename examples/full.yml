@@ -269,7 +269,7 @@ docker:
   device_cgroup_rules: []
   # gpus: all
   gpu_capabilities: []
-  cpu_shares: 512
+  cpu_shares: 25
   # memswap_limit: 1GiB
 ---
 name: full-report

@@ -22,8 +22,12 @@ const MOUNT_FLAGS: &str = "defaults exec noatime nodev nodiratime noexec nosuid 
 const TMPFS_OPTIONS: &str = "gid mode nr_blocks nr_inodes size uid";
 const BRIDGE_OPTIONS: &str = "com.docker.network.bridge.enable_icc com.docker.network.bridge.enable_ip_masquerade \
                               com.docker.network.driver.mtu";
-/// The CPU weight of one reserved core.
-const MAX_CPU_SHARES: u32 = 1024;
+
+/// Returns the CPU shares of a reservation in thousandths of a core: 1024 per core, within the kernel's bounds.
+#[must_use]
+pub fn cpu_shares(reserved_millis: u64) -> u64 {
+    (reserved_millis.saturating_mul(1024) / 1000).clamp(2, 262_144)
+}
 
 fn is_in(list: &str, word: &str) -> bool {
     list.split(' ').any(|it| it == word)
@@ -46,8 +50,10 @@ fn keys<const N: usize>(settings: [(&'static str, bool); N]) -> impl Iterator<It
 }
 
 impl Container {
-    /// Returns the job file keys of the settings that only a node with `allow_root` accepts.
-    pub fn root_settings(&self) -> impl Iterator<Item = &'static str> + use<> {
+    /// Returns the job file keys of the settings that only a node with `allow_root` accepts, for a task that
+    /// reserves `cpu_millis`.
+    pub fn root_settings(&self, cpu_millis: u64) -> impl Iterator<Item = &'static str> + use<> {
+        let reserved_shares = cpu_shares(cpu_millis);
         #[rustfmt::skip]
         let Self {
             // The agent checks these against the job's namespace.
@@ -68,7 +74,7 @@ impl Container {
         let is_local = |Logging { driver, options }: &Logging| {
             is_in(LOG_DRIVERS, driver) && options.keys().all(|key| is_in(LOG_OPTIONS, key))
         };
-        let is_fair = |shares: &String| shares.parse().is_ok_and(|shares: u32| shares <= MAX_CPU_SHARES);
+        let is_fair = |shares: &String| shares.parse().is_ok_and(|shares: u64| shares <= reserved_shares);
         keys([
             ("privileged", *privileged),
             ("cap_add", !cap_add.iter().all(|name| is_in(CAPABILITIES, name))),
@@ -205,13 +211,13 @@ mod tests {
     #[test]
     fn only_listed_values_are_harmless() {
         check(
-            |it: Container| it.root_settings().collect(),
-            json!({"image": "a", "cap_add": ["chown"], "security_opt": ["no-new-privileges:true"], "ipc": "private",
+            |it: Container| it.root_settings(500).collect(),
+            json!({"image": "a", "cpu_shares": "512", "cap_add": ["chown"], "security_opt": ["no-new-privileges:true"], "ipc": "private",
                 "tmpfs": ["/a:size=1m,exec"], "logging": {"driver": "json-file", "options": {"max-size": "1m"}}}),
             json!({
                 "cap_add": [["mknod"], ["all"]], "security_opt": [["seccomp={}"], ["label=disable"]],
                 "ipc": ["host"], "network": ["host"], "runtime": ["nvidia"], "tmpfs": [["/a:rbind"]],
-                "ulimits": [{"rtprio": {"soft": 1, "hard": 1}}], "cpu_shares": ["262144"],
+                "ulimits": [{"rtprio": {"soft": 1, "hard": 1}}], "cpu_shares": ["513", "262144"],
                 "labels": [{"minijob.job": "a"}, {"com.docker.compose.oneoff": "False"}],
                 "logging": [{"driver": "fluentd"}, {"driver": "syslog", "options": {"syslog-address": "unix:///a"}}],
             }),

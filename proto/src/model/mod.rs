@@ -54,6 +54,7 @@ pub use artifact::{Artifact, ArtifactFormat, ArtifactHeader};
 pub use check_result::{CheckResult, CheckStatus};
 pub use container::{Auth, Container, Healthcheck, LocalImage, Logging, Network, Pull};
 pub use dependency::{Condition, Dependency};
+pub use docker_access::cpu_shares;
 pub use event::{Event, EventKind, Severity, Subject, SubjectJob};
 pub use files::{DockerVolumeOptions, Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
 pub use grant::{Grant, Namespaces, Permission};

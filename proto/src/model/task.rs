@@ -180,7 +180,7 @@ impl Task {
             ("rlimits.nice", exceeds("nice", 20)),
         ];
         let own = settings.into_iter().filter(|(_, is_set)| *is_set).map(|(key, _)| key.to_owned());
-        let docker = self.container().into_iter().flat_map(Container::root_settings);
+        let docker = self.container().into_iter().flat_map(|it| it.root_settings(self.resources.cpu_millis));
         docker.map(|key| format!("docker.{key}")).chain(own)
     }
 

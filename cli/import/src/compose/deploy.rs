@@ -1,7 +1,7 @@
 //! Converts `deploy` and the equivalent older keys: replicas, placement and resources.
 
 use jobspec::validate::{ALLOCATIONS_PER_GROUP, rules};
-use proto::model::{Container, Placement, Task};
+use proto::model::{Container, Placement, Program, Task};
 
 use super::project::Project;
 use super::value::Node;
@@ -67,11 +67,19 @@ fn resources(project: &mut Project<'_>, service: &Node, deploy: &Node, task: &mu
     let cpus = reserved.get("cpus").and_then(|node| project.cpus(node, "cpus"));
     let memory = reserved.get("memory").or_else(|| service.get("mem_reservation"));
     let memory = memory.and_then(|node| project.size(node, "memory")).filter(|bytes| *bytes > 0);
-    let default = Task::DEFAULT_RESOURCES;
+    let cpus = cpus.map(u64::from).filter(|millis| *millis > 0);
+    let mut default = Task::DEFAULT_RESOURCES;
+    // Compose compares `cpu_shares` with the 1024 of other services, which get the default reservation here.
+    if let (None, Program::Container(container)) = (cpus, &mut task.program)
+        && let Some(shares @ 2..=262_144) =
+            container.cpu_shares.as_ref().and_then(|it| it.parse::<u64>().ok())
+    {
+        default.cpu_millis = (default.cpu_millis * shares).div_ceil(1024);
+        container.cpu_shares = None;
+    }
     let (cpu_limit, memory_limit) = (task.limits.cpu_millis, task.limits.memory_bytes);
     // An unset reservation defaults to minijob's usual amount, capped at the limit.
     let capped = |default: u64, max: Option<u64>| max.map_or(default, |max| max.min(default));
-    let cpus = cpus.map(u64::from).filter(|millis| *millis > 0);
     task.resources.cpu_millis = cpus.unwrap_or_else(|| capped(default.cpu_millis, cpu_limit));
     task.resources.memory_bytes = memory.unwrap_or_else(|| capped(default.memory_bytes, memory_limit));
 }

@@ -384,6 +384,8 @@ fn limits_and_reservations_are_converted_separately() {
         (both.limits.cpu_millis, both.limits.memory_bytes, both.limits.pids),
         (Some(2000), Some(1 << 30), Some(50))
     );
+    let weighted = task_with("cpu_shares: 2048");
+    assert_eq!((weighted.resources.cpu_millis, weighted.root_settings().next()), (100, None));
     let older = task_with("cpu_quota: 50000, mem_limit: 20m, mem_reservation: 0");
     assert_eq!(
         (older.limits.cpu_millis, older.resources.memory_bytes),

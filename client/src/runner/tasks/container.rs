@@ -32,8 +32,9 @@ pub struct RootNotAllowed {
 /// # Errors
 /// Names the first key that needs it.
 pub fn check(namespace: &str, group: &Group) -> Result<(), RootNotAllowed> {
-    let containers = group.tasks.values().filter_map(|task| task.container());
-    let keys = containers.flat_map(model::Container::root_settings).map(|key| format!("docker.{key}"));
+    let settings = |task: &model::Task| Some(task.container()?.root_settings(task.resources.cpu_millis));
+    let keys =
+        group.tasks.values().filter_map(|task| settings(task)).flatten().map(|key| format!("docker.{key}"));
     let first = keys.chain(group.root_settings()).next();
     first.map_or(Ok(()), |key| Err(RootNotAllowed { key, namespace: namespace.to_owned() }))
 }
