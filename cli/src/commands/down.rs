@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use client::agent::Agent;
 use client::config::Config;
 use client::drivers::docker;
+use executor::TASK_SLICE;
 use proto::error::{Error, Kind};
 
 use super::up;
@@ -71,6 +72,10 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         actions.push("stopped this node's tasks".to_owned());
     }
     stop(systemd, install::SERVER, &mut actions)?;
+    // The agent writes this unit when it starts a container. The containers of other agents keep running.
+    if !args.keep_tasks && std::fs::remove_file(Path::new("/run/systemd/system").join(TASK_SLICE)).is_ok() {
+        systemd.run(&["stop", "--job-mode=ignore-dependencies", TASK_SLICE])?;
+    }
     let removed = install::remove_units(Path::new("/"))
         .map_err(|cause| Error::new(Kind::Refused, format!("cannot remove a unit: {cause}")))?;
     if !removed.is_empty() {

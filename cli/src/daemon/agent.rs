@@ -190,6 +190,12 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
 
 /// Builds the agent's configuration, except for the Docker status.
 fn build_config(options: &Options) -> Result<Config, Error> {
+    if executor::suspends_limits() && !options.dev_mode {
+        tracing::warn!(
+            "the limits of process tasks are suspended whenever this agent is not running; add \
+             `DelegateSubgroup=agent` to its systemd unit (systemd 254 or later), or run it as root"
+        );
+    }
     let mut config = Config::new(options.data_dir.clone());
     config.name = Some(options.name.clone());
     config.networks = networks::resolve(&options.networks)?;

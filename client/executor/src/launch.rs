@@ -119,6 +119,7 @@ pub fn ensure(config: &Config) -> Result<Connector, EnsureError> {
     let (socket, dir) = (data_dir.join("executor.sock"), data_dir.join("executor"));
     let lock_path = data_dir.join(leftovers::LOCK_FILE);
     let image = process::binary_id();
+    crate::cgroup::vacate_delegated(config.cgroups);
     let until = Instant::now() + READY_TIMEOUT;
     loop {
         if let Some(welcome) = handshake(&socket, false) {

@@ -246,9 +246,11 @@ fn scan() -> Vec<Process> {
 
 /// Extracts `EXECUTOR.SLOT` from the contents of `/proc/PID/cgroup`, for cgroup v1 and v2.
 fn key_from_cgroups(cgroups: &str) -> Option<String> {
-    cgroups.lines().find_map(|line| {
-        let mut parts = line.rsplit_once("/minijob/")?.1.split('/');
-        Some(format!("{}.{}", parts.next()?, parts.next()?.strip_prefix('t')?))
+    let mut below =
+        ["/minijob/", "/minijob.slice/"].into_iter().flat_map(|parent| cgroups.split(parent).skip(1));
+    below.find_map(|path| {
+        let (executor, slot) = path.split(['/', '\n']).next()?.split_once(".t")?;
+        Some(format!("{executor}.{slot}"))
     })
 }
 
@@ -270,9 +272,10 @@ mod tests {
 
     #[test]
     fn task_cgroups_of_both_versions_name_the_attempt() {
-        assert_eq!(key_from_cgroups("0::/minijob/00ff/t1a\n").as_deref(), Some("00ff.1a"));
-        assert_eq!(key_from_cgroups("4:cpu:/\n3:freezer:/minijob/00ff/t1a\n").as_deref(), Some("00ff.1a"));
+        assert_eq!(key_from_cgroups("0::/minijob.slice/00ff.t1a\n").as_deref(), Some("00ff.1a"));
+        assert_eq!(key_from_cgroups("4:cpu:/\n3:freezer:/minijob/00ff.t1a\n").as_deref(), Some("00ff.1a"));
         assert_eq!(key_from_cgroups("0::/minijob/00ff/executor\n"), None);
+        assert_eq!(key_from_cgroups("0::/minijob.slice/docker-00ff.scope\n"), None);
     }
 
     fn task(executor: &str) -> Child {

@@ -56,7 +56,7 @@ pub(super) fn to_start_request(spec: StartSpec) -> Result<protocol::Start, Start
         stop_timeout_ms: spec.stop_timeout.as_millis() as u64,
         deadline_boot_ms: spec.deadline_boot_ms.unwrap_or(0),
         fence_grace_ms: spec.fence_grace.as_millis() as u64,
-        isolation: to_protocol_isolation(spec.limits, spec.isolation, binds, folders),
+        isolation: to_protocol_isolation(spec.limits, spec.cpu_millis, spec.isolation, binds, folders),
         external: None,
         secrets_file: spec.secrets_file.map(|path| text("secrets", path)).transpose()?,
     })
@@ -64,6 +64,7 @@ pub(super) fn to_start_request(spec: StartSpec) -> Result<protocol::Start, Start
 
 fn to_protocol_isolation(
     limits: Limits,
+    reserved_cpu_millis: u64,
     isolation: Isolation,
     binds: Vec<protocol::Bind>,
     task_dirs: Vec<String>,
@@ -76,6 +77,7 @@ fn to_protocol_isolation(
     protocol::Isolation {
         memory_bytes: limits.memory_bytes,
         cpu_millis: limits.cpu_millis,
+        cpu_shares: Some(proto::model::cpu_shares(reserved_cpu_millis)),
         pids: limits.pids,
         rlimits: isolation.rlimits.iter().map(rlimit).collect(),
         nice: isolation.nice.map(i32::from),

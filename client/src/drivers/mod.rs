@@ -98,7 +98,7 @@ pub struct StartSpec {
     pub deadline_boot_ms: Option<u64>,
     /// How long before the fence deadline the stop signal is sent.
     pub fence_grace: Duration,
-    /// Reserved CPU. It determines a container's CPU share under contention.
+    /// Reserved CPU. It determines the task's CPU share under contention.
     pub cpu_millis: u64,
     /// Kernel-enforced limits for all processes of the attempt together. The start fails if a limit cannot be
     /// enforced.

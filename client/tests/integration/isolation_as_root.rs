@@ -116,10 +116,11 @@ async fn cgroups_are_removed_from_every_hierarchy_on_exit() {
     let groups = || -> Vec<String> {
         let mounts = fs::read_to_string("/proc/mounts").unwrap();
         let mounts = mounts.lines().filter(|line| line.contains(" cgroup"));
-        let bases = mounts.map(|line| format!("{}/minijob/{name}", line.split(' ').nth(1).unwrap()));
+        let bases = mounts.map(|line| line.split(' ').nth(1).unwrap());
         bases
-            .flat_map(|base| fs::read_dir(base).into_iter().flatten().flatten())
-            .filter(|entry| entry.path().is_dir() && entry.file_name() != "executor")
+            .flat_map(|mount| [format!("{mount}/minijob"), format!("{mount}/minijob.slice")])
+            .flat_map(|parent| fs::read_dir(parent).into_iter().flatten().flatten())
+            .filter(|entry| entry.file_name().to_string_lossy().starts_with(&format!("{name}.t")))
             .map(|entry| entry.path().display().to_string())
             .collect()
     };

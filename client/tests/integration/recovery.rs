@@ -174,9 +174,9 @@ async fn dev_mode_leaves_nothing_behind() {
     .await;
     assert!(!host.data().join("executor.sock").exists());
     let name = fs::read_to_string(host.data().join("executor/name")).unwrap();
-    for mount in ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"] {
+    for parent in ["minijob.slice", "unified/minijob", "cpu/minijob.slice"] {
         assert!(
-            !std::path::Path::new(mount).join("minijob").join(&name).exists(),
+            !std::path::Path::new("/sys/fs/cgroup").join(parent).join(&name).exists(),
             "control groups are removed"
         );
     }

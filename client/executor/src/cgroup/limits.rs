@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::mounts::Controller;
-use super::{Cgroups, make_dir, open_procs};
+use super::{Cgroups, make_dir};
 use crate::protocol::Isolation;
 
 /// An error while creating the cgroups of an attempt or setting their limits.
@@ -53,16 +53,25 @@ const PERIOD_US: u64 = 100_000;
 const PERIOD_MAX_US: u64 = 1_000_000;
 const QUOTA_MIN_US: u64 = 1_000;
 
+/// Converts CPU shares to a weight for cgroup v2, which has 100 per core instead of 1024.
+pub fn cpu_weight(shares: u64) -> u64 {
+    (shares.saturating_mul(100).saturating_add(512) / 1024).clamp(1, 10_000)
+}
+
 impl Cgroups {
-    /// Sets all limits of a slot. Returns the `cgroup.procs` files to join in addition to the primary cgroup.
+    /// Sets all limits of a slot. Returns the `tasks` files to join in addition to the primary cgroup.
     pub(super) fn set_limits(&self, slot: u64, isolation: &Isolation) -> Result<Vec<File>, LimitError> {
         let mut joined: Vec<PathBuf> = Vec::new();
-        for controller in [Controller::Memory, Controller::Cpu, Controller::Pids] {
+        for controller in Controller::ALL {
             let settings_for = |v2| settings(controller, isolation, v2);
             if settings_for(true).is_empty() {
                 continue;
             }
-            let (group, v2) = self.group_for(controller, slot)?;
+            let (group, v2) = match self.group_for(controller, slot) {
+                // Every task has a CPU weight, so a node without the controller could otherwise run nothing.
+                Err(_) if controller == Controller::Cpu && isolation.cpu_millis.is_none() => continue,
+                found => found?,
+            };
             make_dir(&group).map_err(LimitError::Group)?;
             for setting in settings_for(v2) {
                 set(&group, &setting)?;
@@ -72,7 +81,9 @@ impl Cgroups {
                 joined.push(group);
             }
         }
-        joined.iter().map(|group| open_procs(group).map_err(LimitError::Group)).collect()
+        // The new process has one thread. Since Linux 6.0, moving only that thread avoids a slow global lock.
+        let open = |group: &PathBuf| File::options().write(true).open(group.join("tasks"));
+        joined.iter().map(|group| open(group).map_err(LimitError::Group)).collect()
     }
 
     /// Returns the cgroup in which `controller` can limit a slot, and whether that cgroup is v2.
@@ -80,7 +91,7 @@ impl Cgroups {
         let missing = |reason: String| Err(LimitError::Missing { controller, reason });
         let name = controller.name();
         let Some(primary) = self.primary() else {
-            return missing("cgroups are disabled or the agent lacks permission to create them".into());
+            return missing("cgroups are disabled or the agent lacks permission to create them (it needs root, or `Delegate=yes` in its systemd unit)".into());
         };
         let mut reason = format!("no cgroup hierarchy has the `{name}` controller");
         if primary.v2 {
@@ -90,7 +101,7 @@ impl Cgroups {
                 Err(error) => {
                     reason = format!(
                         "cannot enable the `{name}` controller for child cgroups of {}: {error}",
-                        primary.mount.display()
+                        primary.top.display()
                     );
                 }
             }
@@ -131,12 +142,19 @@ fn settings(controller: Controller, isolation: &Isolation, v2: bool) -> Vec<Sett
             ],
         }
     };
+    let weight = |shares: u64| match v2 {
+        true => required("cpu.weight", cpu_weight(shares).to_string()),
+        false => required("cpu.shares", shares.to_string()),
+    };
     // The init process of a pid namespace does not count against the task's limit.
     let pids =
         |pids: u32| vec![required("pids.max", (u64::from(pids) + u64::from(isolation.pid)).to_string())];
     match controller {
         Controller::Memory => isolation.memory_bytes.map(memory),
-        Controller::Cpu => isolation.cpu_millis.map(cpu),
+        Controller::Cpu => {
+            let limit = isolation.cpu_millis.into_iter().flat_map(cpu);
+            Some(limit.chain(isolation.cpu_shares.map(weight)).collect())
+        }
         Controller::Pids => isolation.pids.map(pids),
     }
     .unwrap_or_default()
@@ -173,15 +191,22 @@ mod tests {
     }
 
     #[test]
+    fn cpu_weight_follows_the_reservation_within_kernel_bounds() {
+        let weights = [0, 10, 50, 500, 4000, u64::MAX].map(proto::model::cpu_shares).map(cpu_weight);
+        assert_eq!(weights, [1, 1, 5, 50, 400, 10_000]);
+    }
+
+    #[test]
     fn v1_and_v2_get_equivalent_limits() {
         let all = Isolation {
             memory_bytes: Some(64 << 20),
             cpu_millis: Some(1500),
+            cpu_shares: Some(512),
             pids: Some(7),
             ..<_>::default()
         };
         let writes = |v2| -> Vec<String> {
-            [Controller::Memory, Controller::Cpu, Controller::Pids]
+            Controller::ALL
                 .into_iter()
                 .flat_map(|controller| settings(controller, &all, v2))
                 .map(|setting| format!("{}={}", setting.file, setting.value))
@@ -189,13 +214,20 @@ mod tests {
         };
         assert_eq!(
             writes(true),
-            ["memory.max=67108864", "memory.swap.max=0", "cpu.max=150000 100000", "pids.max=7"]
+            [
+                "memory.max=67108864",
+                "memory.swap.max=0",
+                "cpu.max=150000 100000",
+                "cpu.weight=50",
+                "pids.max=7"
+            ]
         );
         let v1 = [
             "memory.limit_in_bytes=67108864",
             "memory.memsw.limit_in_bytes=67108864",
             "cpu.cfs_period_us=100000",
             "cpu.cfs_quota_us=150000",
+            "cpu.shares=512",
             "pids.max=7",
         ];
         assert_eq!(writes(false), v1);
@@ -204,7 +236,7 @@ mod tests {
     #[test]
     fn without_cgroups_only_limits_are_rejected() {
         let none = Cgroups::none();
-        assert!(none.create(1, &Isolation::default()).is_ok());
+        assert!(none.create(1, &Isolation { cpu_shares: Some(512), ..<_>::default() }).is_ok());
         let limited = Isolation { memory_bytes: Some(1 << 20), ..<_>::default() };
         let error = none.create(1, &limited).unwrap_err();
         assert!(
@@ -217,13 +249,14 @@ mod tests {
     /// in v1.
     fn fake_v2(controllers: &str) -> (tempfile::TempDir, Cgroups) {
         let dir = tempfile::tempdir().unwrap();
-        let base = dir.path().join("minijob/name");
-        fs::create_dir_all(base.join("t7")).unwrap();
         fs::write(dir.path().join("cgroup.controllers"), controllers).unwrap();
-        fs::write(base.join("t7/cgroup.procs"), "").unwrap();
         let mounts = format!("cgroup2 {} cgroup2 rw 0 0\n", dir.path().display());
         let hierarchies = super::super::mounts::hierarchies(&mounts, super::super::CgroupMode::V2);
-        (dir, Cgroups { name: "name".into(), hierarchies, has_primary: true })
+        for group in ["name", "name.t7"] {
+            fs::create_dir_all(hierarchies[0].parent.join(group)).unwrap();
+        }
+        fs::write(hierarchies[0].parent.join("name.t7/cgroup.procs"), "").unwrap();
+        (dir, Cgroups { name: "name".into(), hierarchies, has_primary: true, blocks_restart: false })
     }
 
     #[test]
@@ -233,9 +266,10 @@ mod tests {
             Isolation { memory_bytes: Some(4096), cpu_millis: Some(250), pids: Some(3), ..<_>::default() };
         let created = groups.create(7, &all).unwrap();
         assert!(created.dir.is_some() && created.procs.is_some() && created.others.is_empty());
-        let read = |file: &str| fs::read_to_string(dir.path().join("minijob/name/t7").join(file)).unwrap();
+        let read =
+            |file: &str| fs::read_to_string(dir.path().join("minijob.slice/name.t7").join(file)).unwrap();
         assert_eq!(["memory.max", "cpu.max", "pids.max"].map(read), ["4096", "25000 100000", "3"]);
-        for level in ["", "minijob", "minijob/name"] {
+        for level in ["", "minijob.slice", "minijob.slice/name"] {
             let last = fs::read_to_string(dir.path().join(level).join("cgroup.subtree_control")).unwrap();
             assert_eq!(last, "+pids", "{level}: the last of three writes");
         }

@@ -5,10 +5,23 @@
 //! can halt a fork bomb), `pids` or `name=systemd`.
 //!
 //! Limits are set in the primary hierarchy if it is v2 and has the controller. Otherwise they go into a
-//! second cgroup in that controller's v1 hierarchy. It is created only for attempts with that limit, because
-//! joining a v1 cgroup takes milliseconds. All cgroups are under `minijob/<executor name>/` at the root of
-//! the hierarchy, outside the agent's systemd unit.
+//! second cgroup in that controller's v1 hierarchy. It is created only for attempts with such a setting, because
+//! joining a v1 cgroup can take milliseconds.
+//!
+//! ```text
+//! minijob.slice/        in the hierarchy with the CPU controller, and minijob/ in the others
+//!   NAME/executor       the reaper and the executor
+//!   NAME.tSLOT          an attempt
+//!   docker-ID.scope     a container, created by Docker
+//! ```
+//!
+//! Attempts and containers are siblings, because CPU weights compare only siblings. For root, the parent is at the
+//! root of the hierarchy, outside the agent's systemd unit. For other users, see [`delegated`].
+//!
+//! systemd manages the slice once it has a container, and disables the controllers that its own units do not need.
+//! The kernel refuses that while a child has them enabled, which is the purpose of the level `NAME`.
 
+mod delegated;
 mod limits;
 mod mounts;
 pub(crate) mod oom;
@@ -19,10 +32,19 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use delegated::suspends_limits;
+pub(crate) use delegated::vacate_delegated;
 pub(crate) use limits::LimitError;
+pub use limits::cpu_weight;
 use mounts::{Controller, Hierarchy};
 
 use crate::protocol::Isolation;
+
+/// The common parent cgroup of process tasks and containers.
+pub const TASK_SLICE: &str = "minijob.slice";
+
+/// The executor's CPU weight among the tasks, equal to a reservation of ten cores. Stops and fences depend on it.
+const EXECUTOR_WEIGHT: &str = "1000";
 
 /// Selects the primary cgroup hierarchy, which tracks the processes of each attempt. Limits use whichever
 /// hierarchy has the controller, except as noted for `V1` and `Off`.
@@ -46,6 +68,8 @@ pub(crate) struct Cgroups {
     /// The usable hierarchies. The primary one, if any, comes first.
     hierarchies: Vec<Hierarchy>,
     has_primary: bool,
+    /// Whether systemd cannot start the agent's unit while controllers are enabled.
+    blocks_restart: bool,
 }
 
 /// Open handles to the cgroups of an attempt that is about to start.
@@ -55,20 +79,20 @@ pub(crate) struct CgroupHandles {
     pub(crate) dir: Option<File>,
     /// The `cgroup.procs` file of the primary cgroup, used when `CLONE_INTO_CGROUP` is unavailable.
     pub(crate) procs: Option<File>,
-    /// The `cgroup.procs` files of additional v1 cgroups.
+    /// The `tasks` files of additional v1 cgroups.
     pub(crate) others: Vec<File>,
 }
 
 impl Cgroups {
     /// Returns an instance that uses no cgroups.
     pub(crate) fn none() -> Cgroups {
-        Cgroups { name: String::new(), hierarchies: Vec::new(), has_primary: false }
+        Cgroups { name: String::new(), hierarchies: Vec::new(), has_primary: false, blocks_restart: false }
     }
 
-    /// Detects the usable hierarchies and creates the base cgroup `minijob/NAME` in the primary one.
+    /// Detects the usable hierarchies and creates the base cgroup `NAME` in the primary one.
     pub(crate) fn detect(mode: CgroupMode, name: &str) -> Cgroups {
         let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let mut groups = Cgroups { name: name.into(), ..Cgroups::none() };
+        let mut groups = Cgroups { name: name.into(), blocks_restart: suspends_limits(), ..Cgroups::none() };
         if mode != CgroupMode::Off {
             stale::sweep(&mounts, name);
         }
@@ -89,11 +113,11 @@ impl Cgroups {
     }
 
     fn base(&self, hierarchy: &Hierarchy) -> PathBuf {
-        hierarchy.mount.join("minijob").join(&self.name)
+        hierarchy.parent.join(&self.name)
     }
 
     fn group(&self, hierarchy: &Hierarchy, slot: u64) -> PathBuf {
-        self.base(hierarchy).join(format!("t{slot:x}"))
+        hierarchy.parent.join(format!("{}.t{slot:x}", self.name))
     }
 
     fn primary_group(&self, slot: u64) -> Option<PathBuf> {
@@ -114,34 +138,42 @@ impl Cgroups {
         join(&self.base(primary).join("executor"))?;
         // Enable controllers only after joining. Until then, another executor could remove the empty cgroup
         // as stale.
-        for controller in [Controller::Memory, Controller::Pids].into_iter().filter(|_| primary.v2) {
-            // Accounting is free on v2. If enabling fails, the error is reported when a task requests that
-            // limit.
-            let _ = primary.enable(&self.base(primary), controller);
+        if !self.blocks_restart {
+            self.enable_controllers();
         }
         Ok(())
     }
 
-    /// Moves this process to the root cgroup and removes the executor's empty cgroups.
+    /// Enables the v2 controllers. If that fails, the error is reported when a task requests a limit.
+    fn enable_controllers(&self) {
+        let Some(primary) = self.primary().filter(|primary| primary.v2) else { return };
+        for controller in Controller::ALL {
+            let _ = primary.enable(&self.base(primary), controller);
+        }
+        let _ = fs::write(self.base(primary).join("cpu.weight"), EXECUTOR_WEIGHT);
+    }
+
+    /// Moves this process to the top cgroup and removes the executor's empty cgroups.
     pub(crate) fn leave(&self) {
         // Errors only leave empty directories behind, which a later executor reuses or removes.
         for slot in self.slots() {
             self.remove(slot);
         }
         if let Some(primary) = self.primary() {
-            let _ = fs::write(primary.mount.join("cgroup.procs"), "0");
+            let _ = fs::write(primary.top.join("cgroup.procs"), "0");
             let _ = fs::remove_dir(self.base(primary).join("executor"));
         }
         for hierarchy in &self.hierarchies {
             let _ = fs::remove_dir(self.base(hierarchy));
-            let _ = fs::remove_dir(hierarchy.mount.join("minijob"));
+            let _ = fs::remove_dir(&hierarchy.parent);
         }
     }
 
     /// Returns the slots that have a cgroup, in ascending order.
     pub(crate) fn slots(&self) -> Vec<u64> {
-        let slot = |name: &str| u64::from_str_radix(name.strip_prefix('t')?, 16).ok();
-        let entries = |item| fs::read_dir(self.base(item)).into_iter().flatten().flatten();
+        let slot =
+            |name: &str| u64::from_str_radix(name.strip_prefix(&self.name)?.strip_prefix(".t")?, 16).ok();
+        let entries = |item: &Hierarchy| fs::read_dir(&item.parent).into_iter().flatten().flatten();
         let all = self.hierarchies.iter().flat_map(entries);
         let found: std::collections::BTreeSet<u64> =
             all.filter_map(|entry| slot(entry.file_name().to_str()?)).collect();
@@ -159,7 +191,7 @@ impl Cgroups {
             let group = self.group(primary, slot);
             let mut make = || {
                 make_dir(&group)?;
-                created.procs = Some(open_procs(&group)?);
+                created.procs = Some(File::options().write(true).open(group.join("cgroup.procs"))?);
                 created.dir = if primary.v2 { Some(File::open(&group)?) } else { None };
                 Ok(())
             };
@@ -241,10 +273,6 @@ fn make_dir(group: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     }
-}
-
-fn open_procs(group: &Path) -> io::Result<File> {
-    File::options().write(true).open(group.join("cgroup.procs"))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::CgroupMode;
+use super::{CgroupMode, TASK_SLICE, delegated};
 
 /// A cgroup controller that enforces a resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub(crate) enum Controller {
 }
 
 impl Controller {
+    pub(super) const ALL: [Controller; 3] = [Controller::Memory, Controller::Cpu, Controller::Pids];
+
     /// Returns the controller's name, which is the same in v1 and v2.
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -28,6 +30,10 @@ impl Controller {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Hierarchy {
     pub(super) mount: PathBuf,
+    /// The highest cgroup that this process may change.
+    pub(super) top: PathBuf,
+    /// The child of `top` that contains the cgroups of all executors and attempts.
+    pub(super) parent: PathBuf,
     pub(super) v2: bool,
     /// The mount options. For v1, they list the controllers and the hierarchy's name.
     options: Vec<String>,
@@ -41,6 +47,16 @@ const V1_PRIMARY: [&str; 3] = ["freezer", "pids", "name=systemd"];
 const V1_RESOURCE: [&str; 4] = ["memory", "cpu", "cpuacct", "pids"];
 
 impl Hierarchy {
+    fn new(mount: &Path, v2: bool, options: Vec<String>) -> Hierarchy {
+        let top = v2.then(|| delegated::highest_writable(mount)).flatten().unwrap_or_else(|| mount.into());
+        let has_cpu = options.iter().any(|option| option == "cpu")
+            || lists_controller(&mount.join("cgroup.controllers"), Controller::Cpu);
+        // On a hybrid host, systemd moves the processes that it finds in a slice out of their v1 cgroups. It does
+        // not look for them in the CPU hierarchy.
+        let parent = top.join(if has_cpu { TASK_SLICE } else { "minijob" });
+        Hierarchy { mount: mount.into(), top, parent, v2, options }
+    }
+
     /// Returns whether the hierarchy was mounted with this option, such as a v1 controller name.
     pub(super) fn has(&self, option: &str) -> bool {
         self.options.iter().any(|known| known == option)
@@ -56,11 +72,10 @@ impl Hierarchy {
         if enabled(base) {
             return Ok(());
         }
-        if !lists_controller(&self.mount.join("cgroup.controllers"), controller) {
+        if !lists_controller(&self.top.join("cgroup.controllers"), controller) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let ours = self.mount.join("minijob");
-        for group in [&self.mount, &ours, base] {
+        for group in [&self.top, &self.parent, base] {
             if !enabled(group) {
                 fs::write(group.join("cgroup.subtree_control"), format!("+{}", controller.name()))?;
             }
@@ -87,7 +102,7 @@ pub(super) fn hierarchies(mounts: &str, mode: CgroupMode) -> Vec<Hierarchy> {
             _ => continue,
         };
         let options = options.split(',').map(str::to_owned).collect();
-        let hierarchy = Hierarchy { mount: mount.into(), v2, options };
+        let hierarchy = Hierarchy::new(Path::new(mount), v2, options);
         if !v2 && !V1_PRIMARY.iter().chain(&V1_RESOURCE).any(|option| hierarchy.has(option)) {
             continue;
         }
@@ -133,6 +148,9 @@ mod tests {
         let expected = ["unified", "freezer", "pids", "memory", "cpu,cpuacct"];
         assert_eq!(names(hierarchies(HYBRID, CgroupMode::Auto)), expected);
         assert!(hierarchies(HYBRID, CgroupMode::Auto)[4].has("cpu"), "cpu is co-mounted with cpuacct");
+        let parents = hierarchies(HYBRID, CgroupMode::V1).into_iter().map(|item| item.parent);
+        let slices: Vec<PathBuf> = parents.filter(|parent| parent.ends_with(TASK_SLICE)).collect();
+        assert_eq!(slices, [Path::new("/sys/fs/cgroup/cpu,cpuacct/minijob.slice")]);
     }
 
     #[test]

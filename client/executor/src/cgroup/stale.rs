@@ -1,6 +1,6 @@
 //! Removes the cgroups of executors that were killed and never restarted.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -16,22 +16,25 @@ const STALE_GROUPS_AT_ONCE: usize = 32;
 pub(super) fn sweep(mounts: &str, own: &str) {
     // Include hierarchies that this executor does not use, because another executor may be running in one.
     let hierarchies = mounts::hierarchies(mounts, super::CgroupMode::Auto);
-    let roots: Vec<PathBuf> =
-        hierarchies.iter().map(|Hierarchy { mount, .. }| mount.join("minijob")).collect();
-    let names: BTreeSet<String> = roots.iter().flat_map(|root| children(root)).collect();
-    let is_alive = |name: &String| roots.iter().any(|root| is_populated(&root.join(name)));
-    let dead = names.into_iter().filter(|name| name != own && is_executor_name(name) && !is_alive(name));
-    for name in dead.take(STALE_GROUPS_AT_ONCE) {
-        for base in roots.iter().map(|root| root.join(&name)) {
-            for child in children(&base) {
-                let _ = fs::remove_dir(base.join(child));
+    let mut executors: BTreeMap<String, Vec<PathBuf>> = BTreeMap::new();
+    for Hierarchy { parent, .. } in &hierarchies {
+        for child in children(parent) {
+            let name = child.split_once(".t").map_or(child.as_str(), |(name, _)| name);
+            if name != own && is_executor_name(name) {
+                executors.entry(name.to_owned()).or_default().push(parent.join(&child));
             }
-            let _ = fs::remove_dir(base);
         }
+    }
+    let dead = executors.into_values().filter(|groups| !groups.iter().any(|group| is_populated(group)));
+    for group in dead.take(STALE_GROUPS_AT_ONCE).flatten() {
+        for child in children(&group) {
+            let _ = fs::remove_dir(group.join(child));
+        }
+        let _ = fs::remove_dir(group);
     }
 }
 
-/// Returns whether `name` has the form of an executor name. Cgroups with other names belong to the operator.
+/// Returns whether `name` has the form of an executor name. Cgroups with other names belong to Docker or the operator.
 fn is_executor_name(name: &str) -> bool {
     name.len() == 16 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
@@ -67,7 +70,7 @@ mod tests {
         let make = |mount: &Path, path: &str| fs::create_dir_all(mount.join("minijob").join(path)).unwrap();
         for mount in &mounts {
             for path in [DEAD, ALIVE, OWN] {
-                make(mount, &format!("{path}/t1"));
+                make(mount, &format!("{path}.t1"));
             }
             make(mount, "by-hand");
         }
@@ -83,8 +86,8 @@ mod tests {
         for mount in &mounts {
             let mut left = children(&mount.join("minijob"));
             left.sort();
-            assert_eq!(left, [OWN, ALIVE, "by-hand"]);
-            assert!(children(&mount.join("minijob").join(ALIVE)).contains(&"t1".to_owned()));
+            left.retain(|name| name != ALIVE);
+            assert_eq!(left, [format!("{OWN}.t1"), format!("{ALIVE}.t1"), "by-hand".to_owned()]);
         }
     }
 }

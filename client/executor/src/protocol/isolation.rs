@@ -52,6 +52,9 @@ pub struct Isolation {
     /// Whether creating a Unix socket fails, except for a connected pair.
     #[prost(bool, tag = "31")]
     pub deny_unix_sockets: bool,
+    /// The CPU weight, with 1024 shares per core. It has no effect on a node without the CPU controller.
+    #[prost(uint64, optional, tag = "20")]
+    pub cpu_shares: Option<u64>,
 }
 
 /// One limit for `setrlimit`. A missing value means unlimited.
@@ -80,6 +83,12 @@ pub struct Bind {
 }
 
 impl Isolation {
+    /// Returns only the settings that cgroups enforce.
+    pub(crate) fn cgroup_settings(&self) -> Isolation {
+        let Isolation { memory_bytes, cpu_millis, pids, pid, cpu_shares, .. } = *self;
+        Isolation { memory_bytes, cpu_millis, pids, pid, cpu_shares, ..Isolation::default() }
+    }
+
     /// Returns whether the task gets a mount namespace with a private `/tmp`.
     pub fn has_own_mounts(&self) -> bool {
         self.mount || !self.binds.is_empty() || self.hidden.iter().any(|dir| dir == "/tmp")

@@ -43,6 +43,8 @@ impl Executor {
         let slot = self.next_slot;
         self.next_slot += 1;
         let mut record = new_record(start, slot, now);
+        record.cgroup_settings =
+            self.shared.cgroups.blocks_restart().then(|| Box::new(start.isolation.cgroup_settings()));
         let mark = format!("{} {} {}", self.mark(slot), record.stop_signal, record.stop_timeout_ms);
         let mut prepared = Prepared::new(start, &mark)?;
         let outcome = self.spawn(start, &mut prepared, &mut record);

@@ -398,6 +398,9 @@ impl Executor {
     pub(crate) fn drop_connection(&mut self, connection_id: u64) {
         if let Some(connection) = self.connections.remove(&connection_id) {
             let _ = self.epoll.delete(&connection.stream);
+            if connection.watches && self.agents() == 0 {
+                self.shared.cgroups.suspend_limits();
+            }
         }
         self.idle.set_agents(self.agents(), clock::boot_ms());
     }

@@ -2,7 +2,7 @@
 
 use super::oom::OomTally;
 use crate::isolation::pid_namespace::Init;
-use crate::protocol::{ExitKind, Exited, ExtraOutput, Id, Usage, User};
+use crate::protocol::{ExitKind, Exited, ExtraOutput, Id, Isolation, Usage, User};
 
 /// The state of an attempt that a new executor needs to resume supervising it.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -92,6 +92,9 @@ pub struct Record {
     /// The path of the file with the secrets to redact in the output.
     #[prost(string, optional, tag = "40")]
     pub secrets_file: Option<String>,
+    /// The settings of the attempt's cgroup, if the executor may have to write them again.
+    #[prost(message, optional, boxed, tag = "50")]
+    pub cgroup_settings: Option<Box<Isolation>>,
 }
 
 impl Record {

@@ -54,6 +54,12 @@ impl Executor {
             connection.watches = compatible && hello.watch;
         }
         self.idle.set_agents(self.agents(), clock::boot_ms());
+        if compatible && hello.watch {
+            let running = self.attempts.values().filter(|attempt| attempt.record.exit.is_none());
+            let settings =
+                running.filter_map(|it| Some((it.record.slot, it.record.cgroup_settings.as_deref()?)));
+            self.shared.cgroups.resume_limits(settings);
+        }
         ResponseBody::Welcome(Welcome {
             version: VERSION,
             executor_pid: std::process::id(),
@@ -107,10 +113,12 @@ impl Executor {
                 None => refuse(RefusalKind::Unknown, "attempt not found in the executor"),
                 Some(&slot) => ResponseBody::Usage(self.measure(slot)),
             },
-            RequestBody::Shutdown(_) if !self.attempts.is_empty() => {
-                refuse(RefusalKind::Unavailable, "the executor still has attempts")
-            }
             RequestBody::Shutdown(_) => {
+                // The agent is about to exit, and systemd may start the next one before the disconnection is handled.
+                self.shared.cgroups.suspend_limits();
+                if !self.attempts.is_empty() {
+                    return refuse(RefusalKind::Unavailable, "the executor still has attempts");
+                }
                 self.idle.request_shutdown();
                 ResponseBody::Done(Done {})
             }

@@ -107,9 +107,7 @@ fn host_config(spec: &StartSpec, container: &Container, owner: &Owner) -> HostCo
     }
     let memory = spec.limits.memory_bytes.map(|bytes| bytes as i64);
     HostConfig {
-        // The same weight as for a process task: 1024 shares per core.
-        cpu_shares: (settings.cpu_shares.as_ref().and_then(|shares| shares.parse().ok()))
-            .or(Some((spec.cpu_millis * 1024 / 1000).max(2) as i64)),
+        cpu_shares: Some(super::cpu::shares(spec, container) as i64),
         nano_cpus: spec.limits.cpu_millis.map(|millis| millis as i64 * 1_000_000),
         memory,
         // By default, no swap in addition to the memory limit. Docker uses -1 for unlimited.

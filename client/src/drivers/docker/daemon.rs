@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bollard::errors::Error;
+use bollard::models::{SystemInfoCgroupDriverEnum, SystemInfoCgroupVersionEnum};
 use bollard::{API_DEFAULT_VERSION, Docker};
 use executor::clock;
 use proto::model::BlockedStarts;
@@ -63,6 +64,15 @@ pub struct Daemon {
     outage: Mutex<Outage>,
     /// The daemon's data directory. `None` until it has responded once.
     root: Mutex<Option<PathBuf>>,
+    /// How the daemon managed cgroups when it last responded.
+    pub(super) cgroups: Mutex<CgroupSetup>,
+}
+
+/// The cgroup driver and the cgroup version of a daemon.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct CgroupSetup {
+    pub(super) driver: Option<SystemInfoCgroupDriverEnum>,
+    pub(super) version: Option<SystemInfoCgroupVersionEnum>,
 }
 
 /// The daemon's most recent outage.
@@ -85,6 +95,7 @@ impl Daemon {
             status: watch::Sender::new(initial),
             outage: Mutex::default(),
             root: Mutex::default(),
+            cgroups: Mutex::default(),
         }
     }
 
@@ -180,6 +191,8 @@ impl Daemon {
                     live_restore: info.live_restore_enabled == Some(true),
                 };
                 drop(outage);
+                *lock(&self.cgroups) =
+                    CgroupSetup { driver: info.cgroup_driver, version: info.cgroup_version };
                 *lock(&self.root) = info.docker_root_dir.map(PathBuf::from);
                 *lock(&self.client) = Some(client.clone());
                 self.set_status(Status::Up { version: info.server_version.unwrap_or_default() });

@@ -8,6 +8,7 @@ mod attach;
 mod body;
 mod config;
 mod containers;
+mod cpu;
 mod cursor;
 pub mod daemon;
 mod dangling;

@@ -63,7 +63,10 @@ impl Shared {
         let outcome = match launched {
             Ok(inspected) => {
                 self.check_start_interval(spec.id.alloc, container, &inspected);
-                self.track(spec.id.clone(), OutputTarget::from_spec(spec), Some(spec), &inspected).await
+                let tracked =
+                    self.track(spec.id.clone(), OutputTarget::from_spec(spec), Some(spec), &inspected).await;
+                self.correct_cpu_weight(spec, container, &inspected).await;
+                tracked
             }
             Err(error) => Ok(Err(error.into_start_failure(spec.program.name()))),
         };
@@ -143,6 +146,7 @@ impl Shared {
                 result => result?,
             };
             let mut body = create_body(spec, container, &self.owner);
+            self.set_cpu_weight(body.host_config.get_or_insert_default(), spec, container);
             let mut stable = label::without_volatile(&body);
             // The tag and the ID of a pinned image name the same image.
             stable.image.take_if(|_| container.settings.local.is_some());

@@ -248,12 +248,13 @@ fn hierarchies() -> impl Iterator<Item = PathBuf> {
     subdirectories(Path::new(CGROUP_ROOT)).chain([PathBuf::from(CGROUP_ROOT)])
 }
 
-/// Returns `minijob/NAME` for a process below the cgroup of a minijob agent, unless this process is in the same cgroup.
+/// Returns the first two levels of the cgroup path for a process below the cgroup of a minijob agent, unless this process is in the same cgroup.
 fn minijob_cgroup(pid: u32) -> Option<PathBuf> {
     let of = |pid: u32| {
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-        let (_, below) = text.lines().find_map(|line| line.split_once(":/minijob/"))?;
-        Some(Path::new("minijob").join(below.split('/').next()?))
+        let path =
+            text.lines().filter_map(|line| line.split_once(":/")).find(|it| it.1.starts_with("minijob"))?;
+        Some(path.1.split('/').take(2).collect::<PathBuf>())
     };
     of(pid).filter(|cgroup| Some(cgroup) != of(std::process::id()).as_ref())
 }

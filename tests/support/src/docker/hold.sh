@@ -10,6 +10,10 @@ read -r _
 
 shopt -s nullglob
 groups=(/sys/fs/cgroup/"$group" /sys/fs/cgroup/*/"$group")
+# An agent chooses another parent for its containers.
+for container in "$dir"/data/containers/*; do
+  groups+=(/sys/fs/cgroup/{,*/}minijob.slice/"${container##*/}")
+done
 
 # Kills the remaining processes. Succeeds only if there were none.
 is_empty() {
@@ -23,6 +27,7 @@ is_empty() {
       # A frozen process cannot exit until it is thawed.
       [ ! -e "${members%/*}/freezer.state" ] || echo THAWED >"${members%/*}/freezer.state"
       [ ! -e "${members%/*}/cgroup.freeze" ] || echo 0 >"${members%/*}/cgroup.freeze"
+      [ -e "$members" ] || continue
       while read -r process; do kill -9 "$process" && left=1; done <"$members"
     done
   done
