@@ -4,6 +4,7 @@
 //! one. Each test gets its own freshly booted machine, and types the commands that the documentation gives. The machine is emulated and
 //! slow, so no test may assert a duration.
 
+mod cgroups;
 mod descriptors;
 mod guides;
 mod isolation;

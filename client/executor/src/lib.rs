@@ -58,8 +58,8 @@ mod reaper;
 mod service;
 mod spawn;
 
-pub use isolation::unix_sockets::deny_unix_sockets;
 pub use cgroup::{CgroupMode, TASK_SLICE, cpu_weight, suspends_limits};
+pub use isolation::unix_sockets::deny_unix_sockets;
 pub use launch::{Config, Connector, EnsureError, ensure, shut_down};
 pub use process::reset_signals;
 pub use process::stdio_pipe;

@@ -3,6 +3,7 @@
 mod build;
 mod compose;
 mod containers;
+mod cpu_shares;
 mod differential;
 mod digests;
 mod load;
