@@ -3,7 +3,7 @@
 #   minijob run --detach examples/limits.yml
 #   minijob status limits
 #
-# The agent must be able to create cgroups, so run it as root or in a systemd unit with cgroup delegation.
+# The agent must be able to create cgroups, so run it as root or in a systemd unit with `Delegate=yes`.
 name: limits
 type: batch
 command: /bin/sh
