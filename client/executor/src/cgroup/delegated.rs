@@ -57,9 +57,9 @@ impl Cgroups {
         self.blocks_restart
     }
 
-    /// Disables the controllers, and with them all limits, if they would keep the next agent from starting.
+    /// Disables the controllers, and with them all limits, so that the next agent can start.
     pub(crate) fn suspend_limits(&self) {
-        let Some(primary) = self.primary().filter(|_| self.blocks_restart) else { return };
+        let Some(primary) = self.primary() else { return };
         for group in [&self.base(primary), &primary.parent, &primary.top] {
             if let Err(error) = fs::write(group.join("cgroup.subtree_control"), "-memory -cpu -pids") {
                 log_line(&format!("cannot disable the controllers of {}: {error}", group.display()));

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::mounts::Controller;
-use super::{Cgroups, make_dir};
+use super::{Cgroups, make_dir, open_tasks};
 use crate::protocol::Isolation;
 
 /// An error while creating the cgroups of an attempt or setting their limits.
@@ -81,9 +81,7 @@ impl Cgroups {
                 joined.push(group);
             }
         }
-        // The new process has one thread. Since Linux 6.0, moving only that thread avoids a slow global lock.
-        let open = |group: &PathBuf| File::options().write(true).open(group.join("tasks"));
-        joined.iter().map(|group| open(group).map_err(LimitError::Group)).collect()
+        joined.iter().map(|group| open_tasks(group).map_err(LimitError::Group)).collect()
     }
 
     /// Returns the cgroup in which `controller` can limit a slot, and whether that cgroup is v2.

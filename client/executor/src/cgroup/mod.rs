@@ -275,6 +275,12 @@ fn make_dir(group: &Path) -> io::Result<()> {
     }
 }
 
+/// Opens the file through which a process with one thread joins a v1 cgroup. Since Linux 6.0, it avoids the slow
+/// global lock that `cgroup.procs` takes.
+fn open_tasks(group: &Path) -> io::Result<File> {
+    File::options().write(true).open(group.join("tasks"))
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};

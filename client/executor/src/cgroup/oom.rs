@@ -9,18 +9,18 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use super::usage::field;
-use super::{Cgroups, make_dir, open_procs};
+use super::{Cgroups, make_dir, open_tasks};
 
 /// Length of a container ID, which is part of the name of the container's cgroup.
 const CONTAINER_ID_CHARS: usize = 64;
 
 impl Cgroups {
-    /// Creates the v1 memory cgroup of a slot without a memory limit, and opens its `cgroup.procs`. Returns `None` if there
+    /// Creates the v1 memory cgroup of a slot without a memory limit, and opens its `tasks` file. Returns `None` if there
     /// is no such hierarchy or it is not writable, which must not prevent the start.
     pub(super) fn account_memory(&self, slot: u64) -> Option<File> {
         let hierarchy = self.hierarchies.iter().find(|it| self.has_primary && !it.v2 && it.has("memory"))?;
         let group = self.group(hierarchy, slot);
-        make_dir(&group).and_then(|()| open_procs(&group)).ok()
+        make_dir(&group).and_then(|()| open_tasks(&group)).ok()
     }
 
     /// Returns the directory of the cgroup that accounts for the memory of a slot.

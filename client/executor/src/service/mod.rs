@@ -399,7 +399,7 @@ impl Executor {
         if let Some(connection) = self.connections.remove(&connection_id) {
             let _ = self.epoll.delete(&connection.stream);
             if connection.watches && self.agents() == 0 {
-                self.shared.cgroups.suspend_limits();
+                self.suspend_limits();
             }
         }
         self.idle.set_agents(self.agents(), clock::boot_ms());

@@ -37,6 +37,9 @@ pub struct OomTally {
     /// The boot time at which the latest kill was noticed.
     #[prost(uint64, tag = "4")]
     noticed_ms: u64,
+    /// The number of kills before the cgroup's counters were last reset.
+    #[prost(uint64, tag = "5")]
+    before_reset: u64,
 }
 
 impl OomTally {
@@ -47,9 +50,10 @@ impl OomTally {
     }
 
     fn add_counters(&mut self, counters: Counters, now: u64) {
-        if counters.kills > self.kills.count {
+        let count = self.before_reset + counters.kills;
+        if count > self.kills.count {
             let node_exhausted = counters.limit_hits == self.limit_hits;
-            self.kills = OomKills { count: counters.kills, node_exhausted, ..self.kills };
+            self.kills = OomKills { count, node_exhausted, ..self.kills };
             self.noticed_ms = now;
         }
         if counters.kills > 0 && self.noticed_ms == now {
@@ -64,6 +68,24 @@ impl OomTally {
 }
 
 impl Executor {
+    /// Suspends the limits if they would keep the next agent from starting. That resets the counters of the cgroups.
+    pub(super) fn suspend_limits(&mut self) {
+        if !self.shared.cgroups.blocks_restart() {
+            return;
+        }
+        self.poll_oom_kills();
+        self.shared.cgroups.suspend_limits();
+        for slot in self.by_pid.values() {
+            let Some(attempt) = self.attempts.get_mut(slot).filter(|it| !it.record.external) else {
+                continue;
+            };
+            let tally = &mut attempt.record.oom;
+            (tally.before_reset, tally.limit_hits) = (tally.kills.count, 0);
+            let record = attempt.record.clone();
+            self.update_reaper(&record);
+        }
+    }
+
     /// Updates the tallies of all running attempts, if the host has had a kill.
     pub(super) fn poll_oom_kills(&mut self) {
         let ([before_last, last], current) = (self.oom.host_kills, oom::host_kills());
@@ -113,6 +135,14 @@ mod tests {
         assert_eq!(seen(tally), (3, false));
         tally.add_counters(Counters { kills: 4, limit_hits: 4 }, 3);
         assert_eq!(seen(tally), (4, true), "the cgroup did not reach its limit again");
+    }
+
+    #[test]
+    fn kills_add_up_across_a_reset_of_the_counters() {
+        let kills = OomKills { count: 2, ..OomKills::default() };
+        let mut tally = OomTally { kills, before_reset: 2, ..OomTally::default() };
+        tally.add_counters(Counters { kills: 1, limit_hits: 1 }, 1);
+        assert_eq!((tally.kills.count, tally.kills.node_exhausted), (3, false));
     }
 
     #[test]

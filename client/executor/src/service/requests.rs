@@ -115,7 +115,7 @@ impl Executor {
             },
             RequestBody::Shutdown(_) => {
                 // The agent is about to exit, and systemd may start the next one before the disconnection is handled.
-                self.shared.cgroups.suspend_limits();
+                self.suspend_limits();
                 if !self.attempts.is_empty() {
                     return refuse(RefusalKind::Unavailable, "the executor still has attempts");
                 }
