@@ -98,7 +98,9 @@ fn production_guide_sets_up_and_maintains_a_cluster() {
 
     as_user(&machine, "minijob node drain s1 --force -m 'kernel update'");
     machine.reboot();
-    machine.wait_json("node status s1", |node| node["liveness"] == "up");
+    machine.wait_json("node status s1", |node| {
+        node["liveness"] == "up" && node["attributes"]["shutting_down"].is_null()
+    });
     as_user(&machine, "minijob node uncordon s1");
     machine.wait_json("status web", |status| status["health"] == "healthy" && pids(status).len() == 3);
     assert_eq!(machine.notifications(), [] as [serde_json::Value; 0], "a maintenance raises no alert");
