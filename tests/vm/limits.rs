@@ -18,8 +18,8 @@ fn limits_are_enforced_and_usage_is_reported() {
     let hold_memory = "dd if=/dev/zero bs=20M count=1 | sleep 100000";
     let script = format!("{hold_memory} & trap exit TERM; while :; do :; done");
     machine.deploy(&both(&script, "resources: {cpu: 50m, cpu_limit: 100m, memory: 64MiB, pids: 30}"));
-    // A container also has an init process.
-    for (job, processes) in BOTH.into_iter().zip([3, 4]) {
+    // Both tasks have an init process. Only Docker counts it as one of the task's processes.
+    for (job, (processes, pids_max)) in BOTH.into_iter().zip([(3, 31), (4, 30)]) {
         let status = machine.wait_json(&format!("alloc status {job}.0"), |alloc| {
             alloc["tasks"][0]["usage"]["memory_bytes"].as_u64() > Some(20 * MIB)
         });
@@ -30,11 +30,12 @@ fn limits_are_enforced_and_usage_is_reported() {
         assert!(usage["cpu_ms"].as_u64() > Some(0), "{usage}");
         assert_eq!(usage["processes"], processes, "{usage}");
 
+        let expected = format!("10000 100000\n{}\n{pids_max}", 64 * MIB);
         let limits = ["cpu.max", "memory.max", "pids.max"].map(|file| read_cgroup(&task["pid"], file));
-        assert_eq!(machine.run_ok(&limits.join("\n")), format!("10000 100000\n{}\n30", 64 * MIB));
+        assert_eq!(machine.run_ok(&limits.join("\n")), expected);
         // systemd rewrites the cgroups that it considers its own.
         machine.run_ok("systemctl daemon-reload; systemctl daemon-reexec");
-        assert_eq!(machine.run_ok(&limits.join("\n")), format!("10000 100000\n{}\n30", 64 * MIB));
+        assert_eq!(machine.run_ok(&limits.join("\n")), expected);
         machine.wait_for(&format!("{} | grep 'nr_throttled [1-9]'", read_cgroup(&task["pid"], "cpu.stat")));
     }
     let node = machine.wait_json("node status s1", |node| node.to_string().contains("\"usage\""));
