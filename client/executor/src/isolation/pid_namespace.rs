@@ -118,6 +118,8 @@ fn run_init<'a>(mut socket: UnixStream, mut groups: impl Iterator<Item = &'a Fil
     // The init's memory is a copy of the executor's, so untrusted processes in the namespace must not read
     // it.
     let _ = nix::sys::prctl::set_dumpable(false);
+    // The pages that it shares with the executor can make the init look like the task's largest process.
+    let _ = fs::write("/proc/self/oom_score_adj", "-1000");
     // Continue the node's numbering. If every attempt had PID 2, it would find itself in its own stale PID file.
     if let Ok(outside) = fs::read_link("/proc/self") {
         let _ = fs::write("/proc/sys/kernel/ns_last_pid", outside.as_os_str().as_encoded_bytes());
