@@ -323,6 +323,23 @@ async fn mount_isolation_hides_tmp_and_keeps_task_directories() {
 
 #[tokio::test]
 #[ignore = "needs root"]
+async fn volume_that_is_or_contains_a_hidden_directory_writes_to_the_disk() {
+    assert_root();
+    let host = Host::new("auto");
+    // The private /tmp would cover a directory below it.
+    let parent = tempfile::tempdir_in("/var/tmp").unwrap();
+    let data = parent.path().join("data");
+    fs::create_dir(&data).unwrap();
+    let script = format!("echo 1 >/tmp/same/a; echo 2 >/tmp/parent/data/b; ls -A {}", data.display());
+    let mut spec = StartSpec { env: path(), ..host.script(&script) };
+    spec.isolation.hidden = vec![data.clone()];
+    spec.binds = vec![Bind::new(&data, "/tmp/same"), Bind::new(parent.path(), "/tmp/parent")];
+    assert_eq!(output(&host, spec).await, "", "the directory is hidden at its own path");
+    assert!(data.join("a").exists() && data.join("b").exists());
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
 async fn unprivileged_task_can_traverse_created_mount_points() {
     assert_root();
     use std::os::unix::fs::PermissionsExt;

@@ -22,7 +22,8 @@ pub(crate) struct Mounts {
     /// Whether the task gets a private `/tmp`.
     tmp: bool,
     proc: bool,
-    hidden: Vec<CString>,
+    /// The hidden directories, each with whether a volume that contains it shows its real contents.
+    hidden: Vec<(CString, bool)>,
     /// Task directories below `/tmp` or a hidden directory, which must stay visible.
     preserved: Vec<MountPoint>,
     binds: Vec<BindMount>,
@@ -85,10 +86,12 @@ impl Mounts {
                 read_only: bind.read_only,
             })
         };
+        let holds_allocs = |dir: &str| dirs.iter().any(|own| Path::new(own).parent() == Some(Path::new(dir)));
+        let hidden = hidden.iter().map(|dir| Ok((c_string(dir)?, !holds_allocs(dir))));
         Ok(Some(Mounts {
             tmp,
             proc: isolation.pid,
-            hidden: hidden.iter().map(|dir| c_string(dir)).collect::<Result<_, _>>()?,
+            hidden: hidden.collect::<Result<_, _>>()?,
             preserved: kept.collect::<Result<_, _>>()?,
             binds: isolation.binds.iter().map(planned).collect::<Result<_, _>>()?,
         }))
@@ -120,10 +123,12 @@ impl Mounts {
         if self.tmp {
             mount_tmpfs(c"/tmp", c"mode=1777", Step::Tmp)?;
         }
-        for dir in &self.hidden {
+        for (dir, is_mountable) in &self.hidden {
             // Listing must fail, or a backup that lacks its mount would succeed with an empty directory.
             match mount_tmpfs(dir, c"mode=711", Step::Hide) {
                 Err(ChildError { errno: libc::ENOENT | libc::ENOTDIR, .. }) => {}
+                // Otherwise the recursive bind of a volume would copy the tmpfs, and the task would write to memory.
+                Ok(()) if *is_mountable => mount(None, dir, None, libc::MS_UNBINDABLE, None, Step::Hide)?,
                 outcome => outcome?,
             }
         }
