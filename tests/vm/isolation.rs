@@ -14,7 +14,7 @@ fn jobs_are_separated_and_secrets_stay_in_memory() {
     );
     let secrets = "secrets: [{name: variable, env: PASSWORD}, {name: file, file: key}]";
     let volume = "volumes: {data: {host: data}}\nmounts: [{volume: data, to: /mnt}]";
-    let script = format!("echo \"got $PASSWORD and $(cat key)\"; echo private >/mnt/note; {IDLE}");
+    let script = format!("echo private >/mnt/note; echo \"got $PASSWORD and $(cat key)\"; {IDLE}");
     machine.deploy(&[
         process("victim", &script, &format!("{secrets}\n{volume}")),
         container("box", IDLE, "secrets: [{name: file, file: key}]"),
@@ -22,7 +22,7 @@ fn jobs_are_separated_and_secrets_stay_in_memory() {
     ]);
     machine.wait_log("victim", "got [redacted] and [redacted]");
     assert_eq!(machine.run_ok("minijob exec box -- cat /run/secrets/key"), "value-of-file");
-    assert_eq!(machine.wait_for("stat -c %U /srv/data/note"), "root", "the volume is ID-mapped");
+    assert_eq!(machine.run_ok("stat -c %U /srv/data/note"), "root", "the volume is ID-mapped");
 
     let pid = machine.wait_task("victim", 1)["pid"].clone();
     let key = machine.run_ok(&format!("realpath /proc/{pid}/cwd/key"));
@@ -36,10 +36,13 @@ fn jobs_are_separated_and_secrets_stay_in_memory() {
         "cat /var/lib/minijob/server/token",
         "docker ps",
         "echo max >/sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/cgroup.max.depth",
-        "systemd-run --no-ask-password true",
     ] {
         assert_denied(&machine, "intruder", access);
     }
+    // D-Bus closes the connection of a UID that has no account, without a reason.
+    let escape = machine.run("minijob exec intruder -- systemd-run --no-ask-password --wait touch /escaped");
+    assert_contains(&escape.stderr, "Failed to start transient service unit");
+    machine.run_ok("test ! -e /escaped");
     let on_disk = "grep -rlE -D skip 'value-of-(variable|file)' /var/lib/minijob /var/lib/docker/containers /var/log /etc/minijob";
     let found = machine.run(on_disk);
     assert_eq!(found.code, 1, "{found:?}");
