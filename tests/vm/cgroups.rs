@@ -40,11 +40,13 @@ fn assert_proportional(machine: &Machine, tasks: &[(u64, u32)]) {
 fn busy_tasks_share_a_core_in_proportion_and_starve_no_service() {
     let machine = Machine::with_cluster();
     let reserve = |millis: u32| format!("resources: {{cpu: {millis}m, memory: 64MiB}}");
+    // Without an init, the PID of the task is that of the busy process.
+    let without_init = |millis: u32| format!("{}\ndocker: {{init: false}}", reserve(millis));
     machine.deploy(&[
         process("large", BUSY, &reserve(500)),
         process("small", BUSY, &reserve(10)),
-        container("medium", BUSY, &reserve(200)),
-        container("tiny", BUSY, &reserve(20)),
+        container("medium", BUSY, &without_init(200)),
+        container("tiny", BUSY, &without_init(20)),
     ]);
     let mut tasks = [("large", 500), ("small", 10), ("medium", 200), ("tiny", 20)]
         .map(|(job, millis)| (task_pid(&machine, job, 1), millis));

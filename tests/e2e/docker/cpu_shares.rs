@@ -21,7 +21,7 @@ fn processes_and_containers_share_a_core_in_proportion() {
     cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
     cluster.wait_for_nodes(1);
     let process = format!("command: taskset\nargs: [-c, '0', {BUSY}]");
-    let container = format!("image: {IMAGE}\nargs: [{BUSY}]\ndocker: {{cpuset: '0'}}");
+    let container = format!("image: {IMAGE}\nargs: [{BUSY}]\ndocker: {{cpuset: '0', init: false}}");
     let tasks =
         [(&process, 500), (&process, 10), (&container, 200), (&container, 20)].map(|(program, millis)| {
             let name = format!("busy{millis}");
