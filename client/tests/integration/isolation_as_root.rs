@@ -219,7 +219,10 @@ async fn pid_namespace_isolates_task_and_preserves_exit_status(cgroups: &'static
         "{cgroups}: init must not turn the signal into an exit code"
     );
     let seen: Vec<u32> = end.tail.lines().map(|line| line.parse().unwrap()).collect();
-    assert_eq!(seen[0], 2, "{cgroups}: the task is PID 2, after init");
+    assert!(
+        seen[0] > 2,
+        "{cgroups}: the task's PID differs between attempts, or it would match a stale PID file"
+    );
     assert!(seen[1] <= 4, "{cgroups}: only the task, init, ls and grep are visible: {seen:?}");
 
     // Leftover processes get the stop signal and the grace period. Then all processes exit, including init.
