@@ -122,6 +122,10 @@ impl Mounts {
         }
         if self.tmp {
             mount_tmpfs(c"/tmp", c"mode=1777", Step::Tmp)?;
+            // As for a hidden directory, a volume that contains `/tmp` must show the real one.
+            if self.binds.iter().any(|bind| [c"/", c"/tmp"].contains(&bind.source.path.as_c_str())) {
+                mount(None, c"/tmp", None, libc::MS_UNBINDABLE, None, Step::Tmp)?;
+            }
         }
         for (dir, is_mountable) in &self.hidden {
             // Listing must fail, or a backup that lacks its mount would succeed with an empty directory.
