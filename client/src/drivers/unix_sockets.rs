@@ -57,7 +57,10 @@ pub fn claim_mounts(
         let may_hold_socket =
             |path: &Path| !path.starts_with(alloc_dir) && (path.is_dir() || policy.is_replaceable(path));
         let binds = start.binds.iter().chain(volume_binds).filter(|bind| may_hold_socket(&bind.source));
-        let mounts: Vec<_> = binds.map(|bind| (bind.source.clone(), !bind.read_only)).collect();
+        let mut mounts: Vec<_> = binds.map(|bind| (bind.source.clone(), !bind.read_only)).collect();
+        if matches!(start.program, Program::Container(_)) && mounts.iter().any(|(_, writable)| !writable) {
+            mounts.extend(writable_submounts(&mounts)?.into_iter().map(|path| (path, true)));
+        }
         let by = match start.program {
             Program::Container(_) => Claimant::Container,
             Program::Command(_) if group_has_container => Claimant::WithoutSockets,
@@ -82,6 +85,27 @@ pub fn denial(alloc_dir: &Path, task: &str) -> Option<String> {
         result => result.unwrap_or_else(|error| format!("the reason is unreadable: {error}")),
     };
     Some(format!("minijob: this task cannot use Unix sockets, because {reason}; {GUIDE}"))
+}
+
+/// Returns the paths that a container may still have mounted, even if the node no longer allows them.
+///
+/// # Errors
+/// If the claims cannot be read.
+pub fn container_paths(file: &Path) -> Result<Vec<PathBuf>, ClaimError> {
+    let Claims(claims) = load(file).map_err(ClaimError::Storage)?;
+    Ok(claims.into_iter().filter(|claim| claim.by == Claimant::Container).map(|claim| claim.path).collect())
+}
+
+/// Returns the node's writable mounts below the paths. Docker before version 25 leaves them writable in a read-only mount.
+fn writable_submounts(mounts: &[(PathBuf, bool)]) -> Result<Vec<PathBuf>, ClaimError> {
+    let all = procfs::mounts().map_err(|error| ClaimError::Storage(error.to_string()))?;
+    let writable = all.into_iter().filter(|entry| entry.fs_mntops.contains_key("rw"));
+    // A job that may mount `/` or a system directory controls the node anyway.
+    let outer = || mounts.iter().map(|(path, _)| path).filter(|path| path.parent().is_some());
+    let is_below = |point: &PathBuf| {
+        !proto::fs::is_system_path(point) && outer().any(|path| point != path && point.starts_with(path))
+    };
+    Ok(writable.map(|entry| entry.fs_file.replace("\\040", " ").into()).filter(is_below).collect())
 }
 
 /// Returns the reason if the claims leave the task without Unix sockets.

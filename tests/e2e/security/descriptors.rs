@@ -15,7 +15,7 @@ const RESTRICTED: &str = "tcp stream-pair end\n";
 
 struct Node {
     cluster: Cluster,
-    flags: [String; 4],
+    flags: Vec<String>,
     /// The directory that all namespaces may mount.
     srv: PathBuf,
     /// The program of `descriptors.c`. Containers mount it at the same path.
@@ -33,13 +33,14 @@ impl Node {
             Command::new("cc").args(["-static", source, "-o", &tool]).status().expect("cc runs").success()
         );
         std::fs::create_dir(&srv).expect("writable");
-        let flags = [
+        let flags = vec![
             format!("--docker-socket={}", docker.socket().display()),
             format!("--allow-path={}", srv.display()),
             format!("--volume=tool={tool}"),
+            format!("--allow-path={}-missing", srv.display()),
             "--allow-root=infra".to_owned(),
         ];
-        cluster.add_agent_with(&flags.each_ref().map(String::as_str));
+        cluster.add_agent_with(&Vec::from_iter(flags.iter().map(String::as_str)));
         cluster.wait_for_nodes(1);
         Self { cluster, flags, srv, tool }
     }
@@ -93,6 +94,11 @@ impl Node {
     fn assert_fails(&self, name: &str, keys: Value, expected: &[&str]) {
         let error = self.run(name, keys).expect_err(name);
         assert!(expected.iter().all(|text| error.contains(text)), "{name}: {error}");
+    }
+
+    fn restart_agent(&mut self) {
+        self.cluster.kill_agent(0);
+        self.cluster.start_agent_with(0, &Vec::from_iter(self.flags.iter().map(String::as_str)));
     }
 
     fn probe(&self, target: &[&str]) -> String {
@@ -173,8 +179,7 @@ fn container_cannot_reach_the_socket_of_a_process() {
 
     // The claim outlives the job and the agent.
     assert_eq!(node.cluster.run(&["stop", "db"]).code, 0);
-    node.cluster.kill_agent(0);
-    node.cluster.start_agent_with(0, &node.flags.each_ref().map(String::as_str));
+    node.restart_agent();
     let connect = || node.container("$TOOL send /mnt/s");
     let options = json!({"type": "none", "o": "bind", "device": node.srv.join("db")});
     let volumes = [
@@ -194,4 +199,27 @@ fn container_cannot_reach_the_socket_of_a_process() {
     );
     let link = node.mounting(node.container("ln /mnt/db/s /mnt/web/s"), "", false);
     node.assert_fails("link", link, &["mount a smaller directory"]);
+}
+
+#[test]
+fn nested_missing_and_withdrawn_directories_are_no_way_around() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let mut node = Node::start(docker);
+    let disk = node.srv.join("outer/disk");
+    std::fs::create_dir_all(&disk).expect("writable");
+    assert!(Command::new("mount").args(["-t", "tmpfs", "disk"]).arg(&disk).status().expect("runs").success());
+    let first = node.run("first", node.mounting(node.container("true"), "outer", true));
+    let second = node.run("second", node.mounting(node.process("$TOOL send /mnt/disk/s"), "outer", true));
+    assert!(Command::new("umount").arg("--lazy").arg(&disk).status().expect("runs").success());
+    assert!(first.is_ok() && second.as_ref().is_err_and(|it| it.contains(NO_SOCKET)), "{first:?} {second:?}");
+
+    let missing = node.mounting(node.container("true"), &format!("{}-missing/db", node.srv.display()), false);
+    node.assert_fails("missing", missing, &["only inside an existing entry"]);
+
+    node.serve("db", node.mounting(node.container("exec $TOOL receive /mnt/s"), "db", false));
+    node.flags.retain(|flag| !flag.starts_with("--allow-path"));
+    node.restart_agent();
+    let by_path = node.process(&format!("$TOOL send {}/db/s", node.srv.display()));
+    node.assert_fails("by-path", by_path, &["connect: No such file"]);
 }

@@ -6,7 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use super::node_settings::NodeSettings;
+use super::prepare::PrepareError;
 use crate::drivers::StartSpec;
+use crate::drivers::unix_sockets::container_paths;
 use crate::drivers::volume_policy::resolve_links;
 
 /// A process names a path that it cannot see.
@@ -24,12 +26,16 @@ pub struct HiddenPath {
 /// nothing without Docker or with `allow_root`. Blocks on the disk.
 ///
 /// # Errors
-/// If the command, the working directory or an argument is an existing path that the process would not see.
-pub(super) fn apply(start: &mut StartSpec, node: &NodeSettings, alloc_dir: &Path) -> Result<(), HiddenPath> {
-    if node.volumes.claims_file.is_none() || !node.docker_socket.as_deref().is_some_and(Path::exists) {
-        return Ok(());
-    }
-    let granted = node.permissions.restricted_directories();
+/// If the command, the working directory or an argument is an existing path that the process would not see, or if the
+/// volume claims cannot be read.
+pub(super) fn apply(
+    start: &mut StartSpec,
+    node: &NodeSettings,
+    alloc_dir: &Path,
+) -> Result<(), PrepareError> {
+    let has_docker = node.docker_socket.as_deref().is_some_and(Path::exists);
+    let Some(claims_file) = node.volumes.claims_file.as_ref().filter(|_| has_docker) else { return Ok(()) };
+    let granted = node.permissions.restricted_directories().chain(container_paths(claims_file)?);
     let real = granted.filter_map(|dir| node.volumes.resolve_configured(&dir).ok());
     let all = real.filter(|dir| can_hide(dir)).chain(alloc_dir.parent().map(Path::to_owned));
     start.isolation.hidden = outermost(all.collect());
@@ -48,7 +54,7 @@ pub(super) fn apply(start: &mut StartSpec, node: &NodeSettings, alloc_dir: &Path
             && !provided.any(is_provided)
             && real.exists()
         {
-            return Err(HiddenPath { field, path: path.to_owned(), dir: dir.clone() });
+            return Err(HiddenPath { field, path: path.to_owned(), dir: dir.clone() }.into());
         }
     }
     Ok(())

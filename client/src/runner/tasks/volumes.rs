@@ -63,6 +63,11 @@ pub enum VolumeError {
         path: PathBuf,
         source: std::io::Error,
     },
+    /// The running processes would see the new directory, because a missing one cannot be hidden from them.
+    #[error(
+        "{} does not exist on this node, and a job can create directories only inside an existing entry of `allow_paths`; create the entry with `mkdir -p` on the node", .0.display()
+    )]
+    MissingEntry(PathBuf),
     /// A directory at the missing path could break another program.
     #[error(
         "{} does not exist on this node, and minijob creates no directory in place of a socket or under a system path; start the program that provides it, create it yourself, or remove the mount", .0.display()
@@ -77,7 +82,7 @@ impl VolumeError {
     pub fn reason(&self) -> ExitReason {
         let (errno, job_fault) = match self {
             Self::Unreachable { source, .. } => (source.raw_os_error().unwrap_or(0), false),
-            Self::Reserved(_) => (libc::ENOENT, false),
+            Self::MissingEntry(_) | Self::Reserved(_) => (libc::ENOENT, false),
             _ => (0, true),
         };
         ExitReason::StartFailed { step: "volume".into(), errno, message: self.to_string(), job_fault }
@@ -144,6 +149,10 @@ fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Re
     }
     refuse_if_reserved(path, policy)?;
     if create && !found.symlink_metadata().is_ok_and(|meta| !meta.is_symlink()) {
+        let existing = found.ancestors().find(|dir| dir.exists());
+        if policy.claims_file.is_some() && !existing.is_some_and(|dir| policy.allows(dir)) {
+            return Err(VolumeError::MissingEntry(path.to_owned()));
+        }
         create_dirs(&found).map_err(|errno| unreachable(errno.into()))?;
     }
     found.metadata().map_err(unreachable)?;
