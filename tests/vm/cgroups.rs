@@ -85,7 +85,9 @@ fn with_agent_without_root(settings: &str) -> Machine {
     let token = machine.run_ok("cat /var/lib/minijob/server/token");
     machine.run_ok("minijob node cordon s1; systemctl stop minijob-agent");
     let unit = format!(
-        "[Service]\nUser=ops\nEnvironment=MINIJOB_TOKEN={token}\nExecStart=/usr/local/bin/minijob agent --name ops\n\
+        "[Unit]\nStartLimitIntervalSec=0\n\
+         [Service]\nUser=ops\nEnvironment=MINIJOB_TOKEN={token} MINIJOB_DATA_DIR=/home/ops/agent\n\
+         ExecStart=/usr/local/bin/minijob agent --name ops\n\
          KillMode=process\nDelegate=yes\nOOMPolicy=continue\nRestart=always\nRestartSec=1\n{settings}\n"
     );
     machine.write("/etc/systemd/system/ops-agent.service", &unit);
