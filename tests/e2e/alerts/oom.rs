@@ -107,25 +107,31 @@ fn kills_in_the_pipelines_of_a_successful_batch_task_are_reported() {
     }
 }
 
-/// The limit of the parent cgroup stands in for the node's memory, which a test must not exhaust.
+/// The limit of a parent cgroup stands in for the node's memory, which a test must not exhaust. All agents of a host share
+/// their parent cgroup, so this agent sees only a subtree of the memory hierarchy.
 #[test]
-fn kill_of_a_worker_without_a_limit_names_the_node() {
+#[ignore = "needs root and cgroup v1"]
+fn kill_of_a_worker_without_a_limit_names_the_node_on_cgroup_v1_as_root() {
     support::process::require_root();
+    let (dir, name) = (tempfile::tempdir().expect("a directory"), "minijob-test-node");
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("a mount namespace");
+    let script = format!(
+        "mount --make-rprivate /; memory=/sys/fs/cgroup/memory; mkdir -p {name} $memory/{name}
+         echo 64M >$memory/{name}/memory.limit_in_bytes; mount --bind $memory/{name} {name}; umount $memory"
+    );
+    let status = std::process::Command::new("sh").args(["-ec", &script]).current_dir(dir.path()).status();
+    assert!(status.expect("sh runs").success());
+
     let (cluster, hook) = (Cluster::start(1), Webhook::start());
     assert_eq!(cluster.run(&["alert", "add", "webhook", &hook.url("/")]).code, 0);
     cluster.submit(&support::job::shell("web", 1, SERVICE));
     let pid = pids(&cluster.wait_job("web", "the job is healthy", |status| status["healthy"] == 1))[0];
-    let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).expect("the task is running");
-    let parent_of =
-        |marker| cgroups.lines().find_map(|line| Some(line.split_once(marker)?.1.rsplit_once('/')?.0));
-    let limit = match parent_of(":memory:") {
-        Some(parent) => format!("/sys/fs/cgroup/memory{parent}/memory.limit_in_bytes"),
-        None => format!("/sys/fs/cgroup{}/memory.max", parent_of("0::").expect("a memory cgroup")),
-    };
-    assert!(limit.contains("/minijob/"), "the task has no memory cgroup of its own: {cgroups}");
-    fs::write(limit, "64M").expect("the limit is writable");
     support::process::signal(pid, Signal::SIGUSR1);
     wait_for_alert(&hook, "web", "killed a process: the node ran out of memory (the task has no limit)");
+    drop(cluster);
+    assert!(
+        std::process::Command::new("umount").arg(dir.path().join(name)).status().expect("runs").success()
+    );
 }
 
 #[test]
