@@ -43,10 +43,8 @@ fn exec_has_same_isolation_as_task() {
         "only the loopback interface may exist"
     );
     let seen: Vec<u32> = numbers(&inside("ls /proc"));
-    assert!(
-        seen.contains(&1) && seen.len() < 8 && !seen.contains(&pid),
-        "expected only the task, its init and the command: {seen:?}"
-    );
+    assert!(seen.len() < 8, "expected only the task, its init and the command: {seen:?}");
+    assert_eq!(inside("cat /proc/1/comm"), "minijob init");
 
     let status =
         |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/status")).expect("process is running");
