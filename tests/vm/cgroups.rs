@@ -121,7 +121,8 @@ fn expect_limits_across_restarts(machine: &Machine) -> u64 {
     let once = "type: batch\nrestart: {attempts: 0}\nreschedule: {attempts: 0}\nresources: {memory: 16MiB}";
     machine.submit(&[process("greedy", "exec tail /dev/zero", once)]);
     let status = machine.wait_json("status greedy", |status| status["allocs"][0]["state"] == "failed");
-    assert_eq!(status["allocs"][0]["tasks"][0]["last_exit"]["reason"], "oom", "{status}");
+    let reason = &status["allocs"][0]["tasks"][0]["last_exit"]["reason"];
+    assert_eq!(reason["oom"]["limit_bytes"], 16 << 20, "{status}");
     pid
 }
 
