@@ -17,6 +17,7 @@ pub mod hold;
 pub mod identity;
 pub mod images;
 pub mod lifecycle;
+pub mod names;
 pub mod node_conditions;
 pub mod one_off;
 pub mod oom;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, OnLoss, Origin, Overlap,
+    Access, Container, Dependency, JobAlerts, JobType, Lifecycle, Migrate, Network, OnLoss, Origin, Overlap,
     Parameter, Placement, Port, Program, Reschedule, Resources, Restart, Schedule, Service, Task, Update,
     Volume, VolumeSource,
 };
@@ -111,6 +111,12 @@ pub struct Group {
     /// to notice the deregistration. `None` selects [`Self::default_shutdown_delay`].
     #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
     pub shutdown_delay: Option<Duration>,
+    /// How long a stop waits for the connections that were opened through the group's name. `None` selects
+    /// [`Self::DEFAULT_DRAIN_TIMEOUT`].
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_millis")]
+    pub drain_timeout: Option<Duration>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub access: Access,
 }
 
 impl Job {
@@ -210,8 +216,12 @@ impl Group {
             on_loss: OnLoss::default(),
             services: Vec::new(),
             shutdown_delay: None,
+            drain_timeout: None,
+            access: Access::default(),
         }
     }
+
+    pub const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Added to a singleton's default fence, so that the failure of the leader does not stop it.
     /// `docs/design/fencing.md` derives the value.

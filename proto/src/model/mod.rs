@@ -70,7 +70,7 @@ pub use oom::{Oom, OomKills};
 pub use origin::{MountedFiles, Origin};
 pub use placement::{Affinity, DEFAULT_WEIGHT, Placement, Spread};
 pub use policy::{Backoff, Interval, Migrate, OnExhausted, OnLoss, Reschedule, Restart, RestartOn};
-pub use port::{DYNAMIC_PORTS, Port, Protocol};
+pub use port::{Access, DYNAMIC_PORTS, Port, Protocol};
 pub use reason::Reason;
 pub use resources::Resources;
 pub use run::{Run, RunStatus};

@@ -1,5 +1,6 @@
 //! Ports of a group.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
@@ -19,7 +20,7 @@ pub struct Port {
     /// A static port number. If `None`, the agent chooses a free port from [`DYNAMIC_PORTS`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub number: Option<u16>,
-    /// The port inside the container. Defaults to the node port.
+    /// The port under the service's name, and inside a container. Defaults to the node port.
     #[serde(default, skip_serializing_if = "is_default")]
     pub to: Option<u16>,
     /// The protocols to forward to a container.
@@ -28,6 +29,17 @@ pub struct Port {
     /// The node address on which the port is published. `None` means all addresses.
     #[serde(default, skip_serializing_if = "is_default")]
     pub address: Option<IpAddr>,
+}
+
+/// The callers that may connect to a group by its name. By default, these are the jobs of its namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Access {
+    /// Further namespaces whose jobs may connect.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub allow_from: BTreeSet<String>,
+    /// Whether the other jobs of the group's namespace may connect only to its published ports.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub private: bool,
 }
 
 named_enum! {

@@ -1,0 +1,44 @@
+//! The decisions of the network process: what a name refers to, which copy gets a connection, and who may connect.
+
+use core::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::catalog::GroupKey;
+use proto::model::Access;
+use serde::{Deserialize, Serialize};
+
+/// An allocation on this node, as a caller and as a destination.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalAlloc {
+    pub group: GroupKey,
+    pub slot: u32,
+    /// Whether its main tasks run and pass their checks, and it is not stopping.
+    pub is_ready: bool,
+    pub access: Access,
+    /// The declared TCP ports, by their number under the service's name.
+    pub ports: BTreeMap<u16, LocalPort>,
+    /// The addresses of the containers that receive connections to any other port, in the order in which to try them.
+    pub containers: Vec<IpAddr>,
+    /// The origins of the allocation's own connections and queries.
+    pub sources: BTreeSet<Source>,
+    /// The name servers that its containers set. If empty, the host's name servers resolve all other names.
+    pub name_servers: Vec<IpAddr>,
+}
+
+/// A port in a group's `ports`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalPort {
+    /// The addresses at which the task may listen, in the order in which to try them.
+    pub addresses: Vec<SocketAddr>,
+    /// Whether the port is published on an address other than loopback.
+    pub is_published: bool,
+}
+
+/// A property of a socket that identifies its allocation.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Source {
+    /// An address of a container. It has one on each of its networks.
+    Address(Ipv4Addr),
+    /// The cgroup of a process, or of a container in the host's network, as a path below the root of the v2 hierarchy.
+    Cgroup(String),
+}

@@ -1,0 +1,8 @@
+//! The network process: resolves service names for the tasks of a node, and forwards their TCP connections.
+//!
+//! It runs beside the agent, so that open connections survive a restart of the agent. `docs/design/names.md` describes the design.
+
+#![forbid(unsafe_code)]
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
+
+pub mod tables;

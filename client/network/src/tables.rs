@@ -1,0 +1,57 @@
+//! The state that the parts of the network process share. Only the agent's messages change the catalog and the allocations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use client_core::names::LocalAlloc;
+use proto::catalog::{Catalog, Change, GroupKey};
+use proto::ids::{AllocId, NodeId};
+use tokio::sync::watch;
+
+#[derive(Debug)]
+pub struct Tables {
+    pub node: NodeId,
+    pub catalog: watch::Sender<Catalog>,
+    /// The groups whose entries have changed. The module that computes the routes empties this set.
+    pub changed_groups: watch::Sender<BTreeSet<GroupKey>>,
+    /// The allocations on this node that have not ended, including batch and one-off allocations.
+    pub allocs: watch::Sender<BTreeMap<AllocId, LocalAlloc>>,
+    /// Messages by the name of their problem. The agent reports them as node conditions.
+    pub problems: watch::Sender<BTreeMap<String, String>>,
+}
+
+impl Tables {
+    #[must_use]
+    pub fn new(node: NodeId) -> Self {
+        Self {
+            node,
+            catalog: watch::Sender::default(),
+            changed_groups: watch::Sender::default(),
+            allocs: watch::Sender::default(),
+            problems: watch::Sender::default(),
+        }
+    }
+
+    /// Applies the changes in one step, so that no reader sees a partial catalog.
+    pub fn change_catalog(&self, changes: Vec<Change>) {
+        let mut changed = Vec::new();
+        self.catalog.send_modify(|catalog| {
+            for change in changes {
+                match &change {
+                    Change::Reset(_) => changed.extend(catalog.groups().keys().cloned()),
+                    Change::Group(key, _) => changed.push(key.clone()),
+                    Change::Node(..) => {}
+                }
+                catalog.apply(change);
+            }
+        });
+        self.changed_groups.send_modify(|groups| groups.extend(changed));
+    }
+
+    /// Raises a problem, or clears it if `message` is `None`.
+    pub fn set_problem(&self, name: &str, message: Option<String>) {
+        self.problems.send_if_modified(|problems| match message {
+            Some(message) => problems.insert(name.to_owned(), message.clone()) != Some(message),
+            None => problems.remove(name).is_some(),
+        });
+    }
+}

@@ -1,0 +1,174 @@
+//! The service catalog: the names, virtual addresses and copies of all groups.
+//!
+//! The leader derives the catalog from its state and sends it to every agent as a series of [`Change`]s.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{AllocId, JobKey, NodeId};
+
+/// The top-level domain of all service names.
+pub const DOMAIN: &str = "internal";
+
+/// The default range of virtual addresses. RFC 2544 reserves it for benchmarks, so neither clouds nor Docker assign it.
+pub const DEFAULT_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0, 0), 16);
+
+/// The default TCP port on which a node accepts connections from other nodes.
+pub const DEFAULT_TUNNEL_PORT: u16 = 4652;
+
+/// The full name of a group.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct GroupKey {
+    pub job: JobKey,
+    pub group: String,
+}
+
+impl GroupKey {
+    /// Returns the shortest fully qualified name: `JOB.NAMESPACE.internal` for a group that is named after its job,
+    /// and otherwise `GROUP.JOB.NAMESPACE.internal`. The name of slot N has `-N` after its first label.
+    #[must_use]
+    pub fn host_name(&self, slot: Option<u32>) -> String {
+        let Self { job: JobKey { namespace, name }, group } = self;
+        let slot = slot.map(|slot| format!("-{slot}")).unwrap_or_default();
+        let job = if group == name { String::new() } else { format!(".{name}") };
+        format!("{group}{slot}{job}.{namespace}.{DOMAIN}")
+    }
+}
+
+/// The addresses and copies of a group. The entry exists until its job is purged.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupEntry {
+    /// The virtual address. A batch group has none.
+    pub address: Option<Ipv4Addr>,
+    /// The virtual address of each slot, by index. A system group has none.
+    pub slots: Vec<Ipv4Addr>,
+    /// The names under which Docker resolves the group's containers. For callers of the same job, these names never
+    /// refer to another job.
+    pub container_names: BTreeSet<String>,
+    /// The allocations that have neither ended nor been lost. Empty for a batch group.
+    pub copies: BTreeMap<AllocId, CopyEntry>,
+}
+
+/// An allocation of a service or system group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyEntry {
+    pub node: NodeId,
+    pub slot: u32,
+    /// Whether the servers allow connections to the group's address to reach this copy. False once they have decided
+    /// to stop it, and for a canary that must wait for its promotion. The copy's node decides its health.
+    pub is_eligible: bool,
+    /// The copy's services that passed their checks in the last report. Only templates read them.
+    pub services: Vec<ServiceEntry>,
+}
+
+/// An entry of a group's `services`, as one copy provides it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceEntry {
+    pub name: String,
+    /// The port on the copy's node, or 0 if the service has none.
+    pub port: u16,
+    pub tags: Vec<String>,
+    pub meta: BTreeMap<String, String>,
+}
+
+/// A registered node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeEntry {
+    pub name: String,
+    /// A host name or an IP address.
+    pub address: String,
+    /// `None` if service names are turned off or unavailable on the node.
+    pub tunnel_port: Option<u16>,
+    /// Whether the servers consider the node alive.
+    pub is_up: bool,
+}
+
+/// A change of the catalog. Its size does not depend on the number of groups.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Empties the catalog and sets its range. A receiver applies it together with the entries that follow it.
+    Reset(Ipv4Net),
+    /// Replaces or removes a group.
+    Group(GroupKey, Option<GroupEntry>),
+    /// Replaces or removes a node.
+    Node(NodeId, Option<NodeEntry>),
+}
+
+/// The owner of a virtual address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub group: GroupKey,
+    /// `None` for the address of the whole group.
+    pub slot: Option<u32>,
+}
+
+/// An agent's copy of the catalog.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Catalog {
+    range: Option<Ipv4Net>,
+    groups: BTreeMap<GroupKey, GroupEntry>,
+    nodes: BTreeMap<NodeId, NodeEntry>,
+    targets: BTreeMap<Ipv4Addr, Target>,
+}
+
+impl GroupEntry {
+    /// Returns the address of the group and those of its slots.
+    pub fn addresses(&self) -> impl Iterator<Item = (Ipv4Addr, Option<u32>)> {
+        let slots = self.slots.iter().copied().zip((0..).map(Some));
+        self.address.map(|address| (address, None)).into_iter().chain(slots)
+    }
+}
+
+impl Catalog {
+    /// Returns the range of all virtual addresses, or `None` if no server has sent a catalog yet.
+    #[must_use]
+    pub const fn range(&self) -> Option<Ipv4Net> {
+        self.range
+    }
+
+    #[must_use]
+    pub const fn groups(&self) -> &BTreeMap<GroupKey, GroupEntry> {
+        &self.groups
+    }
+
+    #[must_use]
+    pub const fn nodes(&self) -> &BTreeMap<NodeId, NodeEntry> {
+        &self.nodes
+    }
+
+    #[must_use]
+    pub fn target(&self, address: Ipv4Addr) -> Option<&Target> {
+        self.targets.get(&address)
+    }
+
+    pub fn apply(&mut self, change: Change) {
+        match change {
+            Change::Reset(range) => *self = Self { range: Some(range), ..Self::default() },
+            Change::Node(id, Some(entry)) => drop(self.nodes.insert(id, entry)),
+            Change::Node(id, None) => drop(self.nodes.remove(&id)),
+            Change::Group(key, entry) => {
+                for (address, _) in self.groups.remove(&key).iter().flat_map(GroupEntry::addresses) {
+                    // An earlier change of the same batch may have given the address to another group.
+                    if self.targets.get(&address).is_some_and(|target| target.group == key) {
+                        self.targets.remove(&address);
+                    }
+                }
+                let Some(entry) = entry else { return };
+                let target = |(address, slot)| (address, Target { group: key.clone(), slot });
+                self.targets.extend(entry.addresses().map(target));
+                self.groups.insert(key, entry);
+            }
+        }
+    }
+
+    /// Returns the changes that turn any catalog into this one.
+    pub fn changes(&self) -> impl Iterator<Item = Change> {
+        let nodes = self.nodes.iter().map(|(id, entry)| Change::Node(*id, Some(entry.clone())));
+        let groups = self.groups.iter().map(|(key, entry)| Change::Group(key.clone(), Some(entry.clone())));
+        self.range.map(Change::Reset).into_iter().chain(nodes).chain(groups)
+    }
+}
