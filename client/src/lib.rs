@@ -17,6 +17,7 @@ pub mod discovery;
 pub mod drivers;
 pub mod enrollment;
 pub mod logs;
+pub mod names;
 pub mod node;
 pub mod probes;
 pub mod runner;

@@ -31,6 +31,7 @@ use crate::drivers::{
     Unavailable,
 };
 use crate::drivers::{RefusalKind, unix_sockets};
+use crate::names::catalog::SharedCatalog;
 use crate::node::limits::Limits;
 use crate::node::problems::{Conditions, Problem};
 use crate::store::allocs::AllocStore;
@@ -48,6 +49,8 @@ pub struct Context {
     pub artifacts: Cache,
     /// Consul lookups for templates.
     pub lookup: Resolver,
+    /// The names, addresses and copies of all groups. Empty until the first session, and under `supervise`.
+    pub catalog: SharedCatalog,
     pub limits: Limits,
     /// Reports problems to the user.
     pub conditions: Conditions,
@@ -79,6 +82,7 @@ impl Context {
             tracker,
             artifacts,
             lookup,
+            catalog: SharedCatalog::default(),
             limits,
             conditions,
             secrets_received,

@@ -1,0 +1,3 @@
+//! The agent's part of service names.
+
+pub mod catalog;
