@@ -99,7 +99,7 @@ const RULES: &[Rule] = &[
     Rule(Only("agent"), With("--standalone"),
         "--name --servers --token --token-file --join-token --join-token-file --network --http-addr --meta \
          --failure-domain --capacity --reserve --volume --allow-path --allow-root --allow-user --default-user \
-         --drain-on-shutdown --max-download --watch-unit",
+         --drain-on-shutdown --max-download --watch-unit --names --names-port",
         "has no effect with `--standalone`, which only registers containers"),
 ];
 

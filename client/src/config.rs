@@ -62,6 +62,8 @@ pub struct Config {
     pub health_needs_registration: bool,
     /// Settings for registering unmanaged containers. `None` disables registrator mode.
     pub registrator_config: Option<registrator::Config>,
+    /// The port for connections from other nodes. `None` turns service names off.
+    pub names_port: Option<u16>,
     /// The systemd units to monitor and report to the servers.
     pub watch: Vec<String>,
     /// Reads the free disk space.
@@ -110,6 +112,7 @@ impl Config {
             registries: Vec::new(),
             health_needs_registration: true,
             registrator_config: None,
+            names_port: None,
             watch: Vec::new(),
             disk_usage: DiskUsage::Host,
             sweep_interval: SWEEP_INTERVAL,

@@ -12,8 +12,8 @@ use super::*;
 /// To add a command, add a line. Words in capitals stand for the [`SETS`]. Every command honors `--color`.
 /// `tests/cli/flags.rs` covers the modes that depend on the content of the files.
 const HONORED: &str = "
-dev                             | --json --data-dir --listen --docker-socket --log-level --file
-dev f                           | --json --data-dir --listen --docker-socket --log-level FILES
+dev                             | --json --data-dir --listen --names --docker-socket --log-level --file
+dev f                           | --json --data-dir --listen --names --docker-socket --log-level FILES
 run f                           | JOB FILES SUBMIT --prune --pull --take-over --build --docker-socket --replace
 run f --wait                    | JOB FILES --timeout --check-version --message --exit-code --prune --pull --build --docker-socket --replace
 run f --detach                  | JOB FILES --check-version --message --prune --pull --build --docker-socket --replace
@@ -130,7 +130,7 @@ token rotate t                  | CLUSTER --ttl --grace
 whoami                          | READ
 server                          | DAEMON --name --listen --heartbeat --node-timeout --raft-heartbeat --raft-election-timeout --join --bootstrap-expect --snapshots-to --snapshots-every --snapshots-keep --key-file --tls-cert --tls-key
 server members                  | READ
-agent                           | DAEMON REGISTRATOR --standalone --name --servers --token --token-file --join-token --join-token-file --network --http-addr --meta --failure-domain --capacity --reserve --volume --allow-path --allow-root --allow-user --default-user --drain-on-shutdown --max-download --watch-unit
+agent                           | DAEMON REGISTRATOR --standalone --name --servers --token --token-file --join-token --join-token-file --network --http-addr --meta --failure-domain --capacity --reserve --volume --allow-path --allow-root --allow-user --default-user --drain-on-shutdown --max-download --watch-unit --names --names-port
 agent --standalone              | DAEMON REGISTRATOR
 registrator                     | --json --dry-run --config --consul
 up                              | --json --dry-run --join

@@ -59,10 +59,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     let join_token = join_token(&args.flags, &config);
     let is_member = join_token.is_some() || client::enrollment::has_enrolled(&config.data_dir.value);
-    let token = match token::explicit(global.token.as_deref(), config.token_file.value.as_deref())? {
-        Some(token) => Some(token),
-        None => token::find(None, &config.servers.value, None)?,
-    };
+    let token = find_token(&config, global)?;
     let data_dir = config.data_dir.value.clone();
     daemon::check_data_dir(&data_dir)?;
     let http = config.http.value.map(listen).transpose()?;
@@ -85,6 +82,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             join_token,
             advertise: config.advertise.value.clone(),
             networks: config.networks.value.clone(),
+            names_port: config.names.value.then_some(config.names_port.value),
             artifacts: config.artifacts.value,
             docker: config.docker.value.clone(),
             registries,
@@ -114,6 +112,13 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         ended.and(stopped)?;
         Ok(Exit::SUCCESS)
     })
+}
+
+fn find_token(config: &Config, global: &Global) -> Result<Option<token::Token>, Error> {
+    match token::explicit(global.token.as_deref(), config.token_file.value.as_deref())? {
+        Some(token) => Ok(Some(token)),
+        None => token::find(None, &config.servers.value, None),
+    }
 }
 
 fn join_token(flags: &Flags, config: &Config) -> Option<JoinTokenSource> {

@@ -61,6 +61,8 @@ pub struct Options {
     pub advertise: Option<String>,
     /// The selectors of the node's addresses. Each service selects one of them.
     pub networks: Networks,
+    /// The port for connections from other nodes. `None` turns service names off.
+    pub names_port: Option<u16>,
     /// The settings that can change at run time.
     pub settings: ReloadableSettings,
     pub artifacts: client::artifacts::Limits,
@@ -215,6 +217,7 @@ fn build_config(options: &Options) -> Result<Config, Error> {
         .containers
         .then(|| options.registrator.resolve(&options.docker.socket, &config.address));
     config.registrator_config = registrator;
+    config.names_port = options.names_port;
     config.watch = options.watch.clone();
     config.artifacts = options.artifacts;
     config.docker_socket = Some(options.docker.socket.clone());

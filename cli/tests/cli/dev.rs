@@ -25,6 +25,7 @@ fn dev_submits_files_after_the_node_registers() {
     let sandbox = Sandbox::new();
     sandbox.file("hello.yml", "name: hello\ncommand: /bin/sleep\nargs: [1000]\n");
     let mut command = sandbox.command(&["dev", "--listen", "127.0.0.1:0", "hello.yml"]);
+    command.env("MINIJOB_NAMES", "false");
     command.env("TMPDIR", sandbox.home()).env("PATH", "/usr/bin:/bin");
     let mut dev = Dev(Some(command.spawn().expect("the command starts")));
 

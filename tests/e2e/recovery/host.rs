@@ -17,7 +17,7 @@ fn cluster_with_launcher(launcher: &str) -> (Cluster, Daemon) {
     command.args(["-c", &format!("{launcher} \"$@\""), "bash"]).arg(program());
     command.args(["agent", "--servers", cluster.addr(), "--data-dir"]).arg(cluster.dir().join("new/agent"));
     command.current_dir(cluster.dir()).env("MINIJOB_TOKEN", cluster.token());
-    command.env("MINIJOB_TEST_DIR", cluster.dir()).env_remove("RUST_LOG");
+    command.env("MINIJOB_TEST_DIR", cluster.dir()).env("MINIJOB_NAMES", "false").env_remove("RUST_LOG");
     let agent = Daemon::spawn(command);
     cluster.wait_for_nodes(1);
     (cluster, agent)

@@ -52,11 +52,11 @@ impl From<Output> for CommandOutput {
 }
 
 /// Builds a `minijob` command that does not inherit the minijob and logging settings from the test runner's
-/// environment.
+/// environment. Service names are off, because only one agent in a network namespace can provide them.
 #[must_use]
 pub fn clean_command(args: &[&str]) -> Command {
     let mut command = Command::new(program());
-    command.args(args).stdin(Stdio::null());
+    command.args(args).stdin(Stdio::null()).env("MINIJOB_NAMES", "false");
     for name in [
         "MINIJOB_ADDR",
         "MINIJOB_TOKEN",

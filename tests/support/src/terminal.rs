@@ -65,6 +65,7 @@ impl Terminal {
         ] {
             command.env_remove(name);
         }
+        command.env("MINIJOB_NAMES", "false");
         // A new window inherits `PATH` from this command.
         let dir = program().parent().expect("the binary has a parent directory").display().to_string();
         command.env("PATH", format!("{dir}:{}", std::env::var("PATH").unwrap_or_default()));

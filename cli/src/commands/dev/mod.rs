@@ -5,7 +5,7 @@ mod show;
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use client::drivers::docker;
@@ -49,6 +49,9 @@ pub struct Args {
     /// Address to listen on [default: 127.0.0.1:4650, or a free port if that is in use]
     #[arg(long, env = "MINIJOB_LISTEN", value_name = "ADDR", value_parser = address::parse_listen, hide_env_values = true)]
     pub listen: Option<SocketAddr>,
+    /// Let tasks reach services by name, which needs root [default: true]
+    #[arg(long, env = "MINIJOB_NAMES", value_name = "BOOL", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, hide_env_values = true)]
+    pub names: Option<bool>,
     #[command(flatten)]
     pub docker: DockerSocket,
     /// Log level [default: warn]
@@ -98,7 +101,7 @@ async fn run_cluster(
     let stderr = Stderr::new(global);
     let images = ImageUpdates::new(loaded, false, &args.docker).await?;
     let listener = listener(args.listen, stderr)?;
-    let mut cluster = Cluster::start(listener, data, executor_handle, &args.docker.path()).await?;
+    let mut cluster = Cluster::start(listener, data, executor_handle, args).await?;
     // Without the discovery file, other terminals need the address and token. That is not fatal.
     let discovery_file = dev_server::write(&cluster.url, &cluster.token);
     if let Err(cause) = &discovery_file {
@@ -150,7 +153,7 @@ impl Cluster {
         listener: TcpListener,
         data: &DataDir,
         executor_handle: Connector,
-        docker_socket: &Path,
+        args: &Args,
     ) -> Result<Self, Error> {
         let address = listener.local_addr().map_or_else(|_| LISTEN.to_owned(), |address| address.to_string());
         let serving = daemon::server::start(daemon::server::Options {
@@ -177,8 +180,9 @@ impl Cluster {
             join_token: None,
             advertise: None,
             networks: BTreeMap::new(),
+            names_port: args.names.unwrap_or(true).then_some(proto::catalog::DEFAULT_TUNNEL_PORT),
             artifacts: Default::default(),
-            docker: docker::Config::at(docker_socket),
+            docker: docker::Config::at(&args.docker.path()),
             registries: Vec::new(),
             registrator: RegistratorConfig::default(),
             watch: Vec::new(),

@@ -25,6 +25,8 @@ impl Config {
             Entry::new("join_token_file", &self.join_token_file, |path| path.as_deref().map(entry::path)),
             Entry::new("advertise", &self.advertise, optional),
             Entry::new("networks", &self.networks, networks::to_yaml),
+            Entry::new("names", &self.names, |is_on| Some(is_on.to_string())),
+            Entry::new("names_port", &self.names_port, |port| Some(port.to_string())),
             Entry::new("http", &self.http, |http| {
                 entry::optional(http.map(|http| http.to_string()).as_deref())
             }),

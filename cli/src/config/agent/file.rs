@@ -29,6 +29,8 @@ const KEYS: &[Key] = &[
     supported("join_token_file"),
     supported("advertise"),
     supported("networks"),
+    supported("names"),
+    supported("names_port"),
     supported("http"),
     supported("meta"),
     supported("failure_domain"),
@@ -60,6 +62,8 @@ pub(super) struct FileSettings {
     pub(super) join_token_file: Option<Setting<Option<PathBuf>>>,
     pub(super) advertise: Option<Setting<Option<String>>>,
     pub(super) networks: Option<Setting<Networks>>,
+    pub(super) names: Option<Setting<bool>>,
+    pub(super) names_port: Option<Setting<u16>>,
     pub(super) http: Option<Setting<Option<SocketAddr>>>,
     pub(super) meta: Option<Setting<BTreeMap<String, String>>>,
     pub(super) failure_domain: Option<Setting<Option<String>>>,
@@ -97,6 +101,10 @@ pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -
         }),
         advertise: text(reader, "advertise"),
         networks: table.get(reader, "networks", networks::decode),
+        names: table.get(reader, "names", |reader, node| values::boolean(reader, node, "names")),
+        names_port: table.get(reader, "names_port", |reader, node| {
+            u16::try_from(reader.integer(node, "names_port", 1..=u16::MAX.into())?).ok()
+        }),
         http: table.get(reader, "http", |reader, node| values::socket(reader, node, "http").map(Some)),
         meta: table.get(reader, "meta", |reader, node| values::meta(reader, node, "meta")),
         failure_domain: table

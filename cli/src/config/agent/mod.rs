@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use client::artifacts::Limits;
 use client::drivers::docker;
+use proto::catalog::DEFAULT_TUNNEL_PORT;
 use proto::error::Error;
 use proto::model::{Grant, Namespaces};
 
@@ -55,6 +56,12 @@ pub struct Flags {
     /// private=10.0.0.0/8
     #[arg(long = "network", env = "MINIJOB_NETWORKS", value_name = "NAME=ADDR", value_delimiter = ',', value_parser = networks::parse_flag, hide_env_values = true)]
     pub networks: Vec<(String, String)>,
+    /// Let tasks reach services by name, and accept such connections for them [default: true]
+    #[arg(long, env = "MINIJOB_NAMES", value_name = "BOOL", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, hide_env_values = true)]
+    pub names: Option<bool>,
+    /// TCP port on which other nodes connect to this node's services [default: 4652]
+    #[arg(long, env = "MINIJOB_NAMES_PORT", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), hide_env_values = true)]
+    pub names_port: Option<u16>,
     /// Serve /health and /metrics on this address [default: disabled]
     #[arg(long = "http-addr", env = "MINIJOB_HTTP_ADDR", value_name = "ADDR", value_parser = address::parse_listen, hide_env_values = true)]
     pub http: Option<SocketAddr>,
@@ -128,6 +135,10 @@ pub struct Config {
     pub advertise: Setting<Option<String>>,
     /// Selectors for the node's `private` and `public` addresses.
     pub networks: Setting<Networks>,
+    /// Whether the node runs the network process, which provides service names.
+    pub names: Setting<bool>,
+    /// The port for connections from other nodes.
+    pub names_port: Setting<u16>,
     /// The listen address for `/health` and `/metrics`. `None` disables them.
     pub http: Setting<Option<SocketAddr>>,
     /// Operator-defined node metadata.
@@ -202,6 +213,8 @@ pub fn load(flags: &Flags, global: &Global) -> Result<Config, Error> {
             file.networks,
             Networks::new(),
         ),
+        names: origins.resolve("names", flags.names, file.names, true),
+        names_port: origins.resolve("names_port", flags.names_port, file.names_port, DEFAULT_TUNNEL_PORT),
         http: optional!(http),
         meta: origins.resolve("meta", Some(flags.meta.iter().cloned().collect()), file.meta, BTreeMap::new()),
         failure_domain: optional!(failure_domain),
@@ -209,12 +222,7 @@ pub fn load(flags: &Flags, global: &Global) -> Result<Config, Error> {
         reserve: origins.resolve("reserve", flags.reserve, file.reserve, ResourceAmounts::default()),
         volumes,
         allow_paths,
-        allow_root: origins.resolve(
-            "allow_root",
-            flags.allow_root.clone(),
-            file.allow_root,
-            Namespaces::default(),
-        ),
+        allow_root: origins.resolve("allow_root", flags.allow_root.clone(), file.allow_root, <_>::default()),
         allow_users: origins.resolve(
             "allow_users",
             Some(flags.allow_users.clone()),

@@ -29,7 +29,7 @@ impl Minijob {
             "server" => daemon.arg("--key-file").arg(key),
             _ => daemon.arg("--join-token-file").arg(layout.server_dir(0).join("data/join-token")),
         };
-        daemon.arg("--data-dir").arg(dir.join("data"));
+        daemon.arg("--data-dir").arg(dir.join("data")).env("MINIJOB_NAMES", "false");
         Ok(daemon)
     }
 }
