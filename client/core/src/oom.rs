@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use proto::model::Oom;
 use proto::time::BootTime;
 
 /// The number of reports of an attempt that are not rate limited.
@@ -17,6 +18,14 @@ pub struct AttemptKills {
     pub count: u64,
     /// Whether the latest kill happened because the node ran out of memory.
     pub node_exhausted: bool,
+}
+
+impl AttemptKills {
+    /// Describes the latest kill in a task with this memory limit.
+    #[must_use]
+    pub const fn circumstances(self, limit_bytes: Option<u64>) -> Oom {
+        Oom { limit_bytes, node_exhausted: self.node_exhausted || limit_bytes.is_none() }
+    }
 }
 
 /// The reporting state of the running attempts that have kills.

@@ -148,3 +148,17 @@ fn supervise_reports_and_notifies_a_kill_before_it_exits() {
     assert_eq!((output.code, output.stderr.lines().filter(is_kill).count()), (0, 1), "{output:?}");
     wait_for_alert(&hook, "process", AT_LIMIT);
 }
+
+#[test]
+fn caller_of_a_one_off_task_learns_of_a_kill() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let (cluster, _hook) = cluster(docker);
+    start_services(&cluster);
+    for name in JOBS {
+        for (script, code) in [("tail /dev/zero | cat", 0), ("exec tail /dev/zero", 137)] {
+            let run = cluster.run(&["exec", "--new", name, "--", "sh", "-c", script]);
+            assert_eq!((run.code, run.stderr.matches(AT_LIMIT).count()), (code, 1), "{name}: {run:?}");
+        }
+    }
+}

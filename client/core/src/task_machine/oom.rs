@@ -1,6 +1,6 @@
 //! Adds the OOM kills of each attempt to the total of its task.
 
-use proto::model::{ExitReason, Oom, OomKills};
+use proto::model::{ExitReason, OomKills};
 
 use super::{AttemptExit, Effect, Phase, TaskPolicy, TaskState, unchanged};
 use crate::oom::AttemptKills;
@@ -24,21 +24,14 @@ pub(super) fn add_exit(state: &mut TaskState, end: &mut AttemptExit, rules: Task
     add(state, end.oom_kills, rules);
     state.attempt_oom_kills = 0;
     if let ExitReason::Oom(oom) = &mut end.reason {
-        *oom = circumstances(end.oom_kills, rules);
+        *oom = end.oom_kills.circumstances(rules.memory_limit);
     }
 }
 
 fn add(state: &mut TaskState, kills: AttemptKills, rules: TaskPolicy<'_>) {
     if kills.count > state.attempt_oom_kills {
         let count = state.oom_kills.map_or(0, |total| total.count) + (kills.count - state.attempt_oom_kills);
-        state.oom_kills = Some(OomKills { count, last: circumstances(kills, rules) });
+        state.oom_kills = Some(OomKills { count, last: kills.circumstances(rules.memory_limit) });
         state.attempt_oom_kills = kills.count;
-    }
-}
-
-const fn circumstances(kills: AttemptKills, rules: TaskPolicy<'_>) -> Oom {
-    Oom {
-        limit_bytes: rules.memory_limit,
-        node_exhausted: kills.node_exhausted || rules.memory_limit.is_none(),
     }
 }

@@ -4,12 +4,13 @@ use std::io;
 
 use proto::error::{Error, Kind};
 use proto::ids::AllocId;
-use proto::model::ExitReason;
+use proto::model::{ExitReason, OomKills};
 use proto::wire::v1::{ExecCommand, ExecInput, ExecStarted, OpenExec, exec_end, exec_output};
 use tokio::sync::watch;
 use tonic::Streaming;
 
 use super::{OutputSender, aborted, not_started, relay, send, terminal_size};
+use crate::drivers::AttemptId;
 use crate::runner::allocs::foreign_writers::{self, Writer};
 use crate::runner::allocs::view::View;
 use crate::runner::exec::spawn::container;
@@ -54,14 +55,28 @@ pub(super) async fn run(
         super::start(ops, request).await?.1
     };
     send(up, exec_output::Kind::Started(ExecStarted {})).await;
-    let end = relay(&mut running, has_terminal, down, up).await?;
-    if !is_container {
+    let mut end = relay(&mut running, has_terminal, down, up).await?;
+    if is_container {
+        end = to_end(wait_for_exit(&mut alloc.view).await);
+        ops.driver().release(id).await;
+    } else {
         running.release();
-        return Ok(end);
     }
-    let end = to_end(wait_for_exit(&mut alloc.view).await);
-    ops.driver().release(id).await;
+    if let Some(kills) = oom_kills(ops, &attempt, &alloc.view).await {
+        send(up, exec_output::Kind::Notice(kills.to_string())).await;
+    }
     Ok(end)
+}
+
+/// Returns the OOM kills in the task. The task of a process outlives its command, so its status may not have them yet.
+async fn oom_kills(ops: &TaskOps, attempt: &AttemptId, view: &watch::Receiver<View>) -> Option<OomKills> {
+    let running = ops.driver().oom_kills().await.unwrap_or_default();
+    let view = view.borrow();
+    let Some((_, kills)) = running.into_iter().find(|(id, _)| id == attempt) else {
+        return view.status.tasks.first()?.oom_kills;
+    };
+    let limit = view.spec.group.tasks.get(&attempt.task)?.limits.memory_bytes;
+    Some(OomKills { count: kills.count, last: kills.circumstances(limit) })
 }
 
 /// Marks the volumes as busy that a container outside minijob can write to, and names these containers to the caller.
