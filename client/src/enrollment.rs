@@ -8,7 +8,8 @@ use pki::enroll_client;
 use pki::files::{self, PkiDir};
 use pki::renew::{self, Renewal};
 use pki::tls::{Credentials, Trust};
-use pki::{Identity, JoinToken, Member};
+use pki::{Identity, JoinToken, Member, PendingIdentity};
+use proto::error::Kind;
 use proto::time::{Timestamp, now};
 use tokio::sync::Mutex;
 
@@ -169,7 +170,7 @@ impl Membership {
     }
 
     /// Enrolls again even though the certificate is valid. This is needed when the server has a different CA,
-    /// for example because it replaces lost servers, and after the node was purged. The server is trusted only if the join token pins its CA.
+    /// for example because it replaces lost servers. The server is trusted only if the join token pins its CA.
     /// Whether the agent belongs to its cluster is checked at registration.
     ///
     /// # Errors
@@ -179,16 +180,41 @@ impl Membership {
         self.enroll(addr).await
     }
 
+    /// Enrolls with a new key after the node was purged, so that copies of the old certificate stay invalid.
+    ///
+    /// # Errors
+    /// See [`EnrollmentError`].
+    pub async fn replace_key(&self, addr: &str) -> Result<(), EnrollmentError> {
+        let _guard = self.shared.enroll_lock.lock().await;
+        self.join(addr, PkiDir::new_key).await
+    }
+
     #[must_use]
     pub fn has_join_token(&self) -> bool {
         self.shared.token.is_some()
     }
 
     async fn enroll(&self, addr: &str) -> Result<(), EnrollmentError> {
+        match self.join(addr, |dir| dir.enrollment_key(self.shared.member.id)).await {
+            // The node was purged. An agent with an expired certificate has no session that could have said so.
+            Err(EnrollmentError::Request(enroll_client::Error::Refused { refusal, .. }))
+                if refusal.kind == Kind::Conflict =>
+            {
+                self.join(addr, PkiDir::new_key).await
+            }
+            result => result,
+        }
+    }
+
+    async fn join(
+        &self,
+        addr: &str,
+        key: impl FnOnce(&PkiDir) -> Result<PendingIdentity, files::Error>,
+    ) -> Result<(), EnrollmentError> {
         let Shared { dir, member, token, .. } = &*self.shared;
         let problem = "is missing or belongs to another node";
         let token = token.as_ref().ok_or(EnrollmentError::NoToken { problem })?.read()?;
-        let key = dir.enrollment_key(member.id).map_err(EnrollmentError::Files)?;
+        let key = key(dir).map_err(EnrollmentError::Files)?;
         let joined = enroll_client::join(addr, &token, member, &key).await;
         let (identity, trust) = joined.map_err(EnrollmentError::Request)?;
         tracing::info!(server = addr, "enrolled and received a certificate");

@@ -94,7 +94,7 @@ impl Dialer {
     /// Enrolls again after the servers have ended the agent's enrollment. Returns `None` without a join token.
     pub(super) async fn reenroll(&self, server: &str) -> Option<Result<(), EnrollmentError>> {
         let membership = self.membership.as_ref().filter(|it| it.has_join_token())?;
-        Some(membership.reenroll(host_and_port(server)).await)
+        Some(membership.replace_key(host_and_port(server)).await)
     }
 
     /// Returns the reason if the server closes connections because it rejects the agent's certificate.

@@ -120,17 +120,26 @@ impl PkiDir {
         remove(self.0.join(AUTHORITY))
     }
 
-    /// Returns the key with which the agent of node `id` enrolls: that of its last certificate, or else a new
-    /// one. The new key is stored, so that the servers recognize a retry even after a crash.
+    /// Returns the key with which the agent of node `id` enrolls: that of its last certificate, or else
+    /// [`Self::new_key`].
     ///
     /// # Errors
     /// Fails if a file is unreadable or invalid, or cannot be written.
     pub fn enrollment_key(&self, id: u64) -> Result<PendingIdentity, Error> {
+        let Some(last) = self.member()?.filter(|last| last.info().member.id == id) else {
+            return self.new_key();
+        };
+        PendingIdentity::for_key_of(&last)
+            .map_err(|source| Error::Member { path: self.0.join(MEMBER), source })
+    }
+
+    /// Returns a key that has no certificate yet. It is stored, so that the servers recognize a retry even after a crash.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or invalid, or cannot be written.
+    pub fn new_key(&self) -> Result<PendingIdentity, Error> {
         let path = self.0.join(PENDING);
         let invalid = |source| Error::Member { path: path.clone(), source };
-        if let Some(last) = self.member()?.filter(|last| last.info().member.id == id) {
-            return PendingIdentity::for_key_of(&last).map_err(invalid);
-        }
         if let Some(text) = read_secret(&path)? {
             return PendingIdentity::from_pem(&text).map_err(invalid);
         }

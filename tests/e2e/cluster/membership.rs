@@ -292,6 +292,7 @@ fn purged_node_stops_its_tasks_and_returns_only_with_a_new_join_token() {
     cluster.ok(&["operator", "snapshot", "restore", "--yes", &cluster.path("snapshot")]);
     cluster.wait_for_line(MEMBERS, &["n0", "purged"]);
 
+    let old_certificate = std::fs::read(cluster.path("n0/member.pem")).expect("a certificate");
     renew_token();
     until(TIMEOUT, "the job runs again", || {
         let status = cluster.run(&["status", "web", "--json"]).json();
@@ -300,6 +301,10 @@ fn purged_node_stops_its_tasks_and_returns_only_with_a_new_join_token() {
     cluster.wait_for_line(MEMBERS, &["n0", "member"]);
     let audit = cluster.ok(&["audit"]);
     assert_eq!(audit.matches("agent enroll n0").count(), 2, "{audit}");
+
+    drop(agent);
+    std::fs::write(cluster.path("n0/member.pem"), old_certificate).expect("written");
+    cluster.agent("n0", "n0", &["--join-token-file", &token]).wait_for_log("another key for node n0");
 }
 
 #[test]

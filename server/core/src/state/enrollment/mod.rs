@@ -3,7 +3,7 @@
 //! A node ID belongs to the holder of the key that enrolled last. Renewals keep that key. A name belongs to the node that
 //! is registered under it. Only a token that an administrator created for that name overrides either.
 //!
-//! Removing a node ends its enrollment. Its key is accepted again only with a join token that was created afterward.
+//! Removing a node ends its enrollment. It can enroll again only with a new key, and a join token that was created afterward.
 
 use std::time::Duration;
 
@@ -115,10 +115,11 @@ impl State {
         let (enrolled, registered) = (self.enrolled_agents.get(node), self.nodes.get(node));
         let has_key = enrolled.is_some_and(|enrolled| enrolled.accepts(key));
         let ended = self.reject_ended_enrollment(*node, name);
+        let purged = enrolled.and_then(|it| it.purged);
         let (id, hash) = match credential {
             AgentCredential::Certificate { .. } if ended.is_some() => return ended,
             // This token stays on a server's host, so it shows no decision to add the node again.
-            AgentCredential::ServerToken if has_key && ended.is_some() => return ended,
+            AgentCredential::ServerToken if purged.is_some() => return ended,
             AgentCredential::ServerToken => return self.reject_ambiguous_member(node.0, name, &[]),
             AgentCredential::JoinToken { id, hash } => (id, hash),
             AgentCredential::Certificate { expiry, is_expired: true }
@@ -133,7 +134,7 @@ impl State {
         else {
             return refuse(&format!("the join token is unknown, revoked or expired (ID {id})"), create);
         };
-        if has_key && enrolled.and_then(|it| it.purged).is_some_and(|purged| token.created < purged) {
+        if purged.is_some_and(|purged| token.created < purged) {
             return refuse(
                 &format!("the join token is older than the purge of node {name} (ID {id})"),
                 create,
@@ -148,8 +149,12 @@ impl State {
                 "set the agent's --name",
             );
         }
+        if purged.is_some() && enrolled.is_some_and(|it| it.key == Some(*key)) {
+            // Copies of the old certificate would become valid again. The agent retries with a new key.
+            return Some(Rejection::new(ErrorKind::Conflict, format!("the key of node {name} was purged")));
+        }
         let mut names = registered.map(|it| &it.identity.name).into_iter().chain(enrolled.map(|it| &it.name));
-        let first = names.clone().next();
+        let first = names.clone().next().filter(|_| purged.is_none());
         if let Some(owner) = first.filter(|_| !has_key && !names.any(|it| token.node.as_ref() == Some(it))) {
             let hint = format!(
                 "if this is that node, enroll it with a token from `minijob join-token create --node {owner}`; \

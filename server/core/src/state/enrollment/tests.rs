@@ -129,7 +129,7 @@ fn purge(world: &mut World, node: u64) {
 }
 
 #[test]
-fn purged_node_returns_only_with_a_newer_token() {
+fn purged_node_returns_only_with_a_newer_token_and_a_new_key() {
     // Without an enrollment, as after the restore of an older backup.
     for token in [Some("once"), Some("n1"), Some("server"), None] {
         let mut world = world();
@@ -137,13 +137,20 @@ fn purged_node_returns_only_with_a_newer_token() {
         assert_eq!(register(&mut world, 1), "ok");
         purge(&mut world, 1);
         for credential in ["valid", "expired", "server", "once", "any", "n1"] {
-            let outcome = certify(&mut world, credential, 1, "n1", 1);
-            assert!(outcome.contains("purge"), "{token:?} {credential}: {outcome}");
+            for key in [1, 2] {
+                let outcome = certify(&mut world, credential, 1, "n1", key);
+                let is_refused = outcome.contains("purge");
+                assert!(is_refused, "{token:?} {credential} {key}: {outcome}");
+            }
         }
         assert!(register(&mut world, 1).contains("was purged"));
         create_token(&mut world, "new");
-        assert_eq!(certify(&mut world, "new", 1, "n1", 1), "ok");
+        if token.is_some() {
+            assert_eq!(certify(&mut world, "new", 1, "n1", 1), "the key of node n1 was purged");
+        }
+        assert_eq!(certify(&mut world, "new", 1, "n1", 2), "ok");
         assert_eq!(register(&mut world, 1), "ok");
+        assert!(certify(&mut world, "valid", 1, "n1", 1).contains("another key"));
     }
 }
 
