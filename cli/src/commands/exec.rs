@@ -112,12 +112,16 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         if has_input {
             read_stdin(input.clone())?;
         }
+        let mut notice = None;
         let result = tokio::select! {
-            end = receive(&mut output) => end,
+            end = receive(&mut output, &mut notice) => end,
             never = resize(input, args.tty) => match never {},
             signal = termination_signal() => Ok(Exit(128 + signal)),
         };
         drop(raw);
+        if let Some(text) = notice {
+            Stderr::new(global).notice(&text);
+        }
         result
     })
 }
@@ -287,8 +291,8 @@ async fn termination_signal() -> u8 {
     }
 }
 
-/// Forwards output to the writer thread until the command exits.
-async fn receive(from: &mut Output) -> Result<Exit, Failure> {
+/// Forwards output to the writer thread until the command exits. Stores the notice that may precede the exit.
+async fn receive(from: &mut Output, notice: &mut Option<String>) -> Result<Exit, Failure> {
     let (writer, written) = writer()?;
     let end = loop {
         let chunk = match next(from).await {
@@ -296,6 +300,10 @@ async fn receive(from: &mut Output) -> Result<Exit, Failure> {
             Ok(Some(exec_output::Kind::Stdout(bytes))) => (false, bytes),
             Ok(Some(exec_output::Kind::Stderr(bytes))) => (true, bytes),
             Ok(Some(exec_output::Kind::End(end))) => break exit_status(end),
+            Ok(Some(exec_output::Kind::Notice(text))) => {
+                *notice = Some(text);
+                continue;
+            }
             // Ignore message kinds added by newer servers.
             Ok(_) => continue,
         };
