@@ -20,8 +20,13 @@ groups:
   api:
     count: ${var.replicas}
     ports:
-      http: {}
+      # The process listens on a dynamic port, and other tasks reach it as `api:80`.
+      http: {to: 80}
       admin: {static: 8099}
+    # Jobs of other namespaces may connect by name only if they are listed here.
+    allow_from: []
+    private: false
+    drain_timeout: 10s
     volumes:
       # This data is disposable. Without `shared`, the allocation would be bound to its first node.
       scratch: {path: /tmp, read_only: false, shared: true, create: false}

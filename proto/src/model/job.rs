@@ -360,7 +360,8 @@ impl Group {
 
     /// Returns whether a change to `other` can be applied without replacing running allocations. This is the
     /// case if the groups differ only in count, restart, reschedule, update, migrate, dependencies, services,
-    /// `shutdown_delay`, `on_loss`, `rerun`, `sensitive_env`, logs or the `shared` flag of volumes.
+    /// `shutdown_delay`, `drain_timeout`, `access`, `on_loss`, `rerun`, `sensitive_env`, logs or the `shared` flag of
+    /// volumes.
     #[must_use]
     pub fn can_update_in_place(&self, other: &Self) -> bool {
         let only_logs_differ = |mine: &Task, theirs: &Task| {

@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Group;
 use super::named::named_enum;
+use super::{Container, Group};
 use crate::encoding::is_default;
 
 /// The range of dynamic ports. It lies above common service ports and below the kernel's ephemeral range.
@@ -88,14 +88,28 @@ impl Port {
 }
 
 impl Group {
+    /// Returns the container to which Docker forwards a port. Returns `None` if the listener binds the node's port
+    /// itself, as a process does.
+    #[must_use]
+    pub fn publisher(&self, port: &str) -> Option<&Container> {
+        let container = self.tasks.get(self.listener(port)?)?.container();
+        container.filter(|container| container.network.publishes())
+    }
+
+    /// Returns the number on which the task listens, given the port's number on the node. A process always listens
+    /// on the node's port, because its `to` applies only under the group's name.
+    #[must_use]
+    pub fn listen_port(&self, port: &str, node_port: u16) -> u16 {
+        self.publisher(port).and_then(|_| self.ports.get(port)?.to).unwrap_or(node_port)
+    }
+
     /// Returns what a static port reserves on its node: the protocol and address that Docker publishes, or both
     /// protocols on all addresses if the task binds the port itself. Returns `None` for a dynamic port.
     #[must_use]
     pub fn reserved_port(&self, name: &str) -> Option<Port> {
         let port = self.ports.get(name)?;
         let number = port.number?;
-        let container = self.listener(name).and_then(|task| self.tasks.get(task)?.container());
-        let is_published = container.is_some_and(|container| container.network.publishes());
+        let is_published = self.publisher(name).is_some();
         Some(if is_published { Port { to: None, ..*port } } else { Port::exclusive(number) })
     }
 

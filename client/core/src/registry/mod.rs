@@ -217,9 +217,8 @@ fn entry(
         None => health,
     };
     let host_port = port.and_then(|port| spec.ports.get(port)).copied().unwrap_or(0);
-    let container_port = || port.and_then(|port| spec.group.ports.get(port)?.to);
-    let number =
-        if service.address == Address::Container { container_port().unwrap_or(host_port) } else { host_port };
+    let container_port = port.filter(|_| service.address == Address::Container);
+    let number = container_port.map_or(host_port, |port| spec.group.listen_port(port, host_port));
     let origin = [
         (NODE, local_node.node.to_string()),
         ("minijob_alloc", alloc.to_string()),

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use proto::model::{Check, JobType, Port};
+use proto::model::{Check, Container, JobType, Network, Port, Task};
 use proto::time::Timestamp;
 
 use super::*;
@@ -73,11 +73,18 @@ fn service_address_overrides_port_and_node_addresses() {
 
 #[test]
 fn container_address_uses_container_port() {
-    let entry = entries_for(running(), AllocLifecycle::default(), |spec| {
-        spec.group.ports.insert("http".into(), Port { to: Some(80), ..Port::DYNAMIC });
-        spec.group.services[0].address = Address::Container;
-    });
-    assert_eq!((entry[0].service.address.as_str(), entry[0].service.port), ("172.17.0.5", 80));
+    let registered = |network| {
+        let entry = entries_for(running(), AllocLifecycle::default(), |spec| {
+            let container = Container { network, ..Container::new("nginx") };
+            spec.group.tasks.insert("web".into(), Task::from_container(container).into());
+            spec.group.ports.insert("http".into(), Port { to: Some(80), ..Port::DYNAMIC });
+            spec.ports.insert("http".into(), 20_001);
+            spec.group.services[0].address = Address::Container;
+        });
+        (entry[0].service.address.clone(), entry[0].service.port)
+    };
+    assert_eq!(registered(Network::Bridge), ("172.17.0.5".to_owned(), 80));
+    assert_eq!(registered(Network::Host).1, 20_001, "`to` applies only under the group's name");
 }
 
 #[test]

@@ -234,7 +234,7 @@ fn address(shared: &Shared, spec: &Spec, id: &AttemptId, port: &str) -> Option<A
     if networks.is_some_and(|networks| networks.keys().all(is_internal))
         && let Some(own) = shared.tasks.driver.address(id)
     {
-        return Some((own.to_string(), spec.group.ports.get(port)?.to.unwrap_or(number)));
+        return Some((own.to_string(), spec.group.listen_port(port, number)));
     }
     let bind_address = spec.group.ports.get(port)?.address;
     let host =

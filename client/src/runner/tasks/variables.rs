@@ -146,16 +146,8 @@ impl TaskVariables<'_> {
     /// Returns the port number that the task should use. Between containers, this is the container port
     /// instead of the host port.
     fn task_port(&self, name: &str, host_port: u16) -> u16 {
-        let group = &self.spec.group;
-        let has_network =
-            |task: &Task| task.container().is_some_and(|container| container.network.publishes());
-        let listener = group.listener(name).and_then(|task| group.tasks.get(task));
-        match listener {
-            Some(listener) if has_network(listener) && has_network(self.task) => {
-                group.ports.get(name).and_then(|port| port.to).unwrap_or(host_port)
-            }
-            _ => host_port,
-        }
+        let has_network = self.task.container().is_some_and(|container| container.network.publishes());
+        if has_network { self.spec.group.listen_port(name, host_port) } else { host_port }
     }
 
     /// Formats the node's address as `ip:port`, with brackets around an IPv6 address.

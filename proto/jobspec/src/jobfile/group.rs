@@ -1,6 +1,6 @@
 //! The keys of a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::model::{Group, Interval, Job, JobType, OnLoss, Reschedule, Restart, Task, Update};
 use proto::units::show_duration;
@@ -10,7 +10,7 @@ use super::keys::Shape::{Bool, Section, Text};
 use super::keys::{Level, Shape, keys, keywords};
 use super::scope::Scope;
 use super::syntax::{Syntax, boolean, duration, integer, keyword};
-use super::table::Table;
+use super::table::{Table, strings};
 use super::{depends, files, networks, placement, ports, restart, services, task, update};
 use crate::validate::{COUNT, TASKS_HINT, TASKS_PER_GROUP};
 use crate::yaml::{Node, Reader, pairs};
@@ -45,6 +45,11 @@ keys!(GROUP_KEYS: Level::Group => Group {
         "How a new version replaces the allocations; overrides the job's `update` key by key";
     shutdown_delay: duration().optional(),
         "Time between service deregistration and the stop signal (default: 20s with Traefik tags and start first, otherwise 0s)";
+    drain_timeout: duration().or_comment("10s"),
+        "How long a stop waits for the connections that were opened through the group's name (default: 10s)";
+    allow_from(access.allow_from): namespaces(), "Other namespaces whose jobs may connect to the group by its name";
+    private(access.private): boolean(),
+        "Let the other jobs of the namespace connect only to the ports that the group publishes";
 });
 
 keys!(DISCONNECT_KEYS: Level::Disconnect => Group {
@@ -58,6 +63,16 @@ keys!(DISCONNECT_KEYS: Level::Disconnect => Group {
 
 pub(super) fn types() -> Shape {
     keywords(&["service", "batch", "system", "sysbatch"])
+}
+
+fn namespaces() -> Syntax<BTreeSet<String>> {
+    Syntax::new(
+        Shape::Name.list(),
+        |reader, node, key| {
+            Some(strings(reader, node, key, "write `allow_from: [staging]`").into_iter().collect())
+        },
+        |out, key, names: &BTreeSet<String>| out.list(key, &names.iter().cloned().collect::<Vec<_>>()),
+    )
 }
 
 /// Where a group's tasks are defined in the file.
@@ -188,7 +203,11 @@ pub(super) fn render_group(out: &mut YamlWriter, job: &Job, group: &Group, only_
     if group.shutdown_delay.is_none() {
         out.comment(&format!("shutdown_delay: {}", show_duration(group.default_shutdown_delay())));
     }
-    print(out, &["shutdown_delay", "volumes", "networks", "rerun", "max_run"]);
+    print(out, &["shutdown_delay"]);
+    if !group.kind.is_batch() {
+        print(out, &["drain_timeout", "allow_from", "private"]);
+    }
+    print(out, &["volumes", "networks", "rerun", "max_run"]);
     placement::render_placement(out, &group.placement);
     print(out, &["depends_on"]);
     restart::render_restart(out, &group.restart, &default.restart);

@@ -16,7 +16,8 @@ use crate::yaml::{Node, Reader, Value, describe_node, pairs};
 keys!(PORT_KEYS: Level::Port => Port {
     static(number): integer(PORT_NUMBER).optional(),
         "A fixed port number; the group is only placed on nodes where it is free";
-    to: integer(PORT_NUMBER).optional(), "The port inside the container (default: the same as on the node)";
+    to: integer(PORT_NUMBER).optional(),
+        "The port under the service's name, and inside a container (default: the same as on the node)";
     protocol: keyword(&Protocol::WORDS), "The protocol to forward to the container (default: `tcp`)";
     address: Syntax::scalar(Text, address, |address| format!("\"{address}\"")).optional(),
         "The node address on which to publish the container's port (default: `all`)";

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use proto::model::policy::MIN_DELAY;
 use proto::model::{
-    DockerVolumeOptions, Group, Interval, JobType, Lifecycle, OnExhausted, OnLoss, Port, Restart, Task,
-    Volume, VolumeSource, after,
+    DockerVolumeOptions, Group, Interval, JobType, Lifecycle, Network, OnExhausted, OnLoss, Port, Restart,
+    Task, Volume, VolumeSource, after,
 };
 use proto::units::show_duration;
 
 use super::report::{Path, Report};
 use super::{
     ATTEMPTS, CONTAINER_ENTRIES, COUNT, PORT_NUMBER, PORTS_PER_GROUP, TASKS_HINT, TASKS_PER_GROUP,
-    VOLUMES_PER_GROUP, docker, networks, rules, service, task, update,
+    VOLUMES_PER_GROUP, docker, names, networks, rules, service, task, update,
 };
 
 pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group, is_colocated: bool) {
@@ -48,6 +48,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group, is_colocat
     ];
     if bounded == [true; 4] {
         check_ports(report, at.key("ports"), group);
+        names::check(report, at, group);
         check_volumes(report, at.key("volumes"), group);
         check_tasks(report, at.key("tasks"), group);
         service::check(report, at.key("services"), group);
@@ -197,7 +198,7 @@ fn check_ports(report: &mut Report, at: Path<'_>, group: &Group) {
     check_listeners(report, at, group);
 }
 
-/// Checks that each port has an unambiguous listener, and that only ports of containers are mapped.
+/// Checks that each port has an unambiguous listener, and that its `to` and `address` have an effect.
 fn check_listeners(report: &mut Report, at: Path<'_>, group: &Group) {
     let containers = || group.tasks.values().map(Box::as_ref).filter_map(Task::container);
     let only_containers = containers().count() == group.tasks.len();
@@ -208,7 +209,9 @@ fn check_listeners(report: &mut Report, at: Path<'_>, group: &Group) {
             report.add(at, format!("more than one task lists port `{name}` in `docker.ports`")).hint(hint);
             continue;
         }
-        match group.listener(name).and_then(|task| group.tasks.get(task)?.container()) {
+        let listener = group.listener(name).and_then(|task| group.tasks.get(task)?.container());
+        let has_name = !group.kind.is_batch() && listener.is_none_or(|it| it.network != Network::None);
+        match listener {
             Some(container) if container.network.publishes() => {}
             None if only_containers && has_own_network => {
                 let message = format!("cannot determine which container listens on port `{name}`");
@@ -216,8 +219,8 @@ fn check_listeners(report: &mut Report, at: Path<'_>, group: &Group) {
                     .add(at, message)
                     .hint(format!("add `docker: {{ports: [{name}]}}` to the task that listens on it"));
             }
-            _ if port.to.is_some() || port.address.is_some() => {
-                let key = if port.to.is_some() { "to" } else { "address" };
+            _ if port.address.is_some() || (port.to.is_some() && !has_name) => {
+                let key = if port.address.is_some() { "address" } else { "to" };
                 let message = format!(
                     "port `{name}` sets `{key}`, but no container on a private network listens on it"
                 );

@@ -8,6 +8,7 @@ mod artifacts;
 mod conflicts;
 pub mod docker;
 mod group;
+mod names;
 pub(crate) mod networks;
 mod placement;
 mod report;
@@ -79,6 +80,8 @@ pub const SERVICES_PER_GROUP: usize = 100;
 pub const CHECKS_PER_SERVICE: usize = 10;
 /// Maximum number of request headers in an HTTP check.
 pub const HEADERS_PER_CHECK: usize = 100;
+/// Maximum number of namespaces in a group's `allow_from`.
+const ALLOWED_NAMESPACES: usize = 100;
 /// The maximum length of a host name.
 pub const NODE_NAME_CHARS: usize = 255;
 /// Maximum number of alert channels. Each has a task on the leader and a queue in the state.

@@ -14,10 +14,10 @@ use proptest::prelude::*;
 use proptest::{option, sample};
 use proto::ids::JobKey;
 use proto::model::{
-    Affinity, AlertKind, Auth, Backoff, CAPABILITIES, Condition, Confinement, Container, Dependency, Group,
-    Healthcheck, Interval, Isolate, Job, JobAlerts, JobType, Lifecycle, Limits, LogPolicy, Logging, Mount,
-    Network, NodeEnvFile, OnExhausted, OnLoss, Placement, Port, Program, Protocol, Pull, RLIMITS, Reschedule,
-    Resources, Restart, RestartOn, Rlimit, Spread, Task, TaskFile, Volume, VolumeSource,
+    Access, Affinity, AlertKind, Auth, Backoff, CAPABILITIES, Condition, Confinement, Container, Dependency,
+    Group, Healthcheck, Interval, Isolate, Job, JobAlerts, JobType, Lifecycle, Limits, LogPolicy, Logging,
+    Mount, Network, NodeEnvFile, OnExhausted, OnLoss, Placement, Port, Program, Protocol, Pull, RLIMITS,
+    Reschedule, Resources, Restart, RestartOn, Rlimit, Spread, Task, TaskFile, Volume, VolumeSource,
 };
 use templates::templates;
 
@@ -214,16 +214,19 @@ fn container() -> BoxedStrategy<Container> {
 /// publishes.
 fn with_valid_ports(mut group: Group) -> Group {
     let ports = std::mem::take(&mut group.ports);
-    for (name, mut port) in ports {
+    // The generated static ports are above these numbers.
+    for ((name, mut port), to) in ports.into_iter().zip(80..) {
         group.ports.insert(name.clone(), port);
         let container = group.listener(&name).and_then(|task| group.tasks.get(task)?.container());
         let (known, publishes) = (container.is_some(), container.is_some_and(|it| it.network.publishes()));
         if publishes {
-            (port.to, port.protocol) = (Some(80), Protocol::Both);
+            (port.to, port.protocol) = (Some(to), Protocol::Both);
             port.address = Some(std::net::Ipv6Addr::LOCALHOST.into());
             group.ports.insert(name, port);
         } else if !known && group.tasks.values().all(|task| task.container().is_some()) {
             group.ports.remove(&name);
+        } else if group.tasks.values().all(|task| task.container().is_none()) && !group.kind.is_batch() {
+            group.ports.insert(name, Port { to: Some(to), ..port });
         }
     }
     group
@@ -386,7 +389,7 @@ fn task() -> BoxedStrategy<Task> {
 }
 
 fn ports() -> impl Strategy<Value = BTreeMap<String, Port>> {
-    btree_map(name(), option::of(1u16..), 0..4).prop_map(|ports| {
+    btree_map(name(), option::of(100u16..), 0..4).prop_map(|ports| {
         let mut taken = BTreeSet::new();
         let fits = |(_, number): &(String, Option<u16>)| number.is_none_or(|number| taken.insert(number));
         let ports: Vec<(String, Option<u16>)> = ports.into_iter().filter(fits).collect();
@@ -481,6 +484,15 @@ fn group(kind: JobType) -> impl Strategy<Value = Group> {
         )
 }
 
+/// Adds the settings of the name, which a batch group lacks.
+fn with_name_settings(group: impl Strategy<Value = Group>) -> impl Strategy<Value = Group> {
+    let access = (btree_set(name(), 0..3), any::<bool>())
+        .prop_map(|(allow_from, private)| Access { allow_from, private });
+    (group, access, option::of(millis(0, 1 << 30))).prop_map(|(group, access, drain_timeout)| {
+        if group.kind.is_batch() { group } else { Group { drain_timeout, access, ..group } }
+    })
+}
+
 /// Adds dependencies on other jobs and on groups that sort earlier by name, so that there is no cycle.
 fn with_dependencies(
     mut job: Job,
@@ -513,8 +525,10 @@ fn job_without_runs() -> impl Strategy<Value = Job> {
     let kind = || sample::select(&JobType::ALL[..]);
     let key_of_job = (name(), name()).prop_map(|(namespace, name)| JobKey { namespace, name });
     // Without the boxes, generating a group overflows the stack of a test thread.
-    let group = kind()
-        .prop_flat_map(|kind| update::with_policies(services::with_services(group(kind).boxed())).boxed());
+    let group = kind().prop_flat_map(|kind| {
+        update::with_policies(services::with_services(with_name_settings(group(kind).boxed()).boxed()))
+            .boxed()
+    });
     let groups = (kind(), btree_map(name(), group, 1..3));
     let condition = sample::select(Condition::WORDS.map(|(_, condition)| condition).to_vec());
     let pick = (any::<sample::Index>(), any::<sample::Index>(), condition, option::of(name()));

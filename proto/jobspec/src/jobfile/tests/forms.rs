@@ -420,6 +420,9 @@ groups:
       s: {static: 80}
     services: []
     # shutdown_delay: 0ms
+    # drain_timeout: 10s
+    allow_from: []
+    private: false
     volumes: {}
     networks: {}
     rerun: false

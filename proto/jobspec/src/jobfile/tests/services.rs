@@ -139,3 +139,13 @@ fn services_that_consul_would_refuse_are_rejected() {
     assert!(errors_of(&job("{meta: {consul-version: a}}")).contains("invalid service `meta` entry"));
     group(&job("{address: 10.0.0.1, meta: {consul_version: a}}"));
 }
+
+#[test]
+fn settings_of_the_name_update_in_place() {
+    let group = |keys: &str| group(&format!("name: web\ncommand: x\nports: {{http: {{to: 80}}}}\n{keys}"));
+    let changed = group("allow_from: [staging]\nprivate: true\ndrain_timeout: 1m");
+    assert!(changed.access.private && changed.access.allow_from.contains("staging"));
+    assert_eq!(changed.drain_timeout, Some(Duration::from_secs(60)));
+    assert!(group("").can_update_in_place(&changed));
+    assert_eq!(changed.listen_port("http", 20_000), 20_000, "a process listens on the node's port");
+}
