@@ -33,7 +33,7 @@ pub struct ComposeArgs {
     /// Copy small files into the job instead of bind-mounting them, so that the job can run on any node
     #[arg(long)]
     pub embed_files: bool,
-    /// Let the services run on different nodes, where they cannot reach each other by name
+    /// Let the services run on different nodes, where they share no volumes or Docker networks
     #[arg(long)]
     pub spread: bool,
     /// Publish the ports that Traefik labels name, and register them for Traefik's Consul provider

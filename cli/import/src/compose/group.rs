@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobspec::yaml::quote;
 use proto::model;
 use proto::model::{
-    Container, Dependency, Group, JobType, Network, Placement, Port, Program, Protocol, Task,
+    Access, Container, Dependency, Group, JobType, Network, Placement, Port, Program, Protocol, Task,
 };
 
 use super::job::{Services, unique_name};
@@ -36,6 +36,20 @@ impl Members {
         }
     }
 
+    /// Returns who may connect to the group. Its services share an address, so each one's opt-in opens them all.
+    fn access(&self, project: &mut Project<'_>) -> Access {
+        let extensions = || self.0.values().map(|service| &service.extension);
+        if self.kind().is_batch() {
+            let text = "`private` and `allow_from` are ignored: a service that runs to completion has no service name";
+            extensions().filter_map(|it| it.access_at).for_each(|at| project.note(at, text));
+            return Access::default();
+        }
+        Access {
+            allow_from: extensions().flat_map(|it| it.access.allow_from.iter().cloned()).collect(),
+            private: extensions().all(|it| it.access.private),
+        }
+    }
+
     /// Returns a (service name, group name) pair for each member.
     pub fn owners(&self, group: &str) -> impl Iterator<Item = (String, String)> {
         self.0.values().map(move |service| (service.name.clone(), group.to_owned()))
@@ -58,6 +72,7 @@ pub(super) fn group(
     group.keeps_count = !has_replicas && !kind.is_per_node();
     let by_name: BTreeMap<String, String> =
         members.0.iter().map(|(task, service)| (service.name.clone(), task.clone())).collect();
+    group.access = members.access(project);
     let (at, is_alone, mut updates) = (members.at(), members.0.len() == 1, Vec::new());
     for (name, mut service) in members.0 {
         let ports = ports(project, &mut group, &name, &mut service, is_alone);

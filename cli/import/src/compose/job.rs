@@ -48,7 +48,7 @@ pub(super) fn job(
     references::resolve(project, &mut services, root);
     check_cycles(project, &services);
     mark_steps(project, &mut services);
-    note_unreachable(project, &services);
+    note_remote(project, &services);
     let partitions = partition(project, services);
     check_awaited_groups(project, &partitions);
     let spans = partitions.iter().map(|(name, part)| (name.clone(), part.at())).collect();
@@ -202,10 +202,10 @@ fn check_awaited_groups(project: &mut Project<'_>, partitions: &BTreeMap<String,
 }
 
 /// Notes the services that may run on another node than the rest of the project.
-fn note_unreachable(project: &mut Project<'_>, services: &Services) {
+fn note_remote(project: &mut Project<'_>, services: &Services) {
     let is_remote = |service: &&Service| project.options.spread || service.replicas.is_none();
     if let Some(service) = services.values().find(is_remote).filter(|_| services.len() > 1) {
-        let text = "with `--spread` or `mode: global`, services on different nodes cannot reach each other by name and do not share volumes; set their addresses in `environment`";
+        let text = "with `--spread` or `mode: global`, services on different nodes reach each other by name only over TCP, and do not share volumes";
         project.note(service.at, text);
     }
 }

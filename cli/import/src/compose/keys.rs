@@ -149,7 +149,12 @@ const TOP: [(&str, Support); 9] = [
 
 /// The keys of `deploy`.
 const DEPLOY: [(&str, Support); 9] = [
-    ("endpoint_mode", Ignored("there is no virtual IP")),
+    (
+        "endpoint_mode",
+        Ignored(
+            "minijob gives every service a virtual IP, and Docker resolves the containers on the same node",
+        ),
+    ),
     ("labels", Supported),
     ("mode", Supported),
     ("placement", Supported),

@@ -12,6 +12,7 @@ mod container;
 mod deploy;
 mod dotenv;
 mod environment;
+mod extension;
 mod group;
 mod interpolate;
 mod job;

@@ -92,8 +92,10 @@ fn network(project: &mut Project<'_>, key: &str, node: &Node) -> NamedNetwork {
     }
     let driver = project.optional_text(node, "driver").filter(|driver| !matches!(*driver, "" | "bridge"));
     if driver == Some("overlay") {
-        let text =
-            format!("the overlay network {} becomes a bridge network, which does not span nodes", quote(key));
+        let text = format!(
+            "the overlay network {} becomes a bridge network on each node; across nodes, services connect by name over TCP",
+            quote(key)
+        );
         project.note(node.at, text);
     } else if let Some(driver) = driver.filter(|driver| !matches!(*driver, "macvlan" | "ipvlan")) {
         project.needs_installed(node.at, &format!("the network plugin {}", quote(driver)));
@@ -161,12 +163,5 @@ impl Project<'_> {
         labels.insert("com.docker.compose.project".to_owned(), self.name.clone());
         labels.insert(format!("com.docker.compose.{kind}"), key.to_owned());
         labels
-    }
-
-    /// Reads a Boolean from the `x-minijob` extension, whose only valid key here is `key`.
-    pub fn extension_flag(&mut self, node: &Node, key: &'static str) -> bool {
-        let Some(extension) = node.get("x-minijob") else { return false };
-        self.check_keys(extension, "`x-minijob`", &[key]);
-        extension.get(key).and_then(|node| self.flag(node, key)) == Some(true)
     }
 }

@@ -9,6 +9,7 @@ use proto::model::{
 };
 
 use super::environment::Environment;
+use super::extension::{self, ServiceExtension};
 use super::ports::{PublishedPort, ports};
 use super::project::Project;
 use super::value::{Node, Span, Value};
@@ -41,6 +42,7 @@ pub(super) struct Service {
     pub links: Vec<(String, String, Span)>,
     /// The entries of `volumes_from`, as service name and read-only flag.
     pub volumes_from: Vec<(String, bool, Span)>,
+    pub extension: ServiceExtension,
 }
 
 /// An entry of `depends_on`.
@@ -75,12 +77,13 @@ pub(super) fn service(
     let mut task = Task::from_container(Container::new(image(project, name, node, context.env)));
     (task.env, task.sensitive_env) = variables::variables(project, node, context.env);
     let (network_of, links) = (network_of(project, node), links(project, node));
+    let extension = extension::of_service(project, node);
     let mut networks = BTreeMap::new();
     if let Program::Container(container) = &mut task.program {
         container::read_container_settings(project, node, container);
         set_names(project, name, node, container);
         networks = networks::join(project, node, context.root, container);
-        container.ephemeral = project.extension_flag(node, "ephemeral");
+        container.ephemeral = extension.is_ephemeral;
         check(project, node, container);
         if let Some(runtime) = container.runtime.as_ref().filter(|it| *it != "runc") {
             let at = node.get("runtime").map_or(node.at, |node| node.at);
@@ -115,6 +118,7 @@ pub(super) fn service(
         network_of,
         links,
         volumes_from: volumes_from(project, node),
+        extension,
     }
 }
 

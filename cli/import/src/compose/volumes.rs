@@ -8,6 +8,7 @@ use jobspec::validate::{EMBEDDED_FILE_BYTES, FILES_PER_TASK, JOB_STORED_BYTES, d
 use jobspec::yaml::{PathKind, did_you_mean, nearest, quote};
 use proto::model::{DockerVolumeOptions, TaskFile, Volume, VolumeSource, clean_container_path};
 
+use super::extension;
 use super::permissions::host_path;
 use super::project::Project;
 use super::value::{Node, Span, Value};
@@ -340,7 +341,7 @@ fn resolve_named(
         .options
         .get("type")
         .is_some_and(|kind| matches!(kind.as_str(), "nfs" | "nfs4" | "cifs"));
-    volume.shared = project.extension_flag(definition, "shared") || (read_only && is_share);
+    volume.shared = extension::is_shared(project, definition) || (read_only && is_share);
     let device = host_path(&volume).map(str::to_owned);
     if let Some(device) = &device {
         let path = node_path(project, key.at, device)?;
