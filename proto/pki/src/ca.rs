@@ -182,7 +182,7 @@ fn names(member: &Member, hosts: &[String]) -> Result<Vec<SanType>, Error> {
     }
     let text = |text: String| text.as_str().try_into().map_err(|_| Error::Host { host: text.clone() });
     let mut names = vec![SanType::DnsName(text(member.dns())?), SanType::URI(text(member.uri())?)];
-    // Agents accept no connections, so they need no host names.
+    // Agents verify each other by their IDs, so they need no host names.
     for host in hosts.iter().filter(|_| member.role == Role::Server) {
         let name = match host.parse::<IpAddr>() {
             Ok(address) => SanType::IpAddress(address),

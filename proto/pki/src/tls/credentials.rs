@@ -181,7 +181,7 @@ impl Credentials {
         self.0.trust.load_full()
     }
 
-    fn key(&self) -> Option<Arc<CertifiedKey>> {
+    pub(super) fn key(&self) -> Option<Arc<CertifiedKey>> {
         self.0.certificate.load().as_ref().map(|shown| shown.certified_key())
     }
 }

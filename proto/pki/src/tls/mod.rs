@@ -1,5 +1,6 @@
 //! TLS for members and clients. Only TLS 1.3 and certificates from the cluster's CA are accepted. Session
-//! resumption is disabled, so every connection is verified against the current CAs and revocation list.
+//! resumption is disabled, so every connection is verified against the current CAs and revocation list. The only
+//! exception is [`PeerTls`].
 
 mod accept;
 mod connect;
@@ -9,6 +10,7 @@ mod external;
 mod foreign;
 mod keyed;
 mod operator;
+mod peers;
 mod signatures;
 mod trust;
 mod verifier;
@@ -24,6 +26,7 @@ pub use external::{ExternalTls, ExternalTlsOptions};
 pub use foreign::is_unknown_ca;
 pub use keyed::{KEYS_MAX, KeyConnector, Keys};
 pub use operator::{OperatorCertificate, OperatorCertificateError};
+pub use peers::{PeerStream, PeerTls};
 use rustls::crypto::{CryptoProvider, ring};
 /// The client side of a TLS connection.
 pub use tokio_rustls::client::TlsStream;
