@@ -1,5 +1,8 @@
 //! The decisions of the network process: what a name refers to, which copy gets a connection, and who may connect.
 
+pub mod access;
+pub mod balance;
+
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::collections::{BTreeMap, BTreeSet};
 

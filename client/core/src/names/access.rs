@@ -1,0 +1,127 @@
+//! Decides on the destination node whether a connection may reach an allocation, and at which addresses.
+
+use core::net::SocketAddr;
+
+use proto::ids::{AllocId, JobKey};
+use serde::{Deserialize, Serialize};
+
+use super::LocalAlloc;
+
+/// A request for a connection to one copy. It is part of the tunnel protocol.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connect {
+    pub caller: JobKey,
+    pub alloc: AllocId,
+    /// Whether the caller used the address of a slot, which ignores health.
+    pub is_by_slot: bool,
+    /// The port under the service's name.
+    pub port: u16,
+}
+
+/// The reason why a node does not accept a connection. It is part of the tunnel protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    #[error("the copy is not ready")]
+    NotReady,
+    #[error("the group does not accept connections from this job to this port")]
+    Denied,
+    #[error("the copy does not listen on this port")]
+    Closed,
+    #[error("the node has reached a limit on connections")]
+    Busy,
+    #[error("the node does not know this node as a member of the cluster")]
+    UnknownNode,
+}
+
+/// Returns the addresses to try, in order. `alloc` is `None` if the allocation is not on this node.
+///
+/// A job may always connect to itself. The other jobs of its namespace may connect unless the group is private, and then
+/// only to its published ports. The namespaces in `allow_from` may connect to every port.
+///
+/// # Errors
+/// [`Refusal::Denied`] comes before the other reasons, so that a denied caller does not learn which ports exist.
+pub fn admit(alloc: Option<&LocalAlloc>, request: &Connect) -> Result<Vec<SocketAddr>, Refusal> {
+    let alloc = alloc.ok_or(Refusal::NotReady)?;
+    let (caller, job) = (&request.caller, &alloc.group.job);
+    let declared = alloc.ports.get(&request.port);
+    let is_open = !alloc.access.private || declared.is_some_and(|port| port.is_published);
+    let is_allowed = caller == job
+        || alloc.access.allow_from.contains(&caller.namespace)
+        || (caller.namespace == job.namespace && is_open);
+    if !is_allowed {
+        return Err(Refusal::Denied);
+    }
+    if !alloc.is_ready && !request.is_by_slot {
+        return Err(Refusal::NotReady);
+    }
+    Ok(match declared {
+        Some(port) => port.addresses.clone(),
+        None => alloc.containers.iter().map(|address| SocketAddr::new(*address, request.port)).collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::catalog::GroupKey;
+    use proto::model::Access;
+
+    use super::*;
+    use crate::names::LocalPort;
+
+    /// Publishes port 80, and declares port 81 without publishing it.
+    fn alloc(private: bool) -> LocalAlloc {
+        let port = |number, is_published| LocalPort {
+            addresses: vec![([127, 0, 0, 1], number).into()],
+            is_published,
+        };
+        LocalAlloc {
+            group: GroupKey { job: JobKey::new("prod", "db"), group: "db".into() },
+            slot: 0,
+            is_ready: true,
+            access: Access { allow_from: ["ops".to_owned()].into(), private },
+            ports: [(80, port(20_000, true)), (81, port(20_001, false))].into(),
+            containers: vec![[172, 17, 0, 2].into()],
+            sources: [].into(),
+            name_servers: vec![],
+        }
+    }
+
+    fn request(namespace: &str, job: &str, port: u16) -> Connect {
+        Connect { caller: JobKey::new(namespace, job), alloc: AllocId(1), is_by_slot: false, port }
+    }
+
+    #[test]
+    fn access_depends_on_the_job_the_namespace_and_the_port() {
+        let allowed = |private, namespace, job| {
+            [80, 81, 82].map(|port| {
+                admit(Some(&alloc(private)), &request(namespace, job, port)) != Err(Refusal::Denied)
+            })
+        };
+        for private in [false, true] {
+            assert_eq!(allowed(private, "prod", "db"), [true; 3]);
+            assert_eq!(allowed(private, "ops", "backup"), [true; 3]);
+            assert_eq!(allowed(private, "staging", "db"), [false; 3]);
+            assert_eq!(allowed(private, "prod", "web"), [true, !private, !private]);
+        }
+    }
+
+    #[test]
+    fn undeclared_port_reaches_only_containers() {
+        let mut alloc = alloc(false);
+        let to = |alloc: &LocalAlloc, port| admit(Some(alloc), &request("prod", "web", port)).unwrap();
+        assert_eq!(to(&alloc, 80), [([127, 0, 0, 1], 20_000).into()]);
+        assert_eq!(to(&alloc, 22), [([172, 17, 0, 2], 22).into()]);
+        alloc.containers.clear();
+        assert_eq!(to(&alloc, 22), []);
+    }
+
+    #[test]
+    fn slot_ignores_health_but_not_access() {
+        let alloc = LocalAlloc { is_ready: false, ..alloc(false) };
+        let by_slot = |namespace| Connect { is_by_slot: true, ..request(namespace, "web", 80) };
+        assert_eq!(admit(Some(&alloc), &request("prod", "web", 80)), Err(Refusal::NotReady));
+        assert!(admit(Some(&alloc), &by_slot("prod")).is_ok());
+        assert_eq!(admit(Some(&alloc), &by_slot("staging")), Err(Refusal::Denied));
+        assert_eq!(admit(None, &by_slot("prod")), Err(Refusal::NotReady));
+    }
+}
