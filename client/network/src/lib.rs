@@ -5,4 +5,8 @@
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
 
+pub mod callers;
+pub mod peers;
+pub mod proxy;
 pub mod tables;
+pub mod tunnel;

@@ -1,0 +1,257 @@
+//! The state of the other nodes: the links to them, their ready allocations, and the addresses that are live as a result.
+
+mod link;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client_core::names::balance::{self, Candidate, Routes};
+pub use link::Link;
+use pki::tls::PeerTls;
+use proto::catalog::{Catalog, Target};
+use proto::ids::{AllocId, NodeId};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::tables::Tables;
+
+/// The start of the name of each problem about an unreachable node. The node's name follows.
+pub const PROBLEM_PREFIX: &str = "names.unreachable.";
+/// An address stays live for this long after it has lost its last candidate. A connection that arrives between the end
+/// of one copy and the start of another then waits instead of being refused.
+const REMOVAL_DELAY: Duration = Duration::from_millis(250);
+/// The longest time between two passes over the links.
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest wait of [`Peers::settled`].
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub struct Peers {
+    tables: Arc<Tables>,
+    /// `None` in a cluster without TLS.
+    pub tls: Option<PeerTls>,
+    /// Must be locked before the catalog is borrowed.
+    state: Mutex<State>,
+    /// The ready allocations of this node.
+    ready: watch::Sender<Arc<BTreeSet<AllocId>>>,
+    pub live: watch::Sender<BTreeSet<Ipv4Addr>>,
+    /// Changes after each pass. True if every link has had its first result.
+    pub passes: watch::Sender<bool>,
+    needs_pass: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    routes: Routes,
+    links: BTreeMap<NodeId, LinkTask>,
+    callers: BTreeMap<NodeId, Caller>,
+    /// The live addresses without a candidate, and the time of their removal.
+    expiring: BTreeMap<Ipv4Addr, Instant>,
+}
+
+#[derive(Debug)]
+struct LinkTask {
+    /// The task has one more reference, and so has each open connection.
+    link: Arc<Link>,
+    /// The name of the problem that has been raised for the link.
+    problem: Option<String>,
+    _task: AbortOnDropHandle<()>,
+}
+
+/// A node that has connected to this node.
+#[derive(Debug)]
+struct Caller {
+    heard_at: Instant,
+    /// Resets the connections from that node.
+    reset: CancellationToken,
+}
+
+impl Peers {
+    #[must_use]
+    pub fn new(tables: Arc<Tables>, tls: Option<PeerTls>) -> Self {
+        Self {
+            tables,
+            tls,
+            state: Mutex::default(),
+            ready: watch::Sender::default(),
+            live: watch::Sender::default(),
+            passes: watch::Sender::default(),
+            needs_pass: Notify::new(),
+        }
+    }
+
+    /// Maintains the links and the live addresses until the future is dropped.
+    pub async fn run(self: &Arc<Self>) -> ! {
+        let (mut allocs, mut groups) =
+            (self.tables.allocs.subscribe(), self.tables.changed_groups.subscribe());
+        let _links = CloseLinks(self);
+        self.read_allocs();
+        loop {
+            let next = self.pass();
+            tokio::select! {
+                _ = allocs.changed() => self.read_allocs(),
+                _ = groups.changed() => {}
+                () = self.needs_pass.notified() => {}
+                () = sleep_until(next) => {}
+            }
+        }
+    }
+
+    /// Waits until every link has had its first result, but at most for a second.
+    pub async fn settled(&self) {
+        let mut passes = self.passes.subscribe();
+        let wait = async {
+            // The first pass that ends may have read the tables before this call.
+            for _ in 0..2 {
+                self.needs_pass.notify_one();
+                passes.changed().await.ok();
+            }
+            passes.wait_for(|is_settled| *is_settled).await.ok();
+        };
+        timeout(SETTLE_TIMEOUT, wait).await.ok();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn read_allocs(&self) {
+        let ready: BTreeSet<_> = self
+            .tables
+            .allocs
+            .borrow()
+            .iter()
+            .filter(|(_, alloc)| alloc.is_ready)
+            .map(|(id, _)| *id)
+            .collect();
+        self.lock().routes.set_ready(self.tables.node, Some(ready.clone()));
+        self.ready.send_if_modified(|before| {
+            let is_changed = **before != ready;
+            *before = Arc::new(ready);
+            is_changed
+        });
+    }
+
+    /// Applies the changes since the last pass, and returns the time of the next one.
+    fn pass(self: &Arc<Self>) -> Instant {
+        let mut changed = BTreeSet::new();
+        self.tables.changed_groups.send_if_modified(|groups| {
+            changed = std::mem::take(groups);
+            false
+        });
+        let has_allocs = !self.tables.allocs.borrow().is_empty();
+        let (mut state, now) = (self.lock(), Instant::now());
+        let catalog = self.tables.catalog.borrow();
+        let changes = state.routes.refresh(&catalog, changed);
+        state.expiring.extend(changes.lost.into_iter().map(|address| (address, now + REMOVAL_DELAY)));
+        self.live.send_if_modified(|live| {
+            let mut is_changed = false;
+            for address in changes.live {
+                state.expiring.remove(&address);
+                is_changed |= live.insert(address);
+            }
+            state.expiring.retain(|address, at| {
+                is_changed |= *at <= now && live.remove(address);
+                *at > now
+            });
+            is_changed
+        });
+        for (_, caller) in state.callers.iter().filter(|(node, _)| !catalog.nodes().contains_key(node)) {
+            caller.reset.cancel();
+        }
+        state.callers.retain(|_, caller| !caller.reset.is_cancelled());
+        self.update_links(&mut state, &catalog, has_allocs);
+        self.passes.send_replace(state.links.values().all(|task| task.link.has_result()));
+        state.expiring.values().copied().min().unwrap_or(now + PASS_INTERVAL)
+    }
+
+    /// Keeps a link to each node that has a copy or an open connection, and reports the links that fail.
+    fn update_links(self: &Arc<Self>, state: &mut State, catalog: &Catalog, has_allocs: bool) {
+        let is_peer = |node: &NodeId| *node != self.tables.node && catalog.nodes().contains_key(node);
+        let wanted: BTreeSet<_> = state.routes.hosts().filter(|node| has_allocs && is_peer(node)).collect();
+        state.links.retain(|node, task| {
+            let is_kept = wanted.contains(node) || (is_peer(node) && Arc::strong_count(&task.link) > 2);
+            let entry = catalog.nodes().get(node).filter(|entry| is_kept && entry.is_up);
+            let problem = entry.and_then(|entry| task.link.problem(entry));
+            let name = problem.as_ref().map(|(name, _)| name.clone());
+            if let Some(before) = task.problem.take().filter(|before| Some(before) != name.as_ref()) {
+                self.tables.set_problem(&before, None);
+            }
+            task.problem = name;
+            if let Some((name, message)) = problem {
+                self.tables.set_problem(&name, Some(message));
+            }
+            if !is_kept {
+                task.link.close();
+                state.routes.set_ready(*node, None);
+                self.needs_pass.notify_one();
+            }
+            is_kept
+        });
+        for node in wanted {
+            state.links.entry(node).or_insert_with(|| {
+                let link = Arc::new(Link::new(node));
+                let task = tokio::spawn(link::maintain(self.clone(), link.clone()));
+                LinkTask { link, problem: None, _task: AbortOnDropHandle::new(task) }
+            });
+        }
+    }
+
+    /// Records the ready allocations of a link's node, or with `None` that the node is unreachable.
+    fn set_ready(&self, link: &Link, ready: Option<BTreeSet<AllocId>>) {
+        let mut state = self.lock();
+        // The task of a removed link can still be running on another thread.
+        if state.links.get(&link.node).is_some_and(|task| std::ptr::eq(&*task.link, link)) {
+            state.routes.set_ready(link.node, ready);
+            self.needs_pass.notify_one();
+        }
+    }
+
+    /// Returns the position of a new connection in the round robin. Nodes start at different positions.
+    pub fn next_turn(&self, target: &Target) -> usize {
+        self.lock().routes.next_turn(target).wrapping_add(self.tables.node.0 as usize)
+    }
+
+    pub fn candidates(&self, target: &Target) -> Vec<Candidate> {
+        self.lock().routes.candidates(&self.tables.catalog.borrow(), target)
+    }
+
+    /// Returns the next copy to try, with the link to its node unless it is on this node.
+    pub fn choose(
+        &self,
+        target: &Target,
+        tried: &[Candidate],
+        turn: usize,
+    ) -> Option<(Candidate, Option<Arc<Link>>)> {
+        let state = self.lock();
+        let link = |node| state.links.get(&node).map(|task| &task.link);
+        let candidates = state.routes.candidates(&self.tables.catalog.borrow(), target);
+        let chosen =
+            balance::choose(&candidates, tried, turn, |node| link(node).is_some_and(|it| it.is_late()))?;
+        Some((chosen, link(chosen.node).cloned()))
+    }
+
+    /// Records a sign of life from a node that has connected to this node. Returns the node's name and a token that is
+    /// canceled when its connections must be reset, or `None` if the node is not in the catalog.
+    pub fn admit(&self, node: NodeId) -> Option<(String, CancellationToken)> {
+        let (mut state, heard_at) = (self.lock(), Instant::now());
+        let name = self.tables.catalog.borrow().nodes().get(&node)?.name.clone();
+        let caller =
+            state.callers.entry(node).or_insert_with(|| Caller { heard_at, reset: CancellationToken::new() });
+        caller.heard_at = heard_at;
+        Some((name, caller.reset.clone()))
+    }
+}
+
+/// Ends the link tasks, which hold references to [`Peers`].
+struct CloseLinks<'p>(&'p Peers);
+
+impl Drop for CloseLinks<'_> {
+    fn drop(&mut self) {
+        self.0.lock().links.clear();
+    }
+}

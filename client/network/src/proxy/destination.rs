@@ -1,0 +1,100 @@
+//! Connects to the allocations on this node, and counts their connections for draining.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use client_core::names::access::{self, Connect, Refusal};
+use proto::catalog::Target;
+use proto::ids::AllocId;
+use tokio::time::{Instant, sleep};
+
+use super::Proxy;
+use super::source::{Place, Upstream};
+use crate::tunnel;
+
+/// The only copy of a group is drained once its connections have been idle for this long.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The time of an allocation's last transfer. Each open connection to the allocation holds one reference.
+#[derive(Debug)]
+pub(super) struct Activity(Mutex<Instant>);
+
+impl Activity {
+    fn last(&self) -> MutexGuard<'_, Instant> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn touch(&self) {
+        *self.last() = Instant::now();
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Usage(Mutex<BTreeMap<AllocId, Weak<Activity>>>);
+
+impl Usage {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<AllocId, Weak<Activity>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn open(&self, alloc: AllocId) -> Arc<Activity> {
+        let mut all = self.lock();
+        all.get(&alloc).and_then(Weak::upgrade).inspect(|activity| activity.touch()).unwrap_or_else(|| {
+            let activity = Arc::new(Activity(Mutex::new(Instant::now())));
+            all.retain(|_, other| other.strong_count() > 0);
+            all.insert(alloc, Arc::downgrade(&activity));
+            activity
+        })
+    }
+
+    /// Returns `None` if no connection is open.
+    fn idle_for(&self, alloc: AllocId) -> Option<Duration> {
+        self.lock().get(&alloc)?.upgrade().map(|activity| activity.last().elapsed())
+    }
+}
+
+impl Proxy {
+    /// Checks readiness and access, and connects to the allocation. Callers on all nodes pass through this function.
+    pub(super) async fn connect_locally(&self, request: &Connect) -> Result<Upstream, Refusal> {
+        let (addresses, activity) = {
+            // The borrow blocks changes of readiness, so a drain sees every connection that was admitted before it.
+            let allocs = self.0.tables.allocs.borrow();
+            let alloc = allocs.get(&request.alloc);
+            let admitted = access::admit(alloc, request);
+            if let (Err(Refusal::Denied), Some(alloc)) = (&admitted, alloc) {
+                let (Connect { caller, port, .. }, name) = (request, alloc.group.host_name(None));
+                self.0.denials.warn(format_args!(
+                    "denied a connection from job `{caller}` to {name}:{port}; to allow it, add `{}` to the group's \
+                     `allow_from`",
+                    caller.namespace
+                ));
+            }
+            (admitted?, self.0.usage.open(request.alloc))
+        };
+        for address in addresses {
+            if let Ok(socket) = tunnel::dial(address).await {
+                return Ok(Upstream { socket: Box::new(socket), place: Place::Local(activity) });
+            }
+        }
+        Err(Refusal::Closed)
+    }
+
+    /// Waits until the allocation is no longer ready and has no open connection. If its group has no other copy to take
+    /// the clients, connections that have been idle for a second do not count. The caller must bound the wait.
+    pub async fn drain(&self, alloc: AllocId) {
+        let mut allocs = self.0.tables.allocs.subscribe();
+        let unready = allocs.wait_for(|allocs| allocs.get(&alloc).is_none_or(|local| !local.is_ready)).await;
+        let Some(group) = unready.ok().and_then(|allocs| Some(allocs.get(&alloc)?.group.clone())) else {
+            return;
+        };
+        let target = Target { group, slot: None };
+        while let Some(idle) = self.0.usage.idle_for(alloc) {
+            if idle >= IDLE_AFTER && self.0.peers.candidates(&target).iter().all(|copy| copy.alloc == alloc) {
+                return;
+            }
+            sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! The TCP proxy. It accepts the connections that the firewall redirects, and the tunnels of other nodes.
+
+mod destination;
+mod limits;
+mod source;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client_core::names::access::Refusal;
+use destination::Usage;
+use limits::{Limits, Lobby, Seat, Throttle};
+use pki::tls::{Credentials, PeerTls};
+use pool::Owner;
+use proto::ids::JobKey;
+pub use source::Upstream;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::callers;
+use crate::peers::Peers;
+use crate::tables::Tables;
+use crate::tunnel::{self, Answer, Request, SETUP_TIMEOUT, Stream, Wire, within};
+
+/// The pause after a failed accept. Without it, a lack of file descriptors would cause a busy loop.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// A handle of the proxy. Clones refer to the same proxy.
+#[derive(Clone, Debug)]
+pub struct Proxy(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    tables: Arc<Tables>,
+    peers: Arc<Peers>,
+    limits: Limits,
+    usage: Usage,
+    /// Limit the log messages that tasks and strangers can cause.
+    denials: Throttle,
+    failures: Throttle,
+}
+
+impl Proxy {
+    /// Without credentials, the proxy reaches only the copies on this node. Changes of the credentials apply to all
+    /// later connections.
+    #[must_use]
+    pub fn new(tables: Arc<Tables>, credentials: Option<Credentials>) -> Self {
+        Self(Arc::new(Shared {
+            peers: Arc::new(Peers::new(tables.clone(), credentials.map(PeerTls::new))),
+            tables,
+            limits: Limits::new(),
+            usage: Usage::default(),
+            denials: Throttle::default(),
+            failures: Throttle::default(),
+        }))
+    }
+
+    /// Returns the virtual addresses that have a copy to connect to. Only [`Self::serve`] updates them.
+    #[must_use]
+    pub fn live(&self) -> watch::Receiver<BTreeSet<Ipv4Addr>> {
+        self.0.peers.live.subscribe()
+    }
+
+    /// Waits until [`Self::live`] includes the copies on the other nodes, but at most for a second. A process that
+    /// replaces another one must not change the firewall earlier, or connections to those copies would be refused.
+    pub async fn settled(&self) {
+        self.0.peers.settled().await;
+    }
+
+    /// Accepts connections until `stop_accepting` is canceled, and returns when the last one has ended. The cancellation
+    /// also closes the links from other nodes, so that they reconnect to the next process.
+    pub async fn serve(
+        &self,
+        redirected: TcpListener,
+        tunnel: Option<TcpListener>,
+        stop_accepting: CancellationToken,
+    ) {
+        let tasks = TaskTracker::new();
+        let from_tasks = self.accept(redirected, |socket, seat| {
+            tasks.spawn(self.clone().serve_task(socket, seat));
+        });
+        let from_nodes = async {
+            let Some(listener) = tunnel else { return };
+            let spawn = |socket, seat| {
+                tasks.spawn(self.clone().serve_node(socket, seat, stop_accepting.clone()));
+            };
+            self.accept(listener, spawn).await;
+        };
+        let serve = async {
+            stop_accepting.run_until_cancelled(async { tokio::join!(from_tasks, from_nodes) }).await;
+            tasks.close();
+            tasks.wait().await;
+        };
+        // The first pass over the tables must precede the first announcement.
+        tokio::select! {
+            biased;
+            _ = self.0.peers.run() => {}
+            () = self.0.limits.report(&self.0.tables) => {}
+            () = serve => {}
+        }
+    }
+
+    async fn accept(&self, listener: TcpListener, spawn: impl Fn(TcpStream, Seat)) {
+        let lobby = Lobby::default();
+        loop {
+            match listener.accept().await {
+                Ok((socket, from)) if tunnel::prepare(&socket).is_ok() => {
+                    spawn(socket, lobby.enter(from.ip()))
+                }
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    self.0.failures.warn(format_args!("cannot accept a connection: {error}"));
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                }
+            }
+        }
+    }
+
+    async fn serve_task(self, client: TcpStream, seat: Seat) {
+        match seat.wait(Box::pin(self.identify(&client))).await {
+            Ok((caller, destination)) => self.forward(client, &caller, destination).await,
+            Err(error) => self.0.denials.warn(format_args!("rejected a local connection: {error}")),
+        }
+    }
+
+    /// Returns the job that has opened a redirected connection, and the address to which it connected.
+    async fn identify(&self, client: &TcpStream) -> io::Result<(JobKey, SocketAddrV4)> {
+        let (from, local) = (client.peer_addr()?, client.local_addr()?);
+        let destination = rustix::net::sockopt::ip_original_dst(client).ok();
+        let destination = destination.filter(|it| IpAddr::V4(*it.ip()) != local.ip());
+        let destination = destination.ok_or_else(|| {
+            io::Error::other(format!("{from} connected to the proxy's port instead of a service"))
+        })?;
+        let alloc = callers::identify(&self.0.tables, client).await;
+        let job = alloc.and_then(|alloc| Some(self.0.tables.allocs.borrow().get(&alloc)?.group.job.clone()));
+        let job = job.ok_or_else(|| io::Error::other(format!("{from} does not belong to a task")))?;
+        Ok((job, destination))
+    }
+
+    /// Connects `client` to a copy, and resets it if that fails.
+    async fn forward(&self, mut client: TcpStream, caller: &JobKey, destination: SocketAddrV4) {
+        let Ok(_permit) = self.0.limits.outgoing.try_acquire(&Owner::Job(caller.clone()), 1) else { return };
+        match Box::pin(self.connect(caller, destination)).await {
+            Ok(upstream) => upstream.relay(&mut client).await,
+            Err(error) => {
+                self.0.failures.warn(format_args!("job `{caller}` cannot connect to {destination}: {error}"));
+            }
+        }
+    }
+
+    async fn serve_node(self, socket: TcpStream, seat: Seat, stop_links: CancellationToken) {
+        let (Some(tls), Ok(from)) = (&self.0.peers.tls, socket.peer_addr()) else { return };
+        let greet = async {
+            let (stream, node) = tls.accept(Wire::accepted(socket)).await?;
+            let mut stream = Box::new(stream);
+            let request: Request = tunnel::read(&mut stream).await?;
+            let Some(admitted) = self.0.peers.admit(node) else {
+                tunnel::write(&mut stream, &Answer::Err(Refusal::UnknownNode)).await?;
+                return Err(io::Error::other(format!("node {node} is not in the catalog")));
+            };
+            Ok((stream, node, request, admitted))
+        };
+        let (mut stream, node, request, (name, reset)) =
+            match seat.wait(Box::pin(within(SETUP_TIMEOUT, greet))).await {
+                Ok(greeted) => greeted,
+                // A node resets the attempts that it no longer needs.
+                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return,
+                Err(error) => {
+                    let error = pki::tls::with_explanation(error);
+                    return self.0.denials.warn(format_args!("rejected a tunnel from {from}: {error}"));
+                }
+            };
+        let (limits, owner) = (&self.0.limits, Owner::Node(name));
+        let serve = async {
+            match request {
+                Request::Link => {
+                    let permit = limits.links.try_acquire(&owner, 1).map_err(|_| Refusal::Busy);
+                    let _permit = answer(&mut stream, permit).await?;
+                    stop_links.run_until_cancelled(self.0.peers.announce(node, &mut stream)).await
+                }
+                Request::Connect(request) => {
+                    let open = async {
+                        let by_node = limits.tunnels.try_acquire(&owner, 1);
+                        let by_job = limits.incoming.try_acquire(&Owner::Job(request.caller.clone()), 1);
+                        let permits = by_node.ok().zip(by_job.ok()).ok_or(Refusal::Busy)?;
+                        Ok((self.connect_locally(&request).await?, permits))
+                    };
+                    let opened = Box::pin(open).await;
+                    let (upstream, _permits) = answer(&mut stream, opened).await?;
+                    upstream.relay(&mut *stream).await;
+                    Some(())
+                }
+            }
+        };
+        reset.run_until_cancelled(serve).await;
+    }
+}
+
+/// Sends the answer to a request. Returns the result if it is a success and the peer can be told so.
+async fn answer<T>(stream: &mut Stream, result: Result<T, Refusal>) -> Option<T> {
+    let answer: Answer = result.as_ref().map(drop).map_err(|refusal| *refusal);
+    within(SETUP_TIMEOUT, tunnel::write(stream, &answer)).await.ok()?;
+    result.ok()
+}

@@ -1,0 +1,127 @@
+//! Opens a connection to a group or a slot, on this node or through the tunnel.
+
+use std::io;
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client_core::names::access::{Connect, Refusal};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use proto::ids::JobKey;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::Proxy;
+use super::destination::Activity;
+use crate::peers::Link;
+use crate::tunnel::{self, Request, Socket, within};
+
+/// An attempt that takes longer continues, but the next copy is tried in parallel.
+const NEXT_ATTEMPT_AFTER: Duration = Duration::from_millis(250);
+const MAX_PARALLEL_ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 16;
+/// A new connection without a candidate waits this long for one, for example during a blue/green promotion.
+const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for all attempts together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// An open connection to a copy. Dropping it resets the connection.
+pub struct Upstream {
+    pub(super) socket: Box<dyn Socket>,
+    pub(super) place: Place,
+}
+
+pub(super) enum Place {
+    Local(Arc<Activity>),
+    /// The reference keeps the link open, so that the node's death is noticed after its copy has left the catalog.
+    Remote {
+        _link: Arc<Link>,
+        reset: CancellationToken,
+    },
+}
+
+impl Upstream {
+    /// Forwards bytes between the copy and `client` until the connection ends or the copy's node dies.
+    pub async fn relay(mut self, client: &mut dyn Socket) {
+        // An error needs no handling, because dropping the sockets reports it to both ends as a reset.
+        match &self.place {
+            Place::Local(activity) => {
+                drop(tunnel::relay(client, &mut *self.socket, || activity.touch()).await)
+            }
+            Place::Remote { reset, .. } => {
+                reset.run_until_cancelled(tunnel::relay(client, &mut *self.socket, || ())).await;
+            }
+        }
+    }
+}
+
+impl Proxy {
+    /// Connects to a copy behind a virtual address, on behalf of `caller`. No byte of the client is sent before one
+    /// attempt has succeeded, so a copy that loses the race sees only an empty connection.
+    ///
+    /// # Errors
+    /// Returns the error of the last attempt, or an error if there is no candidate.
+    pub async fn connect(&self, caller: &JobKey, destination: SocketAddrV4) -> io::Result<Upstream> {
+        within(CONNECT_TIMEOUT, self.try_copies(caller, destination)).await
+    }
+
+    async fn try_copies(&self, caller: &JobKey, destination: SocketAddrV4) -> io::Result<Upstream> {
+        let target = self.0.tables.catalog.borrow().target(*destination.ip()).cloned();
+        let target = target.ok_or_else(|| io::Error::other("no group has this address"))?;
+        let (peers, is_by_slot, port) = (&self.0.peers, target.slot.is_some(), destination.port());
+        let (turn, mut passes) = (peers.next_turn(&target), peers.passes.subscribe());
+        let (mut tried, mut attempts) = (Vec::new(), FuturesUnordered::new());
+        let mut next_at = Instant::now();
+        let (mut error, mut give_up_at) = (io::Error::other("no copy is ready"), next_at + CANDIDATE_TIMEOUT);
+        let mut is_final = false;
+        loop {
+            let has_room = attempts.len() < MAX_PARALLEL_ATTEMPTS && tried.len() < MAX_ATTEMPTS;
+            let mut is_due = has_room && next_at <= Instant::now();
+            if is_due && let Some((copy, link)) = peers.choose(&target, &tried, turn) {
+                tried.push(copy);
+                attempts.push(
+                    self.attempt(
+                        Connect { caller: caller.clone(), alloc: copy.alloc, is_by_slot, port },
+                        link,
+                    ),
+                );
+                (next_at, is_due) = (Instant::now() + NEXT_ATTEMPT_AFTER, false);
+            }
+            if attempts.is_empty() && (is_final || give_up_at <= Instant::now()) {
+                return Err(io::Error::other(format!("{}: {error}", target.group.host_name(target.slot))));
+            }
+            tokio::select! {
+                biased;
+                Some(result) = attempts.next() => match result {
+                    Ok(Ok(upstream)) => return Ok(upstream),
+                    Ok(Err(refusal)) => {
+                        // Another copy would give the same answer, so waiting for one is useless.
+                        is_final = matches!(refusal, Refusal::Denied | Refusal::Closed);
+                        (error, next_at) = (io::Error::other(refusal), Instant::now());
+                        give_up_at = next_at + CANDIDATE_TIMEOUT;
+                    }
+                    Err(failure) => (error, next_at) = (pki::tls::with_explanation(failure), Instant::now()),
+                },
+                () = sleep_until(next_at), if has_room && !is_due => {}
+                _ = passes.changed(), if is_due => {}
+                () = sleep_until(give_up_at), if attempts.is_empty() => {}
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        request: Connect,
+        link: Option<Arc<Link>>,
+    ) -> io::Result<Result<Upstream, Refusal>> {
+        let Some((link, tls)) = link.zip(self.0.peers.tls.as_ref()) else {
+            return Ok(self.connect_locally(&request).await);
+        };
+        let (mut stream, reset) = link.open(tls).await?;
+        let answer =
+            reset.run_until_cancelled(tunnel::request(&mut stream, &Request::Connect(request))).await;
+        let answer = answer.ok_or(io::ErrorKind::HostUnreachable)??;
+        Ok(answer.map(|()| Upstream { socket: stream, place: Place::Remote { _link: link, reset } }))
+    }
+}

@@ -1,0 +1,266 @@
+//! Tests of several proxies over loopback.
+
+mod streams;
+mod testing;
+
+use std::time::Duration;
+
+use client_core::names::access::Refusal;
+use pki::tls::PeerTls;
+use proto::catalog::Change;
+use proto::ids::{AllocId, NodeId};
+use testing::{Cluster, GROUP, PATIENCE, SLOT, assert_echoes, assert_reset, credentials, listen, until};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::limits::{LOBBY_SIZE, Lobby};
+use crate::tunnel::{self, Request};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn copies_of_next(cluster: &Cluster, count: usize) -> Vec<u8> {
+    let mut copies = Vec::new();
+    for _ in 0..count {
+        copies.push(cluster.nodes[0].greeted(GROUP).await.1);
+    }
+    copies.sort_unstable();
+    copies
+}
+
+#[tokio::test]
+async fn connections_take_turns_among_ready_and_eligible_copies() {
+    let mut cluster = Cluster::new(3).await;
+    for (id, node) in [(1, 0), (2, 1), (3, 2)] {
+        cluster.place_echo(id, node).await;
+    }
+    cluster.wait_for_candidates(3).await;
+    assert_eq!(copies_of_next(&cluster, 6).await, [1, 1, 2, 2, 3, 3]);
+    cluster.copies.get_mut(&AllocId(1)).unwrap().is_eligible = false;
+    cluster.publish();
+    cluster.nodes[1].set_ready(2, false);
+    assert_eq!(copies_of_next(&cluster, 3).await, [3, 3, 3]);
+}
+
+#[tokio::test]
+async fn failed_connect_tries_the_next_copy_and_loses_no_byte() {
+    let mut cluster = Cluster::new(3).await;
+    for (id, node) in [(1, 0), (2, 1)] {
+        cluster.place(id, node, ([127, 0, 0, 1], 1).into());
+    }
+    cluster.place_echo(3, 2).await;
+    cluster.wait_for_candidates(3).await;
+    for _ in 0..3 {
+        let mut socket = cluster.nodes[0].open("default", GROUP).await;
+        socket.write_u8(9).await.unwrap();
+        assert_eq!(socket.read_u16().await.unwrap().to_be_bytes(), [3, 9]);
+    }
+}
+
+#[tokio::test]
+async fn connection_without_a_candidate_waits_briefly_and_slot_ignores_health() {
+    let mut cluster = Cluster::new(2).await;
+    cluster.place_echo(1, 1).await;
+    let (caller, host) = (&cluster.nodes[0], &cluster.nodes[1]);
+    until(|| caller.is_live(GROUP)).await;
+    host.set_ready(1, false);
+    assert!(until(|| !caller.is_live(GROUP)).await >= Duration::from_millis(250));
+    assert!(caller.is_live(SLOT));
+    assert_eq!(caller.greeted(SLOT).await.1, 1);
+    assert_reset(&mut caller.open("default", GROUP).await).await;
+    let mut early = caller.open("default", GROUP).await;
+    sleep(Duration::from_millis(200)).await;
+    host.set_ready(1, true);
+    assert_eq!(early.read_u8().await.unwrap(), 1);
+    assert!(caller.is_live(GROUP));
+}
+
+#[tokio::test]
+async fn other_namespace_is_reset_on_the_same_node_and_through_the_tunnel() {
+    for node in [0, 1] {
+        let mut cluster = Cluster::new(2).await;
+        cluster.place_echo(1, node).await;
+        cluster.wait_for_candidates(1).await;
+        let error = cluster.nodes[0].open("staging", GROUP).await.read_u8().await.unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
+        assert!(cluster.nodes[node].tables.problems.borrow().is_empty());
+        cluster.nodes[node].tables.allocs.send_modify(|allocs| {
+            allocs.get_mut(&AllocId(1)).unwrap().access.allow_from.insert("staging".into());
+        });
+        assert_eq!(cluster.nodes[0].open("staging", GROUP).await.read_u8().await.unwrap(), 1);
+    }
+}
+
+#[tokio::test]
+async fn silent_node_is_skipped_at_once_and_then_reset_on_both_sides() {
+    let (mut cluster, (listener, address)) = (Cluster::new(3).await, listen().await);
+    let silence = cluster.interpose(1).await;
+    cluster.place(1, 1, address);
+    cluster.wait_for_candidates(1).await;
+    let mut client = cluster.nodes[0].open("default", GROUP).await;
+    let (mut server, _) = listener.accept().await.unwrap();
+    server.write_u8(1).await.unwrap();
+    client.read_u8().await.unwrap();
+    cluster.place_echo(2, 2).await;
+    cluster.wait_for_candidates(2).await;
+    silence.cancel();
+    let start = Instant::now();
+    assert_eq!(copies_of_next(&cluster, 4).await, [2; 4]);
+    assert!(start.elapsed() < SECOND * 3, "{:?}", start.elapsed());
+    let problems = &cluster.nodes[0].tables.problems;
+    assert_reset(&mut client).await;
+    assert!(start.elapsed() > SECOND * 3);
+    assert_reset(&mut server).await;
+    cluster.wait_for_candidates(1).await;
+    until(|| !problems.borrow().is_empty()).await;
+    let message = problems.borrow()["names.unreachable.n1"].clone();
+    assert!(message.contains("node `n1` at localhost: timed out; open TCP port "), "{message}");
+    cluster.register(1, Some(1), false);
+    until(|| problems.borrow().is_empty()).await;
+    cluster.register(1, Some(cluster.nodes[1].address().port()), true);
+    cluster.wait_for_candidates(2).await;
+}
+
+#[tokio::test]
+async fn connection_to_a_dead_node_is_reset_after_its_copy_has_left_the_catalog() {
+    let mut cluster = Cluster::new(2).await;
+    let silence = cluster.interpose(1).await;
+    cluster.place_echo(1, 1).await;
+    cluster.wait_for_candidates(1).await;
+    let (mut socket, _) = cluster.nodes[0].greeted(GROUP).await;
+    cluster.copies.clear();
+    cluster.publish();
+    until(|| !cluster.nodes[0].is_live(GROUP)).await;
+    assert_echoes(&mut socket).await;
+    silence.cancel();
+    assert_reset(&mut socket).await;
+    until(|| cluster.nodes[1].proxy.0.limits.links.used() == 0).await;
+}
+
+#[tokio::test]
+async fn upgrade_fails_no_connection_and_the_old_process_ends_with_its_last_one() {
+    let mut cluster = Cluster::new(2).await;
+    cluster.place_echo(1, 1).await;
+    cluster.wait_for_candidates(1).await;
+    let (caller, old) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let (mut socket, _) = caller.greeted(GROUP).await;
+    until(|| caller.is_live(GROUP)).await;
+    let live = caller.proxy.live();
+    old.stop.cancel();
+    sleep(Duration::from_millis(300)).await;
+    let new = old.successor().await;
+    let start = Instant::now();
+    while start.elapsed() < SECOND * 7 {
+        assert_eq!(caller.greeted(GROUP).await.1, 1);
+        sleep(Duration::from_millis(100)).await;
+    }
+    assert_echoes(&mut socket).await;
+    assert!(!live.has_changed().unwrap() && !old.serving.is_finished());
+    drop(socket);
+    until(|| old.serving.is_finished()).await;
+    let new_caller = caller.successor().await;
+    new_caller.proxy.settled().await;
+    assert!(new_caller.is_live(GROUP));
+    new.set_ready(1, false);
+    until(|| !caller.is_live(GROUP)).await;
+}
+
+#[tokio::test]
+async fn node_that_leaves_the_catalog_loses_its_connections() {
+    // Only the other side learns of the removal, as when the removed node is hostile.
+    for (removed, informed) in [(0, 1), (1, 0)] {
+        let mut cluster = Cluster::new(2).await;
+        cluster.place_echo(1, 1).await;
+        cluster.wait_for_candidates(1).await;
+        let (mut socket, _) = cluster.nodes[0].greeted(GROUP).await;
+        cluster.nodes[informed].tables.change_catalog(vec![Change::Node(NodeId(removed), None)]);
+        timeout(SECOND * 3, assert_reset(&mut socket)).await.unwrap();
+        assert!(cluster.nodes[0].open("default", GROUP).await.read_u8().await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn hostile_peers_are_rejected_and_disturb_nobody() {
+    let mut cluster = Cluster::new(2).await;
+    cluster.place_echo(1, 1).await;
+    let address = cluster.nodes[1].address();
+    let mut silent = TcpStream::connect(address).await.unwrap();
+    let mut garbage = TcpStream::connect(address).await.unwrap();
+    garbage.write_all(&[0xff; 100]).await.unwrap();
+    assert_reset(&mut garbage).await;
+    let open = async |id| {
+        tunnel::open(&PeerTls::new(credentials(&cluster.ca, id)), NodeId(1), address).await.unwrap()
+    };
+    assert_eq!(
+        tunnel::request(&mut *open(9).await, &Request::Link).await.unwrap(),
+        Err(Refusal::UnknownNode)
+    );
+    let mut member = open(0).await;
+    member.write_all(&[0xff; 100]).await.unwrap();
+    assert!(member.read_u8().await.is_err());
+    cluster.wait_for_candidates(1).await;
+    assert_eq!(cluster.nodes[0].greeted(GROUP).await.1, 1);
+    assert_reset(&mut silent).await;
+}
+
+#[tokio::test]
+async fn direct_connection_to_the_proxy_port_is_rejected() {
+    let (cluster, (listener, address)) = (Cluster::new(1).await, listen().await);
+    let _client = TcpStream::connect(address).await.unwrap();
+    let error = cluster.nodes[0].proxy.identify(&listener.accept().await.unwrap().0).await.unwrap_err();
+    assert!(error.to_string().contains("the proxy's port"), "{error}");
+}
+
+#[tokio::test]
+async fn full_lobby_evicts_the_oldest_connection_of_the_busiest_address() {
+    let lobby = Lobby::default();
+    let quiet = lobby.enter([10, 0, 0, 1].into());
+    let mut flood: Vec<_> = (0..LOBBY_SIZE).map(|_| lobby.enter([10, 0, 0, 2].into())).collect();
+    for (seat, is_evicted) in [(quiet, false), (flood.remove(0), true), (flood.remove(0), false)] {
+        let wait = seat.wait(std::future::pending::<std::io::Result<()>>());
+        assert_eq!(timeout(Duration::ZERO, wait).await.is_ok(), is_evicted);
+    }
+}
+
+#[tokio::test]
+async fn job_at_its_limit_leaves_room_for_another_job_and_is_reported() {
+    let mut cluster = Cluster::new(2).await;
+    cluster.place_echo(1, 1).await;
+    cluster.wait_for_candidates(1).await;
+    let (caller, host) = (&cluster.nodes[0], &cluster.nodes[1]);
+    for (pool, node) in [(&caller.proxy.0.limits.outgoing, caller), (&host.proxy.0.limits.incoming, host)] {
+        let hold = |job| {
+            pool.try_acquire(&pool::Owner::Job(proto::ids::JobKey::new("default", job)), pool.capacity() / 2)
+        };
+        let other = hold("other").unwrap();
+        assert_eq!(caller.greeted(GROUP).await.1, 1);
+        drop(other);
+        until(|| pool.used() == 0).await;
+        let _own = hold("web").unwrap();
+        assert!(caller.open("default", GROUP).await.read_u8().await.is_err());
+        until(|| node.tables.problems.borrow().values().any(|message| message.contains("job `web` uses")))
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn drain_waits_for_open_connections_unless_the_only_copy_is_idle() {
+    let mut cluster = Cluster::new(2).await;
+    cluster.place_echo(1, 1).await;
+    cluster.wait_for_candidates(1).await;
+    let host = cluster.nodes[1].proxy.clone();
+    let is_drained = async |limit| timeout(limit, host.drain(AllocId(1))).await.is_ok();
+    assert!(!is_drained(SECOND / 10).await, "a ready copy can still get connections");
+    let (mut socket, _) = cluster.nodes[0].greeted(GROUP).await;
+    cluster.nodes[1].set_ready(1, false);
+    for _ in 0..8 {
+        assert_echoes(&mut socket).await;
+        assert!(!is_drained(SECOND / 5).await);
+    }
+    assert!(is_drained(PATIENCE).await);
+    cluster.place_echo(2, 0).await;
+    until(|| cluster.nodes[1].is_live(GROUP)).await;
+    assert!(!is_drained(SECOND).await);
+    drop(socket);
+    assert!(is_drained(PATIENCE).await);
+}
