@@ -6,7 +6,7 @@ use proto::ids::{AllocId, ClusterEpoch, NodeId, ServerId};
 use proto::model::{NodeIdentity, Resources};
 use proto::time::Timestamp;
 use server_core::controllers::{AllocHealthController, Controller, GcController};
-use server_core::state::{Applied, Changes, Command, Kind, State};
+use server_core::state::{Applied, Changes, Command, Kind, Setting, SettingChange, SettingValue, State};
 use support::rng::Rng;
 
 use crate::leader::Leader;
@@ -90,6 +90,9 @@ impl Fleet {
             boot_nonce: 1,
             cluster_epoch: INCARNATION,
         });
+        // The slots of the largest fleet need more addresses than the default range has.
+        let value = SettingValue::Network("10.128.0.0/12".parse().expect("a network"));
+        fleet.apply(Kind::SetSettings(vec![SettingChange { setting: Setting::ServiceRange, value }]));
         for number in 0..size.nodes {
             fleet.apply(Kind::RegisterNode { identity: machine(number), reported: vec![], seen: None });
         }

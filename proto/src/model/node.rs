@@ -45,6 +45,16 @@ impl NodeIdentity {
     pub const EXECUTOR: &'static str = "executor";
     /// The attribute that an agent sets when its host begins to shut down or reboot.
     pub const SHUTTING_DOWN: &'static str = "shutting_down";
+    /// The attribute that lists the IPv4 networks to which the host has a route, separated by commas.
+    pub const ROUTES: &'static str = "routes";
+    /// The attribute that holds the tunnel port if service names work on the node. It is 0 in a cluster without TLS.
+    pub const NAMES_PORT: &'static str = "names.port";
+
+    /// See [`Self::NAMES_PORT`].
+    #[must_use]
+    pub fn tunnel_port(&self) -> Option<u16> {
+        self.attributes.get(Self::NAMES_PORT)?.parse().ok()
+    }
 
     #[must_use]
     pub fn is_shutting_down(&self) -> bool {

@@ -22,6 +22,9 @@ Examples:
 Settings that you do not name are unchanged. Agents pick up a new heartbeat or
 node_timeout with their next heartbeat.";
 
+const RANGE_NOTE: &str = "addresses within the new range are kept, and all others are replaced; \
+restart the jobs that have cached a replaced address";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -122,8 +125,11 @@ fn set(settings: &[(String, String)], global: &Global) -> Result<Exit, Failure> 
         }
     }
     let result = api_client::send(global, &SetSettings { settings: values })?;
-    let lines: Vec<String> =
+    let mut lines: Vec<String> =
         settings.iter().map(|(name, value)| change_message(name, value, result.changed)).collect();
+    if result.changed && settings.iter().any(|(name, _)| name == "service_range") {
+        lines.push(RANGE_NOTE.to_owned());
+    }
     write_result::show(&mut Out::new(global), &result, None, &lines.join("\n"))
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use nix::sys::utsname::uname;
-use proto::model::Resources;
+use proto::model::{NodeIdentity, Resources};
 
 /// The detected properties of the host. Unreadable values are left empty, so an agent without `/proc` can
 /// still run tasks.
@@ -19,8 +19,8 @@ pub struct Fingerprint {
     pub boot_id: String,
     /// The total CPU and memory.
     pub capacity: Resources,
-    /// Attributes for constraints: `os`, `arch`, `kernel`, `hostname`, `cpu_count`, `memory_bytes` and
-    /// `distribution`.
+    /// Attributes for constraints: `os`, `arch`, `kernel`, `hostname`, `cpu_count`, `memory_bytes`,
+    /// `distribution` and `routes`.
     pub attributes: BTreeMap<String, String>,
 }
 
@@ -44,6 +44,7 @@ pub fn read() -> Fingerprint {
         ("cpu_count", cores.to_string()),
         ("memory_bytes", memory_bytes.to_string()),
         ("distribution", distribution(&text("/etc/os-release"))),
+        (NodeIdentity::ROUTES, networks::routes(&procfs::net::route().unwrap_or_default())),
     ];
     Fingerprint {
         host_name,

@@ -1,8 +1,13 @@
 //! Resolves an interface name, a network or an address to one of the node's addresses.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use nix::ifaddrs::getifaddrs;
+use procfs::net::RouteEntry;
+
+/// The maximum number of routes in the node's attribute.
+const ROUTES_MAX: usize = 32;
 
 /// Resolves `text` to an address. A literal address is returned as is. An interface name (`eth0`) or network
 /// (`10.0.0.0/8`) selects the host's first matching address.
@@ -30,6 +35,14 @@ pub fn address(text: &str) -> Result<IpAddr, String> {
 #[must_use]
 pub fn is_local(address: IpAddr) -> bool {
     local_addresses().iter().any(|(_, local)| *local == address)
+}
+
+/// Lists the largest routed networks, separated by commas. It omits loopback routes, and those that act as a default route.
+pub(super) fn routes(table: &[RouteEntry]) -> String {
+    let external = table.iter().filter(|route| route.iface != "lo");
+    let networks: BTreeSet<_> = external.map(|it| (it.mask.to_bits().count_ones(), it.destination)).collect();
+    let specific = networks.into_iter().filter(|(bits, _)| *bits >= 8).take(ROUTES_MAX);
+    specific.map(|(bits, network)| format!("{network}/{bits}")).collect::<Vec<_>>().join(",")
 }
 
 /// Returns the addresses of all interfaces except IPv6 link-local ones. IPv4 comes first, because every
@@ -76,6 +89,20 @@ mod tests {
         assert_eq!(address("10.9.8.7"), "10.9.8.7".parse().map_err(|_| String::new()));
         let none = address("nosuch0").expect_err("the interface does not exist");
         assert!(none.contains("lo (127.0.0.1)"), "{none}");
+    }
+
+    #[test]
+    #[cfg(target_endian = "little")]
+    fn routes_omit_default_and_loopback_routes() {
+        let table = "header\n\
+            eth0 00000000 0101A8C0 0003 0 0 0 00000000 0 0 0\n\
+            eth0 0001A8C0 00000000 0001 0 0 0 00FFFFFF 0 0 0\n\
+            tun0 00000080 00000000 0001 0 0 0 00000080 0 0 0\n\
+            lo 000012C6 00000000 0001 0 0 0 0000FFFF 0 0 0\n\
+            docker0 000011AC 00000000 0001 0 0 0 0000FFFF 0 0 0\n";
+        let table: procfs::net::RouteEntries =
+            procfs::FromRead::from_read(table.as_bytes()).expect("a table");
+        assert_eq!(routes(&table.0), "172.17.0.0/16,192.168.1.0/24");
     }
 
     #[test]

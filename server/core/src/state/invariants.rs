@@ -62,6 +62,7 @@ impl State {
             "the schedule index is inconsistent".to_owned()
         });
         self.check_secrets(&mut violations);
+        violations.extend(self.check_addresses());
         let current = || self.tokens.values().filter(|token| !token.is_replaced);
         let names: BTreeSet<_> = current().map(|token| &token.spec.name).collect();
         ensure(&mut violations, names.len() == current().count(), || {

@@ -1,6 +1,7 @@
 //! The replicated state. [`State::apply`] is the only way to change it, and a clone is a constant-time
 //! snapshot.
 
+mod addresses;
 pub mod admission;
 mod alerts;
 mod apply;
@@ -51,6 +52,7 @@ mod unknown;
 pub mod uptime;
 mod volume_bindings;
 
+pub use addresses::Addresses;
 pub use alerts::{AlertChange, Alerts, Outbox};
 pub use alerts::{MESSAGES_PER_CHANNEL, RATE_LIMIT_MESSAGES};
 pub use apply::MAX_MONITORED_PER_NODE;
@@ -184,6 +186,8 @@ pub struct State {
     /// The UIDs of all jobs, and of a bounded number of purged ones.
     #[serde(with = "rows")]
     pub job_uids: JobUids,
+    /// The virtual addresses of groups and slots.
+    pub addresses: Addresses,
     /// The jobs that have a system group. They are reevaluated whenever a node becomes schedulable.
     #[serde(skip)]
     pub system_jobs: imbl::OrdSet<JobKey>,
@@ -278,6 +282,7 @@ impl Default for State {
             tokens: imbl::OrdMap::default(),
             jobs: Jobs::default(),
             job_uids: JobUids::default(),
+            addresses: Addresses::default(),
             system_jobs: imbl::OrdSet::default(),
             colocated_jobs: imbl::OrdSet::default(),
             dependents: Dependents::default(),

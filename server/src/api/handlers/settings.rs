@@ -60,7 +60,8 @@ fn view(setting: Setting, settings: &Settings) -> SettingView {
             SettingValue::Count(_)
             | SettingValue::Switch(_)
             | SettingValue::Strategy(_)
-            | SettingValue::Url(_) => None,
+            | SettingValue::Url(_)
+            | SettingValue::Network(_) => None,
         },
         default: setting.get(&Settings::default()).to_string(),
         allowed: setting.rule(),
@@ -111,6 +112,9 @@ fn parse_value(setting: Setting, text: &str) -> Result<SettingValue, Error> {
                 .ok_or_else(|| format!("`{}` is unknown", escape_for_message(text)))
         }
         SettingRange::Url => SettingValue::parse_url(text).map_err(str::to_owned),
+        SettingRange::Network => text.parse().map(SettingValue::Network).map_err(|_| {
+            format!("`{}` is not an IPv4 network such as 10.77.0.0/16", escape_for_message(text))
+        }),
     };
     parsed.map_err(|reason| {
         let message = format!("{}: {reason}", setting.name());
@@ -170,6 +174,7 @@ mod tests {
         assert_eq!(refusal(&[("preemption", "yes")]).1, "preemption: `yes` is neither true nor false");
         assert_eq!(refusal(&[("placement", "binpack")]).2, "expected spread or pack, or `default`");
         assert!(refusal(&[("public_url", "http://a/ui")]).1.contains("cannot have a path"));
+        assert!(refusal(&[("service_range", "fd00::/64")]).1.contains("is not an IPv4 network"));
         assert_eq!(refusal(&[]).2, LIST_HINT);
     }
 }

@@ -135,7 +135,7 @@ impl State {
             cluster_epoch: _, previous_cluster_epoch: _, ancestor_epochs: _, stable_id: _, revision: _,
             moved_back: _, next_id: _, now: _, clock_offset_ms: _, cluster_version: _, leader_epoch: _, last_plan_seq: _,
             settings: _, authority: _, revoked: _, operator_token: _, system_jobs: _, dependents: _, events: _,
-            colocated_jobs: _, tokens, job_uids: _, audit: _, clock_steps: _, due_schedules: _,
+            colocated_jobs: _, tokens, job_uids: _, addresses: _, audit: _, clock_steps: _, due_schedules: _,
         } = self;
         visit(Record, clock_jumped_at);
         restored.iter_mut().for_each(|restored| visit(Timer, &mut restored.at));

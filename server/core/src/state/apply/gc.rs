@@ -21,6 +21,7 @@ impl State {
                 self.purge_if_stopped(&job, changes);
             }
         }
+        self.release_removed_jobs();
         Outcome::Done
     }
 
@@ -43,6 +44,7 @@ impl State {
             self.remove_alloc(id, changes);
         }
         self.jobs.remove(key);
+        self.addresses.release(key);
         self.sync_job_indexes(key);
         self.unmute_job(key);
         let mut text = format!("job `{key}` and its history were removed");

@@ -107,9 +107,9 @@ impl State {
         if same && !record.stopped {
             return self.job_written(&record.key, false);
         }
-        if let Some(rejection) =
-            self.reject_change_of_runs(record, &job).or_else(|| self.reject_if_spread(record, &job))
-        {
+        let rejection =
+            self.reject_change_of_runs(record, &job).or_else(|| self.reject_if_spread(record, &job));
+        if let Some(rejection) = rejection.or_else(|| self.reject_if_out_of_addresses(&job)) {
             return Outcome::Rejected(rejection);
         }
         let mut record = record;
@@ -141,6 +141,10 @@ impl State {
     }
 
     fn create_job(&mut self, job: Job, actor: String, message: String, changes: &mut Changes) -> Outcome {
+        if let Some(rejection) = self.reject_if_out_of_addresses(&job) {
+            return Outcome::Rejected(rejection);
+        }
+        self.assign_addresses(&job);
         let key = job.key.clone();
         let first = self.new_version(None, job, actor, message);
         let record = JobRecord {
@@ -198,6 +202,7 @@ impl State {
         let next = next.map(|(next, origin)| {
             Arc::new(VersionRecord { deployment: self.begin_deployment(before, &next, origin), ..next })
         });
+        self.assign_addresses(&next.as_ref().unwrap_or(previous).job);
         self.transition(&key, if next.is_some() { Transition::Supersede } else { Transition::Start });
         self.fail_rebalance(&key, "the job has a new version", changes);
         let (at, history_limit) = (self.current_revision(), self.settings.job_history_limit);

@@ -1,6 +1,7 @@
 //! Applies commands. The result is deterministic, and a rejected command changes only the revision, the
 //! time and the audit log.
 
+mod addresses;
 mod alerts;
 mod audit;
 mod capacity;

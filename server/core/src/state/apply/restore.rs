@@ -149,6 +149,7 @@ impl State {
     fn restored_from(&self, from: Self, cluster_epoch: ClusterEpoch) -> Self {
         let is_replacement = self.jobs.is_empty() && !self.shares_lineage(&from);
         let mut state = from;
+        self.carry_addresses(&mut state, cluster_epoch);
         state.audit = self.audit_after_restore(&state);
         let revision = self.revision.max(state.revision.next());
         let epochs = state.ancestor_epochs.iter().chain(&state.cluster_epoch);

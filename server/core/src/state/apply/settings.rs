@@ -7,13 +7,13 @@ use crate::state::events::EventDraft;
 use crate::state::{Changes, Outcome, Setting, SettingChange, Settings, State};
 
 impl State {
-    /// Replaces all settings.
+    /// Replaces all settings except `service_range`, whose change can be refused.
     pub(super) fn put_settings(&mut self, settings: Settings, changes: &mut Changes) -> Outcome {
         if settings.lost_run_timeout != self.settings.lost_run_timeout {
             let affected = self.jobs.iter().filter(|(_, job)| job.runs.unreachable().next().is_some());
             changes.jobs.extend(affected.map(|(key, _)| key.clone()));
         }
-        self.settings = settings;
+        self.settings = Settings { service_range: self.settings.service_range, ..settings };
         // Loading a snapshot trims events to the new limit. Trim them now so that all servers have the same
         // state.
         self.trim_events(self.settings.events_per_subject);
@@ -32,6 +32,10 @@ impl State {
             Err(rejection) => return Outcome::Rejected(rejection),
         };
         let before = self.settings.clone();
+        let replaced = match self.set_service_range(after.service_range) {
+            Ok(replaced) => replaced,
+            Err(rejection) => return Outcome::Rejected(rejection),
+        };
         self.put_settings(after, changes);
         if before.preemption != self.settings.preemption {
             // Blocked jobs may now be placed by preemption.
@@ -40,7 +44,11 @@ impl State {
         for setting in Setting::ALL {
             let (old, new) = (setting.get(&before), setting.get(&self.settings));
             if old != new {
-                let text = format!("setting {} was changed from {old} to {new} by {actor}", setting.name());
+                let mut text =
+                    format!("setting {} was changed from {old} to {new} by {actor}", setting.name());
+                if setting == Setting::ServiceRange && replaced > 0 {
+                    text.push_str(&format!("; {replaced} addresses have changed"));
+                }
                 self.record(changes, EventDraft::info(EventKind::SettingChanged, Subject::default(), text));
             }
         }

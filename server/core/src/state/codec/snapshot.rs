@@ -8,6 +8,7 @@ use proto::encoding;
 use proto::ids::{AllocId, JobKey};
 
 use super::{RecordError, check_version};
+use crate::state::addresses::is_valid_range;
 use crate::state::{MAX_CLUSTER_VERSION, State};
 
 /// Writes a snapshot of `state` in many small writes.
@@ -33,6 +34,10 @@ pub(super) fn read_snapshot_up_to(from: &mut dyn Read, supported: u32) -> Result
     let cluster_version = encoding::read(&mut *from)?;
     check_version(cluster_version, supported)?;
     let mut state = State { cluster_version, ..encoding::read(from)? };
+    let range = state.settings.service_range;
+    if !is_valid_range(range) || !state.addresses.reindex(range) {
+        return Err(RecordError::Inconsistent("the virtual addresses or their range are invalid"));
+    }
     let jobs: Vec<JobKey> = state.jobs.iter().map(|(key, _)| key.clone()).collect();
     for key in jobs {
         index_job(&mut state, &key).map_err(RecordError::Inconsistent)?;

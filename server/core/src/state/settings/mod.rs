@@ -1,9 +1,13 @@
 //! The cluster settings, with their ranges and the constraints between them.
 
-use core::net::Ipv6Addr;
-use std::fmt;
+mod values;
+
+pub use values::{SettingRange, SettingValue};
+
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
+use proto::catalog::DEFAULT_RANGE;
 use proto::encoding::millis;
 use proto::error::Kind as ErrorKind;
 use proto::units::show_duration;
@@ -40,10 +44,6 @@ const ALLOC_GC_THRESHOLD: (Duration, Duration) =
     (Duration::from_secs(60), Duration::from_secs(30 * 24 * 3600));
 /// Upper limit for the versions retained per job.
 const JOB_HISTORY_MAX: u64 = 100;
-/// The text for an empty URL.
-const NO_URL: &str = "none";
-/// Maximum length of a host name (RFC 1035).
-const HOST_BYTES_MAX: usize = 253;
 
 /// The cluster-wide settings. They are changed by replicated commands, so all servers agree on them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +86,8 @@ pub struct Settings {
     /// The address at which browsers reach the web UI, or an empty string. It has the form of an `Origin`
     /// header: `https://host[:port]` in lowercase, without the scheme's default port or a trailing slash.
     pub public_url: String,
+    /// The network from which groups and slots get their virtual addresses.
+    pub service_range: Ipv4Net,
 }
 
 impl Default for Settings {
@@ -105,6 +107,7 @@ impl Default for Settings {
             maintenance_timeout: Duration::from_secs(30 * 60),
             dead_server_timeout: DEAD_SERVER_TIMEOUT,
             public_url: String::new(),
+            service_range: DEFAULT_RANGE,
         }
     }
 }
@@ -147,18 +150,7 @@ pub enum Setting {
     MaintenanceTimeout,
     DeadServerTimeout,
     PublicUrl,
-}
-
-/// The value of a setting.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SettingValue {
-    /// A duration with millisecond precision.
-    Time(#[serde(with = "millis")] Duration),
-    Count(u64),
-    Switch(bool),
-    Strategy(Strategy),
-    /// A result of [`SettingValue::parse_url`], or an empty string.
-    Url(String),
+    ServiceRange,
 }
 
 /// A new value for one setting.
@@ -168,19 +160,9 @@ pub struct SettingChange {
     pub value: SettingValue,
 }
 
-/// The inclusive range of valid values for one setting.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SettingRange {
-    Time(Duration, Duration),
-    Count(u64, u64),
-    Switch,
-    Strategy,
-    Url,
-}
-
 impl Setting {
     /// All settings, in documentation order.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Heartbeat,
         Self::NodeTimeout,
         Self::EventsPerSubject,
@@ -195,6 +177,7 @@ impl Setting {
         Self::MaintenanceTimeout,
         Self::DeadServerTimeout,
         Self::PublicUrl,
+        Self::ServiceRange,
     ];
 
     /// Returns the setting with this name.
@@ -221,6 +204,7 @@ impl Setting {
             Self::MaintenanceTimeout => "maintenance_timeout",
             Self::DeadServerTimeout => "dead_server_timeout",
             Self::PublicUrl => "public_url",
+            Self::ServiceRange => "service_range",
         }
     }
 
@@ -256,6 +240,7 @@ impl Setting {
                 "time after which an unreachable server is removed, if all other servers are up and at least three are voters"
             }
             Self::PublicUrl => "address at which browsers reach the web UI; notifications link to it",
+            Self::ServiceRange => "network from which service names get their virtual addresses",
         }
     }
 
@@ -277,6 +262,7 @@ impl Setting {
             Self::MaintenanceTimeout => SettingRange::Time(MAINTENANCE_TIMEOUT.0, MAINTENANCE_TIMEOUT.1),
             Self::DeadServerTimeout => SettingRange::Time(DEAD_SERVER_TIMEOUTS.0, DEAD_SERVER_TIMEOUTS.1),
             Self::PublicUrl => SettingRange::Url,
+            Self::ServiceRange => SettingRange::Network,
         }
     }
 
@@ -309,6 +295,7 @@ impl Setting {
             Self::MaintenanceTimeout => SettingValue::Time(settings.maintenance_timeout),
             Self::DeadServerTimeout => SettingValue::Time(settings.dead_server_timeout),
             Self::PublicUrl => SettingValue::Url(settings.public_url.clone()),
+            Self::ServiceRange => SettingValue::Network(settings.service_range),
         }
     }
 
@@ -354,6 +341,9 @@ impl Setting {
                 Settings { dead_server_timeout, ..settings }
             }
             (Self::PublicUrl, SettingValue::Url(public_url)) => Settings { public_url, ..settings },
+            (Self::ServiceRange, SettingValue::Network(service_range)) => {
+                Settings { service_range, ..settings }
+            }
             _ => return Err(reject()),
         })
     }
@@ -404,86 +394,6 @@ impl Settings {
         let (beat, timeout) = (shown(suggested_beat), shown(suggested_timeout));
         Rejection::new(ErrorKind::Invalid, message)
             .hint(format!("set both, for example: heartbeat={beat} node_timeout={timeout}"))
-    }
-}
-
-impl SettingRange {
-    fn contains(self, value: &SettingValue) -> bool {
-        match (self, value) {
-            (Self::Time(min, max), SettingValue::Time(time)) => (min..=max).contains(time),
-            (Self::Count(min, max), SettingValue::Count(count)) => (min..=max).contains(count),
-            (Self::Switch, SettingValue::Switch(_)) | (Self::Strategy, SettingValue::Strategy(_)) => true,
-            (Self::Url, SettingValue::Url(url)) => {
-                url.is_empty() || SettingValue::parse_url(url).as_ref() == Ok(value)
-            }
-            _ => false,
-        }
-    }
-}
-
-impl SettingValue {
-    /// Parses `none`, or a URL without a path, and converts it to the form of [`Settings::public_url`].
-    ///
-    /// # Errors
-    /// Returns the reason, which does not repeat the text because it may contain a password.
-    pub fn parse_url(text: &str) -> Result<Self, &'static str> {
-        if text == NO_URL {
-            return Ok(Self::Url(String::new()));
-        }
-        let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
-        let (scheme, authority, default_port) = match text.split_once("://") {
-            Some(("http", authority)) => ("http", authority, 80),
-            Some(("https", authority)) => ("https", authority, 443),
-            _ => return Err("the URL must start with http:// or https://"),
-        };
-        if authority.contains('@') {
-            return Err("the URL cannot have a user name or a password, because notifications show it");
-        }
-        if authority.contains(['/', '?', '#']) {
-            return Err("the URL cannot have a path or a query, because the web UI is always at /ui");
-        }
-        let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
-            Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port != 0)),
-            None => (authority, Some(default_port)),
-        };
-        let is_name = (1..=HOST_BYTES_MAX).contains(&host.len())
-            && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-        let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')?.parse::<Ipv6Addr>().ok());
-        let host = match ipv6 {
-            Some(address) => format!("[{address}]"),
-            None if is_name => host.to_owned(),
-            None => return Err("the URL's host is neither an ASCII host name nor an IP address"),
-        };
-        match port {
-            Some(port) if port == default_port => Ok(Self::Url(format!("{scheme}://{host}"))),
-            Some(port) => Ok(Self::Url(format!("{scheme}://{host}:{port}"))),
-            None => Err("the URL's port must be a number from 1 to 65535"),
-        }
-    }
-}
-
-impl fmt::Display for SettingRange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Time(min, max) => write!(f, "{} to {}", show_duration(*min), show_duration(*max)),
-            Self::Count(min, max) => write!(f, "{min} to {max}"),
-            Self::Switch => f.write_str("true or false"),
-            Self::Strategy => f.write_str("spread or pack"),
-            Self::Url => f.write_str("http://HOST[:PORT] or https://HOST[:PORT]"),
-        }
-    }
-}
-
-impl fmt::Display for SettingValue {
-    /// Formats the value in the syntax that `set` accepts.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Time(time) => f.write_str(&show_duration(*time)),
-            Self::Count(count) => write!(f, "{count}"),
-            Self::Switch(on) => write!(f, "{on}"),
-            Self::Strategy(strategy) => f.write_str(strategy.name()),
-            Self::Url(url) => f.write_str(if url.is_empty() { NO_URL } else { url }),
-        }
     }
 }
 

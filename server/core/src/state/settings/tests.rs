@@ -50,6 +50,13 @@ fn range_limits_are_inclusive_and_named_in_errors() {
                 (Strategy::ALL.map(SettingValue::Strategy), [0, 1].map(SettingValue::Count))
             }
             SettingRange::Url => (["", "https://a.example"].map(url), ["a.example", "http://a/"].map(url)),
+            SettingRange::Network => {
+                let network = |text: &str| SettingValue::Network(text.parse().unwrap());
+                (
+                    ["10.16.0.0/12", "192.168.7.16/28"].map(network),
+                    ["10.0.0.0/11", "10.0.0.0/29"].map(network),
+                )
+            }
         };
         for value in ends {
             // Adjust the related setting, so that only the range is tested.
@@ -100,7 +107,23 @@ fn defaults_and_ranges_are_formatted_for_users() {
         Setting::ALL.iter().map(|setting| setting.get(&Settings::default()).to_string()).collect();
     assert_eq!(
         shown,
-        ["1s", "4s", "200", "100", "1d", "10", "spread", "false", "34", "1m", "10m", "30m", "3d", "none"]
+        [
+            "1s",
+            "4s",
+            "200",
+            "100",
+            "1d",
+            "10",
+            "spread",
+            "false",
+            "34",
+            "1m",
+            "10m",
+            "30m",
+            "3d",
+            "none",
+            "198.18.0.0/16"
+        ]
     );
     let rules: Vec<String> = Setting::ALL.iter().map(|setting| setting.rule()).collect();
     assert_eq!(
@@ -119,7 +142,8 @@ fn defaults_and_ranges_are_formatted_for_users() {
             "1s to 30d",
             "1s to 365d",
             "1m to 365d",
-            "http://HOST[:PORT] or https://HOST[:PORT]"
+            "http://HOST[:PORT] or https://HOST[:PORT]",
+            crate::state::addresses::RANGE_RULE
         ]
     );
 }

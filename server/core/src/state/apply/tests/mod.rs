@@ -1,5 +1,6 @@
 //! Tests of `apply`. Each builds its state from commands.
 
+mod addresses;
 mod checks;
 mod images;
 mod jobs;

@@ -16,7 +16,7 @@ fn saved() -> (World, Vec<u8>) {
     (world, bytes)
 }
 
-fn backup_of(state: &State) -> Vec<u8> {
+pub(super) fn backup_of(state: &State) -> Vec<u8> {
     backup::write(state, &Meta::new(state, Timestamp(7)), Vec::new()).unwrap()
 }
 
@@ -27,7 +27,7 @@ fn bytes_of(state: &State) -> Vec<u8> {
 }
 
 /// Returns an empty cluster with a different cluster epoch.
-fn empty() -> World {
+pub(super) fn empty() -> World {
     let mut world = World::new(0);
     world.state.cluster_epoch = Some(ClusterEpoch(77));
     world
@@ -56,7 +56,7 @@ fn restore_as(world: &mut World, upload: u64, file: &[u8], epoch: u64, force: bo
     })
 }
 
-fn restore(world: &mut World, file: &[u8], epoch: u64) -> Applied {
+pub(super) fn restore(world: &mut World, file: &[u8], epoch: u64) -> Applied {
     stage(world, epoch, file);
     restore_as(world, epoch, file, epoch, false)
 }
@@ -65,7 +65,7 @@ fn is_written(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Written { changed: true, .. })
 }
 
-fn rejection(outcome: Outcome) -> (ErrorKind, String) {
+pub(super) fn rejection(outcome: Outcome) -> (ErrorKind, String) {
     match outcome {
         Outcome::Rejected(rejection) => (rejection.kind, rejection.message),
         other => panic!("{other:?}"),

@@ -315,6 +315,7 @@ fn settings() -> impl Strategy<Value = Settings> {
                 maintenance_timeout: timeout,
                 dead_server_timeout: timeout,
                 public_url: format!("https://example.com:{mass_loss_threshold}"),
+                service_range: ipnet::Ipv4Net::new_assert(kept.0.into(), 16),
             }
         },
     )
@@ -327,6 +328,8 @@ fn setting_change() -> impl Strategy<Value = SettingChange> {
         any::<bool>().prop_map(SettingValue::Switch),
         proptest::sample::select(crate::state::Strategy::ALL.as_slice()).prop_map(SettingValue::Strategy),
         any::<String>().prop_map(SettingValue::Url),
+        (any::<u32>(), 0..=32u8)
+            .prop_map(|(bits, len)| SettingValue::Network(ipnet::Ipv4Net::new_assert(bits.into(), len))),
     ];
     let setting = proptest::sample::select(Setting::ALL.as_slice());
     (setting, value).prop_map(|(setting, value)| SettingChange { setting, value })
