@@ -1,6 +1,6 @@
 //! The operations on jobs, deployments, runs, allocations and volumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,8 @@ operations! {
             /// A comment that is stored with the version.
             #[serde(default)] message: String,
             #[serde(default)] images: ImageUpdate,
+            /// The namespaces of the jobs that are submitted together. `allow_from` may name them before they exist.
+            #[serde(default)] namespaces: BTreeSet<String>,
         }
     }
 
@@ -67,7 +69,12 @@ operations! {
 
     /// Show what submitting a parsed job would change
     PlanJob -> Plan, Needs(Submit), LeaderRead {
-        body { job: EncodedJob, #[serde(default)] images: ImageUpdate }
+        body {
+            job: EncodedJob,
+            #[serde(default)] images: ImageUpdate,
+            /// See [`PutJob::namespaces`].
+            #[serde(default)] namespaces: BTreeSet<String>,
+        }
     }
 
     /// Show what submitting a job file would change

@@ -72,6 +72,7 @@ pub(crate) fn put_request(job: Job) -> PutJob {
         expected_version: None,
         message: String::new(),
         images: Default::default(),
+        namespaces: Default::default(),
     }
 }
 

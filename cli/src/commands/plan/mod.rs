@@ -134,7 +134,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// # Errors
 /// See [`Servers::call`].
 pub async fn fetch_plan(servers: &Servers, job: &Job, images: &ImageUpdates) -> Result<Plan, Error> {
-    servers.send(&PlanJob { job: EncodedJob(job.clone()), images: images.of(&job.key) }).await
+    let (images, namespaces) = (images.of(&job.key), images.namespaces());
+    servers.send(&PlanJob { job: EncodedJob(job.clone()), images, namespaces }).await
 }
 
 fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {

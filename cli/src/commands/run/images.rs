@@ -1,6 +1,6 @@
 //! Tells the servers when a job should get the image that its tag now refers to, and prints their answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use import::docker::LocalDocker;
 use proto::api::jobs::ImageUpdate;
@@ -51,6 +51,11 @@ impl ImageUpdates {
     #[must_use]
     pub fn of(&self, job: &JobKey) -> ImageUpdate {
         self.0.get(job).cloned().unwrap_or_default()
+    }
+
+    /// Returns the namespaces of all jobs of the command.
+    pub fn namespaces(&self) -> BTreeSet<String> {
+        self.0.keys().map(|job| job.namespace.clone()).collect()
     }
 }
 

@@ -69,6 +69,7 @@ pub async fn submit(
             },
             message: message.to_owned(),
             images: images.of(&job.key),
+            namespaces: images.namespaces(),
         };
         let sent = tokio::select! {
             sent = servers.send(&request) => sent,

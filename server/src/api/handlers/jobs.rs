@@ -16,7 +16,7 @@ use super::blocking::run_blocking;
 use super::images::{ImageReport, pin_images};
 use super::stats::add_progress;
 use super::wait::wait_for;
-use super::{Call, Caller, Handler, resolve, secrets};
+use super::{Call, Caller, Handler, namespaces, resolve, secrets};
 use crate::api::views;
 use crate::cluster::Cluster;
 
@@ -48,13 +48,15 @@ impl Handler for PutJobFile {
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         secrets::check_exist(call.cluster, &jobs)?;
+        let (state, submitted) = (call.cluster.snapshot(), namespaces::of_jobs(&jobs));
+        jobs.iter().try_for_each(|job| namespaces::check_allow_from(&state, call.caller, job, &submitted))?;
         let mut items: Vec<PutItem> = Vec::new();
         for (number, job) in jobs.into_iter().enumerate() {
             let JobKey { namespace, name } = job.key.clone();
             let request = RequestId(call.request.0.wrapping_add(number as u128));
             let images = ImageUpdate { pull: self.pull, ..ImageUpdate::default() };
-            let put =
-                PutJob { job: EncodedJob(job), expected_version, message: self.message.clone(), images };
+            let (message, namespaces) = (self.message.clone(), submitted.clone());
+            let put = PutJob { job: EncodedJob(job), expected_version, message, images, namespaces };
             match put_job(Call { request, ..call }, put).await {
                 Ok(result) => items.push(PutItem { namespace, name, result }),
                 Err(error) => return Err(partial_failure(&items, &name, error)),
@@ -87,6 +89,7 @@ fn partial_failure(done: &[PutItem], name: &str, mut error: Error) -> Error {
 async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
     let Call { cluster, caller, .. } = call;
     let mut job = check_job(caller, put.job.0).await?;
+    namespaces::check_allow_from(&cluster.snapshot(), caller, &job, &put.namespaces)?;
     let max = VERSION_MESSAGE_BYTES;
     if put.message.len() > max {
         return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {max} bytes")));

@@ -21,6 +21,7 @@ pub mod logs;
 mod loss;
 mod loss_cache;
 mod members;
+mod namespaces;
 mod nodes;
 mod one_off;
 mod rebalance;

@@ -155,6 +155,7 @@ impl Handler for PlanJob {
     async fn handle(self, call: Call<'_>) -> Result<Plan, Error> {
         let Call { cluster, caller, .. } = call;
         let mut job = check_job(caller, self.job.0).await?;
+        super::namespaces::check_allow_from(&cluster.snapshot(), caller, &job, &self.namespaces)?;
         job.origin = None;
         let image_notes = pin_images(call, &mut job, &self.images).await?.image_notes;
         let (state, now) = (cluster.snapshot(), cluster.now());
@@ -187,9 +188,13 @@ impl Handler for PlanJob {
 impl Handler for PlanJobFile {
     async fn handle(self, call: Call<'_>) -> Result<List<Plan>, Error> {
         let mut items = Vec::new();
-        for job in parse_jobs(call.caller, self.file, self.job_file).await? {
+        let jobs = parse_jobs(call.caller, self.file, self.job_file).await?;
+        let namespaces = super::namespaces::of_jobs(&jobs);
+        for job in jobs {
             let images = ImageUpdate { pull: self.pull, ..ImageUpdate::default() };
-            items.push(call.run(PlanJob { job: EncodedJob(job), images }).await?);
+            items.push(
+                call.run(PlanJob { job: EncodedJob(job), images, namespaces: namespaces.clone() }).await?,
+            );
         }
         let revision = items.iter().map(|item| item.revision).max().unwrap_or_default();
         Ok(List { items, next: None, revision, warnings: Vec::new() })

@@ -71,5 +71,10 @@ async fn plan_file(context: &Context, caller: &Caller, text: String) -> Result<P
         Error::new(Kind::Invalid, format!("the file has {} jobs, but the editor submits only one", all.len()))
             .hint("submit the jobs one at a time, or use `minijob run FILE`")
     })?;
-    context.run(caller, PlanJob { job: EncodedJob(job), images: Default::default() }).await
+    context
+        .run(
+            caller,
+            PlanJob { job: EncodedJob(job), images: Default::default(), namespaces: Default::default() },
+        )
+        .await
 }

@@ -25,7 +25,11 @@ async fn a_leader_without_a_quorum_answers_no_read() {
     cluster.stop((leader + 2) % 3).await;
     let [first, second, third] = &clients;
     let mut first = first.streams();
-    let plan = PlanJob { job: EncodedJob(job("web", 2)), images: Default::default() };
+    let plan = PlanJob {
+        job: EncodedJob(job("web", 2)),
+        images: Default::default(),
+        namespaces: Default::default(),
+    };
     let (events, plan, loss) = tokio::join!(
         first.events(encode(&Events::default()).unwrap()),
         second.send(plan),
