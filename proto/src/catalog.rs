@@ -1,6 +1,7 @@
 //! The service catalog: the names, virtual addresses and copies of all groups.
 //!
-//! The leader derives the catalog from its state and sends it to every agent as a series of [`Change`]s.
+//! The leader derives the catalog from its state and sends it to every agent as a series of [`Update`]s. The agent
+//! passes them on as [`Change`]s.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -44,7 +45,7 @@ impl GroupKey {
 pub struct GroupEntry {
     /// The virtual address. A batch group has none.
     pub address: Option<Ipv4Addr>,
-    /// The virtual address of each slot, by index. A system group has none.
+    /// The virtual address of each slot, by index, including the slots that a scale-down has removed. A system group has none.
     pub slots: Vec<Ipv4Addr>,
     /// The names under which Docker resolves the group's containers. For callers of the same job, these names never
     /// refer to another job.
@@ -96,6 +97,17 @@ pub enum Change {
     Group(GroupKey, Option<GroupEntry>),
     /// Replaces or removes a node.
     Node(NodeId, Option<NodeEntry>),
+}
+
+/// A change as the leader sends it. Its size does not depend on the number of copies either.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Update {
+    /// Starts a complete catalog.
+    Reset(Ipv4Net),
+    Node(NodeId, Option<NodeEntry>),
+    /// Replaces everything but the copies of a group, or removes the group.
+    Group(GroupKey, Option<GroupEntry>),
+    Copy(GroupKey, AllocId, Option<CopyEntry>),
 }
 
 /// The owner of a virtual address.

@@ -328,6 +328,7 @@ impl Sim {
             Kind::Redirect(redirect) => self.reconnect(agent, Some(&redirect.leader)),
             Kind::FenceAck(ack) => self.renew_fences(agent, BootTime(ack.boottime_ms), &ack.withheld),
             Kind::Refused(_) => unreachable!("the simulation has no duplicate agents"),
+            Kind::Catalog(_) => unreachable!("the invariant `catalog` checks the catalog without sessions"),
             Kind::HeartbeatAck(_) | Kind::OpenLogs(_) | Kind::OpenExec(_) | Kind::Request(_) => {}
         }
     }

@@ -3,6 +3,7 @@
 use server_core::state::{Applied, Command, State};
 
 use crate::capacity::Capacity;
+use crate::catalog::CatalogSession;
 use crate::durability::Acknowledged;
 use crate::explicit_stop::ExplicitStop;
 use crate::failed_versions::FailedVersions;
@@ -22,6 +23,7 @@ use crate::uniqueness::Uniqueness;
 #[derive(Default)]
 pub struct Invariants {
     pub capacity: Capacity,
+    pub catalog: CatalogSession,
     pub count: Count,
     pub monotonicity: Monotonicity,
     pub explicit_stop: ExplicitStop,
@@ -57,6 +59,7 @@ impl Invariants {
         let step = Step { before, command, applied, after };
         self.capacity.step(&step)?;
         self.healthy_minimum.step(&step, &self.count.known_healthy)?;
+        self.catalog.step(&step)?;
         self.count.step(&step)?;
         self.monotonicity.step(&step)?;
         self.acknowledged.step(&step)?;

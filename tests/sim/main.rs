@@ -12,6 +12,7 @@
 mod agent;
 mod alloc;
 mod capacity;
+mod catalog;
 mod clients;
 mod clock_steps;
 mod determinism;

@@ -10,6 +10,7 @@
 pub mod alloc_lifecycle;
 pub mod alloc_status;
 pub mod assignments;
+pub mod catalog;
 pub mod checks;
 pub mod fence;
 pub mod foreign_writers;

@@ -126,6 +126,7 @@ impl Agent {
         let limits = Limits::default();
         let lookup = Resolver::new(consul_config(&config), limits.clone(), tracker.clone(), cancel.clone());
         let tasks = Arc::new(Context::new(driver, store, settings, tracker.clone(), lookup, limits));
+        tasks.catalog.persist(dir.clone(), &tracker, &cancel).await;
         let services = desired_services(&config, &tasks);
         let shared = Shared {
             tasks: tasks.clone(),

@@ -1,12 +1,23 @@
 //! The agent's copy of the service catalog. The session writes it, and the other components subscribe to it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use proto::catalog::{Catalog, Change};
 use tokio::sync::{broadcast, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::store::catalog::{load, save};
+use crate::store::data_dir::DataDir;
 
 /// The number of batches by which a subscriber may lag before it receives the complete catalog again.
 const BACKLOG: usize = 64;
+
+/// The pause after a write lasts one second, plus one for each of this many bytes.
+const SAVED_BYTES_PER_SECOND: usize = 256 << 10;
+/// The pause after a failed write.
+const SAVE_RETRY: Duration = Duration::from_secs(30);
 
 /// A handle to the catalog. Clones share it.
 #[derive(Clone, Debug)]
@@ -59,6 +70,41 @@ impl SharedCatalog {
             self.batches.send(changes.into()).ok();
         });
     }
+
+    /// Loads the stored catalog, and then stores its changes in the background until `stop` is canceled.
+    pub async fn persist(&self, dir: Arc<DataDir>, tracker: &TaskTracker, stop: &CancellationToken) {
+        let source = dir.clone();
+        self.apply(tracker.spawn_blocking(move || load(&source)).await.unwrap_or_default());
+        tracker.spawn(save_changes(self.watch(), dir, stop.clone()));
+    }
+}
+
+/// Saves the catalog after each change, including one that happens just before the agent stops.
+async fn save_changes(mut catalog: watch::Receiver<Catalog>, dir: Arc<DataDir>, stop: CancellationToken) {
+    loop {
+        tokio::select! {
+            biased;
+            Ok(()) = catalog.changed() => {}
+            () = stop.cancelled() => return,
+        }
+        let (current, dir, is_last) = (catalog.clone(), dir.clone(), stop.is_cancelled());
+        let saved = tokio::task::spawn_blocking(move || {
+            let changes: Vec<Change> = current.borrow().changes().collect();
+            save(&dir, &changes).map_err(|error| error.with_cause())
+        });
+        let pause = match saved.await.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(bytes) => Duration::from_secs(1 + (bytes / SAVED_BYTES_PER_SECOND) as u64),
+            Err(error) => {
+                tracing::warn!(error, "cannot save the service catalog; will retry");
+                catalog.mark_changed();
+                SAVE_RETRY
+            }
+        };
+        if is_last {
+            return;
+        }
+        stop.run_until_cancelled(tokio::time::sleep(pause)).await;
+    }
 }
 
 impl Subscription {
@@ -92,6 +138,30 @@ mod tests {
         let entry =
             NodeEntry { name: id.to_string(), address: String::new(), tunnel_port: None, is_up: true };
         Change::Node(NodeId(id as u64), Some(entry))
+    }
+
+    #[tokio::test]
+    async fn next_agent_loads_the_last_change() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let dir = Arc::new(DataDir::open(dir.path()).expect("open data dir"));
+        let (first, tracker, stop) = (SharedCatalog::default(), TaskTracker::new(), CancellationToken::new());
+        first.persist(dir.clone(), &tracker, &stop).await;
+        first.apply(vec![Change::Reset(DEFAULT_RANGE), node(0)]);
+        let saved = async {
+            while load(&dir).is_empty() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), saved)
+            .await
+            .expect("a running agent saves the catalog");
+        first.apply(vec![node(1)]);
+        stop.cancel();
+        tracker.close();
+        tracker.wait().await;
+        let second = SharedCatalog::default();
+        second.persist(dir, &tracker, &stop).await;
+        assert_eq!(second.current().nodes().len(), 2);
     }
 
     #[test]

@@ -6,9 +6,11 @@ use std::time::Duration;
 use client_core::assignments::AssignmentUpdate;
 use proto::ids::Revision;
 use proto::time::BootTime;
+use proto::wire::v1;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::catalog::CatalogSync;
 use super::uplink::{Closed, Uplink};
 use crate::runner::allocs::manager::{ApplyOutcome, Handle};
 
@@ -19,6 +21,8 @@ const COMPLETE_RETRY: Duration = Duration::from_secs(5);
 pub(super) enum Update {
     /// A complete or incremental set of assignments.
     Assignments(AssignmentUpdate),
+    /// Updates of the service catalog. They precede the assignments that need them.
+    Catalog(v1::CatalogPart),
     /// The servers confirmed the heartbeat that was sent at this time. All earlier assignments precede this
     /// message, so the confirmation cannot start an allocation that was already replaced. The listed
     /// allocations are excepted.
@@ -26,7 +30,12 @@ pub(super) enum Update {
 }
 
 /// Applies updates until the session ends.
-pub(super) async fn run(manager: Handle, uplink: Uplink, mut messages: mpsc::Receiver<Update>) {
+pub(super) async fn run(
+    manager: Handle,
+    mut catalog: CatalogSync,
+    uplink: Uplink,
+    mut messages: mpsc::Receiver<Update>,
+) {
     let mut base: Option<Revision> = None;
     // The server sends a complete set after registration without being asked.
     let mut request_at = Instant::now() + COMPLETE_RETRY;
@@ -39,6 +48,10 @@ pub(super) async fn run(manager: Handle, uplink: Uplink, mut messages: mpsc::Rec
                     manager.confirm_heartbeat(sent, withheld).await.map_err(|_| Closed)
                 }
                 Some(Update::Assignments(assignments)) => apply_set(&manager, &uplink, assignments, &mut base, &mut request_at).await,
+                Some(Update::Catalog(part)) => {
+                    catalog.apply(&part);
+                    Ok(())
+                }
                 None => return,
             },
             () = tokio::time::sleep_until(request_at), if base.is_none() => {

@@ -6,6 +6,7 @@
 
 pub mod address;
 mod apply;
+mod catalog;
 pub mod connection;
 pub mod dial;
 mod disconnect;

@@ -1,7 +1,8 @@
-//! The agent's persistent state: one file per allocation, one for the assignment position, and the node's
-//! identity.
+//! The agent's persistent state: one file per allocation, one for the assignment position, one for the
+//! service catalog, and the node's identity.
 
 pub mod allocs;
+pub mod catalog;
 pub mod data_dir;
 pub mod file;
 pub mod position;

@@ -7,6 +7,7 @@
 
 pub mod alerts;
 pub mod blocks;
+pub mod catalog;
 pub mod controllers;
 mod duration;
 pub mod fence;

@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::agent_rpc::{self, AgentRequest, PendingCalls};
+use super::catalog::CatalogFeed;
 use super::duplicates::Duplicates;
 use super::exec::{ExecAgentSide, ExecChannels};
 use super::leases::LeaseTable;
@@ -59,6 +60,7 @@ struct Shared {
     cluster: Cluster,
     leases: LeaseTable,
     secret_store: SecretStore,
+    catalog: CatalogFeed,
     monitored: ExternalServiceReports,
     sessions: Mutex<HashMap<NodeId, SessionHandle>>,
     /// Notified whenever a session becomes ready for requests.
@@ -80,6 +82,8 @@ pub(super) struct SessionHandle {
     instance: u64,
     /// State changes that affect this node.
     pub(super) changes: Arc<PendingChanges>,
+    /// Notified when the service catalog has changed.
+    pub(super) catalog_changed: Arc<Notify>,
     /// Canceled when a newer session replaces this one.
     pub(super) close: CancellationToken,
     /// The queue for requests. `None` until the registration response is queued, because the agent must
@@ -95,6 +99,7 @@ impl Hub {
             cluster,
             leases,
             secret_store,
+            catalog: CatalogFeed::default(),
             monitored: ExternalServiceReports::default(),
             sessions: Mutex::default(),
             arrivals: Notify::new(),
@@ -112,7 +117,9 @@ impl Hub {
     /// Passes state changes to the sessions of the affected nodes, and clears the conditions of duplicate
     /// agents that are gone. Runs until canceled.
     pub async fn run(self) {
-        tokio::join!(self.pass_changes(), self.shared.duplicates.expire(&self.shared.cluster));
+        let Shared { cluster, catalog, duplicates, .. } = &*self.shared;
+        let announce = || self.sessions().values().for_each(|entry| entry.catalog_changed.notify_one());
+        tokio::join!(self.pass_changes(), catalog.follow(cluster, announce), duplicates.expire(cluster));
     }
 
     async fn pass_changes(&self) {
@@ -269,6 +276,7 @@ impl Hub {
             generation,
             instance,
             changes: Arc::default(),
+            catalog_changed: Arc::default(),
             close: CancellationToken::new(),
             out: None,
         };
@@ -313,6 +321,10 @@ impl Hub {
         let request = v1::AgentRequest { number: pending.number, kind, ..Default::default() };
         self.send(node, &out, server_message::Kind::Request(request), time_limit).await.is_ok()
             && matches!(timeout(time_limit, &mut pending.response).await, Ok(Ok(_)))
+    }
+
+    pub(super) fn catalog(&self) -> &CatalogFeed {
+        &self.shared.catalog
     }
 
     pub(super) fn duplicates(&self) -> &Duplicates {

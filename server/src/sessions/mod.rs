@@ -1,6 +1,7 @@
 //! Agent sessions: one control stream per node, its lease, and calls from the server to the agent.
 
 mod agent_rpc;
+mod catalog;
 pub mod desired;
 mod duplicates;
 mod exec;

@@ -43,6 +43,7 @@ pub(crate) struct Agent {
     /// The latest assignment of each allocation that has not been released.
     pub(crate) assignments: BTreeMap<u64, v1::Assignment>,
     pub(crate) released: Vec<u64>,
+    pub(crate) catalog: Vec<proto::catalog::Update>,
     pub(crate) acks: Vec<u64>,
     pub(crate) log_requests: Vec<v1::OpenLogs>,
     pub(crate) exec_requests: Vec<v1::OpenExec>,
@@ -106,6 +107,7 @@ impl Agent {
             log_requests: Vec::new(),
             exec_requests: Vec::new(),
             requests: Vec::new(),
+            catalog: Vec::new(),
             base: 0,
             client,
             up,
@@ -140,11 +142,15 @@ impl Agent {
         self.heartbeat_task.take().inspect(AbortHandle::abort);
     }
 
-    /// Receives and processes one message, skipping heartbeat acknowledgments.
+    /// Receives and processes one message, skipping heartbeat acknowledgments and catalog updates.
     pub(crate) async fn receive(&mut self) -> Result<(), Status> {
         loop {
             match next(&mut self.down).await? {
                 Some(server_message::Kind::HeartbeatAck(_)) => continue,
+                Some(server_message::Kind::Catalog(part)) => {
+                    self.catalog.extend(part.updates.iter().map(|row| proto::encoding::decode(row).unwrap()));
+                    continue;
+                }
                 Some(server_message::Kind::Complete(set)) => {
                     self.apply_set(set.position, set.assignments, set.released);
                 }

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::assignments::{self, position_from_wire, position_to_wire};
+use client_core::assignments::{self, Position, position_from_wire, position_to_wire};
+use futures::TryFutureExt as _;
 use proto::ids::ClusterEpoch;
 use proto::model::NodeIdentity;
 use proto::time::BootTime;
@@ -23,6 +24,7 @@ use tonic::Streaming;
 use self::failover::{RESPONSE_GRACE, find_successor};
 use super::address::NodeAddress;
 use super::apply::Update;
+use super::catalog::CatalogSync;
 use super::dial::Dialer;
 use super::disconnect::Disconnect;
 use super::heartbeat::{self, Schedule};
@@ -188,6 +190,8 @@ struct Session {
     uplink: Uplink,
     down: Streaming<ServerMessage>,
     timing: Timing,
+    /// The newest position that the agent had seen at the registration.
+    newest: Position,
 }
 
 /// Heartbeat timing. It is a cluster setting and can change during a session.
@@ -276,7 +280,8 @@ async fn register(
             }
             let earlier = registered.earlier_executors;
             context.manager.check_earlier_executors(earlier).await.map_err(|_| Disconnect::Stopped)?;
-            Ok(Session { uplink, down, timing })
+            let accepted = assignments::accept_position(registration.position, server_position, previous);
+            Ok(Session { uplink, down, timing, newest: accepted.unwrap_or(server_position) })
         }
         Some(Down::Refused(refused)) => {
             context.manager.refuse(refused.duplicate()).await.map_err(|_| Disconnect::Stopped)?;
@@ -312,7 +317,8 @@ impl Session {
         let mut fence = context.manager.fence();
         let schedule = watch::Sender::new(Schedule::new(self.timing.heartbeat, *fence.borrow_and_update()));
         background.spawn(heartbeat::run(self.uplink.clone(), context.clock, schedule.subscribe()));
-        background.spawn(apply::run(context.manager.clone(), self.uplink.clone(), messages));
+        let catalog = CatalogSync::new(&context.ops.tasks, self.newest);
+        background.spawn(apply::run(context.manager.clone(), catalog, self.uplink.clone(), messages));
         background.spawn(monitored::run(context.monitored.watch(), self.uplink.clone()));
         background.spawn(report::run(context.outbox.clone(), self.uplink.clone(), context.clock));
         let mut last_message = Instant::now();
@@ -337,18 +343,19 @@ impl Session {
                 due.send_replace(last_message + interval + RESPONSE_GRACE);
             }
             let invalid = |_| Disconnect::Protocol("assignment set has no position");
+            let queue = |update| updates.send(update).map_err(|_| Disconnect::Stopped);
             match message.kind {
                 Some(Down::Complete(set)) => {
-                    let set = assignments::complete_from_wire(set).map_err(invalid)?;
-                    updates.send(Update::Assignments(set)).await.map_err(|_| Disconnect::Stopped)?;
+                    queue(Update::Assignments(assignments::complete_from_wire(set).map_err(invalid)?))
+                        .await?;
                 }
                 Some(Down::Increment(increment)) => {
                     let increment = assignments::increment_from_wire(increment).map_err(invalid)?;
-                    updates.send(Update::Assignments(increment)).await.map_err(|_| Disconnect::Stopped)?;
+                    queue(Update::Assignments(increment)).await?;
                 }
+                Some(Down::Catalog(part)) => queue(Update::Catalog(part)).await?,
                 Some(Down::FenceAck(ack)) => {
-                    let confirmed = Update::Confirmed(BootTime(ack.boottime_ms), ack.withheld);
-                    updates.send(confirmed).await.map_err(|_| Disconnect::Stopped)?;
+                    queue(Update::Confirmed(BootTime(ack.boottime_ms), ack.withheld)).await?;
                 }
                 Some(Down::StatusAck(ack)) => context.outbox.acknowledge(ack.batch),
                 Some(Down::OpenLogs(request)) => {
@@ -357,12 +364,8 @@ impl Session {
                 Some(Down::OpenExec(request)) => {
                     // The command is not tied to this session. It has its own connection and survives a
                     // leader change.
-                    context.ops.tasks.tracker.spawn(serve_exec(
-                        context,
-                        server,
-                        self.uplink.clone(),
-                        request,
-                    ));
+                    let command = serve_exec(context, server, self.uplink.clone(), request);
+                    context.ops.tasks.tracker.spawn(command);
                 }
                 Some(Down::Request(request)) => rpc::serve(&context.ops, &self.uplink, request),
                 Some(Down::Redirect(redirect)) => return Err(Disconnect::Redirect(redirect.leader)),

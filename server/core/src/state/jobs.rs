@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use proto::ids::JobKey;
 
+use super::table::Versions;
 use super::{JobRecord, Table};
 
 /// All jobs, including stopped ones.
@@ -59,6 +60,11 @@ impl Jobs {
     /// Returns all jobs in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&JobKey, &Arc<JobRecord>)> {
         self.rows.iter().map(|(_, record)| (&*record.key, record))
+    }
+
+    /// See [`Table::changed_since`].
+    pub fn changed_since<'t>(&'t self, old: &'t Self) -> impl Iterator<Item = Versions<'t, JobRecord>> {
+        self.rows.changed_since(&old.rows)
     }
 
     #[must_use]

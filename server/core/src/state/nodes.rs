@@ -74,6 +74,11 @@ impl Nodes {
         Some(NodeMut { record, table: &mut self.table, flagged: &mut self.flagged })
     }
 
+    /// See [`Table::changed_since`].
+    pub fn changed_since<'t>(&'t self, old: &'t Self) -> impl Iterator<Item = NodeId> {
+        self.rows.changed_since(&old.rows).filter_map(|(old, new)| Some(new.or(old)?.identity.id))
+    }
+
     /// Returns the nodes with this name. At most one of them is up.
     pub fn named(&self, name: &str) -> impl Iterator<Item = &Arc<NodeRecord>> {
         let name: Arc<str> = Arc::from(name);

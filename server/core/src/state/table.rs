@@ -3,12 +3,38 @@
 use std::borrow::Borrow;
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
 use proto::ids::AllocId;
+
+/// A row or a page. Two are equal only if they are shared, which means that neither was modified since the clone.
+#[derive(Clone, Debug)]
+struct Shared<V>(Arc<V>);
+
+impl<V> PartialEq for Shared<V> {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+/// A row of an older and of a newer table. `None` if that table does not have the row.
+pub type Versions<'t, V> = (Option<&'t V>, Option<&'t V>);
+
+/// Returns the values that two maps do not share, without visiting the subtrees that they share.
+fn unshared<'t, K: Ord, V>(
+    old: &'t imbl::OrdMap<K, Shared<V>>,
+    new: &'t imbl::OrdMap<K, Shared<V>>,
+) -> impl Iterator<Item = Versions<'t, V>> {
+    old.diff(new).map(|item| match item {
+        DiffItem::Add(_, new) => (None, Some(&*new.0)),
+        DiffItem::Update { old: (_, old), new: (_, new) } => (Some(&*old.0), Some(&*new.0)),
+        DiffItem::Remove(_, old) => (Some(&*old.0), None),
+    })
+}
 
 /// A persistent ordered map. Clones share all data, and an update copies one path of the tree.
 #[derive(Clone, Debug)]
 pub struct Table<K: Ord, V> {
-    rows: imbl::OrdMap<K, Arc<V>>,
+    rows: imbl::OrdMap<K, Shared<V>>,
 }
 
 impl<K: Ord + Clone, V: Clone> Default for Table<K, V> {
@@ -22,7 +48,7 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.rows.get(key)
+        self.rows.get(key).map(|row| &row.0)
     }
 
     /// Returns a row for modification. Existing snapshots keep the old row.
@@ -30,12 +56,12 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.rows.get_mut(key).map(Arc::make_mut)
+        self.rows.get_mut(key).map(|row| Arc::make_mut(&mut row.0))
     }
 
     /// Inserts a row, replacing any row with the same key.
     pub fn insert(&mut self, key: K, row: V) {
-        self.rows.insert(key, Arc::new(row));
+        self.rows.insert(key, Shared(Arc::new(row)));
     }
 
     /// Removes a row and returns it, if it existed.
@@ -43,12 +69,17 @@ impl<K: Ord + Clone, V: Clone> Table<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.rows.remove(key)
+        self.rows.remove(key).map(|row| row.0)
     }
 
     /// Returns all rows in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &Arc<V>)> {
-        self.rows.iter()
+        self.rows.iter().map(|(key, row)| (key, &row.0))
+    }
+
+    /// Returns the rows that may have changed since `old`. If `old` is an earlier clone, the cost is proportional to them.
+    pub fn changed_since<'t>(&'t self, old: &'t Self) -> impl Iterator<Item = Versions<'t, V>> {
+        unshared(&old.rows, &self.rows)
     }
 
     #[must_use]
@@ -69,7 +100,7 @@ const PAGE: u64 = 64;
 /// together and tend to change together.
 #[derive(Clone, Debug)]
 pub struct Pages<V> {
-    pages: imbl::OrdMap<u64, Arc<Vec<(u64, V)>>>,
+    pages: imbl::OrdMap<u64, Shared<Vec<(u64, V)>>>,
     len: usize,
 }
 
@@ -82,20 +113,21 @@ impl<V: Clone> Default for Pages<V> {
 impl<V: Clone> Pages<V> {
     #[must_use]
     pub fn get(&self, id: AllocId) -> Option<&V> {
-        let page = self.pages.get(&(id.0 / PAGE))?;
+        let page = &self.pages.get(&(id.0 / PAGE))?.0;
         page.binary_search_by_key(&id.0, |row| row.0).ok().map(|at| &page[at].1)
     }
 
     /// Returns a row for modification. Existing snapshots keep the old row.
     pub fn get_mut(&mut self, id: AllocId) -> Option<&mut V> {
-        let page = self.pages.get_mut(&(id.0 / PAGE))?;
+        let page = &mut self.pages.get_mut(&(id.0 / PAGE))?.0;
         let at = page.binary_search_by_key(&id.0, |row| row.0).ok()?;
         Some(&mut Arc::make_mut(page)[at].1)
     }
 
     /// Inserts a row, replacing any row with the same id.
     pub fn insert(&mut self, id: AllocId, row: V) {
-        let page = Arc::make_mut(self.pages.entry(id.0 / PAGE).or_insert_with(|| Arc::new(Vec::new())));
+        let page =
+            Arc::make_mut(&mut self.pages.entry(id.0 / PAGE).or_insert_with(|| Shared(Arc::default())).0);
         match page.binary_search_by_key(&id.0, |row| row.0) {
             Ok(at) => page[at].1 = row,
             Err(at) => {
@@ -108,7 +140,7 @@ impl<V: Clone> Pages<V> {
     /// Removes a row and returns it, if it existed.
     pub fn remove(&mut self, id: AllocId) -> Option<V> {
         let number = id.0 / PAGE;
-        let page = self.pages.get_mut(&number)?;
+        let page = &mut self.pages.get_mut(&number)?.0;
         let at = page.binary_search_by_key(&id.0, |row| row.0).ok()?;
         let (_, row) = Arc::make_mut(page).remove(at);
         let empty = page.is_empty();
@@ -121,7 +153,16 @@ impl<V: Clone> Pages<V> {
 
     /// Returns all rows in id order.
     pub fn iter(&self) -> impl Iterator<Item = (AllocId, &V)> {
-        self.pages.values().flat_map(|page| page.iter().map(|(id, row)| (AllocId(*id), row)))
+        self.pages.values().flat_map(|page| page.0.iter().map(|(id, row)| (AllocId(*id), row)))
+    }
+
+    /// Like [`Table::changed_since`], but also returns the other rows on the page of a changed row.
+    pub fn changed_since<'t>(&'t self, old: &'t Self) -> impl Iterator<Item = Versions<'t, V>> {
+        unshared(&old.pages, &self.pages).flat_map(|(before, after)| {
+            let removed = before.into_iter().flatten().filter(|(id, _)| self.get(AllocId(*id)).is_none());
+            let present = after.into_iter().flatten().map(|(id, row)| (old.get(AllocId(*id)), Some(row)));
+            removed.map(|(_, row)| (Some(row), None)).chain(present)
+        })
     }
 
     #[must_use]
@@ -161,6 +202,12 @@ mod tests {
                 if at == 50 { intervals = (pages.clone(), model.clone()); }
                 prop_assert_eq!(pages.len(), model.len());
             }
+            let changed = pages.changed_since(&intervals.0).filter(|(old, new)| old != new);
+            let expected = (0..300).map(|id| (intervals.1.get(&id), model.get(&id))).filter(|(old, new)| old != new);
+            let (mut changed, mut expected): (Vec<_>, Vec<_>) = (changed.collect(), expected.collect());
+            changed.sort_unstable();
+            expected.sort_unstable();
+            prop_assert_eq!(changed, expected);
             let rows = |pages: &Pages<u32>| pages.iter().map(|(id, row)| (id.0, *row)).collect::<BTreeMap<_, _>>();
             prop_assert_eq!(rows(&pages), model);
             prop_assert_eq!(rows(&intervals.0), intervals.1);

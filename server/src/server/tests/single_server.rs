@@ -105,6 +105,27 @@ fn key(name: &str) -> JobKey {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn catalog_precedes_the_assignments_and_reaches_agents_without_any() {
+    use proto::catalog::Update;
+    let fixture = PlainServer::start().await;
+    let mut one = fixture.agent(1).await;
+    assert!(matches!(one.catalog[..], [Update::Reset(_), Update::Node(..)]), "{:?}", one.catalog);
+    fixture.put("web", 1).await;
+    one.receive_until("the allocation is assigned", |agent| !agent.to_run().is_empty()).await;
+    assert!(matches!(one.catalog[2..], [Update::Group(..), Update::Copy(..)]), "{:?}", one.catalog);
+    let mut two = fixture.agent(2).await;
+    assert_eq!(two.catalog.len(), 5);
+    fixture.put("idle", 0).await;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    while two.catalog.len() == 5 {
+        assert!(tokio::time::Instant::now() < deadline, "the new group arrives");
+        tokio::time::timeout(Duration::from_millis(50), two.receive()).await.ok();
+    }
+    assert!(matches!(&two.catalog[5..], [Update::Group(key, Some(_))] if key.group == "idle"));
+    fixture.server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn job_is_placed_and_assigned_to_agents() {
     let fixture = PlainServer::start().await;
     let (mut one, mut two) = (fixture.agent(1).await, fixture.agent(2).await);

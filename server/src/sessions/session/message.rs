@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use prost::Message as _;
 use proto::ids::{ClusterEpoch, NodeId, Revision};
 use proto::model::NodeIdentity;
@@ -13,7 +14,7 @@ use server_core::state::State;
 use super::super::Hub;
 use super::super::desired::Delta;
 
-/// Bytes of assignments per message. Most sets fit into one message, well below the limit of the agent.
+/// Bytes of assignments or catalog updates per message. Most sets fit into one message, well below the limit of the agent.
 const SESSION_MESSAGE_BYTES: usize = 1 << 20;
 
 /// Returns the cluster epoch, leader epoch and revision of a state.
@@ -103,6 +104,23 @@ pub(super) fn complete_part(state: &State, part: Delta) -> v1::CompleteSet {
     }
 }
 
+/// Builds the messages for a batch of catalog updates. Returns none for an empty batch.
+pub(super) fn catalog(position: v1::Position, updates: Vec<Bytes>) -> Vec<Kind> {
+    let (mut parts, mut open, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut updates = updates.into_iter().peekable();
+    while let Some(update) = updates.next() {
+        bytes += update.len();
+        open.push(update);
+        let more = updates.peek().is_some();
+        if bytes >= SESSION_MESSAGE_BYTES || !more {
+            let updates = std::mem::take(&mut open);
+            parts.push(Kind::Catalog(v1::CatalogPart { position: Some(position), updates, more }));
+            bytes = 0;
+        }
+    }
+    parts
+}
+
 /// Splits a delta into message-sized parts. Always returns at least one.
 fn parts(delta: Delta) -> Vec<Delta> {
     let mut parts = Vec::new();
@@ -162,6 +180,17 @@ mod tests {
         let more: Vec<bool> =
             parts.iter().map(|part| matches!(part, Kind::Complete(set) if set.more)).collect();
         assert_eq!(more, [true, true, false]);
+    }
+
+    #[test]
+    fn large_catalog_is_split_and_an_empty_batch_is_not_sent() {
+        let row = Bytes::from(vec![0; SESSION_MESSAGE_BYTES / 2]);
+        let parts = catalog(v1::Position::default(), vec![row; 5]).into_iter().map(|part| match part {
+            Kind::Catalog(part) => (part.updates.len(), part.more),
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(parts.collect::<Vec<_>>(), [(2, true), (2, true), (1, false)]);
+        assert_eq!(catalog(v1::Position::default(), Vec::new()), []);
     }
 
     #[test]

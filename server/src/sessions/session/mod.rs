@@ -17,6 +17,7 @@ use proto::ids::{Generation, LeaderEpoch, NodeId, Revision};
 use proto::model::{Liveness, MonitoredResource};
 use proto::wire::monitored;
 use proto::wire::v1::{self, agent_message, server_message};
+use server_core::catalog::Rows;
 use server_core::state::{MAX_MONITORED_PER_NODE, State, Touched};
 use tonic::{Status, Streaming};
 
@@ -27,6 +28,9 @@ use super::inbox::{self, Inbox, ReportOutcome};
 use super::node_time::NodeClock;
 use fence_renewal::{FenceHeartbeat, FenceRenewal};
 use proto::encoding::encode;
+
+/// While this many messages are queued for an agent, changes of the catalog wait and are merged.
+const CATALOG_QUEUE_LIMIT: usize = 16;
 
 /// The reason that a session ended.
 pub(super) enum SessionEnd {
@@ -87,6 +91,10 @@ struct Session {
     inbox: Inbox,
     /// The revision of the last complete set or increment that was sent.
     base: Revision,
+    /// The catalog that was sent last.
+    catalog: Rows,
+    /// Whether a change of the catalog waits for room in the queue. The next heartbeat tries again.
+    is_catalog_deferred: bool,
     /// The last revision at which this session was validated. Heartbeats skip the check while the revision is
     /// unchanged.
     checked: Revision,
@@ -114,6 +122,7 @@ impl Session {
                     Ok(None) | Err(_) => Err(SessionEnd::Disconnected),
                 },
                 (touched, state) = self.entry.changes.take() => self.send_changes(&touched, &state),
+                () = self.entry.catalog_changed.notified() => self.offer_catalog(),
                 outcome = self.inbox.outcome() => self.acknowledge(outcome),
                 fence_heartbeat = self.fences.confirmed() => self.renew_fences(&fence_heartbeat),
                 () = &mut closed => Err(superseded().into()),
@@ -135,6 +144,7 @@ impl Session {
             Some(agent_message::Kind::Status(batch)) => self.handle_status(batch, clock),
             Some(agent_message::Kind::NeedComplete(_)) => {
                 self.desired.reset();
+                self.catalog = Rows::default();
                 self.send_complete_set()
             }
             Some(agent_message::Kind::Response(answer)) => {
@@ -186,7 +196,8 @@ impl Session {
             self.fences.begin(self.hub.cluster(), heartbeat.boottime_ms);
         }
         let ack = message::heartbeat_ack(&self.hub, &state, heartbeat.boottime_ms);
-        self.send(server_message::Kind::HeartbeatAck(ack))
+        self.send(server_message::Kind::HeartbeatAck(ack))?;
+        if self.is_catalog_deferred { self.offer_catalog() } else { Ok(()) }
     }
 
     /// Renews the node's fences from a confirmed heartbeat. The renewal is recorded before it is sent.
@@ -246,6 +257,7 @@ impl Session {
         if delta.is_empty() {
             return Ok(());
         }
+        self.send_catalog(state)?;
         let base = std::mem::replace(&mut self.base, state.revision);
         message::increment(state, base, delta).into_iter().try_for_each(|kind| self.send(kind))
     }
@@ -257,7 +269,27 @@ impl Session {
         let mut delta = self.desired.diff(&state);
         self.hub.secret_store().fill(&state, self.node, &mut delta.assignments);
         self.base = state.revision;
+        self.send_catalog(&state)?;
         message::complete(&state, delta).into_iter().try_for_each(|kind| self.send(kind))
+    }
+
+    /// Sends the changes of the catalog, unless the agent is behind with reading.
+    fn offer_catalog(&mut self) -> Result<(), SessionEnd> {
+        self.is_catalog_deferred = self.out.max_capacity() - self.out.capacity() >= CATALOG_QUEUE_LIMIT;
+        if self.is_catalog_deferred {
+            return Ok(());
+        }
+        let state = self.hub.cluster().snapshot();
+        self.check(&state)?;
+        self.send_catalog(&state)
+    }
+
+    /// Sends the changes of the catalog up to `state`. They precede all assignments, so that a task finds the names of its job.
+    fn send_catalog(&mut self, state: &State) -> Result<(), SessionEnd> {
+        let (rows, position) = self.hub.catalog().at_least(state);
+        let updates = rows.updates_since(&self.catalog);
+        self.catalog = rows;
+        message::catalog(position, updates).into_iter().try_for_each(|kind| self.send(kind))
     }
 
     /// Checks that the leader epoch is unchanged, the node is up and has the same key, and this is its current session.

@@ -110,6 +110,8 @@ pub(super) async fn open(
         desired: DesiredSet::new(node, state.cluster_epoch, reported),
         inbox: Inbox::new(hub.cluster().clone(), node, generation),
         base: state.revision,
+        catalog: Default::default(),
+        is_catalog_deferred: false,
         checked: Revision(0),
         fences: FenceRenewal::default(),
     };

@@ -1,0 +1,111 @@
+//! Derives the entries of the catalog from the state.
+
+use std::collections::BTreeSet;
+
+use proto::catalog::{CopyEntry, GroupEntry, GroupKey, NodeEntry, ServiceEntry};
+use proto::ids::AllocId;
+use proto::model::{AllocState, CheckResult, Desired, Group, Liveness, Network, Service, TaskPhase};
+
+use crate::state::{Alloc, NodeRecord, State};
+
+pub(super) fn node_entry(node: &NodeRecord) -> NodeEntry {
+    NodeEntry {
+        name: node.identity.name.clone(),
+        address: node.identity.address.clone(),
+        tunnel_port: node.identity.tunnel_port(),
+        is_up: node.liveness == Liveness::Up,
+    }
+}
+
+/// Returns a group's entry without its copies, or `None` if the group neither exists nor has an address.
+pub(super) fn group_entry(state: &State, key: &GroupKey) -> Option<GroupEntry> {
+    let spec = state.jobs.get(&key.job).and_then(|record| record.current().job.groups.get(&key.group));
+    let addresses = state.addresses.of_group(key);
+    (spec.is_some() || addresses.is_some()).then(|| GroupEntry {
+        address: addresses.map(|(address, _)| address),
+        slots: addresses.map(|(_, slots)| slots.to_vec()).unwrap_or_default(),
+        container_names: spec.map(|spec| container_names(spec)).unwrap_or_default(),
+        ..GroupEntry::default()
+    })
+}
+
+fn container_names(group: &Group) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for (task, container) in group.tasks.iter().filter_map(|(name, task)| Some((name, task.container()?))) {
+        // Docker resolves no names on its default network.
+        if container.networks.is_empty() && container.network != Network::Shared && !group.has_siblings() {
+            continue;
+        }
+        let aliases = container.networks.values().flat_map(|it| &it.aliases).chain(&container.aliases);
+        let all = aliases.chain([task]).chain(&container.name).chain(&container.hostname);
+        names.extend(all.map(|name| name.to_ascii_lowercase()));
+    }
+    names
+}
+
+/// Returns the entry of an allocation, or `None` if it is terminal, lost or in a batch group.
+#[must_use]
+pub fn copy_entry(state: &State, alloc: &Alloc) -> Option<CopyEntry> {
+    if alloc.is_terminal() || alloc.lost {
+        return None;
+    }
+    let spec = state.jobs.get(&alloc.job)?.spec_of(alloc).filter(|spec| !spec.kind.is_batch())?;
+    let is_wanted = alloc.desired == Desired::Run && alloc.state != AllocState::Stopping && !alloc.is_held();
+    let is_blue_green = spec.update.canary >= spec.count;
+    let has_canary_tags = spec.services.iter().any(|service| !service.canary_tags.is_empty());
+    let awaits_promotion = alloc.is_canary() && (is_blue_green || has_canary_tags);
+    let services = spec.services.iter().filter(|_| is_wanted);
+    Some(CopyEntry {
+        node: alloc.node,
+        slot: alloc.index,
+        is_eligible: is_wanted && !awaits_promotion,
+        services: services.filter_map(|service| service_entry(alloc, spec, service)).collect(),
+    })
+}
+
+/// Returns whether [`copy_entry`] reads the same values from two records of an allocation.
+pub(super) fn has_same_entry(old: &Alloc, new: &Alloc) -> bool {
+    let values = |it: &Alloc| (it.state, it.desired, it.role, it.lost, it.version);
+    values(old) == values(new) && old.ports == new.ports && old.tasks == new.tasks
+}
+
+/// Returns the entry of a service whose task runs and has passed its checks.
+fn service_entry(alloc: &Alloc, spec: &Group, service: &Service) -> Option<ServiceEntry> {
+    let task = alloc.tasks.iter().find(|task| task.name == service.task)?;
+    if task.phase != TaskPhase::Running || !task.health.as_ref().is_none_or(CheckResult::last_passed) {
+        return None;
+    }
+    let port = match &service.port {
+        Some(wanted) => alloc.host_ports(spec).into_iter().find(|(name, _)| name == wanted)?.1,
+        None => 0,
+    };
+    let has_canary_tags = alloc.is_canary() && !service.canary_tags.is_empty();
+    Some(ServiceEntry {
+        name: spec.service_name(&alloc.job.name, service),
+        port,
+        tags: if has_canary_tags { &service.canary_tags } else { &service.tags }.clone(),
+        meta: service.meta.clone(),
+    })
+}
+
+/// Returns the allocations that a restore has removed from the state, but that still run in a group with an address.
+pub(super) fn unknown_copies(state: &State) -> impl Iterator<Item = (GroupKey, AllocId, CopyEntry)> {
+    let nodes =
+        state.nodes.with_orphans().filter(|node| state.restored.is_some() && node.liveness == Liveness::Up);
+    let unknown = nodes.flat_map(|node| node.unknown_allocs());
+    unknown.filter(|unknown| state.allocs.get(unknown.id).is_none()).filter_map(|unknown| {
+        let (origin, node) = (unknown.origin, unknown.node);
+        let group = GroupKey { job: origin.job.clone(), group: origin.group.clone() };
+        state.addresses.of_group(&group)?;
+        // Two copies of one slot must not share its connections, because they may have different data.
+        let occupant = state.jobs.get(&origin.job).and_then(|it| it.occupant_of(&origin.group, origin.index));
+        let is_superseded = occupant.and_then(|id| state.allocs.get(id)).is_some_and(|occupant| {
+            occupant.is_passing()
+                && state.nodes.get(&occupant.node).is_some_and(|it| !state.awaits_report(it))
+        });
+        let is_eligible = !is_superseded && !node.orphans_to_stop.contains(&unknown.id);
+        let entry =
+            CopyEntry { node: node.identity.id, slot: origin.index, is_eligible, services: Vec::new() };
+        Some((group, unknown.id, entry))
+    })
+}

@@ -1,0 +1,171 @@
+//! The service catalog in the form in which the servers send it.
+//!
+//! [`Rows`] has one encoded [`Update`] per node, group and copy. It and the tables of the state are persistent maps, and a
+//! comparison of two such maps skips the parts that they share. The cost of [`Builder::advance`] and of
+//! [`Rows::updates_since`] is therefore proportional to the changes.
+
+mod entries;
+
+pub use entries::copy_entry;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+use proto::catalog::{CopyEntry, GroupKey, Update};
+use proto::encoding::encode;
+use proto::ids::{AllocId, NodeId};
+
+use crate::state::{JobRecord, State};
+
+/// Once the catalog has this size, a copy whose row exceeds [`LARGE_ROW_BYTES`] is listed without its services. Each copy
+/// repeats the tags and metadata of its group, so one job could otherwise make the catalog too large to send.
+const LARGE_CATALOG_BYTES: usize = 32 << 20;
+const LARGE_ROW_BYTES: usize = 1 << 10;
+
+/// The variants are in the order in which an agent must apply their rows.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    Range,
+    Node(NodeId),
+    Group(GroupKey),
+    Copy(AllocId, GroupKey),
+}
+
+/// The catalog of one state. A clone takes constant time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rows(OrdMap<Key, Bytes>);
+
+impl Rows {
+    /// Returns whether no row was written since one of the two was cloned from the other.
+    #[must_use]
+    pub fn is_clone_of(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+
+    /// Returns the encoded [`Update`]s for an agent that has `old`. They are the complete catalog if `old` is empty or has
+    /// another range.
+    #[must_use]
+    pub fn updates_since(&self, old: &Self) -> Vec<Bytes> {
+        if self.0.get(&Key::Range) != old.0.get(&Key::Range) {
+            return self.0.values().cloned().collect();
+        }
+        let removal = |key: Key| match key {
+            Key::Range => None,
+            Key::Node(id) => Some(Update::Node(id, None)),
+            Key::Group(group) => Some(Update::Group(group, None)),
+            Key::Copy(id, group) => Some(Update::Copy(group, id, None)),
+        };
+        let updates = old.0.diff(&self.0).filter_map(|item| match item {
+            DiffItem::Add(_, row) | DiffItem::Update { new: (_, row), .. } => Some(row.clone()),
+            DiffItem::Remove(key, _) => Some(encode(&removal(key.clone())?).into()),
+        });
+        updates.collect()
+    }
+}
+
+/// Keeps the catalog of the newest state that it was given.
+#[derive(Debug, Default)]
+pub struct Builder {
+    state: State,
+    rows: Rows,
+    /// The total size of the rows.
+    bytes: usize,
+    /// The rows of the allocations that the state does not know.
+    unknown: Vec<Key>,
+}
+
+impl Builder {
+    /// Returns the state that the rows describe.
+    #[must_use]
+    pub const fn state(&self) -> &State {
+        &self.state
+    }
+
+    #[must_use]
+    pub const fn rows(&self) -> &Rows {
+        &self.rows
+    }
+
+    /// Updates the rows to describe `state`. Returns the number of nodes, groups and allocations that it had to examine.
+    pub fn advance(&mut self, state: &State) -> usize {
+        if self.state.cluster_epoch != state.cluster_epoch {
+            // After a restore, an ID can refer to another allocation.
+            *self = Self::default();
+        }
+        let old = std::mem::replace(&mut self.state, state.clone());
+        let mut examined = 0;
+        self.put(Key::Range, Some(encode(&Update::Reset(state.settings.service_range))));
+        for id in state.nodes.changed_since(&old.nodes) {
+            let update = state.nodes.get(&id).map(|node| Update::Node(id, Some(entries::node_entry(node))));
+            self.put(Key::Node(id), update.as_ref().map(encode));
+            examined += 1;
+        }
+        for group in changed_groups(&old, state) {
+            let update = entries::group_entry(state, &group).map(|it| Update::Group(group.clone(), Some(it)));
+            self.put(Key::Group(group), update.as_ref().map(encode));
+            examined += 1;
+        }
+        std::mem::take(&mut self.unknown).into_iter().for_each(|key| self.put(key, None));
+        for (before, after) in state.allocs.changed_since(&old.allocs) {
+            if before.zip(after).is_some_and(|(old, new)| entries::has_same_entry(old, new)) {
+                continue;
+            }
+            let Some(alloc) = after.or(before) else { continue };
+            let group = GroupKey { job: alloc.job.as_ref().clone(), group: alloc.group.to_string() };
+            self.put_copy(group, alloc.id, after.and_then(|alloc| copy_entry(state, alloc)));
+            examined += 1;
+        }
+        for (group, id, entry) in entries::unknown_copies(state) {
+            self.unknown.push(Key::Copy(id, group.clone()));
+            self.put_copy(group, id, Some(entry));
+            examined += 1;
+        }
+        examined
+    }
+
+    fn put_copy(&mut self, group: GroupKey, id: AllocId, entry: Option<CopyEntry>) {
+        let row = |entry| encode(&Update::Copy(group.clone(), id, Some(entry)));
+        let row = entry.map(|entry| match row(entry.clone()) {
+            full if full.len() <= LARGE_ROW_BYTES || self.bytes < LARGE_CATALOG_BYTES => full,
+            _ => row(CopyEntry { services: Vec::new(), ..entry }),
+        });
+        self.put(Key::Copy(id, group), row);
+    }
+
+    /// Replaces or removes a row. An equal row is left alone, so that it stays shared with earlier clones.
+    fn put(&mut self, key: Key, row: Option<Vec<u8>>) {
+        if self.rows.0.get(&key).map(|old| &old[..]) == row.as_deref() {
+            return;
+        }
+        self.bytes += row.as_ref().map_or(0, Vec::len);
+        let old = match row {
+            Some(row) => self.rows.0.insert(key, row.into()),
+            None => self.rows.0.remove(&key),
+        };
+        self.bytes -= old.map_or(0, |old| old.len());
+    }
+}
+
+/// Returns the groups whose addresses have changed, and those of the jobs that have another specification.
+fn changed_groups(old: &State, new: &State) -> BTreeSet<GroupKey> {
+    let readdressed = old.addresses.groups.diff(&new.addresses.groups).map(|item| match item {
+        DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => {
+            key.clone()
+        }
+    });
+    let mut groups: BTreeSet<GroupKey> = readdressed.collect();
+    let spec = |record: &JobRecord| Arc::as_ptr(&record.current().job);
+    let jobs =
+        new.jobs.changed_since(&old.jobs).filter(|(before, after)| before.map(spec) != after.map(spec));
+    for record in jobs.flat_map(|(before, after)| before.into_iter().chain(after)) {
+        let key = |name: &String| GroupKey { job: record.key.as_ref().clone(), group: name.clone() };
+        groups.extend(record.current().job.groups.keys().map(key));
+    }
+    groups
+}
+
+#[cfg(test)]
+mod tests;
