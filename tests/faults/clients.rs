@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use faults::user::User;
 use serde_json::Value;
 use support::linearizability::{Operation, Violation, check};
 use support::register::{Register, Request, Response};
 use support::rng::Rng;
-
-use crate::user::User;
 
 /// How long a set of registers stays in use. Rotating them bounds the checker's cost, which grows with the
 /// number of unacknowledged writes per register.

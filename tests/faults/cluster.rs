@@ -11,36 +11,36 @@ use crate::host::Host;
 use crate::net::Net;
 
 /// A generous timeout for any wait on a small, busy host. Timing requirements are asserted separately.
-pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(90);
+pub const LONG_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Allows one cluster at a time, because three servers and three agents already keep two cores busy.
 static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
 
 /// Waits until no other test has a cluster, and returns the lock guard.
-pub(crate) fn guard() -> MutexGuard<'static, ()> {
+pub fn guard() -> MutexGuard<'static, ()> {
     CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A set of hosts with servers and agents. Dropping it removes all their processes and files.
-pub(crate) struct Cluster {
-    pub(crate) hosts: Vec<Host>,
+pub struct Cluster {
+    pub hosts: Vec<Host>,
     servers: usize,
-    pub(crate) credentials: Credentials,
+    pub credentials: Credentials,
     // Field order matters: the network is dropped after the hosts, and the lock is released last.
-    pub(crate) net: Net,
+    pub net: Net,
     _lock: MutexGuard<'static, ()>,
 }
 
 impl Cluster {
     /// Starts three hosts, each with a server and an agent, and waits until all have joined.
-    pub(crate) fn start_three() -> Self {
+    pub fn start_three() -> Self {
         let mut cluster = Self::new(3, 3);
         cluster.bootstrap();
         cluster
     }
 
     /// Creates hosts without starting any daemons. The first `servers` hosts will run a server.
-    pub(crate) fn new(hosts: usize, servers: usize) -> Self {
+    pub fn new(hosts: usize, servers: usize) -> Self {
         let guard = guard();
         let net = Net::create();
         let hosts = (0..hosts).map(|number| Host::new(number, net.dir(), net.add_host(number))).collect();
@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// Starts all servers in reverse order, then all agents, and waits until all have joined.
-    pub(crate) fn bootstrap(&mut self) {
+    pub fn bootstrap(&mut self) {
         for number in (0..self.servers).rev() {
             self.start_server(number);
         }
@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     /// Starts or restarts the server of a host.
-    pub(crate) fn start_server(&mut self, number: usize) {
+    pub fn start_server(&mut self, number: usize) {
         let mut flags = self.credentials.server_flags();
         // A single server has no peers to join.
         if self.servers > 1 {
@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     /// Starts or restarts the agent of a host.
-    pub(crate) fn start_agent(&mut self, number: usize) {
+    pub fn start_agent(&mut self, number: usize) {
         let token = self.hosts[number % self.servers].server_dir().join("join-token");
         let (servers, environment) =
             (self.addresses(), [("MINIJOB_JOIN_TOKEN_FILE", token.display().to_string())]);
@@ -80,18 +80,18 @@ impl Cluster {
     }
 
     /// Returns the addresses of all servers, separated by commas.
-    pub(crate) fn addresses(&self) -> String {
+    pub fn addresses(&self) -> String {
         let addresses: Vec<_> = self.hosts[..self.servers].iter().map(Host::server_address).collect();
         addresses.join(",")
     }
 
     /// Returns the environment variables that CLI commands need.
-    pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
+    pub fn environment(&self) -> Vec<(&'static str, String)> {
         self.credentials.cli_env(&self.hosts[0].server_dir())
     }
 
     /// Returns the server list, as reported by any reachable server.
-    pub(crate) fn members(&self) -> Result<Vec<Value>, String> {
+    pub fn members(&self) -> Result<Vec<Value>, String> {
         let answer = self.run(&["server", "members", "--json"]);
         if answer.code != 0 {
             return Err(format!("{answer:?}"));
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Waits until the given number of servers are reachable voters and there is a leader.
-    pub(crate) fn wait_for_servers(&self, expected: usize) {
+    pub fn wait_for_servers(&self, expected: usize) {
         until(LONG_TIMEOUT, "the servers form a cluster", || {
             let members = self.members()?;
             let voters =
@@ -111,7 +111,7 @@ impl Cluster {
     }
 
     /// Waits until the given number of nodes are up.
-    pub(crate) fn wait_for_nodes(&self, expected: usize) {
+    pub fn wait_for_nodes(&self, expected: usize) {
         until(LONG_TIMEOUT, "agents have registered", || {
             let answer = self.run(&["node", "--json"]);
             if answer.code != 0 {
@@ -124,7 +124,7 @@ impl Cluster {
     }
 
     /// Waits until there is a leader and returns the index of its host.
-    pub(crate) fn leader(&self) -> usize {
+    pub fn leader(&self) -> usize {
         until(LONG_TIMEOUT, "there is a leader", || {
             let members = self.members()?;
             let leader = members.iter().find(|one| one["leader"] == true && one["reachable"] == true);
@@ -134,17 +134,17 @@ impl Cluster {
     }
 
     /// Returns the indexes of all hosts except `number`.
-    pub(crate) fn others(&self, number: usize) -> Vec<usize> {
+    pub fn others(&self, number: usize) -> Vec<usize> {
         (0..self.hosts.len()).filter(|other| *other != number).collect()
     }
 
     /// Counts the elections that servers have started so far.
-    pub(crate) fn elections(&self) -> usize {
+    pub fn elections(&self) -> usize {
         self.logs().matches("starting an election").count()
     }
 
     /// Counts the `node_lost` events so far.
-    pub(crate) fn nodes_lost(&self) -> usize {
+    pub fn nodes_lost(&self) -> usize {
         let answer = self.run(&["events", "--json"]);
         assert_eq!(answer.code, 0, "{answer:?}");
         let events = answer.json();
@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     /// Returns the logs of all daemons.
-    pub(crate) fn logs(&self) -> String {
+    pub fn logs(&self) -> String {
         self.hosts.iter().map(Host::logs).collect()
     }
 }

@@ -10,7 +10,7 @@ use support::wait::until;
 use crate::cluster::LONG_TIMEOUT;
 
 /// The cluster key, and the token and CA that the servers create from it.
-pub(crate) struct Credentials {
+pub struct Credentials {
     key: PathBuf,
     token: OnceLock<String>,
     ca: OnceLock<PathBuf>,
@@ -18,7 +18,7 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     /// Creates a cluster key in `dir`.
-    pub(crate) fn create(dir: &Path) -> Self {
+    pub fn create(dir: &Path) -> Self {
         let key = dir.join("key");
         let output: CommandOutput =
             clean_command(&["operator", "key", &key.to_string_lossy()]).output().expect("it runs").into();
@@ -28,18 +28,18 @@ impl Credentials {
 
     /// Discards the cached token and CA after the servers were replaced. The same key gives the same token,
     /// but the new servers have a new CA.
-    pub(crate) fn clear_cache(&mut self) {
+    pub fn clear_cache(&mut self) {
         (self.token, self.ca) = (OnceLock::new(), OnceLock::new());
     }
 
     /// Returns the credential flags for a server.
-    pub(crate) fn server_flags(&self) -> Vec<String> {
+    pub fn server_flags(&self) -> Vec<String> {
         vec!["--key-file".into(), self.key.display().to_string()]
     }
 
     /// Returns the credential environment variables for the CLI. They are read once from `server`, the data
     /// directory of any server.
-    pub(crate) fn cli_env(&self, server: &Path) -> Vec<(&'static str, String)> {
+    pub fn cli_env(&self, server: &Path) -> Vec<(&'static str, String)> {
         let token = self.token.get_or_init(|| read(&server.join("token")).trim().to_owned());
         let ca = self.ca.get_or_init(|| {
             // Copy the file, because a test may delete that server's data later.

@@ -1,46 +1,54 @@
 //! A simulated host: a network namespace with an address, a directory, and optionally a server and an agent.
 
+use std::fs::OpenOptions;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use support::command::clean_command;
+use support::command::{clean_command, program};
 use support::daemon::Daemon;
+use support::docker::DockerDaemon;
 use support::process;
 
 use crate::net::{DelayQueue, Filter, Netns, address};
 
 /// The listen port of every server.
-pub(crate) const PORT: u16 = 4650;
+pub const PORT: u16 = 4650;
 
 /// A simulated host. Host 0 runs server `s0` and agent `n0`, and so on.
-pub(crate) struct Host {
+pub struct Host {
     number: usize,
     dir: PathBuf,
-    pub(crate) netns: Netns,
-    pub(crate) filter: Filter,
-    pub(crate) delay_queue: Option<DelayQueue>,
-    pub(crate) server: Option<Daemon>,
-    pub(crate) agent: Option<Daemon>,
+    pub netns: Netns,
+    pub filter: Filter,
+    pub delay_queue: Option<DelayQueue>,
+    pub server: Option<Daemon>,
+    pub agent: Option<Daemon>,
+    pub docker: Option<DockerDaemon>,
+    /// The files and directories that the agent sees in place of others, each with the path that it replaces.
+    pub mounts: Vec<(PathBuf, PathBuf)>,
     /// Extra environment variables for the daemons.
-    pub(crate) environment: Vec<(String, String)>,
+    pub environment: Vec<(String, String)>,
     /// The binary for the server and the agent, or `None` for the binary under test.
-    pub(crate) program: Option<PathBuf>,
+    pub program: Option<PathBuf>,
     /// The logs of daemons that have been killed.
     past_logs: String,
 }
 
 impl Host {
-    pub(crate) fn new(number: usize, dir: &Path, netns: Netns) -> Self {
+    pub fn new(number: usize, dir: &Path, netns: Netns) -> Self {
         let dir = dir.join(format!("m{number}"));
         std::fs::create_dir(&dir).expect("a directory");
         let host = Self {
             number,
+            mounts: vec![(dir.join("boot"), "/proc/sys/kernel/random/boot_id".into())],
             dir,
             netns,
             filter: Filter::default(),
             delay_queue: None,
             server: None,
             agent: None,
+            docker: None,
             environment: Vec::new(),
             program: None,
             past_logs: String::new(),
@@ -49,27 +57,27 @@ impl Host {
         host
     }
 
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         address(self.number + 1)
     }
 
-    pub(crate) fn server_address(&self) -> String {
+    pub fn server_address(&self) -> String {
         format!("{}:{PORT}", self.address())
     }
 
-    pub(crate) fn node(&self) -> String {
+    pub fn node(&self) -> String {
         format!("n{}", self.number)
     }
 
-    pub(crate) fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    pub(crate) fn server_dir(&self) -> PathBuf {
+    pub fn server_dir(&self) -> PathBuf {
         self.dir.join("server")
     }
 
-    pub(crate) fn start_server(&mut self, flags: &[String]) {
+    pub fn start_server(&mut self, flags: &[String]) {
         let (dir, name, listen) =
             (self.server_dir().display().to_string(), format!("s{}", self.number), self.server_address());
         let mut args = vec!["server", "--listen", &listen, "--data-dir", &dir, "--name", &name];
@@ -79,10 +87,10 @@ impl Host {
     }
 
     /// Starts the agent with the given server addresses.
-    pub(crate) fn start_agent(&mut self, servers: &str, environment: &[(&str, String)]) {
+    pub fn start_agent(&mut self, servers: &str, environment: &[(&str, String)]) {
         let (dir, name) = (self.dir.join("agent").display().to_string(), self.node());
         let args = ["agent", "--servers", servers, "--data-dir", &dir, "--name", &name];
-        let mut command = self.command(with_boot_id(&self.dir.join("boot"), &self.minijob(&args)));
+        let mut command = self.command(with_mounts(&self.mounts, &self.minijob(&args)));
         command.envs(environment.iter().map(|(name, value)| (name, value)));
         self.agent = Some(Daemon::spawn(self.netns.enter(&command)));
     }
@@ -100,28 +108,41 @@ impl Host {
     }
 
     fn command(&self, mut command: Command) -> Command {
+        // Every host has its own network, so service names keep their default.
+        command.env_remove("MINIJOB_NAMES");
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command
     }
 
+    /// Replaces the host's binary by rename, as a package manager does. Appending `build` makes the two files differ.
+    pub fn install(&mut self, build: &str) {
+        let (fresh, path) = (self.dir.join("fresh"), self.dir.join("minijob"));
+        std::fs::copy(program(), &fresh).expect("copy the binary");
+        // The loader ignores bytes after the last ELF section.
+        let mut file = OpenOptions::new().append(true).open(&fresh).expect("open the binary");
+        file.write_all(build.as_bytes()).expect("append to the binary");
+        std::fs::rename(&fresh, &path).expect("replace the binary");
+        self.program = Some(path);
+    }
+
     /// Generates a new boot ID, so that the agent's next start looks like a reboot.
-    pub(crate) fn reset_boot_id(&self) {
+    pub fn reset_boot_id(&self) {
         let fresh = std::fs::read_to_string("/proc/sys/kernel/random/uuid").expect("read a random UUID");
         std::fs::write(self.dir.join("boot"), fresh).expect("writable");
     }
 
     /// Applies the current packet filter to the namespace.
-    pub(crate) fn apply_filter(&self) {
+    pub fn apply_filter(&self) {
         self.filter.apply(&self.netns);
     }
 
     /// Saves the log of a daemon that is about to be killed.
-    pub(crate) fn save_log(&mut self, daemon: &Daemon) {
+    pub fn save_log(&mut self, daemon: &Daemon) {
         self.past_logs += &format!("== killed on m{}\n{}\n", self.number, daemon.logs());
     }
 
     /// Returns the logs of this host's current and earlier daemons.
-    pub(crate) fn logs(&self) -> String {
+    pub fn logs(&self) -> String {
         let section = |prefix: &str, daemon: &Option<Daemon>| {
             let logs =
                 daemon.as_ref().map(|daemon| format!("== {prefix}{}\n{}\n", self.number, daemon.logs()));
@@ -131,17 +152,19 @@ impl Host {
     }
 
     /// Returns the subset of `pids` that is running on this host.
-    pub(crate) fn local_pids(&self, pids: &[u32]) -> Vec<u32> {
+    pub fn local_pids(&self, pids: &[u32]) -> Vec<u32> {
         let mine = self.netns.pids();
         pids.iter().copied().filter(|pid| mine.contains(pid) && process::is_alive(*pid)).collect()
     }
 }
 
-/// Wraps a command in a mount namespace in which the file `boot` replaces the kernel's boot ID.
-fn with_boot_id(boot: &Path, command: &Command) -> Command {
-    let script = "mount --bind \"$0\" /proc/sys/kernel/random/boot_id && exec \"$@\"";
+/// Wraps a command in a mount namespace with these bind mounts.
+fn with_mounts(mounts: &[(PathBuf, PathBuf)], command: &Command) -> Command {
+    let script =
+        r#"while [ "$1" != -- ]; do mount --bind "$1" "$2" || exit; shift 2; done; shift; exec "$@""#;
     let mut wrapped = Command::new("unshare");
-    wrapped.args(["--mount", "--", "/bin/sh", "-c", script]).arg(boot);
+    wrapped.args(["--mount", "--", "/bin/sh", "-c", script, "sh"]);
+    wrapped.args(mounts.iter().flat_map(|(from, to)| [from, to])).arg("--");
     wrapped.arg(command.get_program()).args(command.get_args());
     with_environment(wrapped, command)
 }

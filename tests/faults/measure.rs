@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use nix::sys::signal::Signal;
 use support::rng::Rng;
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG_TIMEOUT};
 use crate::writer::Writer;
 
 /// Measures the time from a host's power loss until all its allocations run elsewhere. The target is 5 s.

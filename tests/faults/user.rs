@@ -13,7 +13,7 @@ use crate::net::Netns;
 
 /// A CLI user: the network namespace to run in, the known servers and the credentials.
 #[derive(Clone)]
-pub(crate) struct User {
+pub struct User {
     netns: Netns,
     servers: String,
     environment: Vec<(&'static str, String)>,
@@ -21,18 +21,18 @@ pub(crate) struct User {
 
 impl User {
     /// Builds a `minijob` command for this user.
-    pub(crate) fn command(&self, args: &[&str]) -> Command {
+    pub fn command(&self, args: &[&str]) -> Command {
         let mut command = clean_command(args);
         command.env("MINIJOB_ADDR", &self.servers).envs(self.environment.iter().cloned());
         self.netns.enter(&command)
     }
 
-    pub(crate) fn run(&self, args: &[&str]) -> CommandOutput {
+    pub fn run(&self, args: &[&str]) -> CommandOutput {
         self.command(args).output().expect("it runs").into()
     }
 
     /// Returns the value of a metric of the first server in this user's list.
-    pub(crate) fn metric(&self, name: &str) -> Result<f64, String> {
+    pub fn metric(&self, name: &str) -> Result<f64, String> {
         let server = self.servers.split(',').next().expect("a server").trim_start_matches("https://");
         let script = r#"curl -sS -m 5 --cacert "$MINIJOB_CA_FILE" -H "Authorization: Bearer $MINIJOB_TOKEN" "https://$0/metrics""#;
         let mut curl = Command::new("sh");
@@ -44,55 +44,55 @@ impl User {
     }
 
     /// Submits a job and does not wait for it.
-    pub(crate) fn submit(&self, text: &str) -> CommandOutput {
+    pub fn submit(&self, text: &str) -> CommandOutput {
         self.submit_with(text, &[])
     }
 
     /// Like `submit`, with extra flags.
-    pub(crate) fn submit_with(&self, text: &str, flags: &[&str]) -> CommandOutput {
+    pub fn submit_with(&self, text: &str, flags: &[&str]) -> CommandOutput {
         run_with_stdin(self.command(&[&["run", "-", "--detach"], flags].concat()), text)
     }
 }
 
 impl Cluster {
     /// Returns a user in the admin namespace who knows all servers.
-    pub(crate) fn user(&self) -> User {
+    pub fn user(&self) -> User {
         let (netns, servers) = (self.net.admin_netns().clone(), self.addresses());
         User { netns, servers, environment: self.environment() }
     }
 
     /// Returns a user in the admin namespace who knows only one host's server. That server stays reachable
     /// even when it is partitioned from the other hosts.
-    pub(crate) fn user_via(&self, number: usize) -> User {
+    pub fn user_via(&self, number: usize) -> User {
         User { servers: self.hosts[number].server_address(), ..self.user() }
     }
 
     /// Returns a user on a host who knows only the local server.
-    pub(crate) fn user_on(&self, number: usize) -> User {
+    pub fn user_on(&self, number: usize) -> User {
         let host = &self.hosts[number];
         let (netns, servers) = (host.netns.clone(), host.server_address());
         User { netns, servers, environment: self.environment() }
     }
 
     /// Runs a command from the admin namespace.
-    pub(crate) fn run(&self, args: &[&str]) -> CommandOutput {
+    pub fn run(&self, args: &[&str]) -> CommandOutput {
         self.user().run(args)
     }
 
     /// Submits a job from the admin namespace and asserts that it is accepted.
-    pub(crate) fn submit(&self, text: &str) {
+    pub fn submit(&self, text: &str) {
         let output = self.user().submit(text);
         assert_eq!(output.code, 0, "{output:?}");
     }
 
     /// Returns a job's status.
-    pub(crate) fn status(&self, job: &str) -> Result<Value, String> {
+    pub fn status(&self, job: &str) -> Result<Value, String> {
         let output = self.run(&["status", job, "--json"]);
         if output.code == 0 { Ok(output.json()) } else { Err(format!("{output:?}")) }
     }
 
     /// Waits until the job's status satisfies the condition.
-    pub(crate) fn wait_job(&self, job: &str, description: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    pub fn wait_job(&self, job: &str, description: &str, condition: impl Fn(&Value) -> bool) -> Value {
         until(LONG_TIMEOUT, description, || {
             let status = self.status(job)?;
             if condition(&status) { Ok(status) } else { Err(status.to_string()) }
@@ -100,14 +100,14 @@ impl Cluster {
     }
 
     /// Runs a service with `count` allocations and waits until all are healthy.
-    pub(crate) fn serve(&self, name: &str, count: u32) -> Value {
+    pub fn serve(&self, name: &str, count: u32) -> Value {
         self.submit(&job::shell(name, count, SLEEP));
         self.wait_job(name, "all allocations are healthy", |status| status["healthy"] == count)
     }
 
     /// Waits until exactly `expected` allocations of a service are healthy on the given hosts, and no other
     /// replica runs anywhere.
-    pub(crate) fn wait_settled(&self, name: &str, hosts: &[usize], expected: usize) -> Value {
+    pub fn wait_settled(&self, name: &str, hosts: &[usize], expected: usize) -> Value {
         self.wait_job(name, "only the expected allocations remain", |status| {
             let nodes: Vec<_> = hosts.iter().map(|number| self.hosts[*number].node()).collect();
             healthy_on(status, &nodes, expected)
@@ -118,14 +118,14 @@ impl Cluster {
 
     /// Waits until `expected` allocations of a service are healthy on the given hosts. Lost allocations may
     /// still be running on unreachable hosts.
-    pub(crate) fn wait_settled_elsewhere(&self, name: &str, hosts: &[usize], expected: usize) -> Value {
+    pub fn wait_settled_elsewhere(&self, name: &str, hosts: &[usize], expected: usize) -> Value {
         let nodes: Vec<_> = hosts.iter().map(|number| self.hosts[*number].node()).collect();
         self.wait_job(name, "the allocations are rescheduled", |status| healthy_on(status, &nodes, expected))
     }
 
     /// Returns the sorted PIDs of the tasks of [`Self::serve`] on all hosts, including tasks that the servers
     /// do not know about.
-    pub(crate) fn task_pids(&self) -> Vec<u32> {
+    pub fn task_pids(&self) -> Vec<u32> {
         let is_task = |pid: &u32| {
             std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line == b"sleep\x00100000\x00")
         };
@@ -140,13 +140,13 @@ impl Cluster {
 const SLEEP: &str = "exec sleep 100000";
 
 /// Returns the allocations on a node that are neither terminal nor lost.
-pub(crate) fn allocs_on<'s>(status: &'s Value, node: &'s str) -> impl Iterator<Item = &'s Value> {
+pub fn allocs_on<'s>(status: &'s Value, node: &'s str) -> impl Iterator<Item = &'s Value> {
     live(status).filter(move |alloc| alloc["node_name"] == node && alloc["lost"] == false)
 }
 
 /// Returns whether exactly `expected` allocations are healthy on the given nodes, and all other allocations
 /// are lost or terminal.
-pub(crate) fn healthy_on(status: &Value, nodes: &[String], expected: usize) -> bool {
+pub fn healthy_on(status: &Value, nodes: &[String], expected: usize) -> bool {
     let healthy = |alloc: &&Value| alloc["healthy"] == true;
     let count: usize = nodes.iter().map(|node| allocs_on(status, node).filter(healthy).count()).sum();
     count == expected && live(status).filter(|alloc| alloc["lost"] == false).count() == expected

@@ -7,10 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
+use faults::user::User;
 use support::wait::until;
-
-use crate::cluster::{Cluster, LONG_TIMEOUT};
-use crate::user::User;
 
 /// A running writer thread.
 pub(crate) struct Writer {

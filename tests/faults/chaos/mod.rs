@@ -4,8 +4,8 @@ mod schedule;
 
 use std::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
-use crate::inject::clock::WallClock;
+use faults::cluster::Cluster;
+use faults::inject::clock::WallClock;
 
 pub(crate) use schedule::{Fault, Round, Target, schedule};
 

@@ -8,11 +8,11 @@ use support::preload;
 use crate::host::Host;
 
 /// The wall clock offset of a host. It can be changed at any time.
-pub(crate) struct WallClock(PathBuf);
+pub struct WallClock(PathBuf);
 
 impl WallClock {
     /// Prepares a host. Call this before starting any daemons on it.
-    pub(crate) fn prepare(host: &mut Host) -> Self {
+    pub fn prepare(host: &mut Host) -> Self {
         let library = preload::build("wall_clock.c", host.dir()).expect("a C compiler");
         let file = host.dir().join("clock");
         preload::set_parameter(&file, &0i64.to_ne_bytes());
@@ -23,7 +23,7 @@ impl WallClock {
     }
 
     /// Sets the offset from the real time, in hours. A negative offset puts the clock behind.
-    pub(crate) fn jump(&self, hours: i64) {
+    pub fn jump(&self, hours: i64) {
         preload::set_parameter(&self.0, &(hours * 3_600_000).to_ne_bytes());
     }
 }

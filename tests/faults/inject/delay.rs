@@ -8,7 +8,7 @@ use crate::net::DelayQueue;
 impl Cluster {
     /// Delays incoming packets on every host by `delay`, and drops `loss_permille` of every 1000. Only the
     /// first call sets the delay.
-    pub(crate) fn degrade_network(&mut self, delay: Duration, loss_permille: u32) {
+    pub fn degrade_network(&mut self, delay: Duration, loss_permille: u32) {
         for host in &mut self.hosts {
             host.delay_queue.get_or_insert_with(|| DelayQueue::open(&host.netns, delay));
             host.filter.is_slow = true;
@@ -18,7 +18,7 @@ impl Cluster {
     }
 
     /// Removes the delay and the packet loss.
-    pub(crate) fn restore_network(&mut self) {
+    pub fn restore_network(&mut self) {
         for host in &mut self.hosts {
             (host.filter.is_slow, host.filter.loss_permille) = (false, 0);
             host.apply_filter();
@@ -27,7 +27,7 @@ impl Cluster {
 }
 
 /// Measures the round-trip time between two hosts with a TCP handshake.
-pub(crate) fn round_trip(cluster: &Cluster, from: usize, to: usize) -> Duration {
+pub fn round_trip(cluster: &Cluster, from: usize, to: usize) -> Duration {
     let netns = cluster.hosts[from].netns.clone();
     let target: std::net::SocketAddr = cluster.hosts[to].server_address().parse().expect("an address");
     let connected = std::thread::spawn(move || {

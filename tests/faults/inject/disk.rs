@@ -13,11 +13,11 @@ use support::preload;
 use crate::host::Host;
 
 /// An extra delay for each sync of a server. It can be changed at any time.
-pub(crate) struct SlowSyncs(PathBuf);
+pub struct SlowSyncs(PathBuf);
 
 impl SlowSyncs {
     /// Prepares a host. Call this before starting any daemons on it.
-    pub(crate) fn prepare(host: &mut Host) -> Self {
+    pub fn prepare(host: &mut Host) -> Self {
         let library = preload::build("slow_sync.c", host.dir()).expect("a C compiler");
         let file = host.dir().join("slow");
         preload::set_parameter(&file, &0u32.to_ne_bytes());
@@ -28,12 +28,12 @@ impl SlowSyncs {
     }
 
     /// Sets the delay for all future syncs.
-    pub(crate) fn set_delay(&self, delay: Duration) {
+    pub fn set_delay(&self, delay: Duration) {
         preload::set_parameter(&self.0, &(delay.as_micros() as u32).to_ne_bytes());
     }
 }
 
 /// Mounts a disk of the given size on a server's data directory. Call this before starting the server.
-pub(crate) fn small_disk(host: &Host, bytes: u64) -> Disk {
+pub fn small_disk(host: &Host, bytes: u64) -> Disk {
     Disk::mount(&host.server_dir(), bytes)
 }

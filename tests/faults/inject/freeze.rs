@@ -8,12 +8,12 @@ use crate::host::Host;
 
 impl Host {
     /// Suspends or resumes the server.
-    pub(crate) fn freeze_server(&self, is_frozen: bool) {
+    pub fn freeze_server(&self, is_frozen: bool) {
         freeze(self.server.as_ref(), is_frozen);
     }
 
     /// Suspends or resumes the agent. Its tasks keep running.
-    pub(crate) fn freeze_agent(&self, is_frozen: bool) {
+    pub fn freeze_agent(&self, is_frozen: bool) {
         freeze(self.agent.as_ref(), is_frozen);
     }
 }

@@ -1,8 +1,8 @@
 //! Fault injection, with one module per kind of fault. Every fault can be undone.
 
-pub(crate) mod clock;
-pub(crate) mod delay;
-pub(crate) mod disk;
+pub mod clock;
+pub mod delay;
+pub mod disk;
 mod freeze;
 mod kill;
 mod partition;

@@ -5,34 +5,34 @@ use crate::host::PORT;
 
 impl Cluster {
     /// Drops all packets from `from` to `to`. The other direction is unchanged.
-    pub(crate) fn cut_one_way(&mut self, from: usize, to: usize) {
+    pub fn cut_one_way(&mut self, from: usize, to: usize) {
         let host = &mut self.hosts[to];
         host.filter.blocked.insert(from + 1);
         host.apply_filter();
     }
 
     /// Drops all packets between two hosts.
-    pub(crate) fn cut(&mut self, one: usize, other: usize) {
+    pub fn cut(&mut self, one: usize, other: usize) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
     /// Partitions a host from all other hosts. It stays reachable from the admin namespace.
-    pub(crate) fn isolate(&mut self, number: usize) {
+    pub fn isolate(&mut self, number: usize) {
         for other in self.others(number) {
             self.cut(number, other);
         }
     }
 
     /// Drops all packets to the port of a host's server.
-    pub(crate) fn close_server_port(&mut self, number: usize) {
+    pub fn close_server_port(&mut self, number: usize) {
         let host = &mut self.hosts[number];
         host.filter.closed_port = Some(PORT);
         host.apply_filter();
     }
 
     /// Replaces all partitions with the given `(from, to)` pairs.
-    pub(crate) fn cut_exactly(&mut self, cuts: &[(usize, usize)]) {
+    pub fn cut_exactly(&mut self, cuts: &[(usize, usize)]) {
         for (number, host) in self.hosts.iter_mut().enumerate() {
             host.filter.blocked =
                 cuts.iter().filter(|(_, to)| *to == number).map(|(from, _)| from + 1).collect();
@@ -41,7 +41,7 @@ impl Cluster {
     }
 
     /// Removes all partitions.
-    pub(crate) fn heal(&mut self) {
+    pub fn heal(&mut self) {
         for host in &mut self.hosts {
             host.filter.blocked.clear();
             host.apply_filter();

@@ -20,7 +20,7 @@ const MAX_QUEUED: u32 = 8192;
 /// Delays the incoming packets of a namespace. Dropping it discards the queued packets, and later packets
 /// pass without delay. The queue cannot be reopened while processes started in the meantime are alive,
 /// because they inherit the `nfq` socket.
-pub(crate) struct DelayQueue {
+pub struct DelayQueue {
     should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -30,7 +30,7 @@ impl DelayQueue {
     ///
     /// # Panics
     /// If the kernel lacks `nfnetlink_queue`.
-    pub(crate) fn open(netns: &Netns, delay: Duration) -> Self {
+    pub fn open(netns: &Netns, delay: Duration) -> Self {
         let should_stop = Arc::new(AtomicBool::new(false));
         let (netns, stop) = (netns.clone(), should_stop.clone());
         let (ready, is_ready) = std::sync::mpsc::channel();

@@ -8,20 +8,20 @@ use super::{Netns, address};
 
 /// The faults that apply to a host's incoming packets.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Filter {
+pub struct Filter {
     /// The address indexes of the senders whose packets are dropped. Index 0 is the admin namespace, and
     /// hosts start at 1.
-    pub(crate) blocked: BTreeSet<usize>,
+    pub blocked: BTreeSet<usize>,
     /// A TCP port whose packets are dropped. The host's outgoing connections are not affected.
-    pub(crate) closed_port: Option<u16>,
+    pub closed_port: Option<u16>,
     /// How many of every 1000 packets are dropped at random.
-    pub(crate) loss_permille: u32,
+    pub loss_permille: u32,
     /// Whether incoming packets pass through the delay queue.
-    pub(crate) is_slow: bool,
+    pub is_slow: bool,
 }
 
 impl Filter {
-    pub(crate) fn apply(&self, netns: &Netns) {
+    pub fn apply(&self, netns: &Netns) {
         netns.run("iptables-restore", &self.rules());
     }
 

@@ -16,7 +16,7 @@ pub(super) fn sweep() {
     let mut dead: Vec<String> = names.iter().filter_map(|name| run_of(name)).collect();
     dead.sort();
     dead.dedup();
-    for run in dead.iter().filter(|run| owner(run).is_some_and(|pid| !is_test_process(pid))) {
+    for run in dead.iter().filter(|run| owner(run).is_some_and(|pid| !is_alive(pid))) {
         remove(&std::env::temp_dir().join(run));
     }
 }
@@ -49,13 +49,6 @@ fn run_of(name: &str) -> Option<String> {
 
 fn owner(run: &str) -> Option<u32> {
     run.strip_prefix(PREFIX)?.split('-').next()?.parse().ok()
-}
-
-/// Returns whether a PID belongs to a running fault test. The process name is checked because PIDs are
-/// reused.
-fn is_test_process(pid: u32) -> bool {
-    let comm = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-    is_alive(pid) && comm.starts_with("faults")
 }
 
 fn names_in(dir: &Path) -> Vec<String> {

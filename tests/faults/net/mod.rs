@@ -11,9 +11,10 @@ mod run;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-pub(crate) use delay_queue::DelayQueue;
-pub(crate) use filter::Filter;
-pub(crate) use netns::Netns;
+pub use delay_queue::DelayQueue;
+pub use filter::Filter;
+pub use netns::Netns;
+pub use run::run;
 
 use run::ip;
 
@@ -22,7 +23,7 @@ const PREFIX: &str = "minijob-faults-";
 
 /// The switch, the hosts' namespaces and the directory for all files. Dropping this value removes all of
 /// them.
-pub(crate) struct Net {
+pub struct Net {
     name: String,
     switch: Netns,
     dir: PathBuf,
@@ -33,7 +34,7 @@ impl Net {
     ///
     /// # Panics
     /// If the user is not root, or a required program or kernel feature is missing.
-    pub(crate) fn create() -> Self {
+    pub fn create() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         assert!(nix::unistd::geteuid().is_root(), "creating network namespaces needs root");
         leftovers::sweep();
@@ -47,18 +48,18 @@ impl Net {
         Self { name, switch, dir }
     }
 
-    pub(crate) fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// Returns the admin namespace, in which users run commands. It can reach all hosts but is not a host
     /// itself.
-    pub(crate) fn admin_netns(&self) -> &Netns {
+    pub fn admin_netns(&self) -> &Netns {
         &self.switch
     }
 
     /// Creates the namespace of a host and links it to the switch. `number` starts at 0.
-    pub(crate) fn add_host(&self, number: usize) -> Netns {
+    pub fn add_host(&self, number: usize) -> Netns {
         let netns = Netns::create(&format!("{}-m{number}", self.name));
         let (switch, host) = (self.switch.name(), netns.name());
         ip(&format!("-n {switch} link add {} type veth peer name eth0 netns {host}", port(number)));
@@ -70,7 +71,7 @@ impl Net {
 
     /// Disconnects a host from the switch or reconnects it. Packets are dropped silently while it is
     /// disconnected.
-    pub(crate) fn set_connected(&self, number: usize, is_connected: bool) {
+    pub fn set_connected(&self, number: usize, is_connected: bool) {
         // Do not use `down`, because the host would notice the loss of its link.
         let to = if is_connected { "master bridge" } else { "nomaster" };
         self.switch.ip(&format!("link set {} {to}", port(number)));
@@ -85,7 +86,7 @@ impl Drop for Net {
 
 /// Returns an IP address. Index 0 is the admin namespace, and hosts start at 1. Runs are isolated, so all of
 /// them use the same addresses.
-pub(crate) fn address(index: usize) -> String {
+pub fn address(index: usize) -> String {
     format!("10.79.0.{}", index + 1)
 }
 

@@ -1,6 +1,8 @@
 //! A named network namespace and the processes in it.
 
 use std::fs::File;
+use std::io;
+use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,11 +15,11 @@ use support::process::{is_alive, signal};
 use super::run::{ip, run};
 
 /// The directory in which `ip netns` keeps named namespaces.
-pub(crate) const NETNS_DIR: &str = "/run/netns";
+pub const NETNS_DIR: &str = "/run/netns";
 
 /// A handle to a network namespace. Dropping it has no effect, because [`super::Net`] removes the namespace.
 #[derive(Clone, Debug)]
-pub(crate) struct Netns {
+pub struct Netns {
     name: String,
 }
 
@@ -33,12 +35,12 @@ impl Netns {
         Self { name: name.to_owned() }
     }
 
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the namespace file, for use with `setns` or `nsenter`.
-    pub(crate) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         Path::new(NETNS_DIR).join(&self.name)
     }
 
@@ -52,9 +54,26 @@ impl Netns {
         run(&mut self.enter(&Command::new(program)), text);
     }
 
+    /// Runs a shell script in the namespace, and returns its standard output.
+    ///
+    /// # Panics
+    /// If one of its commands fails.
+    pub fn sh(&self, script: &str) -> String {
+        run(&mut self.enter(Command::new("sh").args(["-ec", script])), "")
+    }
+
+    /// Opens a TCP connection from the namespace.
+    pub fn connect(&self, address: &str, port: u16) -> io::Result<TcpStream> {
+        let connect = || {
+            self.enter_thread();
+            TcpStream::connect((address, port))
+        };
+        std::thread::scope(|scope| scope.spawn(connect).join().expect("enter the namespace"))
+    }
+
     /// Wraps a command so that it runs in the namespace, without an extra process. Unlike `ip netns exec`,
     /// this leaves mounts and cgroups visible.
-    pub(crate) fn enter(&self, command: &Command) -> Command {
+    pub fn enter(&self, command: &Command) -> Command {
         let mut entered = Command::new("nsenter");
         entered.arg(format!("--net={}", self.path().display())).arg("--").arg(command.get_program());
         entered.args(command.get_args());
@@ -71,13 +90,13 @@ impl Netns {
     }
 
     /// Moves this thread into the namespace permanently, so that its new sockets belong to the namespace.
-    pub(crate) fn enter_thread(&self) {
+    pub fn enter_thread(&self) {
         let file = File::open(self.path()).expect("open the namespace");
         setns(file, CloneFlags::CLONE_NEWNET).expect("enter the namespace");
     }
 
     /// Returns all processes in the namespace, including tasks and executors.
-    pub(crate) fn pids(&self) -> Vec<u32> {
+    pub fn pids(&self) -> Vec<u32> {
         let Ok(metadata) = std::fs::metadata(self.path()) else { return Vec::new() };
         let is_inside = |pid: &u32| {
             std::fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|net| net.ino() == metadata.ino())
@@ -88,7 +107,7 @@ impl Netns {
     }
 
     /// Repeatedly kills all processes in the namespace until none remain.
-    pub(crate) fn kill_all(&self) {
+    pub fn kill_all(&self) {
         let me = std::process::id();
         for _ in 0..500 {
             let pids: Vec<u32> = self.pids().into_iter().filter(|pid| *pid != me).collect();

@@ -7,16 +7,16 @@ use std::process::{Command, Stdio};
 ///
 /// # Panics
 /// If the command fails.
-pub(crate) fn ip(args: &str) {
+pub fn ip(args: &str) {
     run(Command::new("ip").args(args.split_whitespace()), "");
 }
 
-/// Runs a program with `text` on its standard input.
+/// Runs a program with `text` on its standard input, and returns its standard output.
 ///
 /// # Panics
 /// If the program fails or is not installed.
-pub(crate) fn run(command: &mut Command, text: &str) {
-    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+pub fn run(command: &mut Command, text: &str) -> String {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let program = command.get_program().to_string_lossy().into_owned();
     let child = command.spawn();
     let mut child =
@@ -25,4 +25,5 @@ pub(crate) fn run(command: &mut Command, text: &str) {
     let output = child.wait_with_output().expect("it ends");
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {stderr}{text}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }

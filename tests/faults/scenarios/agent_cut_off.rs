@@ -1,4 +1,4 @@
-use crate::cluster::Cluster;
+use faults::cluster::Cluster;
 
 /// A partition cuts off one agent while its tasks keep running. Its allocations are rescheduled, and no
 /// duplicates remain after the network heals. A one-way partition has the same result.

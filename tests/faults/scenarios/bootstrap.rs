@@ -1,5 +1,5 @@
-use crate::cluster::Cluster;
-use crate::user::{allocs_on, healthy_on};
+use faults::cluster::Cluster;
+use faults::user::{allocs_on, healthy_on};
 
 /// Three servers on separate hosts form one cluster, every agent registers, and allocations are spread
 /// evenly. Each server advertises its own address.

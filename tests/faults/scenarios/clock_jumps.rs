@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::inject::clock::WallClock;
+use faults::cluster::Cluster;
+use faults::inject::clock::WallClock;
 
 /// The wall clock jumps forward and back by hours, first on the leader's host and then on a follower's. The
 /// leader transfers its leadership once. No node is lost, no task restarts, and new jobs still run.

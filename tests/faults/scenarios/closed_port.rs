@@ -1,9 +1,8 @@
 use std::time::{Duration, Instant};
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use support::job;
 use support::wait::until;
-
-use crate::cluster::{Cluster, LONG_TIMEOUT};
 
 /// A firewall drops all packets to the leader's port, while its outgoing Raft connections keep working. Another
 /// server takes over before a node is lost or a singleton is fenced.

@@ -1,9 +1,9 @@
 use std::time::{Duration, Instant};
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
+use faults::inject::disk::{SlowSyncs, small_disk};
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG_TIMEOUT};
-use crate::inject::disk::{SlowSyncs, small_disk};
 use crate::writer::{Writer, empty_job};
 
 /// A follower whose syncs take two seconds does not delay writes, because the other two servers form a

@@ -1,8 +1,8 @@
 use std::time::Duration;
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG_TIMEOUT};
 use crate::writer::{Writer, empty_job};
 
 /// The leader's process is suspended, and another server takes over. When the old leader resumes, no

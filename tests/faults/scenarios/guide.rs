@@ -1,11 +1,10 @@
 use std::fs;
 use std::path::Path;
 
+use faults::cluster::{LONG_TIMEOUT, guard};
+use faults::net::{Net, address};
+use faults::systemd_host::SystemdHost;
 use support::wait::until;
-
-use crate::cluster::{LONG_TIMEOUT, guard};
-use crate::net::{Net, address};
-use crate::systemd_host::SystemdHost;
 
 /// The setup guide for a three-server cluster.
 const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/three-servers/README.md");

@@ -1,6 +1,7 @@
 use std::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
+use faults::cluster::Cluster;
+
 use crate::writer::Writer;
 
 /// The target is 1.5 s. This limit is generous because six daemons share two cores with other load.

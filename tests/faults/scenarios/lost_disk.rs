@@ -2,9 +2,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG_TIMEOUT};
 use crate::writer::{Writer, empty_job};
 
 /// Time allowed for writing enough log for two snapshots of at least 64 MiB each: about 800 entries at about

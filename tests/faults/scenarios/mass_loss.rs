@@ -1,8 +1,7 @@
 use std::time::{Duration, Instant};
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use support::wait::until;
-
-use crate::cluster::{Cluster, LONG_TIMEOUT};
 
 /// Indexes among the ten hosts. The last four hosts form one rack.
 const VANISHING: [usize; 4] = [3, 4, 5, 6];

@@ -1,6 +1,7 @@
 use std::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
+use faults::cluster::Cluster;
+
 use crate::writer::{Writer, empty_job};
 
 /// A partitioned follower serves neither writes nor consistent reads, while the other servers continue. Its

@@ -1,7 +1,7 @@
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use support::daemon::is_enrolled;
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG_TIMEOUT};
 use crate::writer::empty_job;
 
 /// A snapshot is saved and all three servers lose their disks. Three new servers with the same cluster key

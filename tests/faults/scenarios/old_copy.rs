@@ -1,9 +1,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use faults::cluster::Cluster;
 use nix::sys::signal::Signal;
 
-use crate::cluster::Cluster;
 use crate::writer::{Writer, empty_job};
 
 fn copy(from: &Path, to: &Path) {

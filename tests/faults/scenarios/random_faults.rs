@@ -1,10 +1,10 @@
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use support::linearizability::{Operation, check};
 use support::register::{Register, Request, Response};
 use support::wait::until;
 
 use crate::chaos::{Chaos, schedule};
 use crate::clients::{Clients, read_with, write};
-use crate::cluster::{Cluster, LONG_TIMEOUT};
 use crate::slots::Slots;
 
 /// Runs clients and fenced jobs under random faults: killed and suspended daemons, power loss, partitions,

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use crate::cluster::Cluster;
+use faults::cluster::Cluster;
 
 /// After a reboot, an agent starts no tasks until the servers have sent its full set of allocations. The
 /// allocations in its local state may have been rescheduled in the meantime.

@@ -1,26 +1,11 @@
-use std::fs::{File, OpenOptions};
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Instant;
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use nix::sys::signal::Signal;
-use support::command::program;
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG_TIMEOUT};
-use crate::host::Host;
 use crate::writer::Writer;
-
-/// Replaces a machine's binary by rename, as a package manager does. Appending `build` makes the two files differ.
-fn install(host: &mut Host, build: &str) {
-    let (fresh, path) = (host.dir().join("fresh"), host.dir().join("minijob"));
-    std::fs::copy(program(), &fresh).expect("copy the binary");
-    // The loader ignores bytes after the last ELF section.
-    let mut file: File = OpenOptions::new().append(true).open(&fresh).expect("open the binary");
-    file.write_all(build.as_bytes()).expect("append to the binary");
-    std::fs::rename(&fresh, &path).expect("replace the binary");
-    host.program = Some(path);
-}
 
 fn executable_of(pid: u32) -> PathBuf {
     std::fs::read_link(format!("/proc/{pid}/exe")).expect("it runs")
@@ -34,7 +19,7 @@ fn executable_of(pid: u32) -> PathBuf {
 #[test]
 fn binary_replacement_and_rolling_restart_disturb_no_task_or_write() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.hosts.iter_mut().for_each(|host| install(host, "old"));
+    cluster.hosts.iter_mut().for_each(|host| host.install("old"));
     cluster.bootstrap();
     cluster.serve("web", 6);
     let counts = "i=0; while true; do i=$((i+1)); echo line $i; sleep 0.05; done";
@@ -52,7 +37,7 @@ fn binary_replacement_and_rolling_restart_disturb_no_task_or_write() {
     let start = Instant::now();
     let writer = Writer::start(cluster.user());
     for (number, gate) in gates.iter().enumerate() {
-        install(&mut cluster.hosts[number], "new");
+        cluster.hosts[number].install("new");
         cluster.stop_server(number, Signal::SIGTERM);
         cluster.start_server(number);
         cluster.wait_for_servers(3);

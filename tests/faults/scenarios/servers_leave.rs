@@ -1,10 +1,10 @@
 use std::time::Duration;
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use nix::sys::signal::Signal;
 use support::process::signal;
 use support::wait::until;
 
-use crate::cluster::{Cluster, LONG_TIMEOUT};
 use crate::writer::{Writer, empty_job};
 
 /// All servers are down for longer than any lease. Tasks keep running, restart policies still apply, and no

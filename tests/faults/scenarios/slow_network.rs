@@ -1,7 +1,8 @@
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::inject::delay::round_trip;
+use faults::cluster::Cluster;
+use faults::inject::delay::round_trip;
+
 use crate::writer::Writer;
 
 /// Simulates a WAN with 20 ms of delay each way and 2% packet loss. No election starts, no node is lost, no

@@ -2,11 +2,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use faults::cluster::{LONG_TIMEOUT, guard};
+use faults::net::Net;
+use faults::systemd_host::SystemdHost;
 use support::wait::until;
-
-use crate::cluster::{LONG_TIMEOUT, guard};
-use crate::net::Net;
-use crate::systemd_host::SystemdHost;
 
 /// Two jobs. The service's main task takes three seconds to stop, and both it and its sidecar record their
 /// exit times. The batch job exits with code 0 on SIGTERM.

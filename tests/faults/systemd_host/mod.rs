@@ -35,7 +35,7 @@ ExecStart=/bin/sh -c 'for each in /sys/fs/cgroup/*/; do mount -o remount,bind,rw
 ";
 
 /// A systemd container with a hostname, a disk and a link to the switch. Dropping it cuts its power.
-pub(crate) struct SystemdHost {
+pub struct SystemdHost {
     name: String,
     dir: PathBuf,
     netns: Netns,
@@ -47,7 +47,7 @@ impl SystemdHost {
     ///
     /// # Panics
     /// If systemd does not start. The message includes the console output.
-    pub(crate) fn boot(net: &Net, number: usize, name: &str) -> Self {
+    pub fn boot(net: &Net, number: usize, name: &str) -> Self {
         let (netns, dir) = (net.add_host(number), net.dir().join(name));
         make_disk(&dir, name);
         let container = power_on(&dir, name, &netns);
@@ -57,12 +57,12 @@ impl SystemdHost {
     }
 
     /// Translates a path on the host's disk into a path that the test can access.
-    pub(crate) fn path(&self, path: &str) -> PathBuf {
+    pub fn path(&self, path: &str) -> PathBuf {
         self.dir.join("root").join(path.trim_start_matches('/'))
     }
 
     /// Runs a shell command on the host as root.
-    pub(crate) fn run(&self, line: &str) -> CommandOutput {
+    pub fn run(&self, line: &str) -> CommandOutput {
         let init = self.init_pid().expect("the host is running").to_string();
         let mut command = Command::new("nsenter");
         command.args(["--all", "--root", "--wd", "--target", &init, "--", "/bin/sh", "-c"]);
@@ -75,7 +75,7 @@ impl SystemdHost {
     }
 
     /// Like `run`, but asserts success and returns stdout.
-    pub(crate) fn run_ok(&self, line: &str) -> String {
+    pub fn run_ok(&self, line: &str) -> String {
         let output = self.run(line);
         assert_eq!(
             output.code,
@@ -90,7 +90,7 @@ impl SystemdHost {
     }
 
     /// Waits until the given number of a job's tasks are running, and returns their main PIDs.
-    pub(crate) fn wait_tasks(&self, job: &str, expected: usize) -> Vec<u64> {
+    pub fn wait_tasks(&self, job: &str, expected: usize) -> Vec<u64> {
         until(LONG_TIMEOUT, "the job's tasks are running", || {
             let output = self.run(&format!("minijob status {job} --json"));
             if output.code != 0 {
@@ -106,12 +106,12 @@ impl SystemdHost {
     }
 
     /// Returns the last journal lines of the services, including earlier boots.
-    pub(crate) fn logs(&self) -> String {
+    pub fn logs(&self) -> String {
         self.run("journalctl --no-pager -u 'minijob-*' -u 'work-*' | tail -n 100").stdout
     }
 
     /// Reboots the host with `systemctl reboot` and waits until it is up.
-    pub(crate) fn reboot(&mut self) {
+    pub fn reboot(&mut self) {
         // Ignore the result, because the reboot kills the shell that requests it.
         self.run("systemctl reboot");
         let exit_status = until(Duration::from_secs(150), "the host has shut down", || {
@@ -123,7 +123,7 @@ impl SystemdHost {
     }
 
     /// Simulates a power loss by killing the container.
-    pub(crate) fn cut_power(&mut self) {
+    pub fn cut_power(&mut self) {
         match self.init_pid() {
             Some(init) => signal(init, Signal::SIGKILL),
             None => drop(self.container.kill()),
@@ -132,7 +132,7 @@ impl SystemdHost {
     }
 
     /// Boots the host again and waits until it is up.
-    pub(crate) fn power_on(&mut self) {
+    pub fn power_on(&mut self) {
         self.container = power_on(&self.dir, &self.name, &self.netns);
         self.wait_up();
     }
@@ -178,7 +178,7 @@ impl Drop for SystemdHost {
 }
 
 /// Removes the cgroups and systemd-nspawn directories of stopped hosts whose names match.
-pub(crate) fn sweep(should_remove: impl Fn(&str) -> bool) {
+pub fn sweep(should_remove: impl Fn(&str) -> bool) {
     cgroups::remove(&should_remove);
     for entry in fs::read_dir(PROPAGATE_DIR).into_iter().flatten().flatten() {
         if should_remove(&entry.file_name().to_string_lossy()) {

@@ -18,8 +18,17 @@ impl DockerDaemon {
     /// # Panics
     /// If no static busybox is installed or the daemon rejects the image.
     pub fn image(&self, name: &str, config: &Value) {
+        self.image_with(name, config, |_| {});
+    }
+
+    /// Like [`Self::image`], with the files that `add` puts into the image's root directory.
+    ///
+    /// # Panics
+    /// See [`Self::image`].
+    pub fn image_with(&self, name: &str, config: &Value, add: impl FnOnce(&Path)) {
         let root = tempfile::tempdir().expect("a directory");
         busybox(root.path());
+        add(root.path());
         self.image_from_dir(root.path(), name, config)
             .unwrap_or_else(|error| panic!("cannot create image {name}: {error}"));
     }

@@ -60,6 +60,19 @@ impl DockerDaemon {
         Ok(docker)
     }
 
+    /// Starts a daemon on a simulated host, given its network namespace file and its `/etc`.
+    ///
+    /// # Panics
+    /// If the daemon cannot be started.
+    #[must_use]
+    pub fn start_on_host(netns: &Path, etc: &Path) -> Self {
+        let mut dockerd = Dockerd::new(&[], &[]).expect("create the namespaces of a Docker daemon");
+        dockerd.namespaces.use_host(netns, etc);
+        let docker = Self { socket: dockerd.socket(), dockerd };
+        docker.ensure_running();
+        docker
+    }
+
     #[must_use]
     pub fn socket(&self) -> &Path {
         &self.socket

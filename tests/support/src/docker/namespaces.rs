@@ -15,6 +15,8 @@ use nix::sched::{CloneFlags, setns};
 pub(super) struct Namespaces {
     child: Child,
     dir: PathBuf,
+    /// The file of the daemon's network namespace.
+    net: PathBuf,
 }
 
 impl Namespaces {
@@ -44,12 +46,20 @@ impl Namespaces {
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).ok();
         if line == "ready\n" {
-            return Ok(Self { child, dir: dir.to_owned() });
+            let net = format!("/proc/{}/ns/net", child.id()).into();
+            return Ok(Self { child, dir: dir.to_owned(), net });
         }
         child.wait().ok();
         let error = std::fs::read_to_string(dir.join("hold.log")).unwrap_or_default();
         std::fs::remove_dir_all(dir).ok();
         Err(format!("cannot create the namespaces: {}", error.trim()))
+    }
+
+    /// Replaces the network namespace and `/etc` of later commands.
+    pub(super) fn use_host(&mut self, netns: &Path, etc: &Path) {
+        netns.clone_into(&mut self.net);
+        let status = self.command("mount").arg("--bind").arg(etc).arg("/etc").status();
+        assert!(status.expect("run nsenter").success(), "cannot mount {}", etc.display());
     }
 
     pub(super) fn pid(&self) -> u32 {
@@ -59,15 +69,15 @@ impl Namespaces {
     /// Builds a command that runs inside the namespaces.
     pub(super) fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("nsenter");
-        command.args(["--net", "--mount", "--wd=/", "--target", &self.pid().to_string()]).arg(program);
+        command.arg(format!("--net={}", self.net.display()));
+        command.args(["--mount", "--wd=/", "--target", &self.pid().to_string()]).arg(program);
         command
     }
 
     /// Moves this thread into the network namespace.
     pub(super) fn enter(&self) -> NetnsGuard {
         let original = File::open("/proc/thread-self/ns/net").expect("open this thread's network namespace");
-        let target = File::open(format!("/proc/{}/ns/net", self.child.id()))
-            .expect("open the daemon's network namespace");
+        let target = File::open(&self.net).expect("open the daemon's network namespace");
         setns(target, CloneFlags::CLONE_NEWNET).expect("enter the network namespace");
         NetnsGuard { original, _not_send: PhantomData }
     }
