@@ -6,7 +6,12 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
 
 pub mod callers;
+mod cgroups;
+pub mod dns;
+pub mod firewall;
+mod netlink;
 pub mod peers;
 pub mod proxy;
+mod resolv_conf;
 pub mod tables;
 pub mod tunnel;

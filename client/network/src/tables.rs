@@ -1,6 +1,7 @@
 //! The state that the parts of the network process share. Only the agent's messages change the catalog and the allocations.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use client_core::names::LocalAlloc;
 use proto::catalog::{Catalog, Change, GroupKey};
@@ -15,6 +16,8 @@ pub struct Tables {
     pub changed_groups: watch::Sender<BTreeSet<GroupKey>>,
     /// The allocations on this node that have not ended, including batch and one-off allocations.
     pub allocs: watch::Sender<BTreeMap<AllocId, LocalAlloc>>,
+    /// The live addresses in the firewall rules. `None` until this process has installed the rules.
+    pub installed: watch::Sender<Option<BTreeSet<Ipv4Addr>>>,
     /// Messages by the name of their problem. The agent reports them as node conditions.
     pub problems: watch::Sender<BTreeMap<String, String>>,
 }
@@ -27,6 +30,7 @@ impl Tables {
             catalog: watch::Sender::default(),
             changed_groups: watch::Sender::default(),
             allocs: watch::Sender::default(),
+            installed: watch::Sender::default(),
             problems: watch::Sender::default(),
         }
     }

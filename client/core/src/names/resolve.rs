@@ -1,0 +1,191 @@
+//! Decides what a name refers to for a caller.
+
+use core::net::Ipv4Addr;
+
+use proto::catalog::{Catalog, DOMAIN, GroupEntry, GroupKey};
+use proto::ids::JobKey;
+
+/// The name server of containers. The node's rules redirect it to the network process.
+pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
+/// Replaces [`NAME_SERVER`] in containers that look up a bare name before they append a search domain.
+pub const BARE_FIRST_NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 54);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resolution {
+    Address(Ipv4Addr),
+    /// The name belongs to the caller's job, but has no virtual address.
+    NoSuchName,
+    /// The host's name servers resolve the name.
+    Foreign,
+    /// The answer depends on the caller, which is unknown or not in the catalog yet.
+    NeedsCaller,
+}
+
+/// Resolves a name, given as its labels in any case.
+///
+/// `search_domain` is the domain that the caller's resolver appends before it tries a name by itself. Such a query
+/// cannot be told from one for a real host in that domain, and the service wins. Later search domains need no such
+/// rule, because a resolver stops at the first answer.
+#[must_use]
+pub fn resolve(
+    catalog: &Catalog,
+    caller: Option<&GroupKey>,
+    labels: &[&[u8]],
+    search_domain: Option<&str>,
+) -> Resolution {
+    let lowercase = |label: &&[u8]| String::from_utf8_lossy(label).to_ascii_lowercase();
+    let labels: Vec<String> = labels.iter().map(lowercase).collect();
+    let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+    let as_written = resolve_exactly(catalog, caller, &labels);
+    let suffix: Option<Vec<&str>> = search_domain.map(|domain| domain.split('.').collect());
+    match suffix.and_then(|suffix| labels.strip_suffix(suffix.as_slice())) {
+        Some(short) if as_written == Resolution::Foreign => resolve_exactly(catalog, caller, short),
+        _ => as_written,
+    }
+}
+
+fn resolve_exactly(catalog: &Catalog, caller: Option<&GroupKey>, labels: &[&str]) -> Resolution {
+    let found = match *labels {
+        [name] => return resolve_bare(catalog, caller, name),
+        [name, namespace, DOMAIN] => find_job(catalog, namespace, name),
+        [name, job, namespace, DOMAIN] => find_group(catalog, &JobKey::new(namespace, job), name),
+        _ => None,
+    };
+    found.flatten().map_or(Resolution::Foreign, Resolution::Address)
+}
+
+fn resolve_bare(catalog: &Catalog, caller: Option<&GroupKey>, name: &str) -> Resolution {
+    let Some(GroupKey { job, .. }) = caller.filter(|caller| catalog.groups().contains_key(caller)) else {
+        return Resolution::NeedsCaller;
+    };
+    if let Some(address) = find_group(catalog, job, name) {
+        return address.map_or(Resolution::NoSuchName, Resolution::Address);
+    }
+    let from_first = catalog.groups().range(GroupKey { job: job.clone(), group: String::new() }..);
+    let own_groups = from_first.take_while(|(key, _)| key.job == *job);
+    if own_groups.flat_map(|(_, entry)| &entry.container_names).any(|own| own.eq_ignore_ascii_case(name)) {
+        return Resolution::NoSuchName;
+    }
+    find_job(catalog, &job.namespace, name).flatten().map_or(Resolution::Foreign, Resolution::Address)
+}
+
+fn find_group(catalog: &Catalog, job: &JobKey, label: &str) -> Option<Option<Ipv4Addr>> {
+    find(label, |group| catalog.groups().get(&GroupKey { job: job.clone(), group: group.to_owned() }))
+}
+
+fn find_job(catalog: &Catalog, namespace: &str, label: &str) -> Option<Option<Ipv4Addr>> {
+    let key = |name: &str| GroupKey { job: JobKey::new(namespace, name), group: name.to_owned() };
+    find(label, |name| catalog.groups().get(&key(name)))
+}
+
+/// Looks up `NAME`, or else `NAME-SLOT`. The inner value is `None` for a group without an address.
+fn find<'c>(label: &str, entry: impl Fn(&str) -> Option<&'c GroupEntry>) -> Option<Option<Ipv4Addr>> {
+    if let Some(entry) = entry(label) {
+        return Some(entry.address);
+    }
+    let (name, number) = label.rsplit_once('-')?;
+    let slot = number.parse::<usize>().ok().filter(|slot| slot.to_string() == number)?;
+    entry(name)?.slots.get(slot).copied().map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::catalog::Change;
+
+    use super::Resolution::{Foreign, NeedsCaller, NoSuchName};
+    use super::*;
+
+    fn key(path: &str) -> GroupKey {
+        let [namespace, job, group] = path.split('/').collect::<Vec<_>>()[..] else { panic!("{path}") };
+        GroupKey { job: JobKey::new(namespace, job), group: group.into() }
+    }
+
+    fn vip(last: u8) -> Ipv4Addr {
+        Ipv4Addr::new(198, 18, 0, last)
+    }
+
+    fn at(last: u8) -> Resolution {
+        Resolution::Address(vip(last))
+    }
+
+    fn ask(caller: &str, name: &str, search_domain: Option<&str>) -> Resolution {
+        let mut catalog = Catalog::default();
+        for (path, address, slots, containers) in [
+            ("prod/shop/web", Some(1), &[][..], &["Cache"][..]),
+            ("prod/shop/db", Some(2), &[20, 21], &[]),
+            ("prod/shop/migrate", None, &[], &[]),
+            ("prod/db/db", Some(3), &[30, 31, 32], &[]),
+            ("prod/db-1/db-1", Some(4), &[], &[]),
+            ("prod/cache/cache", Some(5), &[], &[]),
+            ("prod/migrate/migrate", Some(6), &[], &[]),
+            ("prod/backup/backup", None, &[], &[]),
+            ("test/db/db", Some(7), &[], &[]),
+        ] {
+            let entry = GroupEntry {
+                address: address.map(vip),
+                slots: slots.iter().copied().map(vip).collect(),
+                container_names: containers.iter().map(|name| (*name).to_owned()).collect(),
+                ..GroupEntry::default()
+            };
+            catalog.apply(Change::Group(key(path), Some(entry)));
+        }
+        let labels: Vec<&[u8]> = name.split('.').map(str::as_bytes).collect();
+        resolve(&catalog, (!caller.is_empty()).then(|| key(caller)).as_ref(), &labels, search_domain)
+    }
+
+    #[test]
+    fn full_names_do_not_depend_on_the_caller() {
+        for (name, expected) in [
+            ("db.shop.prod.internal", at(2)),
+            ("DB-1.Shop.prod.INTERNAL", at(21)),
+            ("db.prod.internal", at(3)),
+            ("db.db.prod.internal", at(3)),
+            ("db-0.prod.internal", at(30)),
+            ("db-1.prod.internal", at(4)),
+            ("db-00.prod.internal", Foreign),
+            ("db-3.prod.internal", Foreign),
+            ("shop.prod.internal", Foreign),
+            ("backup.prod.internal", Foreign),
+            ("metadata.google.internal", Foreign),
+            ("db.shop", Foreign),
+            ("db.prod", Foreign),
+        ] {
+            for caller in ["", "prod/shop/web", "test/db/db"] {
+                assert_eq!(ask(caller, name, None), expected, "{name} for {caller}");
+            }
+        }
+    }
+
+    #[test]
+    fn bare_names_prefer_the_own_job_and_stay_in_the_namespace() {
+        for (caller, name, expected) in [
+            ("prod/shop/web", "db", at(2)),
+            ("prod/shop/migrate", "db-1", at(21)),
+            ("prod/shop/db", "cache", NoSuchName),
+            ("prod/shop/web", "migrate", NoSuchName),
+            ("prod/shop/web", "db-2", at(32)),
+            ("prod/backup/backup", "db", at(3)),
+            ("prod/backup/backup", "cache", at(5)),
+            ("prod/backup/backup", "web", Foreign),
+            ("prod/db/db", "backup", Foreign),
+            ("test/db/db", "db", at(7)),
+            ("test/db/db", "cache", Foreign),
+            ("prod/new/new", "db", NeedsCaller),
+            ("", "db", NeedsCaller),
+        ] {
+            assert_eq!(ask(caller, name, None), expected, "{name} for {caller}");
+            let extended = format!("{name}.Corp.example");
+            assert_eq!(ask(caller, &extended, Some("corp.example")), expected, "{extended} for {caller}");
+            assert_eq!(ask(caller, &extended, Some("example")), Foreign, "{extended} for {caller}");
+        }
+    }
+
+    #[test]
+    fn search_domain_may_follow_a_full_name_or_end_in_internal() {
+        let caller = "prod/shop/web";
+        assert_eq!(ask(caller, "db.prod.internal.corp.example", Some("corp.example")), at(3));
+        assert_eq!(ask(caller, "db.ec2.internal", Some("ec2.internal")), at(2));
+        assert_eq!(ask(caller, "db.prod.internal", Some("prod.internal")), at(3));
+        assert_eq!(ask(caller, "corp.example", Some("corp.example")), Foreign);
+    }
+}

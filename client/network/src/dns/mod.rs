@@ -1,0 +1,149 @@
+//! The name server of tasks. It responds only to requests that the firewall rules have redirected to it.
+
+pub mod message;
+mod resolver;
+mod upstream;
+
+use std::convert::Infallible;
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::libc::in_pktinfo;
+use nix::sys::socket::{
+    ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg, setsockopt, sockopt,
+};
+use tokio::io::Interest;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::time::{sleep, timeout};
+
+use self::message::Request;
+use self::resolver::Resolver;
+use self::upstream::{read_frame, write_frame};
+use crate::callers::{Flow, Origin, Protocol};
+use crate::tables::Tables;
+
+/// The port is fixed, so that only one agent in a network namespace can bind it and manage the firewall rules.
+pub const PORT: u16 = 4653;
+
+const MAX_DATAGRAM_BYTES: usize = 4096;
+/// How long a TCP client may take to send a request, or to read a response.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after an error such as a lack of file descriptors.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+pub struct Sockets {
+    pub udp: std::net::UdpSocket,
+    pub tcp: std::net::TcpListener,
+}
+
+/// # Errors
+/// If another agent or program in this network namespace has the port.
+pub fn bind() -> io::Result<Sockets> {
+    let address = (Ipv4Addr::UNSPECIFIED, PORT);
+    let explain = |error: io::Error| {
+        let hint = "if another agent runs on this host, set `names: false` for one of them";
+        io::Error::new(
+            error.kind(),
+            format!("cannot listen for DNS requests on port {PORT}: {error}; {hint}"),
+        )
+    };
+    let udp = std::net::UdpSocket::bind(address).map_err(explain)?;
+    setsockopt(&udp, sockopt::Ipv4PacketInfo, &true)?;
+    Ok(Sockets { udp, tcp: std::net::TcpListener::bind(address).map_err(explain)? })
+}
+
+/// Serves requests until the future is dropped. The requests in progress then continue.
+///
+/// # Errors
+/// If the sockets cannot be registered with the runtime.
+pub async fn serve(tables: Arc<Tables>, Sockets { udp, tcp }: Sockets) -> io::Result<()> {
+    udp.set_nonblocking(true)?;
+    tcp.set_nonblocking(true)?;
+    let (udp, tcp) = (Arc::new(UdpSocket::from_std(udp)?), TcpListener::from_std(tcp)?);
+    let resolver = Arc::new(Resolver::new(tables));
+    let refresh = async {
+        loop {
+            sleep(REFRESH_INTERVAL).await;
+            resolver.refresh();
+        }
+    };
+    let (never, ..): (Infallible, _, _) =
+        tokio::join!(refresh, serve_udp(&resolver, &udp), serve_tcp(&resolver, &tcp));
+    match never {}
+}
+
+async fn serve_udp(resolver: &Arc<Resolver>, socket: &Arc<UdpSocket>) {
+    let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
+    loop {
+        let received = socket.async_io(Interest::READABLE, || receive(socket, &mut buffer)).await;
+        let Ok((length, peer, info)) = received else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        let local = SocketAddrV4::new(u32::from_be(info.ipi_addr.s_addr).into(), PORT);
+        let Some(flow) = Flow::find(Protocol::Udp, peer.into(), local) else { continue };
+        let Some(permit) = resolver.admit(flow) else { continue };
+        let (resolver, socket, request) = (resolver.clone(), socket.clone(), buffer[..length].to_vec());
+        tokio::spawn(async move {
+            let _permit = permit;
+            let Some(response) = resolver.respond(Protocol::Udp, flow, &request).await else { return };
+            // The kernel reverses the redirect only if the response comes from the address that received the request.
+            let info = in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: info.ipi_addr, ..info };
+            let (data, source) = ([IoSlice::new(&response)], [ControlMessage::Ipv4PacketInfo(&info)]);
+            if let Err(error) = sendmsg(socket.as_raw_fd(), &data, &source, MsgFlags::empty(), Some(&peer)) {
+                tracing::debug!(%peer, %error, "cannot send a DNS response");
+            }
+        });
+    }
+}
+
+fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SockaddrIn, in_pktinfo)> {
+    let (mut data, mut control) = ([IoSliceMut::new(buffer)], nix::cmsg_space!(in_pktinfo));
+    let message = recvmsg(socket.as_raw_fd(), &mut data, Some(&mut control), MsgFlags::empty())?;
+    match (message.address, message.cmsgs()?.next()) {
+        (Some(peer), Some(ControlMessageOwned::Ipv4PacketInfo(info))) => Ok((message.bytes, peer, info)),
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
+}
+
+async fn serve_tcp(resolver: &Arc<Resolver>, listener: &TcpListener) {
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        let Some(flow) = Flow::of_stream(&stream) else { continue };
+        let Some(permit) = resolver.admit(flow) else { continue };
+        let resolver = resolver.clone();
+        tokio::spawn(async move {
+            let _permit = permit;
+            if let Err(error) = serve_connection(&resolver, flow, stream).await {
+                tracing::trace!(%error, "DNS connection ended");
+            }
+        });
+    }
+}
+
+async fn serve_connection(resolver: &Resolver, flow: Flow, mut stream: TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    loop {
+        let request = timeout(CLIENT_TIMEOUT, read_frame(&mut stream)).await??;
+        // A process could reach its name server without this one, so its zone transfers pass through.
+        if matches!(flow.origin, Origin::Host(_))
+            && Request::parse(&request).is_some_and(|it| !it.is_lookup())
+        {
+            let mut server = timeout(CLIENT_TIMEOUT, TcpStream::connect(flow.destination)).await??;
+            timeout(CLIENT_TIMEOUT, write_frame(&mut server, &request)).await??;
+            timeout(TRANSFER_TIMEOUT, tokio::io::copy_bidirectional(&mut stream, &mut server)).await??;
+            return Ok(());
+        }
+        let Some(response) = resolver.respond(Protocol::Tcp, flow, &request).await else { return Ok(()) };
+        timeout(CLIENT_TIMEOUT, write_frame(&mut stream, &response)).await??;
+    }
+}

@@ -1,0 +1,52 @@
+//! Keeps established connections alive through `nft flush ruleset`.
+//!
+//! The kernel translates the addresses of tracked connections only while some table has a NAT chain and uses
+//! connection tracking. A flush skips the tables that belong to a socket, so an otherwise empty table of that kind keeps
+//! both active. The real rules are not in such a table, because they must outlive this process.
+
+use std::io;
+use std::os::fd::OwnedFd;
+
+use crate::netlink::{self, attribute, nested, netfilter_message};
+
+// From `linux/netlink.h`, `linux/netfilter/nfnetlink.h` and `linux/netfilter/nf_tables.h`.
+const NLM_F_ACK: u16 = 0x4;
+const NLM_F_CREATE: u16 = 0x400;
+const NFNL_SUBSYS_NFTABLES: u16 = 10;
+const NFNL_MSG_BATCH_BEGIN: u16 = 0x10;
+const NFNL_MSG_BATCH_END: u16 = 0x11;
+const NFT_MSG_NEWTABLE: u16 = 0xa00;
+const NFT_MSG_NEWCHAIN: u16 = 0xa03;
+const NFT_MSG_NEWRULE: u16 = 0xa06;
+const NFTA_TABLE_FLAGS: u16 = 2;
+const NFT_TABLE_F_OWNER: u32 = 2;
+const NFTA_CHAIN_NAME: u16 = 3;
+const NFTA_CHAIN_HOOK: u16 = 4;
+const NFTA_CHAIN_TYPE: u16 = 7;
+const NFTA_RULE_CHAIN: u16 = 2;
+const NFTA_RULE_EXPRESSIONS: u16 = 4;
+const NF_INET_LOCAL_OUT: u32 = 3;
+
+/// Creates the table. The kernel deletes it when the returned socket is closed.
+pub(super) fn hold() -> io::Result<OwnedFd> {
+    let text = |kind, text: &str| attribute(kind, format!("{text}\0").as_bytes());
+    let number = |kind, number: u32| attribute(kind, &number.to_be_bytes());
+    // During an upgrade, two processes have such a table.
+    let table = || text(1, &format!("minijob-{}", std::process::id()));
+    // The attributes are the hook and the priority.
+    let hook = nested(NFTA_CHAIN_HOOK, &[number(1, NF_INET_LOCAL_OUT), number(2, 0)]);
+    // One expression, which loads the connection's state (key 0) into register 1 and has no effect.
+    let load_state = nested(1, &[text(1, "ct"), nested(2, &[number(1, 1), number(2, 0)])]);
+    let chain = [table(), text(NFTA_CHAIN_NAME, "hold"), hook, text(NFTA_CHAIN_TYPE, "nat")];
+    let rule = [table(), text(NFTA_RULE_CHAIN, "hold"), nested(NFTA_RULE_EXPRESSIONS, &[load_state])];
+    let batch = [
+        netfilter_message(NFNL_MSG_BATCH_BEGIN, 0, NFNL_SUBSYS_NFTABLES, &[]),
+        netfilter_message(NFT_MSG_NEWTABLE, 0, 0, &[table(), number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)]),
+        netfilter_message(NFT_MSG_NEWCHAIN, NLM_F_CREATE, 0, &chain),
+        netfilter_message(NFT_MSG_NEWRULE, NLM_F_CREATE | NLM_F_ACK, 0, &rule),
+        netfilter_message(NFNL_MSG_BATCH_END, 0, NFNL_SUBSYS_NFTABLES, &[]),
+    ];
+    let socket = netlink::open(Some(rustix::net::netlink::NETFILTER), 0)?;
+    netlink::request(&socket, &batch.concat(), &mut [0; 1024])?;
+    Ok(socket)
+}

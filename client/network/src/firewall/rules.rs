@@ -1,0 +1,139 @@
+//! The text of the nftables rules.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::net::{IpAddr, Ipv4Addr};
+
+use client_core::names::resolve::{BARE_FIRST_NAME_SERVER, NAME_SERVER};
+use ipnet::Ipv4Net;
+
+use super::host::Host;
+use crate::cgroups::MARK_EXPRESSION;
+
+pub(super) const TABLE: &str = "minijob";
+
+/// Redirects apply only while this set has elements, which expire unless the network process renews them.
+const LEASED: &str = "meta nfproto @lease";
+const LEASE_SECONDS: u32 = 6;
+const DNS: &str = "meta l4proto { tcp, udp } th dport 53";
+/// A UDP socket that gets the port of a recent one inherits its tracked connection, with or without a redirect. A
+/// separate zone keeps the redirected queries apart from all others.
+const SET_ZONE: &str = "ct original zone set 4653";
+
+/// The local ports to which connections are redirected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ports {
+    pub proxy: u16,
+    pub dns: u16,
+}
+
+/// The inputs that the routes decide.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Routing {
+    /// `None` if the range is not known yet, or overlaps a route.
+    pub(super) range: Option<Ipv4Net>,
+    pub(super) uplinks: BTreeSet<String>,
+}
+
+/// Returns a script that replaces the table, and renews the lease.
+pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTreeSet<Ipv4Addr>) -> String {
+    let Ports { proxy, dns } = ports;
+    let parents = set(host.parents.iter().map(|(path, _)| format!("\"{path}\"")));
+    let task = format!("{LEASED} socket cgroupv2 level 1 {parents}");
+    let container = from_container(&routing.uplinks);
+    let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = host.name_servers.iter().partition(|server| server.is_ipv4());
+    let mut rules = Vec::new();
+    let mut add = |chain: &str, rule: String| rules.push(format!("add rule inet {TABLE} {chain} {rule}\n"));
+
+    let to_name_server = format!("ip daddr {} {DNS} {container}", set([NAME_SERVER, BARE_FIRST_NAME_SERVER]));
+    add("prerouting_zone", format!("udp dport 53 {to_name_server} {LEASED} {SET_ZONE}"));
+    add("prerouting_nat", format!("{to_name_server} {LEASED} redirect to :{dns}"));
+    add("prerouting_nat", format!("{to_name_server} dnat ip to {}", host.fallback_server));
+    if !v4.is_empty() {
+        add("output_zone", format!("ip daddr {} udp dport 53 {task} {SET_ZONE}", set(&v4)));
+        add("output_nat", format!("ip daddr {} {DNS} {task} redirect to :{dns}", set(&v4)));
+    }
+    if !v4.is_empty() && !v6.is_empty() {
+        // The resolver continues with an IPv4 server.
+        add("output_filter", format!("ip6 daddr {} {DNS} {task} goto refuse", set(&v6)));
+    }
+    if let Some(range) = routing.range {
+        let live = "ip daddr @live meta l4proto tcp";
+        add("prerouting_nat", format!("{live} {container} {LEASED} redirect to :{proxy}"));
+        add("output_nat", format!("{live} {task} redirect to :{proxy}"));
+        add("output_filter", format!("ip daddr {range} goto refuse"));
+        add("forward_filter", format!("ip daddr {range} {container} goto refuse"));
+    }
+    let not_redirected = "ct state new ct status & dnat == 0 iifname != \"lo\"";
+    format!(
+        "{replace}table inet {TABLE} {{
+            set lease {{ type nf_proto; flags timeout; }}
+            set live {{ type ipv4_addr; }}
+            chain refuse {{ meta l4proto tcp reject with tcp reset; reject; }}
+            chain prerouting_zone {{ type filter hook prerouting priority -300; }}
+            chain prerouting_nat {{ type nat hook prerouting priority -110; }}
+            chain forward_filter {{ type filter hook forward priority -10; }}
+            chain input_filter {{
+                type filter hook input priority -10;
+                meta nfproto ipv4 tcp dport {{ {proxy}, {dns} }} {not_redirected} goto refuse
+                meta nfproto ipv4 udp dport {dns} {not_redirected} drop
+            }}
+            chain output_zone {{ type filter hook output priority -300; }}
+            chain output_nat {{ type nat hook output priority -110; }}
+            chain output_filter {{
+                type filter hook output priority -10;
+                ip daddr 127.0.0.1 th dport {{ {proxy}, {dns} }} ct status dnat ct mark set {MARK_EXPRESSION}
+            }}
+        }}\n{rules}{lease}{live}",
+        replace = delete_table(),
+        rules = rules.concat(),
+        lease = lease_elements(),
+        live = change_live(&BTreeSet::new(), live),
+    )
+}
+
+/// Returns a script that leaves only the rule that running containers need to reach a name server.
+pub(super) fn fallback_only(server: Ipv4Addr, uplinks: &BTreeSet<String>) -> String {
+    format!(
+        "{}table inet {TABLE} {{
+            chain prerouting_nat {{
+                type nat hook prerouting priority -110;
+                ip daddr {} {DNS} {} dnat ip to {server}
+            }}
+        }}\n",
+        delete_table(),
+        set([NAME_SERVER, BARE_FIRST_NAME_SERVER]),
+        from_container(uplinks),
+    )
+}
+
+pub(super) fn renew_lease() -> String {
+    format!("flush set inet {TABLE} lease\n{}", lease_elements())
+}
+
+pub(super) fn change_live(old: &BTreeSet<Ipv4Addr>, new: &BTreeSet<Ipv4Addr>) -> String {
+    let changes = [("add", new - old), ("delete", old - new)].into_iter().filter(|(_, it)| !it.is_empty());
+    changes
+        .map(|(verb, addresses)| format!("{verb} element inet {TABLE} live {}\n", set(addresses)))
+        .collect()
+}
+
+fn lease_elements() -> String {
+    let elements = ["ipv4", "ipv6"].map(|family| format!("{family} timeout {LEASE_SECONDS}s"));
+    format!("add element inet {TABLE} lease {}\n", set(elements))
+}
+
+/// Deleting a table fails if it does not exist.
+fn delete_table() -> String {
+    format!("add table inet {TABLE}\ndelete table inet {TABLE}\n")
+}
+
+/// Matches the packets from a local bridge whose source address belongs to that bridge.
+fn from_container(uplinks: &BTreeSet<String>) -> String {
+    let others: String = uplinks.iter().map(|name| format!("iifname != \"{name}\" ")).collect();
+    format!("meta iifkind \"bridge\" {others}fib saddr . iif oif exists")
+}
+
+fn set(elements: impl IntoIterator<Item = impl Display>) -> String {
+    format!("{{ {} }}", elements.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join(", "))
+}

@@ -1,0 +1,82 @@
+//! The few netlink operations that are too frequent for a child process, or that need a lasting socket.
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+
+use rustix::net::netlink::SocketAddrNetlink;
+use rustix::net::{AddressFamily, Protocol, RecvFlags, SendFlags, SocketFlags, SocketType};
+
+const HEADER_BYTES: usize = 16;
+/// The size of `struct nfgenmsg`, which precedes the attributes of a netfilter message.
+const NETFILTER_HEADER_BYTES: usize = 4;
+const NLMSG_ERROR: u16 = 2;
+const NLM_F_REQUEST: u16 = 1;
+const NLA_F_NESTED: u16 = 0x8000;
+const NFPROTO_IPV4: u8 = 2;
+
+/// Opens a non-blocking socket that receives the multicast groups in the bit mask. `None` is the routing protocol.
+pub(crate) fn open(protocol: Option<Protocol>, groups: u32) -> io::Result<OwnedFd> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?;
+    rustix::net::bind(&socket, &SocketAddrNetlink::new(0, groups))?;
+    Ok(socket)
+}
+
+/// Sends a request and returns the first datagram of the response. The kernel responds before `send` returns.
+pub(crate) fn request<'b>(socket: &OwnedFd, bytes: &[u8], buffer: &'b mut [u8]) -> io::Result<&'b [u8]> {
+    rustix::net::send(socket, bytes, SendFlags::empty())?;
+    let response = receive(socket, buffer)?;
+    let error = messages(response).find(|(kind, _)| *kind == NLMSG_ERROR);
+    match error.and_then(|(_, body)| body.first_chunk()).map(|code| i32::from_ne_bytes(*code)) {
+        Some(code) if code < 0 => Err(io::Error::from_raw_os_error(-code)),
+        _ => Ok(response),
+    }
+}
+
+pub(crate) fn receive(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<&[u8]> {
+    let (length, _) = rustix::net::recv(socket, &mut *buffer, RecvFlags::empty())?;
+    Ok(&buffer[..length])
+}
+
+/// Encodes a netfilter request for IPv4.
+pub(crate) fn netfilter_message(kind: u16, flags: u16, resource: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
+    let body = [&[NFPROTO_IPV4, 0], &resource.to_be_bytes(), attributes.concat().as_slice()].concat();
+    let length = (HEADER_BYTES + body.len()) as u32;
+    let flags = flags | NLM_F_REQUEST;
+    [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], &body].concat()
+}
+
+pub(crate) fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
+    let mut bytes = [&(4 + value.len() as u16).to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
+    bytes.resize(bytes.len().next_multiple_of(4), 0);
+    bytes
+}
+
+pub(crate) fn nested(kind: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
+    attribute(kind | NLA_F_NESTED, &attributes.concat())
+}
+
+/// Returns the type and the body of each message in a datagram.
+pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let length = u32::from_ne_bytes(*datagram.first_chunk()?) as usize;
+        let body = datagram.get(HEADER_BYTES..length)?;
+        let kind = u16::from_ne_bytes([datagram[4], datagram[5]]);
+        datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((kind, body))
+    })
+}
+
+/// Returns the value at a path of nested attributes in the body of a netfilter message.
+pub(crate) fn find<'m>(body: &'m [u8], path: &[u16]) -> Option<&'m [u8]> {
+    path.iter().try_fold(body.get(NETFILTER_HEADER_BYTES..)?, |mut attributes, wanted| {
+        loop {
+            let length = usize::from(u16::from_ne_bytes(*attributes.first_chunk()?));
+            let value = attributes.get(4..length)?;
+            if u16::from_ne_bytes([attributes[2], attributes[3]]) & !NLA_F_NESTED == *wanted {
+                return Some(value);
+            }
+            attributes = attributes.get(length.next_multiple_of(4)..)?;
+        }
+    })
+}
