@@ -33,6 +33,8 @@ pub struct Container {
     pub sandbox: Option<Box<Container>>,
     /// Whether the job's namespace has `allow_root`.
     pub allow_root: bool,
+    /// Whether the node resolves service names.
+    pub has_names: bool,
     /// The host paths that the job's namespace may mount.
     pub volume_policy: VolumePolicy,
     /// Present for a one-off task. Its output goes only to its caller.
@@ -121,6 +123,7 @@ impl Container {
             networks: Vec::new(),
             sandbox: None,
             allow_root: false,
+            has_names: false,
             volume_policy: VolumePolicy::default(),
             one_off: None,
         }

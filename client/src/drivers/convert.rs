@@ -91,6 +91,7 @@ fn to_protocol_isolation(
         binds,
         task_dirs,
         hidden: isolation.hidden.iter().map(|dir| dir.display().to_string()).collect(),
+        masked: isolation.masked.iter().map(|path| path.display().to_string()).collect(),
         deny_unix_sockets: isolation.deny_unix_sockets,
     }
 }

@@ -22,6 +22,8 @@ pub struct Isolation {
     pub isolate: Isolate,
     /// The directories of the node that a process does not see, except for its own directories and mounts.
     pub hidden: Vec<PathBuf>,
+    /// The files and directories of the node that a process sees as empty, if they exist.
+    pub masked: Vec<PathBuf>,
     /// Whether creating a Unix socket fails, except for a connected pair.
     pub deny_unix_sockets: bool,
 }

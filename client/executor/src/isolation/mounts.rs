@@ -24,6 +24,7 @@ pub(crate) struct Mounts {
     proc: bool,
     /// The hidden directories, each with whether a volume that contains it shows its real contents.
     hidden: Vec<(CString, bool)>,
+    masked: Vec<CString>,
     /// Task directories below `/tmp` or a hidden directory, which must stay visible.
     preserved: Vec<MountPoint>,
     binds: Vec<BindMount>,
@@ -61,7 +62,7 @@ impl Mounts {
     /// Fails if a path is relative or contains `..` or a NUL byte.
     pub(crate) fn new(isolation: &Isolation) -> Result<Option<Mounts>, StartFailed> {
         let tmp = isolation.has_own_mounts();
-        if !tmp && !isolation.pid && isolation.hidden.is_empty() {
+        if !tmp && !isolation.pid && isolation.hidden.is_empty() && isolation.masked.is_empty() {
             return Ok(None);
         }
         let dirs: Vec<&str> = isolation.task_dirs.iter().map(String::as_str).collect();
@@ -92,6 +93,7 @@ impl Mounts {
             tmp,
             proc: isolation.pid,
             hidden: hidden.collect::<Result<_, _>>()?,
+            masked: isolation.masked.iter().map(|path| c_string(path)).collect::<Result<_, _>>()?,
             preserved: kept.collect::<Result<_, _>>()?,
             binds: isolation.binds.iter().map(planned).collect::<Result<_, _>>()?,
         }))
@@ -126,6 +128,10 @@ impl Mounts {
             if self.binds.iter().any(|bind| [c"/", c"/tmp"].contains(&bind.source.path.as_c_str())) {
                 mount(None, c"/tmp", None, libc::MS_UNBINDABLE, None, Step::Tmp)?;
             }
+        }
+        for path in &self.masked {
+            let cover_file = |_| mount(Some(c"/dev/null"), path, None, libc::MS_BIND, None, Step::Hide);
+            mount_tmpfs(path, c"mode=755", Step::Hide).or_else(cover_file).ok();
         }
         for (dir, is_mountable) in &self.hidden {
             // Listing must fail, or a backup that lacks its mount would succeed with an empty directory.

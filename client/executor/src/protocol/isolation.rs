@@ -49,6 +49,9 @@ pub struct Isolation {
     /// symbolic links. `task_dirs` and `binds` below them stay visible.
     #[prost(string, repeated, tag = "30")]
     pub hidden: Vec<String>,
+    /// Files and directories to cover with empty ones. A path that cannot be covered is skipped.
+    #[prost(string, repeated, tag = "32")]
+    pub masked: Vec<String>,
     /// Whether creating a Unix socket fails, except for a connected pair.
     #[prost(bool, tag = "31")]
     pub deny_unix_sockets: bool,

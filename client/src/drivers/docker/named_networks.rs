@@ -11,7 +11,7 @@ use std::time::Duration;
 use bollard::Docker;
 use bollard::errors::Error;
 use bollard::models::{
-    ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum as Phase, Network,
+    ContainerInspectResponse, ContainerSummary, ContainerSummaryStateEnum as Phase, HostConfig, Network,
     NetworkConnectRequest, NetworkCreateRequest, NetworkDisconnectRequest,
 };
 use bollard::query_parameters::ListNetworksOptions;
@@ -56,6 +56,29 @@ impl Shared {
             if !container.allow_root && !matches!(step, Step::Use(_)) {
                 check_routes(network)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Makes the network process the container's only name server, because musl asks all of its servers at once. That
+    /// process forwards other names to the servers in `docker.dns`.
+    pub(super) async fn set_name_server(
+        &self,
+        client: &Docker,
+        host: &mut HostConfig,
+        container: &Container,
+    ) -> Result<(), DockerError> {
+        let mut exits = Vec::new();
+        for Attachment { network, .. } in container.networks.iter().filter(|_| container.has_names) {
+            if network.external {
+                let found = self.find_networks(client, &network.name).await?.pop();
+                exits.extend(found.filter(|it| it.internal != Some(true)).and_then(|it| it.driver));
+            } else if !network.internal {
+                exits.push(settings::driver(network).to_owned());
+            }
+        }
+        if let Some(address) = settings::name_server(container, &exits) {
+            host.dns = Some(vec![address.to_string()]);
         }
         Ok(())
     }

@@ -1,13 +1,14 @@
 //! Converts named networks to Docker requests and labels, and compares them with existing networks.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use bollard::models::{
     ContainerInspectResponse, EndpointIpamConfig, EndpointSettings, Ipam, IpamConfig, Network,
     NetworkCreateRequest,
 };
-use proto::model::{Endpoint, NamedNetwork, Subnet};
+use client_core::names::resolve::{BARE_FIRST_NAME_SERVER, NAME_SERVER};
+use proto::model::{self, Endpoint, NamedNetwork, Subnet};
 
 use super::label::{self, Owner};
 use crate::drivers::Container;
@@ -115,7 +116,24 @@ pub(super) fn ip_address(inspected: &ContainerInspectResponse) -> Option<IpAddr>
     addresses.min().map(|(_, address)| address)
 }
 
-fn driver(network: &NamedNetwork) -> &str {
+/// Returns the name server that replaces Docker's choice, or `None` if the container might not reach it. `exits` are the
+/// drivers of its named networks that are not internal.
+pub(super) fn name_server(container: &Container, exits: &[String]) -> Option<Ipv4Addr> {
+    let settings = &container.settings;
+    let is_routed_by_host = settings.network == model::Network::Bridge
+        && (container.networks.is_empty() || !exits.is_empty())
+        && exits.iter().all(|driver| driver == "bridge");
+    // A VPN client replaces the container's routes.
+    let changes_routes = settings.cap_add.iter().any(|name| name.to_ascii_uppercase().ends_with("NET_ADMIN"));
+    let is_own_server = settings.dns.iter().any(|it| it.parse().is_ok_and(|it: IpAddr| it.is_loopback()));
+    // Docker sets `ndots:0` on all networks but its default bridge.
+    let is_bare_first = (super::body::has_own_network(container) || !container.networks.is_empty())
+        && !settings.dns_options.iter().any(|option| option.starts_with("ndots:"));
+    let address = if is_bare_first { BARE_FIRST_NAME_SERVER } else { NAME_SERVER };
+    (container.has_names && is_routed_by_host && !changes_routes && !is_own_server).then_some(address)
+}
+
+pub(super) fn driver(network: &NamedNetwork) -> &str {
     network.driver.as_deref().unwrap_or("bridge")
 }
 
@@ -127,6 +145,29 @@ fn to_json(value: &impl serde::Serialize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn name_server_is_set_only_where_the_container_reaches_it() {
+        let server = |exits: &[&str], change: fn(&mut Container)| {
+            let mut container = Container { has_names: true, ..Container::new("nginx") };
+            change(&mut container);
+            name_server(&container, &exits.iter().map(|driver| (*driver).to_owned()).collect::<Vec<_>>())
+        };
+        let attach: fn(&mut Container) = |it| {
+            it.networks.push(Attachment { network: NamedNetwork::default(), endpoint: Endpoint::default() });
+        };
+        assert_eq!(server(&[], |_| {}), Some(NAME_SERVER));
+        assert_eq!(server(&[], |it| it.settings.dns = vec!["10.0.0.53".into()]), Some(NAME_SERVER));
+        assert_eq!(server(&[], |it| it.has_siblings = true), Some(BARE_FIRST_NAME_SERVER));
+        assert_eq!(server(&["bridge"], attach), Some(BARE_FIRST_NAME_SERVER));
+        assert_eq!(server(&[], attach), None, "all its networks are internal");
+        assert_eq!(server(&["bridge", "macvlan"], attach), None);
+        assert_eq!(server(&[], |it| it.has_names = false), None);
+        assert_eq!(server(&[], |it| it.settings.network = model::Network::Host), None);
+        assert_eq!(server(&[], |it| it.settings.network = model::Network::Shared), None);
+        assert_eq!(server(&[], |it| it.settings.cap_add = vec!["net_admin".into()]), None);
+        assert_eq!(server(&[], |it| it.settings.dns = vec!["127.0.0.1".into()]), None);
+    }
 
     #[test]
     fn existing_network_must_meet_the_definition() {

@@ -38,6 +38,7 @@ impl Shared {
         let mut spec = StartSpec::new(id, "", &self.owner.dir);
         spec.binds = vec![Bind { read_only: true, ..Bind::new(program, PROGRAM) }];
         let mut body = create_body(&spec, sandbox, &self.owner);
+        self.set_name_server(client, body.host_config.get_or_insert_default(), sandbox).await?;
         label::remove_attempt(&mut body.labels);
         // The image's health check is meant for the task.
         body.healthcheck = Some(HealthConfig { test: Some(vec!["NONE".into()]), ..HealthConfig::default() });

@@ -147,6 +147,7 @@ impl Shared {
             };
             let mut body = create_body(spec, container, &self.owner);
             self.set_cpu_weight(body.host_config.get_or_insert_default(), spec, container);
+            self.set_name_server(client, body.host_config.get_or_insert_default(), container).await?;
             let mut stable = label::without_volatile(&body);
             // The tag and the ID of a pinned image name the same image.
             stable.image.take_if(|_| container.settings.local.is_some());

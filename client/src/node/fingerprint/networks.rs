@@ -51,6 +51,8 @@ fn local_addresses() -> Vec<(String, IpAddr)> {
     let mut local: Vec<(String, IpAddr)> = getifaddrs()
         .into_iter()
         .flatten()
+        // The network process creates this interface on a host without a default route.
+        .filter(|interface| interface.interface_name != "minijob0")
         .filter_map(|interface| {
             let address = interface.address?;
             let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));

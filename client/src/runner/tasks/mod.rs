@@ -12,6 +12,7 @@ pub mod env_files;
 pub mod environment;
 pub mod files;
 mod hidden_dirs;
+mod name_service;
 pub mod node_settings;
 mod one_off;
 pub mod perform;

@@ -220,6 +220,7 @@ pub(super) fn resolve(
             drivers::Program::Container(container) => container::apply_permissions(container, node_settings),
             drivers::Program::Command(_) => hidden_dirs::apply(&mut start, node_settings, alloc_root)?,
         }
+        super::name_service::apply(&mut start, node_settings);
         Ok(start)
     })
 }

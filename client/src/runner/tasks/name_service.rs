@@ -1,0 +1,64 @@
+//! Makes a task send its host name lookups to the network process.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use proto::model::NodeIdentity;
+
+use super::node_settings::NodeSettings;
+use crate::drivers::{Program, StartSpec};
+
+/// Does nothing on a node without service names. Blocks on the disk.
+pub(super) fn apply(start: &mut StartSpec, node: &NodeSettings) {
+    if !node.node.attributes.contains_key(NodeIdentity::NAMES_PORT) {
+        return;
+    }
+    match &mut start.program {
+        Program::Container(container) => {
+            container.has_names = true;
+            container.sandbox.iter_mut().for_each(|sandbox| sandbox.has_names = true);
+        }
+        Program::Command(_) => start.isolation.masked = lookup_daemons(Path::new("/")),
+    }
+}
+
+/// Returns the paths through which glibc asks nscd or systemd-resolved. Such a lookup sends no DNS query that could be
+/// redirected. Without these paths, glibc continues with the name servers in /etc/resolv.conf.
+fn lookup_daemons(root: &Path) -> Vec<PathBuf> {
+    let mut paths = vec![root.join("run/nscd")];
+    let nsswitch = fs::read_to_string(root.join("etc/nsswitch.conf")).unwrap_or_default();
+    let hosts = nsswitch.lines().find_map(|line| line.strip_prefix("hosts:")).unwrap_or_default();
+    if ["resolve", "dns"].iter().all(|module| hosts.split_whitespace().any(|word| word == *module)) {
+        // A mount ends when its file is replaced: the socket in a restart of the daemon, and the library in an upgrade.
+        paths.push(root.join("run/systemd/resolve/io.systemd.Resolve"));
+        let multiarch = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+        paths.extend(
+            [&multiarch, "usr/lib64", "usr/lib"].map(|dir| root.join(dir).join("libnss_resolve.so.2")),
+        );
+    }
+    paths.retain(|path| path.exists());
+    paths
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nss_resolve_is_masked_only_if_glibc_can_fall_back_to_dns() {
+        let root = tempfile::tempdir().unwrap();
+        let library = root.path().join("usr/lib64/libnss_resolve.so.2");
+        for dir in ["etc", "usr/lib64"] {
+            fs::create_dir_all(root.path().join(dir)).unwrap();
+        }
+        fs::write(&library, "").unwrap();
+        for (modules, expected) in [
+            ("resolve [!UNAVAIL=return] dns", vec![library]),
+            ("files resolve", vec![]),
+            ("files dns", vec![]),
+        ] {
+            fs::write(root.path().join("etc/nsswitch.conf"), format!("hosts: {modules}\n")).unwrap();
+            assert_eq!(lookup_daemons(root.path()), expected, "{modules}");
+        }
+    }
+}
