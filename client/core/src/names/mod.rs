@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod balance;
+pub mod local;
 pub mod resolve;
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
