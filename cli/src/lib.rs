@@ -36,6 +36,9 @@ pub fn main() -> ExitCode {
     if let Some(code) = client::artifacts::serve_if_requested() {
         return code;
     }
+    if let Some(code) = daemon::network_process::run_if_requested() {
+        return code;
+    }
     completion::complete_if_requested();
     let cli = match args::parse() {
         Ok(cli) => cli,

@@ -20,6 +20,12 @@ pub const DEFAULT_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(198, 18, 0,
 /// The default TCP port on which a node accepts connections from other nodes.
 pub const DEFAULT_TUNNEL_PORT: u16 = 4652;
 
+/// A node's reason for providing no service names if its operator has turned them off.
+pub const TURNED_OFF: &str = "turned off with `names: false` in agent.yml";
+
+/// Starts the name of the node condition about another node that cannot be reached. That node's name follows.
+pub const UNREACHABLE_PREFIX: &str = "names.unreachable.";
+
 /// The full name of a group.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupKey {

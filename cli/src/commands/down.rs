@@ -142,6 +142,7 @@ pub fn stop_local_tasks(data_dir: &Path, docker_config: &docker::Config) -> Resu
         // This fails only if the allocation manager has exited, and then there is nothing to stop.
         agent.stop_tasks().await.ok();
         agent.stop().await;
+        client::names::shut_down(data_dir).await;
         drivers.containers.sweep(true).await;
         tokio::task::spawn_blocking(move || executor::shut_down(&executor_handle)).await.ok();
         Ok(())

@@ -131,6 +131,9 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
         reason = wait_for_executor_loss(status.clone()) => return Err(executor_lost_error(&data_dir, &reason)),
     };
     let agent = agent.map_err(|error| Error::new(Kind::Refused, super::error_chain(&error)))?;
+    if config.names_port.is_none() {
+        client::names::shut_down(&data_dir).await;
+    }
     let stop = CancellationToken::new();
     let stop_requested = stop.clone();
     if let Some(listener) = options.http {
@@ -178,7 +181,7 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
         stop_tasks_if_needed(&agent, dev_mode, drain.is_some()).await;
         agent.stop().await;
         if dev_mode {
-            containers.sweep(true).await;
+            tokio::join!(client::names::shut_down(&data_dir), containers.sweep(true));
             // An exiting executor removes the temporary directory, which the server still uses.
             return Ok(());
         }

@@ -21,13 +21,14 @@ use crate::global::{Color, Global};
 use crate::output::{Paint, escape};
 
 /// The log targets of minijob's own code.
-const OWN_TARGETS: [&str; 10] = [
+const OWN_TARGETS: [&str; 11] = [
     "audit",
     "client",
     "client_core",
     "executor",
     "jobspec",
     "minijob",
+    "network",
     "pki",
     "proto",
     "server",

@@ -6,6 +6,7 @@ pub mod inherited;
 mod journal;
 mod log_output;
 pub mod logging;
+pub mod network_process;
 pub mod sd_notify;
 pub mod server;
 

@@ -61,6 +61,7 @@ mod spawn;
 pub use cgroup::{CgroupMode, TASK_SLICE, cpu_weight, suspends_limits};
 pub use isolation::unix_sockets::deny_unix_sockets;
 pub use launch::{Config, Connector, EnsureError, ensure, shut_down};
+pub use process::binary_id;
 pub use process::reset_signals;
 pub use process::stdio_pipe;
 pub use process::tree::{all as processes, read_environ, start_ticks};

@@ -136,8 +136,9 @@ impl Origin {
             Self::Container(address) => {
                 let source = Source::Address(address);
                 let mut owners = allocs.iter().filter(|(_, alloc)| alloc.sources.contains(&source));
-                // Two allocations have an address if Docker has reused it before the agent noticed an exit.
-                owners.next().filter(|_| owners.next().is_none()).map(|(id, _)| *id)
+                // A one-off task can share the address of its job. Between two jobs, the caller is unknown.
+                let (id, first) = owners.next()?;
+                owners.all(|(_, other)| other.group.job == first.group.job).then_some(*id)
             }
         }
     }

@@ -7,10 +7,12 @@
 
 pub mod callers;
 mod cgroups;
+pub mod control;
 pub mod dns;
 pub mod firewall;
 mod netlink;
 pub mod peers;
+pub mod process;
 pub mod proxy;
 mod resolv_conf;
 pub mod tables;

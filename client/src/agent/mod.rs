@@ -1,5 +1,7 @@
 //! Starts the agent's components and connects them to each other.
 
+mod identity;
+mod names;
 mod registries;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,19 +10,21 @@ use std::time::Duration;
 
 use pki::{Member, Role};
 use proto::ids::{AllocId, NodeId};
-use proto::model::{BlockedStarts, NodeIdentity, Resources};
+use proto::model::{BlockedStarts, NodeIdentity};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::identity::{node_identity, node_settings};
+use self::names::NodeState;
 use crate::config::Config;
 use crate::discovery;
 use crate::discovery::desired::DesiredServices;
 use crate::discovery::lookup::Resolver;
-use crate::drivers::{Driver, docker};
+use crate::drivers::Driver;
 use crate::enrollment::{EnrollmentError, Membership};
 use crate::node::limits::Limits;
-use crate::node::{Observations, conditions, external_services, fingerprint};
+use crate::node::{Observations, conditions, external_services};
 use crate::runner::allocs::alloc::Shared;
 use crate::runner::allocs::foreign_writers;
 use crate::runner::allocs::manager::{self, AgentStopping, ManagerConfig};
@@ -32,9 +36,6 @@ use crate::runner::allocs::view::View;
 use crate::runner::checks::CheckRunner;
 use crate::runner::tasks::node_settings::NodeSettings;
 use crate::runner::tasks::perform::Context;
-use crate::runner::tasks::user::UserPolicy;
-use crate::runner::tasks::variables::{NodeVariables, inherited};
-use crate::runner::tasks::volumes::VolumePolicy;
 use crate::session::address::{AddressSource, NodeAddress};
 use crate::session::connection::{self, LinkStatus, SessionContext};
 use crate::session::dial::Dialer;
@@ -122,11 +123,13 @@ impl Agent {
         let (cancel, tracker) = (CancellationToken::new(), TaskTracker::new());
         let (gate, may_start) = watch::channel(false);
         let (outbox, exits) = (Arc::new(Outbox::default()), driver.exits());
-        let (settings_sender, settings) = watch::channel(Arc::new(node_settings(&config, &identity)));
+        let node = NodeState::new(identity.clone(), node_settings(&config, &identity));
+        let settings = node.settings.subscribe();
         let limits = Limits::default();
         let lookup = Resolver::new(consul_config(&config), limits.clone(), tracker.clone(), cancel.clone());
         let tasks = Arc::new(Context::new(driver, store, settings, tracker.clone(), lookup, limits));
         tasks.catalog.persist(dir.clone(), &tracker, &cancel).await;
+        names::start(&config, &node, membership.as_ref(), &tasks, &cancel).await;
         let services = desired_services(&config, &tasks);
         let shared = Shared {
             tasks: tasks.clone(),
@@ -156,16 +159,16 @@ impl Agent {
             orphans: Orphans { discarded, ..found.orphans },
         };
         let manager = manager::spawn(parts, exits);
+        tasks.local_allocs.finish_restore();
         let monitored = spawn_monitors(&config, membership.as_ref(), (&tasks, &manager), &cancel);
         // The services of all restored allocations are published by now, so the first sync does not
         // deregister them.
         let replaced =
             registries::spawn(&config, &standing, services.as_ref(), &monitored, &tracker, &cancel);
-        let (link_sender, link) = watch::channel(LinkStatus::default());
-        let (identity_sender, identity) = watch::channel(identity);
+        let (link, NodeState { identity, settings, link: link_sender }) = (node.link.subscribe(), node);
         let needs = SessionContext {
-            address: Arc::new(NodeAddress::new(config.address_source, &identity_sender, &settings_sender)),
-            identity,
+            address: Arc::new(NodeAddress::new(config.address_source, &identity, &settings)),
+            identity: identity.subscribe(),
             standing,
             replaced,
             servers: KnownServers::open(&config.data_dir, config.servers.clone()),
@@ -179,7 +182,6 @@ impl Agent {
             cancel: cancel.clone(),
         };
         spawn_session(needs, membership, link_sender, &tracker);
-        let (identity, settings) = (identity_sender, settings_sender);
         Ok(Handle { identity, settings, manager, outbox, services, link, cancel, tracker })
     }
 }
@@ -318,7 +320,8 @@ impl Handle {
             let before = identity.clone();
             let NodeIdentity { capacity, mut attributes, failure_domain, .. } =
                 node_identity(config, before.id);
-            attributes.extend(identity.attributes.remove_entry(NodeIdentity::EXECUTOR));
+            let kept = names::ATTRIBUTES.into_iter().chain([NodeIdentity::EXECUTOR]);
+            attributes.extend(kept.filter_map(|key| identity.attributes.remove_entry(key)));
             *identity = NodeIdentity { capacity, attributes, failure_domain, ..before.clone() };
             if config.address_source == AddressSource::Configured {
                 identity.address.clone_from(&config.address);
@@ -423,70 +426,6 @@ impl Handle {
     #[must_use]
     pub fn identity(&self) -> NodeIdentity {
         self.identity.borrow().clone()
-    }
-}
-
-/// Builds the node identity from the configuration and the host fingerprint.
-fn node_identity(config: &Config, id: NodeId) -> NodeIdentity {
-    let host = fingerprint::read();
-    let meta = config.meta.iter().map(|(key, value)| (format!("meta.{key}"), value.clone()));
-    let networks = config.networks.iter().map(|(name, address)| (format!("network.{name}"), address.clone()));
-    let volumes = config.permissions.attributes();
-    let docker_attribute = config.docker_attribute.clone().map(|status| match status {
-        docker::Status::Up { version } => ("driver.docker".to_owned(), version),
-        docker::Status::Unavailable { message } => ("docker.error".to_owned(), message),
-    });
-    let names: Vec<&str> = config.registries.iter().map(discovery::Config::name).collect();
-    let registry = (!names.is_empty()).then(|| (NodeIdentity::REGISTRIES.to_owned(), names.join(",")));
-    NodeIdentity {
-        id,
-        name: config.name.clone().unwrap_or(host.host_name),
-        machine_id: host.machine_id,
-        boot_id: host.boot_id,
-        address: config.address.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        capacity: allocatable(config.capacity.unwrap_or(host.capacity), config.reserve),
-        attributes: host
-            .attributes
-            .into_iter()
-            .chain(meta)
-            .chain(networks)
-            .chain(volumes)
-            .chain(docker_attribute)
-            .chain(registry)
-            .collect(),
-        failure_domain: config.failure_domain.clone(),
-        leaving: None,
-    }
-}
-
-/// Subtracts the reserved resources from the total, saturating at zero.
-const fn allocatable(total: Resources, reserved: Resources) -> Resources {
-    Resources {
-        cpu_millis: total.cpu_millis.saturating_sub(reserved.cpu_millis),
-        memory_bytes: total.memory_bytes.saturating_sub(reserved.memory_bytes),
-    }
-}
-
-/// Builds the node settings that tasks start with.
-fn node_settings(config: &Config, identity: &NodeIdentity) -> NodeSettings {
-    let variables = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    NodeSettings {
-        node: NodeVariables {
-            name: identity.name.clone(),
-            address: identity.address.clone(),
-            attributes: identity.attributes.clone(),
-            inherited: inherited(variables),
-        },
-        users: UserPolicy {
-            protected: config.protected_paths(),
-            ..UserPolicy::new(config.default_user.clone())
-        },
-        volumes: VolumePolicy { claims_file: config.claims_file(), ..<_>::default() },
-        docker_socket: config.docker_socket.clone(),
-        permissions: config.permissions.clone(),
-        artifacts: config.artifacts,
     }
 }
 

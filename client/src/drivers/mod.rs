@@ -413,6 +413,11 @@ pub trait Driver: Send + Sync {
 
     /// Returns the IP address of a running attempt, or `None` if it is only reachable at the node's address.
     fn address(&self, id: &AttemptId) -> Option<IpAddr> {
+        self.addresses(id)?.first().copied()
+    }
+
+    /// Returns the addresses of a container on all its networks, or `None` if the driver does not know the attempt.
+    fn addresses(&self, id: &AttemptId) -> Option<Vec<IpAddr>> {
         let _ = id;
         None
     }

@@ -166,8 +166,8 @@ impl Driver for DriverRouter {
         self.containers.has_health(id)
     }
 
-    fn address(&self, id: &AttemptId) -> Option<IpAddr> {
-        self.containers.address(id)
+    fn addresses(&self, id: &AttemptId) -> Option<Vec<IpAddr>> {
+        self.containers.addresses(id)
     }
 
     fn executor(&self) -> Option<(PathBuf, String)> {

@@ -49,6 +49,8 @@ impl NodeIdentity {
     pub const ROUTES: &'static str = "routes";
     /// The attribute that holds the tunnel port if service names work on the node. It is 0 in a cluster without TLS.
     pub const NAMES_PORT: &'static str = "names.port";
+    /// The attribute that says why service names do not work on the node.
+    pub const NAMES_ERROR: &'static str = "names.error";
 
     /// See [`Self::NAMES_PORT`].
     #[must_use]

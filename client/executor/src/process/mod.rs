@@ -125,9 +125,10 @@ pub(crate) fn raise_limits(origin: &Inherited) {
     }
 }
 
-/// Returns an identifier of the running binary, used to detect an executor that was forked from a different
-/// one.
-pub(crate) fn binary_id() -> String {
+/// Returns an identifier of the running binary, used to detect an executor or a network process that runs a
+/// different one.
+#[must_use]
+pub fn binary_id() -> String {
     use std::os::unix::fs::MetadataExt;
     let version = env!("CARGO_PKG_VERSION");
     match fs::metadata("/proc/self/exe") {

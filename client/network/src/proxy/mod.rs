@@ -83,9 +83,12 @@ impl Proxy {
         stop_accepting: CancellationToken,
     ) {
         let tasks = TaskTracker::new();
-        let from_tasks = self.accept(redirected, |socket, seat| {
-            tasks.spawn(self.clone().serve_task(socket, seat));
-        });
+        let from_tasks = async {
+            // Until then, a predecessor accepts the connections, or they wait in the backlog.
+            self.settled().await;
+            self.accept(redirected, |socket, seat| drop(tasks.spawn(self.clone().serve_task(socket, seat))))
+                .await;
+        };
         let from_nodes = async {
             let Some(listener) = tunnel else { return };
             let spawn = |socket, seat| {

@@ -137,8 +137,8 @@ struct TrackedContainer {
     name: String,
     has_health: bool,
     kept_volumes: Vec<String>,
-    /// The container's own IP address, if any.
-    address: Option<IpAddr>,
+    /// The container's IP addresses, in the order of the names of its networks.
+    addresses: Vec<IpAddr>,
 }
 
 impl DockerDriver {
@@ -372,8 +372,8 @@ impl Driver for DockerDriver {
         self.shared.tracked().get(id).is_some_and(|tracked| tracked.has_health)
     }
 
-    fn address(&self, id: &AttemptId) -> Option<IpAddr> {
-        self.shared.tracked().get(id)?.address
+    fn addresses(&self, id: &AttemptId) -> Option<Vec<IpAddr>> {
+        Some(self.shared.tracked().get(id)?.addresses.clone())
     }
 
     fn container_name(&self, id: &AttemptId) -> Option<String> {

@@ -280,16 +280,19 @@ impl Shared {
         let tracked = self.tracked().clone();
         for (id, container) in tracked.into_iter().filter(|(id, _)| id.alloc == alloc) {
             let Ok(inspected) = client.inspect_container(&container.docker_id, None).await else { continue };
-            let address = self.address_of(&inspected).await;
-            self.tracked().entry(id).and_modify(|tracked| tracked.address = address);
+            let addresses = self.addresses_of(&inspected).await;
+            self.tracked().entry(id).and_modify(|tracked| tracked.addresses = addresses);
         }
     }
 
-    /// Returns the address of a container, or of the container whose network namespace it shares.
-    pub(super) async fn address_of(&self, inspected: &ContainerInspectResponse) -> Option<IpAddr> {
+    /// Returns the addresses of a container, or of the container whose network namespace it shares.
+    pub(super) async fn addresses_of(&self, inspected: &ContainerInspectResponse) -> Vec<IpAddr> {
         let mode = inspected.host_config.as_ref().and_then(|host| host.network_mode.as_deref());
-        let Some(sandbox) = mode?.strip_prefix("container:") else { return settings::ip_address(inspected) };
-        settings::ip_address(&self.daemon.client().await.ok()?.inspect_container(sandbox, None).await.ok()?)
+        let Some(sandbox) = mode.and_then(|mode| mode.strip_prefix("container:")) else {
+            return settings::ip_addresses(inspected);
+        };
+        let Ok(client) = self.daemon.client().await else { return Vec::new() };
+        client.inspect_container(sandbox, None).await.iter().flat_map(settings::ip_addresses).collect()
     }
 
     /// Periodically repairs the networks of running containers and removes unused networks.

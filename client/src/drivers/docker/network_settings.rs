@@ -108,12 +108,11 @@ pub fn difference(job: &str, wanted: &NamedNetwork, found: &Network) -> Option<&
     differences.into_iter().find(|(_, differs)| *differs).map(|(text, _)| text)
 }
 
-/// Returns the container's IP address on its first network, by name.
-pub(super) fn ip_address(inspected: &ContainerInspectResponse) -> Option<IpAddr> {
-    let networks = inspected.network_settings.as_ref()?.networks.as_ref()?;
-    let addresses =
-        networks.iter().filter_map(|(name, it)| Some((name, it.ip_address.as_ref()?.parse().ok()?)));
-    addresses.min().map(|(_, address)| address)
+/// Returns the container's IP addresses, in the order of the names of its networks.
+pub(super) fn ip_addresses(inspected: &ContainerInspectResponse) -> Vec<IpAddr> {
+    let networks = inspected.network_settings.iter().flat_map(|settings| &settings.networks).flatten();
+    let addresses = networks.filter_map(|(name, it)| Some((name, it.ip_address.as_ref()?.parse().ok()?)));
+    std::collections::BTreeMap::from_iter(addresses).into_values().collect()
 }
 
 /// Returns the name server that replaces Docker's choice, or `None` if the container might not reach it. `exits` are the

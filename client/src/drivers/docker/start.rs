@@ -323,7 +323,7 @@ impl Shared {
             name: name_of(inspected).to_owned(),
             kept_volumes: super::volumes::kept(inspected),
             has_health: health::from_inspect(inspected) != Health::None,
-            address: self.address_of(inspected).await,
+            addresses: self.addresses_of(inspected).await,
         };
         self.tracked().insert(id.clone(), tracked);
         let logging =

@@ -202,6 +202,8 @@ pub(super) struct Alloc {
     pub(super) may_have_served: bool,
     /// Signals that a registry has accepted or refused a service, or that a stop is no longer delayed.
     pub(super) report_due: Arc<Notify>,
+    /// The cgroups of the running tasks in the host's network, by PID.
+    pub(super) cgroups: BTreeMap<u32, Option<String>>,
 }
 
 /// Spawns the actor of an allocation. It applies `events` first.
@@ -219,6 +221,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         leftovers: None,
     });
     shared.views.lock().insert(record.id, view_rx.clone());
+    shared.tasks.local_allocs.announce(record.id);
     let mut alloc = Alloc {
         may_have_served: record.tasks.values().any(|task| task.attempt > 0),
         shared,
@@ -244,6 +247,7 @@ pub fn spawn(shared: Arc<Shared>, record: Record, events: Vec<(String, TaskEvent
         leftovers: None,
         is_measuring: false,
         report_due: Arc::default(),
+        cgroups: BTreeMap::new(),
     };
     alloc.reserve_ports();
     // Publish the first status before returning, and include the checks so that running tasks do not appear
@@ -263,9 +267,11 @@ impl Alloc {
         self.apply_events(events).await;
         self.is_reattaching = false;
         loop {
+            let describe_at = self.publish_description();
             self.advance_starts().await;
             let check_at = self.health.as_ref().and_then(|health| health.next_at());
-            let deadlines = [self.retry_save_at, self.reevaluate_at, check_at].into_iter().flatten();
+            let deadlines =
+                [self.retry_save_at, self.reevaluate_at, check_at, describe_at].into_iter().flatten();
             let wake_at = self.timers.values().copied().chain(deadlines).min();
             tokio::select! {
                 // Messages come first, so that a stop that arrived before a timer is handled before it.
@@ -415,6 +421,7 @@ impl Alloc {
         self.free_names_if_ended().await;
         self.sync_checks(name);
         self.sync_template_watcher(name);
+        self.publish_description();
         for effect in effects {
             self.perform(name, effect).await;
         }

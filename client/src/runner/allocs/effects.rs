@@ -256,9 +256,9 @@ impl Alloc {
         let Some(spec) = self.spec.group.tasks.get(task) else { return };
         let stop = perform::stop(self.shared.tasks.clone(), id, spec.stop_signal, spec.stop_timeout);
         let (dependents_exited, deregistered) = (self.dependents_exited(), self.deregister(task));
-        let task = task.to_owned();
+        let (drained, task) = (self.drained(task), task.to_owned());
         self.operations.push(Box::pin(async move {
-            tokio::join!(dependents_exited, deregistered);
+            tokio::join!(dependents_exited, deregistered, drained);
             stop.await.map(|event| (task, event))
         }));
     }
@@ -268,6 +268,7 @@ impl Alloc {
         let store = self.shared.tasks.store.clone();
         let id = self.record.id;
         self.shared.tasks.conditions.forget(id);
+        self.shared.tasks.local_allocs.remove(id);
         self.shared.views.lock().remove(&id);
         match self.shared.tasks.run_for(self.spec.job_key(), move || store.remove(id)).await {
             Ok(Ok(())) => tracing::debug!(alloc = %id, "allocation removed"),

@@ -12,6 +12,7 @@ mod hold;
 pub mod limits;
 mod log;
 pub mod manager;
+mod names;
 pub mod one_off;
 mod oom;
 pub mod orphans;

@@ -27,12 +27,13 @@ impl Alloc {
     pub(super) fn watch_stops(&self) {
         let (group, record) = (&self.spec.group, &self.record);
         let shutdown_delay = group.shutdown_delay.unwrap_or(record.flags.default_shutdown_delay);
+        let delay = shutdown_delay.max(self.drain_timeout());
         for (name, task) in &group.tasks {
             let is_stopping = record.tasks.get(name).is_some_and(|task| task.phase == Phase::Stopping);
             let problem = (is_stopping && !self.awaits_dependents()).then(|| {
                 let message = "the task still runs after its stop timeout; it may be blocked in the kernel, \
                                or Docker or the executor may not be responding";
-                Problem::overdue(message, (shutdown_delay + DEFAULT_DELAY).saturating_add(task.stop_timeout))
+                Problem::overdue(message, (delay + DEFAULT_DELAY).saturating_add(task.stop_timeout))
             });
             self.shared.tasks.conditions.of(record.id).set(&name_of("stop", &self.spec, name), problem);
         }

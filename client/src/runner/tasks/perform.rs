@@ -31,6 +31,7 @@ use crate::drivers::{
     Unavailable,
 };
 use crate::drivers::{RefusalKind, unix_sockets};
+use crate::names::LocalAllocs;
 use crate::names::catalog::SharedCatalog;
 use crate::node::limits::Limits;
 use crate::node::problems::{Conditions, Problem};
@@ -51,6 +52,7 @@ pub struct Context {
     pub lookup: Resolver,
     /// The names, addresses and copies of all groups. Empty until the first session, and under `supervise`.
     pub catalog: SharedCatalog,
+    pub local_allocs: LocalAllocs,
     pub limits: Limits,
     /// Reports problems to the user.
     pub conditions: Conditions,
@@ -83,6 +85,7 @@ impl Context {
             artifacts,
             lookup,
             catalog: SharedCatalog::default(),
+            local_allocs: LocalAllocs::default(),
             limits,
             conditions,
             secrets_received,
@@ -192,6 +195,7 @@ pub async fn start(
     if is_pulled && let Program::Container(container) = &mut start.program {
         container.mark_pulled();
     }
+    cancel.run_until_cancelled(context.local_allocs.wait_until_serving()).await;
     request_start(&context, &start, &cancel).await
 }
 

@@ -1,0 +1,190 @@
+//! The messages on the control socket of a network process, `PID.sock` in a directory that only root can open.
+//!
+//! After an upgrade, the agent also controls processes of older versions. A receiver therefore skips the messages
+//! that it cannot decode.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use client_core::names::local::Description;
+use proto::catalog::Change;
+use proto::encoding;
+use proto::ids::{AllocId, NodeId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+/// The first argument of a network process.
+pub const SUBCOMMAND: &str = "network";
+
+/// The largest message is the complete catalog, which takes about 200 bytes for each allocation of the cluster.
+const MAX_MESSAGE_BYTES: u32 = 256 << 20;
+
+/// The arguments of a network process. The agent replaces a process whose settings differ from its own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The absolute path of the agent's data directory.
+    pub data_dir: PathBuf,
+    pub node: NodeId,
+    /// The port for connections from other nodes, or 0 in a cluster without TLS.
+    pub port: u16,
+    /// Identifies the executable file.
+    pub binary: String,
+}
+
+/// The only message on the standard output of a network process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Started {
+    Listening,
+    PortInUse,
+    /// Holds the reason why the node cannot have service names.
+    Failed(String),
+}
+
+/// A message to a network process. The first one on a connection is `Attach` or `ShareSockets`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// The sender is the agent. The answer is [`Event::Attached`].
+    Attach,
+    Catalog(Vec<Change>),
+    /// Adds or replaces an allocation.
+    Alloc(AllocId, Box<Description>),
+    /// Removes all allocations except these.
+    Retain(BTreeSet<AllocId>),
+    /// The certificate or the trusted CAs in the data directory have changed.
+    ReloadCredentials,
+    /// The process has received all allocations and the catalog, and may accept connections.
+    Synced,
+    /// Asks for [`Event::Done`] with this number once the condition holds.
+    Wait(u64, Condition),
+    /// Remove the firewall rules and exit.
+    Quit,
+    /// The sender is a successor. The answer is one byte with the listening sockets.
+    ShareSockets,
+    /// The successor accepts connections now.
+    Retire,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    /// The process has handled the preceding messages.
+    Received,
+    /// A task that starts now can resolve names, or the time has passed.
+    Serving(Duration),
+    /// The stop of the allocation need not wait for connections any longer, or the time has passed.
+    Drained(AllocId, Duration),
+}
+
+/// A message from a network process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Event {
+    Attached {
+        settings: Settings,
+        is_retired: bool,
+        /// The allocations that get new connections.
+        ready: BTreeSet<AllocId>,
+    },
+    Done(u64),
+    /// All current problems, by name.
+    Problems(BTreeMap<String, String>),
+    /// A successor has taken over. The process exits after its last connection.
+    Retired,
+}
+
+impl Settings {
+    /// Returns the arguments that follow the name of the program.
+    #[must_use]
+    pub fn to_arguments(&self) -> [std::ffi::OsString; 5] {
+        let (node, port) = (self.node.to_string(), self.port.to_string());
+        [
+            SUBCOMMAND.into(),
+            self.data_dir.clone().into(),
+            node.into(),
+            port.into(),
+            self.binary.clone().into(),
+        ]
+    }
+
+    /// Reverses [`Self::to_arguments`]. Returns `None` for the arguments of any other command.
+    #[must_use]
+    pub fn from_arguments(arguments: impl Iterator<Item = std::ffi::OsString>) -> Option<Self> {
+        let [command, data_dir, node, port, binary] = Vec::from_iter(arguments).try_into().ok()?;
+        let (node, port) = (node.to_str()?.parse().ok()?, port.to_str()?.parse().ok()?);
+        let settings = Self { data_dir: data_dir.into(), node, port, binary: binary.into_string().ok()? };
+        (command == SUBCOMMAND).then_some(settings)
+    }
+}
+
+/// Returns the directory of the control sockets and the log.
+#[must_use]
+pub fn directory(data_dir: &Path) -> PathBuf {
+    data_dir.join("network")
+}
+
+#[must_use]
+pub fn socket_name(pid: u32) -> PathBuf {
+    format!("{pid}.sock").into()
+}
+
+/// Returns the paths of the control sockets in `directory`, including those of processes that were killed.
+#[must_use]
+pub fn sockets(directory: &Path) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "sock")).collect()
+}
+
+/// Writes one message. This function is not cancel safe.
+///
+/// # Errors
+/// If the connection is closed.
+pub async fn send(to: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
+    let body = encoding::encode(message);
+    let length = u32::try_from(body.len()).map_err(io::Error::other)?;
+    to.write_all(&[&length.to_be_bytes()[..], &body].concat()).await
+}
+
+/// Reads the next message that this version knows. This function is not cancel safe.
+///
+/// # Errors
+/// If the connection is closed or a message is too long.
+pub async fn receive<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
+    loop {
+        let length = from.read_u32().await?;
+        if length > MAX_MESSAGE_BYTES {
+            return Err(io::Error::other(format!("a control message has {length} bytes")));
+        }
+        let mut body = vec![0; length as usize];
+        from.read_exact(&mut body).await?;
+        match encoding::decode(&body) {
+            Ok(message) => return Ok(message),
+            Err(error) => tracing::warn!(%error, "skipping a control message of another version"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unknown_message_is_skipped_and_oversized_message_is_refused() {
+        let mut bytes = Vec::new();
+        send(&mut bytes, &"AddedLater").await.unwrap();
+        send(&mut bytes, &Request::Synced).await.unwrap();
+        bytes.extend(u32::MAX.to_be_bytes());
+        let mut reader = &bytes[..];
+        assert_eq!(receive::<Request>(&mut reader).await.unwrap(), Request::Synced);
+        assert_eq!(receive::<Request>(&mut reader).await.unwrap_err().kind(), io::ErrorKind::Other);
+    }
+
+    #[test]
+    fn only_the_arguments_of_a_network_process_are_settings() {
+        let settings = Settings { data_dir: "/a b".into(), node: NodeId(7), port: 0, binary: "1 2".into() };
+        let mut arguments = settings.to_arguments();
+        assert_eq!(Settings::from_arguments(arguments.clone().into_iter()), Some(settings));
+        arguments[0] = "run".into();
+        assert_eq!(Settings::from_arguments(arguments.into_iter()), None);
+    }
+}

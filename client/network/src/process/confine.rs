@@ -1,0 +1,56 @@
+//! Separates the process from the agent that has started it, and drops the privileges that it does not need.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::thread::{self, CapabilitySet, CapabilitySets};
+
+use crate::cgroups;
+
+/// The cgroup of all network processes. It is outside the agent's unit, which systemd may kill as a whole, and
+/// outside the tasks' slice, whose DNS queries are redirected.
+const CGROUP: &str = "minijob.network";
+
+/// The limit on open files that the process requests. A connection needs two.
+const OPEN_FILES: u64 = 1 << 20;
+
+/// The capabilities for nftables, for iptables-legacy, and for creating cgroups.
+const CAPABILITIES: CapabilitySet =
+    CapabilitySet::NET_ADMIN.union(CapabilitySet::NET_RAW).union(CapabilitySet::DAC_OVERRIDE);
+
+/// Call this before any thread exists, because capabilities belong to a thread.
+pub(super) fn enter() -> io::Result<()> {
+    rustix::process::setsid()?;
+    thread::set_name(c"minijob network")?;
+    if let Some(cgroup) = cgroups::root().map(|root| root.join(CGROUP))
+        && let Err(error) = fs::create_dir_all(&cgroup).and_then(|()| join(&cgroup))
+    {
+        tracing::warn!(%error, "cannot leave the agent's cgroup, so stopping its unit may end this process");
+    }
+    // In a container, root may be unable to raise these two limits.
+    fs::write("/proc/self/oom_score_adj", "-900").ok();
+    let inherited = getrlimit(Resource::Nofile).maximum;
+    let set_files = |limit| setrlimit(Resource::Nofile, Rlimit { current: limit, maximum: limit });
+    set_files(inherited.max(Some(OPEN_FILES))).or_else(|_| set_files(inherited)).ok();
+    drop_capabilities()
+}
+
+/// Removes the cgroup, unless another network process is in it.
+pub(super) fn leave() {
+    if let Some(root) = cgroups::root() {
+        join(&root).and_then(|()| fs::remove_dir(root.join(CGROUP))).ok();
+    }
+}
+
+fn join(cgroup: &Path) -> io::Result<()> {
+    fs::write(cgroup.join("cgroup.procs"), "0")
+}
+
+fn drop_capabilities() -> io::Result<()> {
+    let kept = thread::capabilities(None)?.permitted & CAPABILITIES;
+    thread::set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable: kept })?;
+    // Otherwise a program that root executes would get all capabilities again.
+    Ok(thread::set_no_new_privs(true)?)
+}

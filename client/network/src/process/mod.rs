@@ -1,0 +1,241 @@
+//! The life of a network process: its start, the takeover from a predecessor, and its end.
+
+mod allocs;
+mod confine;
+mod requests;
+mod sockets;
+
+use std::convert::Infallible;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use pki::tls::{Credentials, Trust};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use self::allocs::Allocs;
+use self::sockets::{PROXY_PORT, Sockets};
+use crate::control::{self, Request, Settings, Started};
+use crate::proxy::Proxy;
+use crate::tables::Tables;
+use crate::{dns, firewall};
+
+/// More threads would cost memory, and this many saturate a 10 Gbit/s link.
+const MAX_THREADS: usize = 4;
+
+/// How long a process that is exiting may still hold the ports.
+const BIND_TIMEOUT: Duration = Duration::from_secs(1);
+const BIND_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long a new process waits for each of its predecessors, and for the agent.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a retired process runs at least, so that it can answer the DNS queries that it has received.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// How often the process checks whether it is still needed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The log is emptied when it exceeds this size.
+const MAX_LOG_BYTES: i64 = 1 << 20;
+
+#[derive(Debug)]
+struct Process {
+    settings: Settings,
+    tables: Arc<Tables>,
+    allocs: Arc<Allocs>,
+    credentials: Option<Credentials>,
+    proxy: Proxy,
+    /// The sockets for a successor. `None` once the process has retired.
+    sockets: watch::Sender<Option<Sockets>>,
+    /// The number of connected agents.
+    agents: watch::Sender<u32>,
+    /// Canceled by [`Request::Synced`].
+    synced: CancellationToken,
+    /// Canceled when the process has told its predecessors to retire, and so owns the firewall rules.
+    in_charge: CancellationToken,
+    retired: CancellationToken,
+    quit: CancellationToken,
+}
+
+/// Runs a network process in the control directory. Call it before any thread exists.
+///
+/// # Errors
+/// If the process cannot continue. The reason why it cannot start goes to standard output instead.
+pub fn main(settings: Settings) -> io::Result<()> {
+    confine::enter()?;
+    let threads = std::thread::available_parallelism().map_or(1, |count| count.get().min(MAX_THREADS));
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
+    let outcome = runtime.block_on(run(settings));
+    confine::leave();
+    runtime.shutdown_background();
+    outcome
+}
+
+/// Removes the firewall rules of a process that was killed, unless another process provides names on this host.
+pub async fn remove_unused_rules() {
+    if let Ok(_port) = dns::bind() {
+        remove_rules().await;
+    }
+}
+
+async fn remove_rules() {
+    if let Err(error) = firewall::remove().await {
+        tracing::warn!(%error, "cannot remove the firewall rules for service names");
+    }
+}
+
+async fn run(settings: Settings) -> io::Result<()> {
+    let name = control::socket_name(std::process::id());
+    let (sockets, predecessors) = match acquire_sockets(&settings, &name).await {
+        Ok(acquired) => acquired,
+        Err(failure) => return report_start(&failure).await,
+    };
+    // The name is relative, because the path may be too long for a socket address.
+    std::fs::remove_file(&name).ok();
+    let listener = UnixListener::bind(&name)?;
+    let path = control::directory(&settings.data_dir).join(&name);
+    let process = Arc::new(Process::new(settings, sockets.try_clone()?));
+    report_start(&Started::Listening).await?;
+    let outcome = tokio::select! {
+        Err(error) = process.accept(listener) => Err(error),
+        outcome = process.serve(sockets, predecessors) => outcome,
+        reason = process.wait_until_unneeded(path) => {
+            tracing::info!("exiting, because {reason}");
+            Ok(())
+        }
+    };
+    // The process still has the ports, so no other one can have installed rules.
+    if outcome.is_ok() && process.in_charge.is_cancelled() && !process.retired.is_cancelled() {
+        remove_rules().await;
+    }
+    process.sockets.send_replace(None);
+    std::fs::remove_file(name).ok();
+    outcome
+}
+
+async fn report_start(started: &Started) -> io::Result<()> {
+    let mut message = Vec::new();
+    control::send(&mut message, started).await?;
+    io::stdout().write_all(&message).and_then(|()| io::stdout().flush())
+}
+
+/// Returns the listening sockets, and the connections to the processes that have them too.
+async fn acquire_sockets(
+    settings: &Settings,
+    own_name: &Path,
+) -> Result<(Sockets, Vec<UnixStream>), Started> {
+    firewall::check().await.map_err(Started::Failed)?;
+    let (mut inherited, mut predecessors) = (None, Vec::new());
+    // An interrupted upgrade leaves more than one predecessor.
+    for path in control::sockets(Path::new(".")).into_iter().filter(|path| !path.ends_with(own_name)) {
+        let inherit = async {
+            let mut stream = UnixStream::connect(path).await?;
+            io::Result::Ok((Sockets::inherit(&mut stream).await?, stream))
+        };
+        if let Ok(Ok((sockets, stream))) = timeout(PEER_TIMEOUT, inherit).await {
+            inherited = Some(sockets);
+            predecessors.push(stream);
+        }
+    }
+    let deadline = Instant::now() + BIND_TIMEOUT;
+    loop {
+        match Sockets::complete(inherited.take(), settings.port) {
+            Err(_) if predecessors.is_empty() && Instant::now() < deadline => sleep(BIND_INTERVAL).await,
+            outcome => return Ok((outcome?, predecessors)),
+        }
+    }
+}
+
+impl Process {
+    fn new(settings: Settings, sockets: Sockets) -> Self {
+        let tables = Arc::new(Tables::new(settings.node));
+        let credentials = (settings.port != 0).then(|| Credentials::for_client(Trust::empty()));
+        let (agents, synced, in_charge, retired, quit) = Default::default();
+        Self {
+            allocs: Allocs::new(tables.clone()),
+            proxy: Proxy::new(tables.clone(), credentials.clone()),
+            sockets: watch::Sender::new(Some(sockets)),
+            settings,
+            tables,
+            credentials,
+            agents,
+            synced,
+            in_charge,
+            retired,
+            quit,
+        }
+    }
+
+    async fn accept(self: &Arc<Self>, listener: UnixListener) -> io::Result<Infallible> {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => drop(tokio::spawn(self.clone().serve_connection(stream))),
+                // The proxy reports a lack of file descriptors.
+                Err(_) => sleep(CHECK_INTERVAL).await,
+            }
+        }
+    }
+
+    /// Serves tasks once the tables are complete. Returns when the process has retired and has no connection left.
+    async fn serve(
+        &self,
+        Sockets { dns, proxy, tunnel }: Sockets,
+        predecessors: Vec<UnixStream>,
+    ) -> io::Result<()> {
+        if self.retired.run_until_cancelled(self.synced.cancelled()).await.is_none() {
+            return Ok(());
+        }
+        let (proxy, tunnel) = (TcpListener::from_std(proxy)?, tunnel.map(TcpListener::from_std).transpose()?);
+        let (connections, stop_accepting) = (self.proxy.clone(), self.retired.clone());
+        // A worker thread accepts, which saves a switch between threads for each connection.
+        let connections = tokio::spawn(async move { connections.serve(proxy, tunnel, stop_accepting).await });
+        let take_over = async {
+            if !predecessors.is_empty() {
+                self.proxy.settled().await;
+            }
+            for mut predecessor in predecessors {
+                // An error means that it has exited.
+                control::send(&mut predecessor, &Request::Retire).await.ok();
+            }
+            self.in_charge.cancel();
+            let ports = firewall::Ports { proxy: PROXY_PORT, dns: dns::PORT };
+            firewall::run(self.tables.clone(), ports, self.proxy.live()).await;
+            Ok(())
+        };
+        let names = async { tokio::try_join!(dns::serve(self.tables.clone(), dns), take_over) };
+        self.retired.run_until_cancelled(names).await.transpose()?;
+        Ok(tokio::join!(connections, sleep(LINGER)).0?)
+    }
+
+    /// Waits until the firewall redirects the queries of tasks, and their connections to the known copies.
+    async fn serving(&self) {
+        self.proxy.settled().await;
+        let (live, mut installed) = (self.proxy.live(), self.tables.installed.subscribe());
+        installed.wait_for(|it| it.as_ref().is_some_and(|it| it.is_superset(&live.borrow()))).await.ok();
+    }
+
+    /// Returns the reason why the process must exit.
+    async fn wait_until_unneeded(&self, socket: PathBuf) -> &'static str {
+        let mut agents = self.agents.subscribe();
+        timeout(PEER_TIMEOUT, agents.wait_for(|count| *count > 0)).await.ok();
+        while !self.quit.is_cancelled() {
+            if socket.try_exists().is_ok_and(|exists| !exists) {
+                return "its control socket was deleted";
+            }
+            let has_work = self.synced.is_cancelled() && self.allocs.has_running_tasks();
+            if *agents.borrow_and_update() == 0 && !has_work {
+                return "the node has neither an agent nor tasks";
+            }
+            if rustix::fs::fstat(io::stderr()).is_ok_and(|log| log.st_size > MAX_LOG_BYTES) {
+                rustix::fs::ftruncate(io::stderr(), 0).ok();
+            }
+            self.quit.run_until_cancelled(timeout(CHECK_INTERVAL, agents.changed())).await;
+        }
+        "the agent has requested it"
+    }
+}

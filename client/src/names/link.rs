@@ -1,0 +1,257 @@
+//! The connection to one network process. It sends every change, and kills a process that stops responding.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client_core::names::local::Description;
+use network::control::{self, Condition, Event, Request, Settings};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use pki::tls::Credentials;
+use proto::ids::AllocId;
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
+use tokio::io::BufReader;
+use tokio::net::UnixStream;
+use tokio::net::unix::WriteHalf;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::catalog::SharedCatalog;
+use super::local::{LocalAllocs, Wait};
+
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A process hangs if it has not answered this many pings. Counting them tolerates a suspended agent.
+const MAX_MISSED_PINGS: u32 = 5;
+
+const HANG_TIMEOUT: Duration = PING_INTERVAL.saturating_mul(MAX_MISSED_PINGS);
+
+/// After this many pings, a new process no longer waits for allocations that have not found their tasks, which
+/// happens while Docker is down.
+const MAX_PINGS_BEFORE_SYNC: u32 = 3;
+
+/// The number of events that may wait while a request is being written.
+const EVENT_QUEUE: usize = 64;
+
+/// The origins of everything that a network process receives.
+#[derive(Clone, Debug)]
+pub struct Inputs {
+    pub catalog: SharedCatalog,
+    pub allocs: LocalAllocs,
+    /// `None` in a cluster without TLS.
+    pub credentials: Option<Credentials>,
+}
+
+/// What a link has learned about its process.
+#[derive(Clone, Debug)]
+pub(super) struct Process {
+    pub(super) settings: Settings,
+    /// Canceled when the process has exited or a successor has taken over.
+    pub(super) retired: CancellationToken,
+    pub(super) problems: watch::Sender<BTreeMap<String, String>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Link {
+    stream: UnixStream,
+    socket: PathBuf,
+    pub(super) process: Process,
+}
+
+/// The requests that a process has received.
+struct Sender<'s> {
+    stream: WriteHalf<'s>,
+    allocs: BTreeMap<AllocId, Option<Arc<Description>>>,
+    has_retained: bool,
+    is_synced: bool,
+    /// The certificate and the trusted CAs.
+    credentials: Option<(pki::CertificateInfo, String)>,
+    pings: u32,
+    /// The unanswered waits by their number. A ping has the number 0.
+    waits: BTreeMap<u64, Wait>,
+    last_wait: u64,
+}
+
+impl Link {
+    /// Connects to a process, and takes over its decisions about readiness. Removes the socket after a failure.
+    pub(super) async fn attach(socket: PathBuf, allocs: &LocalAllocs) -> io::Result<Self> {
+        let mut stream = connect(&socket)?;
+        let handshake = async {
+            control::send(&mut stream, &Request::Attach).await?;
+            control::receive(&mut stream).await
+        };
+        let Ok(Ok(Event::Attached { settings, is_retired, ready })) = timeout(HANG_TIMEOUT, handshake).await
+        else {
+            terminate(&stream, &socket);
+            return Err(io::Error::other("the network process does not respond"));
+        };
+        let process = Process { settings, retired: CancellationToken::new(), problems: <_>::default() };
+        if is_retired {
+            process.retired.cancel();
+        } else {
+            allocs.table.send_if_modified(|table| {
+                table.ready.extend(ready.into_iter().filter(|_| !table.is_restored));
+                false
+            });
+        }
+        Ok(Self { stream, socket, process })
+    }
+
+    /// Tells the process to remove its rules, and waits for its exit.
+    pub(super) async fn quit(mut self) {
+        let exited = async {
+            control::send(&mut self.stream, &Request::Quit).await?;
+            tokio::io::copy(&mut self.stream, &mut tokio::io::sink()).await
+        };
+        timeout(HANG_TIMEOUT, exited).await.ok();
+        terminate(&self.stream, &self.socket);
+    }
+
+    /// Returns a future that controls the process until its exit. Dropping the future leaves the process running.
+    pub(super) fn run(mut self, inputs: Inputs) -> impl Future<Output = ()> {
+        // A wait that begins before the first poll must include this process.
+        let waits = inputs.allocs.waits.subscribe();
+        async move {
+            let (reader, writer) = self.stream.split();
+            let (sender, events) = mpsc::channel(EVENT_QUEUE);
+            let receive = async {
+                let mut reader = BufReader::new(reader);
+                loop {
+                    sender.send(control::receive(&mut reader).await?).await.ok();
+                }
+            };
+            let Err(error): io::Result<Infallible> = tokio::select! {
+                ended = receive => ended,
+                ended = Sender::new(writer).run(&inputs, &self.process, waits, events) => ended,
+            };
+            tracing::debug!(%error, "the connection to a network process has ended");
+            terminate(&self.stream, &self.socket);
+            self.process.retired.cancel();
+        }
+    }
+}
+
+impl<'s> Sender<'s> {
+    fn new(stream: WriteHalf<'s>) -> Self {
+        Self {
+            stream,
+            allocs: BTreeMap::new(),
+            has_retained: false,
+            is_synced: false,
+            credentials: None,
+            pings: 0,
+            waits: BTreeMap::new(),
+            last_wait: 0,
+        }
+    }
+
+    async fn run(
+        mut self,
+        inputs: &Inputs,
+        process: &Process,
+        mut waits: tokio::sync::broadcast::Receiver<Wait>,
+        mut events: mpsc::Receiver<Event>,
+    ) -> io::Result<Infallible> {
+        let (mut catalog, mut table) = (inputs.catalog.subscribe(), inputs.allocs.table.subscribe());
+        let (mut ticks, mut missed_pings) = (tokio::time::interval(PING_INTERVAL), 0);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                // The order makes `Synced` and each wait follow the changes that were made before them.
+                biased;
+                Some(event) = events.recv() => match event {
+                    Event::Done(0) => missed_pings = 0,
+                    Event::Done(number) => drop(self.waits.remove(&number)),
+                    Event::Problems(problems) => drop(process.problems.send_replace(problems)),
+                    Event::Retired => process.retired.cancel(),
+                    Event::Attached { .. } => {}
+                },
+                changes = catalog.next() => {
+                    // The first catalog follows the enrollment.
+                    self.send_credentials(inputs).await?;
+                    self.send(&Request::Catalog(changes.to_vec())).await?;
+                }
+                Ok(()) = table.changed() => self.send_allocs(&inputs.allocs).await?,
+                _ = ticks.tick() => {
+                    if missed_pings == MAX_MISSED_PINGS {
+                        return Err(io::ErrorKind::TimedOut.into());
+                    }
+                    (missed_pings, self.pings) = (missed_pings + 1, self.pings.saturating_add(1));
+                    self.send(&Request::Wait(0, Condition::Received)).await?;
+                    self.send_credentials(inputs).await?;
+                    self.send_allocs(&inputs.allocs).await?;
+                }
+                Ok(wait) = waits.recv() => {
+                    self.last_wait += 1;
+                    self.send(&Request::Wait(self.last_wait, wait.condition)).await?;
+                    self.waits.insert(self.last_wait, wait);
+                }
+            }
+        }
+    }
+
+    async fn send_credentials(&mut self, inputs: &Inputs) -> io::Result<()> {
+        let current = inputs.credentials.as_ref().and_then(|it| Some((it.identity()?, it.trust_pem())));
+        if current == self.credentials {
+            return Ok(());
+        }
+        self.credentials = current;
+        self.send(&Request::ReloadCredentials).await
+    }
+
+    /// Sends the changes of the allocations, and then `Synced` if the process has all of them for the first time.
+    async fn send_allocs(&mut self, local: &LocalAllocs) -> io::Result<()> {
+        let restored = Some(local.table.borrow()).filter(|it| it.is_restored).map(|it| it.allocs.clone());
+        let Some(allocs) = restored else { return Ok(()) };
+        if !self.has_retained || self.allocs.keys().any(|id| !allocs.contains_key(id)) {
+            self.send(&Request::Retain(allocs.keys().copied().collect::<BTreeSet<_>>())).await?;
+            self.has_retained = true;
+        }
+        for (id, description) in allocs.iter().filter_map(|(id, it)| Some((id, it.as_ref()?))) {
+            let sent = self.allocs.get(id).and_then(Option::as_ref);
+            if sent.is_none_or(|sent| !Arc::ptr_eq(sent, description)) {
+                self.send(&Request::Alloc(*id, Box::new(Description::clone(description)))).await?;
+            }
+        }
+        self.allocs = allocs;
+        if !self.is_synced
+            && (self.pings > MAX_PINGS_BEFORE_SYNC || self.allocs.values().all(Option::is_some))
+        {
+            self.is_synced = true;
+            self.send(&Request::Synced).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, request: &Request) -> io::Result<()> {
+        timeout(HANG_TIMEOUT, control::send(&mut self.stream, request)).await?
+    }
+}
+
+/// Connects without blocking, even if the process hangs. Removes the socket of a process that has exited.
+fn connect(socket: &Path) -> io::Result<UnixStream> {
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let stream = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    let connect = |path: &Path| Ok(rustix::net::connect(&stream, &SocketAddrUnix::new(path)?)?);
+    executor::with_short_path(socket, connect).inspect_err(|error| {
+        if error.kind() == io::ErrorKind::ConnectionRefused {
+            std::fs::remove_file(socket).ok();
+        }
+    })?;
+    UnixStream::from_std(stream.into())
+}
+
+/// Removes the socket, and kills the process if it still has its end of the connection, which proves its PID.
+fn terminate(stream: &UnixStream, socket: &Path) {
+    let is_open = rustix::net::send(stream, &[], rustix::net::SendFlags::NOSIGNAL).is_ok();
+    if let Some(pid) = stream.peer_cred().ok().and_then(|peer| peer.pid()).filter(|pid| is_open && *pid > 0) {
+        tracing::warn!(pid, "killing a network process that does not respond");
+        kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
+    }
+    std::fs::remove_file(socket).ok();
+}

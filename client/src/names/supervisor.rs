@@ -1,0 +1,220 @@
+//! Keeps one network process with the current settings running, and reports its problems.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fs::{self, File};
+use std::io;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use network::control::{self, Settings, Started};
+use proto::catalog::UNREACHABLE_PREFIX;
+use proto::model::Protocol;
+use tokio::process::Command;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::link::{Inputs, Link, Process};
+use crate::node::problems::{Conditions, Problem, Scoped};
+use crate::node::sockets;
+
+/// The file in the control directory to which network processes write their log.
+const LOG: &str = "log";
+
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+
+/// A process that has run this long ends a crash loop.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+
+/// This many failures in a row are a crash loop.
+const CRASH_LOOP: u32 = 3;
+
+/// How often the problems of the processes are copied to the node conditions.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The variables that a network process does not inherit.
+const SECRET_VARIABLES: [&str; 2] = ["MINIJOB_TOKEN", "MINIJOB_JOIN_TOKEN"];
+
+/// The tunnel port, or the reason why the node has no service names.
+pub type Status = Result<u16, String>;
+
+pub struct Supervisor {
+    settings: Settings,
+    inputs: Inputs,
+    conditions: Conditions,
+    /// Returns whether the agent has a session with the servers.
+    has_session: Box<dyn Fn() -> bool + Send + Sync>,
+    status: watch::Sender<Option<Status>>,
+    links: JoinSet<()>,
+    /// The processes that accept connections or are about to.
+    processes: Vec<Process>,
+    problems: BTreeMap<String, Scoped>,
+}
+
+impl Supervisor {
+    #[must_use]
+    pub fn new(
+        settings: Settings,
+        inputs: Inputs,
+        conditions: Conditions,
+        has_session: Box<dyn Fn() -> bool + Send + Sync>,
+    ) -> Self {
+        inputs.allocs.table.send_modify(|table| table.is_enabled = true);
+        let (status, links, processes, problems) = Default::default();
+        Self { settings, inputs, conditions, has_session, status, links, processes, problems }
+    }
+
+    /// Subscribes to the status, which is `None` until the first start has succeeded or failed.
+    #[must_use]
+    pub fn status(&self) -> watch::Receiver<Option<Status>> {
+        self.status.subscribe()
+    }
+
+    /// Runs until the future is dropped, which leaves the processes running.
+    pub async fn run(mut self) -> Infallible {
+        let directory = control::directory(&self.settings.data_dir);
+        for socket in control::sockets(&directory) {
+            if let Ok(link) = Link::attach(socket, &self.inputs.allocs).await {
+                self.add(link);
+            }
+        }
+        let (fault, log) = (self.conditions.scoped("network process"), directory.join(LOG));
+        let (mut failures, mut has_worked) = (0u32, !self.processes.is_empty());
+        loop {
+            let started = self.ensure(&directory).await;
+            // After a failed upgrade, the previous process continues.
+            let port = self.processes.last().map(|process| process.settings.port);
+            let status = port.map_or_else(|| started.clone().map(|current| current.settings.port), Ok);
+            self.status.send_if_modified(|current| current.replace(status.clone()) != Some(status));
+            let cause = match started {
+                Ok(Process { retired, .. }) => {
+                    has_worked = true;
+                    if retired.run_until_cancelled(self.report_for(STABLE_AFTER)).await.is_some() {
+                        fault.set(None);
+                        failures = 0;
+                        retired.run_until_cancelled(self.report()).await;
+                    }
+                    tracing::warn!("restarting the network process, which has exited; see {}", log.display());
+                    format!("keeps exiting; see {}", log.display())
+                }
+                Err(cause) => format!("cannot start: {cause}"),
+            };
+            failures = failures.saturating_add(1);
+            // A node that cannot have service names has no fault.
+            if failures >= CRASH_LOOP && has_worked {
+                let problem = Problem::new(format!("the process that provides service names {cause}"));
+                fault.set(Some(problem.affecting(self.inputs.allocs.ids()).after(Duration::ZERO)));
+            }
+            self.report_for(FIRST_BACKOFF.saturating_mul(4u32.saturating_pow(failures - 1)).min(MAX_BACKOFF))
+                .await;
+        }
+    }
+
+    fn add(&mut self, link: Link) {
+        self.processes.push(link.process.clone());
+        self.links.spawn(link.run(self.inputs.clone()));
+        self.forget_retired();
+    }
+
+    fn forget_retired(&mut self) {
+        self.processes.retain(|process| !process.retired.is_cancelled());
+        while self.links.try_join_next().is_some() {}
+    }
+
+    /// Returns the process with the current settings, and starts it if necessary.
+    async fn ensure(&mut self, directory: &Path) -> Result<Process, String> {
+        self.forget_retired();
+        if let Some(current) = self.processes.iter().find(|process| process.settings == self.settings) {
+            return Ok(current.clone());
+        }
+        let started = timeout(START_TIMEOUT, spawn(&self.settings, directory)).await;
+        let pid = match started.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(pid) => pid,
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                return Err(describe_port_in_use(self.settings.port).await);
+            }
+            Err(error) => return Err(error.to_string()),
+        };
+        let link = Link::attach(directory.join(control::socket_name(pid)), &self.inputs.allocs).await;
+        let link = link.map_err(|error| error.to_string())?;
+        tracing::info!(pid, "started the network process");
+        let process = link.process.clone();
+        self.add(link);
+        Ok(process)
+    }
+
+    async fn report_for(&mut self, duration: Duration) {
+        timeout(duration, self.report()).await.ok();
+    }
+
+    /// Reports the problems of the processes as node conditions that affect all allocations of the node.
+    async fn report(&mut self) -> Infallible {
+        loop {
+            self.forget_retired();
+            let mut current: BTreeMap<String, String> =
+                self.processes.iter().flat_map(|process| process.problems.borrow().clone()).collect();
+            // Without a session, the catalog may list dead nodes as alive, or this node may be the one that is cut off.
+            current.retain(|name, _| (self.has_session)() || !name.starts_with(UNREACHABLE_PREFIX));
+            self.problems.retain(|name, _| current.contains_key(name));
+            for (name, message) in current {
+                let condition =
+                    self.problems.entry(name).or_insert_with_key(|name| self.conditions.scoped(name));
+                condition.set(Some(Problem::new(message).affecting(self.inputs.allocs.ids())));
+            }
+            tokio::time::sleep(REPORT_INTERVAL).await;
+        }
+    }
+}
+
+/// Ends the network processes of a data directory, and removes their firewall rules.
+pub async fn shut_down(data_dir: &Path) {
+    let directory = control::directory(data_dir);
+    if !directory.exists() {
+        return;
+    }
+    for socket in control::sockets(&directory) {
+        if let Ok(link) = Link::attach(socket, &Default::default()).await {
+            link.quit().await;
+        }
+    }
+    // A process that was killed has left its rules behind.
+    network::process::remove_unused_rules().await;
+    proto::fs::remove_tree(&directory).ok();
+}
+
+/// Starts a network process, and returns its PID once it listens on its control socket.
+async fn spawn(settings: &Settings, directory: &Path) -> io::Result<u32> {
+    let created = fs::DirBuilder::new().mode(0o700).create(directory);
+    let log = created
+        .or_else(|error| if directory.is_dir() { Ok(()) } else { Err(error) })
+        .and_then(|()| File::options().create(true).append(true).open(directory.join(LOG)))
+        .map_err(|error| io::Error::other(format!("cannot write to {}: {error}", directory.display())))?;
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("minijob").args(settings.to_arguments()).current_dir(directory);
+    for name in SECRET_VARIABLES {
+        command.env_remove(name);
+    }
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()?;
+    let exited =
+        || io::Error::other(format!("the network process has exited; see {}", directory.join(LOG).display()));
+    let (pid, mut output) = child.id().zip(child.stdout.take()).ok_or_else(exited)?;
+    tokio::spawn(async move { child.wait().await });
+    match control::receive(&mut output).await.map_err(|_| exited())? {
+        Started::Listening => Ok(pid),
+        Started::PortInUse => Err(io::ErrorKind::AddrInUse.into()),
+        Started::Failed(message) => Err(io::Error::other(message)),
+    }
+}
+
+async fn describe_port_in_use(port: u16) -> String {
+    let find = move || sockets::listener(Some(Ipv4Addr::UNSPECIFIED.into()), port, Protocol::Tcp)?.holder();
+    let holder = tokio::task::spawn_blocking(find).await.ok().flatten();
+    let holder = holder.map(|it| format!(" by {} (PID {})", it.program, it.pid)).unwrap_or_default();
+    format!("TCP port {port} is in use{holder}; free it, or set `names_port` in agent.yml")
+}
