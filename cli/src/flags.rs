@@ -58,7 +58,7 @@ const RULES: &[Rule] = &[
     Rule(Except("status, logs, why, events, audit, plan, history, export, runs, uptime, whoami, alloc *, node, \
                  node status, deployment list, deployment status, secret list, secret history, secret get, \
                  alert, alert list, alert history, alert status, alert export, join-token list, token list, \
-                 volume list, server members, operator settings, operator settings get, operator key status, \
+                 service list, volume list, server members, operator settings, operator settings get, operator key status, \
                  operator member list, operator snapshot save"),
         Always, "--stale", "applies only to commands that read from a cluster and change nothing"),
     Rule(Only("logs"), Always, "--stale", "has no effect, because only the leader can read logs"),

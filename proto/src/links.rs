@@ -9,6 +9,7 @@ pub const LOGIN: &str = "/ui/login";
 pub const JOBS: &str = "/ui/jobs";
 /// The editor for a new job.
 pub const NEW_JOB: &str = "/ui/new";
+pub const SERVICES: &str = "/ui/services";
 pub const NODES: &str = "/ui/nodes";
 pub const ALERTS: &str = "/ui/alerts";
 pub const CLUSTER: &str = "/ui/cluster";

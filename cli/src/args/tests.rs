@@ -40,6 +40,7 @@ logs j                          | JOB --follow --tail --since --stderr --timesta
 exec j -- c                     | JOB --interactive --tty --user --new
 exec j --new                    | JOB --interactive --tty --user --writable --entrypoint --node --yes
 signal j --signal HUP           | JOB
+service list                    | JOB --stale
 service set j                   | JOB --tag --meta
 secret set s                    | JOB FOLLOW --from-file --no-rollback
 secret list                     | JOB --stale

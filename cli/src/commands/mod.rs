@@ -148,7 +148,7 @@ pub enum Command {
     Exec(exec::Args),
     /// Send a signal to a running task
     Signal(signal::Args),
-    /// Set extra tags and metadata on a task's service
+    /// List service names, or set extra tags on a task's service
     Service(service::Args),
     /// Set, list, read and remove secrets
     Secret(secret::Args),

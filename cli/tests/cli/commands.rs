@@ -240,6 +240,29 @@ fn volume_list_shows_nodes_and_states() {
 }
 
 #[test]
+fn service_list_shows_names_callers_and_slots() {
+    let items = json!([{
+        "namespace": "default", "job": "shop", "group": "db", "name": "db.shop.default.internal",
+        "address": "198.18.0.1", "ports": [5432], "any_port": true, "healthy": 1, "copies": 2,
+        "private": true, "published": [5432], "allow_from": ["qa"],
+        "slots": [
+            {"index": 0, "name": "db-0.shop.default.internal", "address": "198.18.0.2", "node_name": "n1", "healthy": true},
+            {"index": 1, "name": null, "address": "198.18.0.3", "node_name": null, "healthy": false},
+        ],
+    }]);
+    let server = server_with_document("ListServiceNames", &list(items));
+    let expected = "\
+NAME                      ADDRESS     PORTS      HEALTHY  OPEN TO
+db.shop.default.internal  198.18.0.1  5432, any  1 of 2   job shop; namespace default on 5432; namespace qa
+
+SLOT NAME                   ADDRESS     NODE  HEALTH
+db-0.shop.default.internal  198.18.0.2  n1    healthy
+(none for slot 1)           198.18.0.3        no allocation
+";
+    assert_output(&server, &["service", "list", "shop"], expected);
+}
+
+#[test]
 fn volumes_can_be_released_or_moved() {
     let server = Server::start(Script::default());
     assert_output(

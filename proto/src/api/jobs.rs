@@ -10,8 +10,8 @@ use super::{DurationParam, EncodedJob};
 use crate::ids::{JobVersion, Revision};
 use crate::view::{
     AllocView, DeploymentList, DeploymentView, Explanation, Export, History, JobList, JobStatus, List, Plan,
-    PutItem, RebalanceView, RunList, RunView, ScrapeGroup, ServiceView, SignalResult, StartedRun, UptimeList,
-    VolumeList, WriteResult,
+    PutItem, RebalanceView, RunList, RunView, ScrapeGroup, ServiceNameList, ServiceView, SignalResult,
+    StartedRun, UptimeList, VolumeList, WriteResult,
 };
 
 /// When a submission moves a job to the images that its tags now refer to. By default, only `pull: always` does.
@@ -322,6 +322,16 @@ operations! {
             #[serde(default)] service: String,
             #[serde(default)] tags: Vec<String>,
             #[serde(default)] meta: BTreeMap<String, String>,
+        }
+    }
+
+    /// List the names and virtual addresses of groups
+    #[derive(Default)]
+    ListServiceNames -> ServiceNameList, Needs(Read), LeaderRead, get "/v1/services" {
+        query {
+            namespace: String,
+            /// Lists only the groups of this job, and adds the names of their slots.
+            job: String,
         }
     }
 

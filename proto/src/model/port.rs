@@ -96,6 +96,14 @@ impl Group {
         container.filter(|container| container.network.publishes())
     }
 
+    /// Returns whether Docker publishes a port on an address other than loopback. Such a port is open to the namespace
+    /// even if the group is private.
+    #[must_use]
+    pub fn is_published(&self, port: &str) -> bool {
+        let address = self.ports.get(port).and_then(|port| port.address);
+        self.publisher(port).is_some() && !address.is_some_and(|address| address.is_loopback())
+    }
+
     /// Returns the number on which the task listens, given the port's number on the node. A process always listens
     /// on the node's port, because its `to` applies only under the group's name.
     #[must_use]

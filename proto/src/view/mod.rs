@@ -15,6 +15,7 @@ mod nodes;
 mod rebalance;
 mod run_records;
 mod secrets;
+mod service_names;
 mod settings;
 mod tasks;
 mod tokens;
@@ -39,6 +40,7 @@ pub use run_records::{RunList, RunView, StartedRun};
 use schemars::JsonSchema;
 pub use secrets::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite};
 use serde::{Deserialize, Serialize};
+pub use service_names::{ServiceName, ServiceNameList, SlotName};
 pub use settings::{SettingList, SettingView};
 pub use tasks::{ImagePull, ServiceView, SignalResult, TaskUsage};
 pub use tokens::{LoginCode, NewToken, TokenList, TokenView};
@@ -191,6 +193,9 @@ pub struct GroupStatus {
     pub count: Option<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<ServiceSummary>,
+    /// Absent for a batch group, and if service names work on no node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_name: Option<ServiceName>,
     /// Number of slots that have exited successfully and are not restarted.
     pub complete: u32,
     /// Number of slots that have failed and are not retried.

@@ -11,14 +11,16 @@ use crate::viewer::Viewer;
 pub enum Section {
     Overview,
     Jobs,
+    Services,
     Nodes,
     Alerts,
     Cluster,
 }
 
-const SECTIONS: [(Section, &str, &str); 5] = [
+const SECTIONS: [(Section, &str, &str); 6] = [
     (Section::Overview, "Overview", links::OVERVIEW),
     (Section::Jobs, "Jobs", links::JOBS),
+    (Section::Services, "Services", links::SERVICES),
     (Section::Nodes, "Nodes", links::NODES),
     (Section::Alerts, "Alerts", links::ALERTS),
     (Section::Cluster, "Cluster", links::CLUSTER),

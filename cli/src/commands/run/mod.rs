@@ -11,6 +11,7 @@ mod compose_conflict;
 mod following;
 mod images;
 mod local_node;
+mod next_steps;
 mod report;
 mod submit;
 mod take_over;

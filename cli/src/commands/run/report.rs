@@ -7,6 +7,7 @@ use proto::time::{Timestamp, now};
 use proto::view::{DeploymentView, Health, JobStatus, WriteResult};
 use serde::Serialize;
 
+use super::next_steps::next_steps;
 use super::submit::Submitted;
 use crate::commands::runs::schedule_line;
 use crate::exit::{Exit, Failure};
@@ -118,7 +119,7 @@ impl Report {
         (is_deployed && health.is_down()).then_some(health)
     }
 
-    fn is_batch(&self) -> bool {
+    pub(super) fn is_batch(&self) -> bool {
         self.last.as_ref().is_some_and(|status| status.summary.kind.is_batch())
     }
 
@@ -362,15 +363,6 @@ pub(super) fn interrupted(submitted: &[Submitted], progress: &mut Progress) -> R
         _ => progress.text(&format!("detached from {}; they keep running", count(submitted.len(), "job"))),
     }
     Ok(Exit::INTERRUPTED)
-}
-
-fn next_steps(report: &Report) -> Vec<String> {
-    let key = &report.key;
-    if report.result == FollowResult::Finished(Outcome::Scheduled) {
-        return vec!["next:".to_owned(), format!("  minijob runs {key}")];
-    }
-    let follow = if report.is_batch() { "" } else { "-f " };
-    vec!["next:".to_owned(), format!("  minijob status {key}"), format!("  minijob logs {follow}{key}")]
 }
 
 /// Summarizes a failure, such as `web.0 failed on n1: exit code 7`.

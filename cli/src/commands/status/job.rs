@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::ids::{JobKey, JobVersion};
 use proto::model::{AllocState, CheckResult, DEFAULT_NAMESPACE};
 use proto::time::Timestamp;
-use proto::view::{AllocRole, AllocView, Health, JobStatus, RunsSummary, TaskView};
+use proto::view::{AllocRole, AllocView, Health, JobStatus, RunsSummary, ServiceName, TaskView};
 
 use super::list;
 use crate::commands::deployment::show::{details, latest_failure};
@@ -141,6 +141,10 @@ fn show_groups(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Fai
     if batch {
         headings.push("COMPLETE");
     }
+    let has_names = job.groups.values().any(|group| group.service_name.is_some());
+    if has_names {
+        headings.push("NAME");
+    }
     headings.push("NEXT");
     let mut table = Table::new(out, &headings);
     for (name, group) in &job.groups {
@@ -148,6 +152,9 @@ fn show_groups(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Fai
         row.extend([group.desired, group.running, group.healthy].map(|number| number.to_string().into()));
         if batch {
             row.push(group.complete.to_string().into());
+        }
+        if has_names {
+            row.push(group.service_name.as_ref().map(ServiceName::endpoint).unwrap_or_default().into());
         }
         let next = match group.next_at {
             Some(at) => format!("rescheduling {}", until(now, at)),

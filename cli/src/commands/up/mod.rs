@@ -6,6 +6,7 @@ mod wait;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use proto::catalog::DEFAULT_TUNNEL_PORT;
 use proto::error::{Error, Kind};
 
 use self::wait::{Probe, Readiness};
@@ -137,6 +138,11 @@ fn report(
     }
     for path in changed {
         out.line(&format!("wrote {}", path.display()))?;
+    }
+    if !changed.is_empty() && matches!(setup, Setup::Cluster { .. }) {
+        out.line(&format!(
+            "if this host has a firewall, let the other nodes connect to TCP port {DEFAULT_TUNNEL_PORT} for service names"
+        ))?;
     }
     if readiness == Readiness::Bootstrapping {
         let Setup::Cluster { servers, local: Some(own) } = setup else { return Ok(Exit::SUCCESS) };

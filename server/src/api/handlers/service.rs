@@ -1,10 +1,10 @@
 //! Sets extra tags and metadata on a running task's service. The agent stores them with the task. Also lists
-//! the services for Prometheus HTTP service discovery.
+//! the names of groups, and the services for Prometheus HTTP service discovery.
 
-use proto::api::jobs::{ListScrapeTargets, SetService};
+use proto::api::jobs::{ListScrapeTargets, ListServiceNames, SetService};
 use proto::error::{Error, Kind};
 use proto::model::ServiceOverlay;
-use proto::view::{ScrapeGroup, ServiceView};
+use proto::view::{ScrapeGroup, ServiceNameList, ServiceView};
 use proto::wire::v1::{self, agent_request};
 use server_core::state::{Alloc, State};
 
@@ -48,6 +48,22 @@ impl Handler for SetService {
         context.hub.call(target.node, &agent_request, SIGNAL_TIMEOUT).await?;
         let ServiceOverlay { tags, meta } = overlay;
         Ok(ServiceView { alloc: target.alloc, task: target.task, service: name, tags, meta })
+    }
+}
+
+/// Without a job, an empty namespace means all that the caller may access.
+///
+/// # Errors
+/// `not_found` for an unknown job.
+impl Handler for ListServiceNames {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<ServiceNameList, Error> {
+        let state = cluster.snapshot();
+        if self.job.is_empty() {
+            return Ok(views::service_names(&state, caller.listed(&self.namespace)?, false));
+        }
+        let key = caller.job_key(&self.namespace, &self.job)?;
+        resolve::job(&state, caller, &key)?;
+        Ok(views::service_names(&state, |job| *job == key, true))
     }
 }
 

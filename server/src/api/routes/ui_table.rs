@@ -49,6 +49,7 @@ pub(in crate::api) fn ui_routes() -> Vec<Endpoint> {
         ),
         page::<ui::alloc::Alloc>("/ui/allocs/{id}", Read),
         page::<ui::logs::Logs>("/ui/allocs/{id}/logs", Read),
+        page::<ui::job::Services>("/ui/services", Read),
         page::<ui::nodes::Nodes>("/ui/nodes", Read),
         page::<ui::nodes::Node>("/ui/nodes/{name}", Read),
         page::<ui::alerts::Alerts>("/ui/alerts", Read),

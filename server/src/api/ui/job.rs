@@ -1,7 +1,7 @@
-//! The sources of the list of jobs, and of the tabs Overview, Events and Runs of a job.
+//! The sources of the lists of jobs and service names, and of the tabs Overview, Events and Runs of a job.
 
 use futures::StreamExt;
-use proto::api::jobs::{ListJobs, ListRuns, Why};
+use proto::api::jobs::{ListJobs, ListRuns, ListServiceNames, Why};
 use proto::api::streams;
 use proto::error::Error;
 use proto::model::Event;
@@ -9,7 +9,7 @@ use proto::view::UptimeView;
 use serde::Deserialize;
 use ui::Page;
 use ui::pages::job_header::JobHeader;
-use ui::pages::{job, jobs};
+use ui::pages::{job, jobs, services};
 
 use super::{Source, viewer};
 use crate::api::Context;
@@ -52,6 +52,19 @@ impl Source for Jobs {
             uptime(context, caller, &job.namespace, &job.name)
         });
         Ok(list.page())
+    }
+}
+
+#[derive(Deserialize)]
+pub(in crate::api) struct Services {
+    #[serde(default)]
+    q: String,
+}
+
+impl Source for Services {
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let list = context.run(caller, ListServiceNames::default()).await?;
+        Ok(services::Services { list, search: &self.q }.page())
     }
 }
 

@@ -20,6 +20,7 @@ pub(super) fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Vec<E
     lines.extend(
         after_restore(state, record).into_iter().take(MAX_LISTED).map(|it| ExplanationLine::new(None, it)),
     );
+    lines.extend(super::names::problems(state, record));
     lines.extend(oom_kills(state, record, now));
     lines
 }

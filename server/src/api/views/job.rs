@@ -22,8 +22,8 @@ use server_core::state::images::all;
 use server_core::state::{Alloc, JobRecord, State, crash_tolerance, steps};
 
 use super::alloc::alloc_of;
-use super::conditions;
 use super::deployment::{latest_failure, rolled_back, with_cause};
+use super::{conditions, names};
 use crate::alerts::no_channel_warning;
 
 /// Maximum allocations in a job document. Each takes up to 1 KiB, and a message is limited to 8 MiB.
@@ -49,6 +49,7 @@ pub fn job_list(state: &State, include: impl Fn(&JobRecord) -> bool, now: Timest
         state.nodes.iter().filter(|(_, it)| it.liveness == Liveness::Up && state.awaits_report(it));
     let outdated = "some nodes have not reported since the restore, so this status may be outdated";
     warnings.extend(silent.next().map(|_| outdated.to_owned()));
+    warnings.extend(names::cluster_warnings(state));
     let mut shared = records().flat_map(|record| shared_node_warnings(state, record));
     warnings.extend(shared.by_ref().take(SHARED_NODES_SHOWN));
     let more = "more services have all copies on one node; list them with `minijob rebalance --dry-run`";
@@ -60,8 +61,10 @@ pub fn job_list(state: &State, include: impl Fn(&JobRecord) -> bool, now: Timest
 #[must_use]
 pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatus {
     let counts = group_counts(state, record);
+    let mut names = if names::are_provided(state) { names::of_job(state, record) } else { BTreeMap::new() };
     let shown = |(name, group_count): (&&str, &GroupCounts)| {
-        ((*name).to_owned(), group_status(state, record, name, group_count))
+        let status = group_status(state, record, name, group_count);
+        ((*name).to_owned(), GroupStatus { service_name: names.remove(*name), ..status })
     };
     let parameters = record.current().job.parameters.iter().flatten();
     let conditions = conditions::of_job(state, record, now).into_iter().map(|line| line.text);
@@ -204,6 +207,7 @@ fn group_status(state: &State, record: &JobRecord, name: &str, group_count: &Gro
     GroupStatus {
         count: spec.filter(|spec| !spec.kind.is_per_node() && !job.has_runs()).map(|spec| spec.count),
         services: spec.map(|spec| services(&record.key.name, spec)).unwrap_or_default(),
+        service_name: None,
         failed: u32::try_from(failed).unwrap_or(u32::MAX),
         step: !job.is_batch() && spec.is_some_and(|spec| is_step(spec)),
         crash_tolerance_ms: crash_tolerance(job, name).map(millis),

@@ -8,6 +8,7 @@ mod allocs;
 mod badge;
 mod diff;
 mod history;
+mod names;
 mod uptime;
 
 use std::fmt;
@@ -24,6 +25,7 @@ pub use allocs::AllocTable;
 pub use badge::{Badge, Quorum, Tone};
 pub use diff::Diff;
 pub use history::{Timeline, Why};
+pub use names::NameTable;
 pub use uptime::UptimeBar;
 
 impl HtmlSafe for Html {}
@@ -36,6 +38,7 @@ impl HtmlSafe for Prose {}
 impl HtmlSafe for Empty<'_> {}
 impl HtmlSafe for Tabs {}
 impl HtmlSafe for AllocTable<'_> {}
+impl HtmlSafe for NameTable<'_> {}
 impl HtmlSafe for Timeline<'_> {}
 impl HtmlSafe for Why<'_> {}
 impl HtmlSafe for UptimeBar {}

@@ -9,7 +9,7 @@ use proto::view::{DeploymentView, Explanation, ServiceSummary, UptimeView};
 
 use super::job_header::JobHeader;
 use crate::components::{
-    AllocTable, Badge, Deployment, Empty, Output, Prose, Time, Timeline, Tone, UptimeBar, Why,
+    AllocTable, Badge, Deployment, Empty, NameTable, Output, Prose, Time, Timeline, Tone, UptimeBar, Why,
 };
 use crate::layout::{Page, Section};
 
@@ -47,6 +47,10 @@ impl Overview {
             .chain(&job.rolled_back)
             .filter(|_| job.summary.health != Health::Stopped)
             .collect()
+    }
+
+    fn names(&self) -> NameTable<'_> {
+        NameTable::new(self.header.job.groups.values().filter_map(|group| group.service_name.as_ref()))
     }
 
     fn services(&self) -> Vec<(&ServiceSummary, Badge)> {

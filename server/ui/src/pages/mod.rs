@@ -13,5 +13,6 @@ pub mod logs;
 pub mod node;
 pub mod nodes;
 pub mod overview;
+pub mod services;
 pub mod usage;
 pub mod versions;

@@ -109,3 +109,12 @@ async fn node_is_unmuted_although_a_job_has_its_name() {
     assert_eq!(press(&rig, &page, "Unmute", json!({})).await, 200);
     assert_eq!(rig.request("GET /v1/alerts").await.json()["mutes"], json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn services_page_lists_the_names_that_match() {
+    let rig = Rig::leading().await;
+    submit(&rig, "ports: {http: {to: 80}}").await;
+    let page = page_with(&rig, "/ui/services?q=WEB", "web.shop.internal").await;
+    assert!(page.contains("namespace shop") && page.contains(">80<"), "{page}");
+    page_with(&rig, "/ui/services?q=db", "No name matches").await;
+}

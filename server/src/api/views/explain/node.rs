@@ -1,6 +1,6 @@
 //! Explains the state of a node.
 
-use proto::model::{Eligibility, Event, Liveness, MonitoredState};
+use proto::model::{Eligibility, Event, Liveness, MonitoredState, NodeIdentity};
 use proto::view::{Explanation, ExplanationLine};
 use server_core::alerts::conditions::node_lost;
 use server_core::state::{Alloc, NodeRecord, State};
@@ -47,6 +47,11 @@ pub fn of_node(state: &State, record: &NodeRecord) -> Explanation {
             format!("{} {} is down: {}", one.kind.as_str(), one.name, one.reason()),
         )
     }));
+    let names_error = record.identity.attributes.get(NodeIdentity::NAMES_ERROR);
+    present.extend(
+        names_error
+            .map(|error| ExplanationLine::new(None, format!("service names do not work on it: {error}"))),
+    );
     let next = match record.liveness {
         Liveness::Up if record.eligibility == Eligibility::Cordoned && !record.is_draining() => {
             vec![ExplanationLine::new(

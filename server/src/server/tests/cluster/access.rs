@@ -40,7 +40,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
     (
         Viewer,
         IN_NAMESPACE,
-        "ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
+        "ListServiceNames GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
         GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history GetRebalance GET/rebalance",
     ),
     (Deployer, IN_NAMESPACE, "Rebalance POST/rebalance"),

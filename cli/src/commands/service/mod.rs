@@ -1,4 +1,6 @@
-//! `minijob service`: sets extra tags and metadata on a running task's service.
+//! `minijob service`: lists service names, and sets extra tags and metadata on a running task's service.
+
+mod list;
 
 use std::collections::BTreeMap;
 
@@ -13,7 +15,15 @@ use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Out;
 
-const EXAMPLES: &str = "\
+const LIST_EXAMPLES: &str = "\
+Examples:
+  minijob service list       List the names, addresses and healthy copies
+  minijob service list db    Also show the name of each slot of job db
+
+Tasks on any node can connect to these names. PORTS is `any` for a container,
+whose TCP ports need no declaration.";
+
+const SET_EXAMPLES: &str = "\
 Examples:
   minijob service set db.1 --tag primary
   minijob service set db.1 postgres --tag primary --meta zone=a
@@ -33,8 +43,15 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum ServiceCommand {
+    /// List the names under which tasks reach each other
+    #[command(after_help = LIST_EXAMPLES)]
+    List {
+        /// Job whose groups and slots to list [default: all jobs, filtered by --namespace if given]
+        #[arg(value_name = "JOB")]
+        job: Option<String>,
+    },
     /// Replace the extra tags and metadata of a service
-    #[command(after_help = EXAMPLES)]
+    #[command(after_help = SET_EXAMPLES)]
     Set {
         /// Allocation (web.0, shop.api.0 or ID prefix), or a job with one allocation
         #[arg(value_name = "ALLOC")]
@@ -56,7 +73,10 @@ fn parse_key_value(text: &str) -> Result<(String, String), String> {
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let ServiceCommand::Set { alloc, service, tags, meta } = &args.command;
+    let (alloc, service, tags, meta) = match &args.command {
+        ServiceCommand::List { job } => return list::main(global, job.as_deref()),
+        ServiceCommand::Set { alloc, service, tags, meta } => (alloc, service, tags, meta),
+    };
     let (namespace, alloc) = global.qualify(alloc);
     let meta: BTreeMap<String, String> = meta.iter().cloned().collect();
     let addition = ServiceOverlay { tags: tags.clone(), meta };

@@ -1,0 +1,66 @@
+//! `minijob service list`: the names of groups and slots.
+
+use proto::api::jobs::ListServiceNames;
+use proto::view::{ServiceName, SlotName};
+
+use crate::api_client;
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::{Cell, Out, Table, Tone};
+
+pub(super) fn main(global: &Global, job: Option<&str>) -> Result<Exit, Failure> {
+    let (namespace, job) = match job {
+        Some(job) => global.qualify(job),
+        None => (global.namespace().unwrap_or_default(), ""),
+    };
+    let request = ListServiceNames { namespace: namespace.to_owned(), job: job.to_owned() };
+    let (list, mut out) = (api_client::fetch(global, &request)?, Out::new(global));
+    if out.json {
+        return out.write_raw_json(&list.raw).map(|()| Exit::SUCCESS);
+    }
+    if list.view.items.is_empty() {
+        return out.line("no service names; only service and system groups have one").map(|()| Exit::SUCCESS);
+    }
+    let mut table = Table::new(&out, &["NAME", "ADDRESS", "PORTS", "HEALTHY", "OPEN TO"]);
+    list.view.items.iter().for_each(|service| table.row(row(service)));
+    out.line(&table.render())?;
+    let slots: Vec<&SlotName> = list.view.items.iter().flat_map(|service| &service.slots).collect();
+    if !slots.is_empty() {
+        let mut table = Table::new(&out, &["SLOT NAME", "ADDRESS", "NODE", "HEALTH"]);
+        slots.into_iter().for_each(|slot| table.row(slot_row(slot)));
+        out.line("")?;
+        out.line(&table.render())?;
+    }
+    list.view.warnings.iter().try_for_each(|warning| out.warning(warning))?;
+    Ok(Exit::SUCCESS)
+}
+
+fn row(service: &ServiceName) -> Vec<Cell> {
+    let tone = match (service.healthy, service.copies) {
+        (_, 0) => Tone::Dim,
+        (0, _) => Tone::Bad,
+        (healthy, copies) if healthy < copies => Tone::Warn,
+        _ => Tone::Good,
+    };
+    vec![
+        Cell::toned(Tone::Strong, &service.name),
+        service.address.to_string().into(),
+        service.show_ports().into(),
+        Cell::toned(tone, format!("{} of {}", service.healthy, service.copies)),
+        service.show_callers().into(),
+    ]
+}
+
+fn slot_row(slot: &SlotName) -> Vec<Cell> {
+    let health = match (&slot.node_name, slot.healthy) {
+        (None, _) => Cell::toned(Tone::Dim, "no allocation"),
+        (_, true) => Cell::toned(Tone::Good, "healthy"),
+        (_, false) => Cell::toned(Tone::Warn, "not healthy"),
+    };
+    vec![
+        slot.name.clone().unwrap_or_else(|| format!("(none for slot {})", slot.index)).into(),
+        slot.address.to_string().into(),
+        slot.node_name.clone().unwrap_or_default().into(),
+        health,
+    ]
+}
