@@ -14,7 +14,8 @@ const META: &str = "meta.";
 const DRIVER: &str = "driver.";
 const VOLUME: &str = "volume.";
 /// Attributes that are unique to each node.
-const UNIQUE_KEYS: [&str; 5] = ["name", "id", "address", "hostname", NodeIdentity::EXECUTOR];
+const UNIQUE_KEYS: [&str; 6] =
+    ["name", "id", "address", "hostname", NodeIdentity::EXECUTOR, NodeIdentity::ROUTES];
 /// Keys under `node` that come from the node's identity and capacity.
 const NODE_KEYS: [&str; 7] =
     ["name", "id", "address", "version", "cpu_millis", "memory_bytes", FAILURE_DOMAIN];
