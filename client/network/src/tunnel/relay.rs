@@ -114,15 +114,15 @@ impl Flow {
     }
 
     /// Returns an error that the destination has had without a read or a write.
-    fn check(&mut self, to: &dyn Socket) -> io::Result<()> {
-        match self.write_error {
-            Some(kind) => return Err(kind.into()),
-            None => match to.tcp().take_error()? {
-                // A keepalive has found a closed socket. Its complete stream may still wait for a slow reader.
-                Some(error) if error.kind() == ErrorKind::BrokenPipe => self.is_abandoned = true,
-                Some(error) => return Err(error),
-                None => {}
-            },
+    fn check(&mut self, to: &dyn Socket, reverse: &Self) -> io::Result<()> {
+        if let Some(kind) = self.write_error {
+            return Err(kind.into());
+        }
+        match to.tcp().take_error()? {
+            // A keepalive has found a closed socket. Its complete stream may still wait for a slow reader.
+            Some(error) if error.kind() == ErrorKind::BrokenPipe => self.is_abandoned = true,
+            Some(error) => return Err(error),
+            None => self.is_abandoned |= reverse.is_done && to.is_closed(),
         }
         Ok(())
     }
@@ -159,8 +159,8 @@ impl Relay<'_> {
                 return Poll::Pending;
             }
             ready!(self.checks.poll_tick(context));
-            self.outward.check(self.far)?;
-            self.inward.check(self.near)?;
+            self.outward.check(self.far, &self.inward)?;
+            self.inward.check(self.near, &self.outward)?;
         }
     }
 }

@@ -28,6 +28,11 @@ pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {
     fn closes_last(&self) -> bool {
         false
     }
+
+    /// Returns whether the other end is known to have closed its socket. Call it only after its stream has ended.
+    fn is_closed(&self) -> bool {
+        false
+    }
 }
 
 impl Socket for TcpStream {
@@ -43,6 +48,10 @@ impl Socket for Stream {
 
     fn closes_last(&self) -> bool {
         self.get_ref().0.is_dialed
+    }
+
+    fn is_closed(&self) -> bool {
+        !self.closes_last() && matches!(self.tcp().try_read(&mut [0]), Ok(0))
     }
 }
 
