@@ -82,7 +82,7 @@ pub struct ServiceEntry {
     pub meta: BTreeMap<String, String>,
 }
 
-/// A registered node.
+/// A registered node that has not been revoked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEntry {
     pub name: String,
@@ -92,6 +92,9 @@ pub struct NodeEntry {
     pub tunnel_port: Option<u16>,
     /// Whether the servers consider the node alive.
     pub is_up: bool,
+    /// The hash of the public key in the node's newest certificate. `None` if the servers have no record of it.
+    #[serde(default)]
+    pub key: Option<[u8; 32]>,
 }
 
 /// A change of the catalog. Its size does not depend on the number of groups.

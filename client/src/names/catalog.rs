@@ -135,8 +135,13 @@ mod tests {
     use super::*;
 
     fn node(id: usize) -> Change {
-        let entry =
-            NodeEntry { name: id.to_string(), address: String::new(), tunnel_port: None, is_up: true };
+        let entry = NodeEntry {
+            name: id.to_string(),
+            address: String::new(),
+            tunnel_port: None,
+            is_up: true,
+            key: None,
+        };
         Change::Node(NodeId(id as u64), Some(entry))
     }
 

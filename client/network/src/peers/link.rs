@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use pki::tls::PeerTls;
+use pki::tls::{PeerId, PeerTls};
 use proto::catalog::NodeEntry;
 use proto::ids::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -35,6 +35,8 @@ const MAX_HANDSHAKES: usize = 128;
 #[derive(Debug)]
 pub struct Link {
     pub(super) node: NodeId,
+    /// The first key that the catalog had for the node. Another key needs another link.
+    key: OnceLock<[u8; 32]>,
     status: Mutex<Status>,
     handshakes: Semaphore,
 }
@@ -50,9 +52,10 @@ struct Status {
 }
 
 impl Link {
-    pub(super) fn new(node: NodeId) -> Self {
+    pub(super) fn new(node: NodeId, key: Option<[u8; 32]>) -> Self {
+        let key = key.map(OnceLock::from).unwrap_or_default();
         let status = Status { heard_at: Instant::now(), alive: None, error: None };
-        Self { node, status: Mutex::new(status), handshakes: Semaphore::new(MAX_HANDSHAKES) }
+        Self { node, key, status: Mutex::new(status), handshakes: Semaphore::new(MAX_HANDSHAKES) }
     }
 
     fn status(&self) -> MutexGuard<'_, Status> {
@@ -67,10 +70,19 @@ impl Link {
         let (address, reset) = self.status().alive.clone().ok_or(io::ErrorKind::HostUnreachable)?;
         let open = async {
             let _permit = self.handshakes.acquire().await;
-            tunnel::open(tls, self.node, address).await
+            self.dial(tls, address).await
         };
         let stream = reset.run_until_cancelled(open).await.ok_or(io::ErrorKind::HostUnreachable)??;
         Ok((stream, reset))
+    }
+
+    async fn dial(&self, tls: &PeerTls, address: SocketAddr) -> io::Result<Box<Stream>> {
+        tunnel::open(tls, self.node, self.key.get().copied(), address).await
+    }
+
+    /// Returns whether the link still leads to the node of this entry.
+    pub(super) fn matches(&self, entry: &NodeEntry) -> bool {
+        entry.key.is_none_or(|key| *self.key.get_or_init(|| key) == key)
     }
 
     pub(super) fn is_late(&self) -> bool {
@@ -147,7 +159,7 @@ async fn connect(peers: &Peers, link: &Link) -> io::Result<Box<Stream>> {
     // The reconnect after an upgrade must not depend on a name server.
     let known = link.status().alive.as_ref().map(|(address, _)| *address);
     if let Some(address) = known
-        && let Ok(stream) = within(LATE_AFTER, tunnel::open(tls, link.node, address)).await
+        && let Ok(stream) = within(LATE_AFTER, link.dial(tls, address)).await
     {
         return Ok(stream);
     }
@@ -157,7 +169,7 @@ async fn connect(peers: &Peers, link: &Link) -> io::Result<Box<Stream>> {
     };
     let mut result = Err(io::Error::other("the host name has no address"));
     for address in tokio::net::lookup_host((address.trim_matches(['[', ']']), port)).await? {
-        result = tunnel::open(tls, link.node, address).await;
+        result = link.dial(tls, address).await;
         if result.is_ok() {
             break;
         }
@@ -197,8 +209,8 @@ async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infal
 }
 
 impl Peers {
-    /// Serves a link that `node` has opened, until the link fails. Resets the node's connections if it falls silent.
-    pub async fn announce(&self, node: NodeId, stream: &mut Stream) {
+    /// Serves a link that `peer` has opened, until the link fails. Resets the node's connections if it falls silent.
+    pub async fn announce(&self, peer: PeerId, stream: &mut Stream) {
         let (mut ready, mut sent) = (self.ready.subscribe(), Arc::default());
         loop {
             let now = ready.borrow_and_update().clone();
@@ -209,7 +221,7 @@ impl Peers {
                 stream.read_u8().await
             };
             match timeout(DEAD_AFTER, exchange).await {
-                Ok(Ok(_)) if self.admit(node).is_some() => sent = now,
+                Ok(Ok(_)) if self.admit(peer).is_some() => sent = now,
                 Ok(_) => return,
                 Err(_) => break,
             }
@@ -218,10 +230,10 @@ impl Peers {
         // Another link of the node may still work, for example after its reboot.
         let mut state = self.lock();
         if let Some(caller) =
-            state.callers.get(&node).filter(|caller| caller.heard_at.elapsed() >= DEAD_AFTER)
+            state.callers.get(&peer).filter(|caller| caller.heard_at.elapsed() >= DEAD_AFTER)
         {
             caller.reset.cancel();
-            state.callers.remove(&node);
+            state.callers.remove(&peer);
         }
     }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use client_core::names::balance::{self, Candidate, Routes};
 pub use link::Link;
-use pki::tls::PeerTls;
-use proto::catalog::{Catalog, Target};
+use pki::tls::{PeerId, PeerTls};
+use proto::catalog::{Catalog, NodeEntry, Target};
 use proto::ids::{AllocId, NodeId};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -48,7 +48,7 @@ pub struct Peers {
 struct State {
     routes: Routes,
     links: BTreeMap<NodeId, LinkTask>,
-    callers: BTreeMap<NodeId, Caller>,
+    callers: BTreeMap<PeerId, Caller>,
     /// The live addresses without a candidate, and the time of their removal.
     expiring: BTreeMap<Ipv4Addr, Instant>,
 }
@@ -160,7 +160,7 @@ impl Peers {
             });
             is_changed
         });
-        for (_, caller) in state.callers.iter().filter(|(node, _)| !catalog.nodes().contains_key(node)) {
+        for (_, caller) in state.callers.iter().filter(|(peer, _)| entry_of(&catalog, **peer).is_none()) {
             caller.reset.cancel();
         }
         state.callers.retain(|_, caller| !caller.reset.is_cancelled());
@@ -174,9 +174,9 @@ impl Peers {
         let is_peer = |node: &NodeId| *node != self.tables.node && catalog.nodes().contains_key(node);
         let wanted: BTreeSet<_> = state.routes.hosts().filter(|node| has_allocs && is_peer(node)).collect();
         state.links.retain(|node, task| {
-            let is_kept = wanted.contains(node) || (is_peer(node) && Arc::strong_count(&task.link) > 2);
-            let entry = catalog.nodes().get(node).filter(|entry| is_kept && entry.is_up);
-            let problem = entry.and_then(|entry| task.link.problem(entry));
+            let is_used = wanted.contains(node) || Arc::strong_count(&task.link) > 2;
+            let entry = catalog.nodes().get(node).filter(|entry| is_used && task.link.matches(entry));
+            let problem = entry.filter(|entry| entry.is_up).and_then(|entry| task.link.problem(entry));
             let name = problem.as_ref().map(|(name, _)| name.clone());
             if let Some(before) = task.problem.take().filter(|before| Some(before) != name.as_ref()) {
                 self.tables.set_problem(&before, None);
@@ -185,16 +185,16 @@ impl Peers {
             if let Some((name, message)) = problem {
                 self.tables.set_problem(&name, Some(message));
             }
-            if !is_kept {
+            if entry.is_none() {
                 task.link.close();
                 state.routes.set_ready(*node, None);
                 self.needs_pass.notify_one();
             }
-            is_kept
+            entry.is_some()
         });
         for node in wanted {
             state.links.entry(node).or_insert_with(|| {
-                let link = Arc::new(Link::new(node));
+                let link = Arc::new(Link::new(node, catalog.nodes().get(&node).and_then(|entry| entry.key)));
                 let task = tokio::spawn(link::maintain(self.clone(), link.clone()));
                 LinkTask { link, problem: None, _task: AbortOnDropHandle::new(task) }
             });
@@ -237,14 +237,19 @@ impl Peers {
 
     /// Records a sign of life from a node that has connected to this node. Returns the node's name and a token that is
     /// canceled when its connections must be reset, or `None` if the node is not in the catalog.
-    pub fn admit(&self, node: NodeId) -> Option<(String, CancellationToken)> {
+    pub fn admit(&self, peer: PeerId) -> Option<(String, CancellationToken)> {
         let (mut state, heard_at) = (self.lock(), Instant::now());
-        let name = self.tables.catalog.borrow().nodes().get(&node)?.name.clone();
+        let name = entry_of(&self.tables.catalog.borrow(), peer)?.name.clone();
         let caller =
-            state.callers.entry(node).or_insert_with(|| Caller { heard_at, reset: CancellationToken::new() });
+            state.callers.entry(peer).or_insert_with(|| Caller { heard_at, reset: CancellationToken::new() });
         caller.heard_at = heard_at;
         Some((name, caller.reset.clone()))
     }
+}
+
+/// Returns the entry of a peer, unless the node has been purged or revoked, or has enrolled again with another key.
+fn entry_of(catalog: &Catalog, peer: PeerId) -> Option<&NodeEntry> {
+    catalog.nodes().get(&peer.node).filter(|entry| entry.key.is_none_or(|key| key == peer.key))
 }
 
 /// Ends the link tasks, which hold references to [`Peers`].

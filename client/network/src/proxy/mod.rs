@@ -162,16 +162,16 @@ impl Proxy {
     async fn serve_node(self, socket: TcpStream, seat: Seat, stop_links: CancellationToken) {
         let (Some(tls), Ok(from)) = (&self.0.peers.tls, socket.peer_addr()) else { return };
         let greet = async {
-            let (stream, node) = tls.accept(Wire::accepted(socket)).await?;
+            let (stream, peer) = tls.accept(Wire::accepted(socket)).await?;
             let mut stream = Box::new(stream);
             let request: Request = tunnel::read(&mut stream).await?;
-            let Some(admitted) = self.0.peers.admit(node) else {
+            let Some(admitted) = self.0.peers.admit(peer) else {
                 tunnel::write(&mut stream, &Answer::Err(Refusal::UnknownNode)).await?;
-                return Err(io::Error::other(format!("node {node} is not in the catalog")));
+                return Err(io::Error::other(format!("node {} is unknown, revoked or replaced", peer.node)));
             };
-            Ok((stream, node, request, admitted))
+            Ok((stream, peer, request, admitted))
         };
-        let (mut stream, node, request, (name, reset)) =
+        let (mut stream, peer, request, (name, reset)) =
             match seat.wait(Box::pin(within(SETUP_TIMEOUT, greet))).await {
                 Ok(greeted) => greeted,
                 // A node resets the attempts that it no longer needs.
@@ -187,7 +187,7 @@ impl Proxy {
                 Request::Link => {
                     let permit = limits.links.try_acquire(&owner, 1).map_err(|_| Refusal::Busy);
                     let _permit = answer(&mut stream, permit).await?;
-                    stop_links.run_until_cancelled(self.0.peers.announce(node, &mut stream)).await
+                    stop_links.run_until_cancelled(self.0.peers.announce(peer, &mut stream)).await
                 }
                 Request::Connect(request) => {
                     let open = async {

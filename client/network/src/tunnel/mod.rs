@@ -110,10 +110,15 @@ pub async fn write(to: &mut (impl AsyncWrite + Unpin), message: &impl Serialize)
 /// Connects to the network process of `node`.
 ///
 /// # Errors
-/// Fails if the connect or the handshake fails or times out, or if another node answers.
-pub async fn open(tls: &PeerTls, node: NodeId, address: SocketAddr) -> io::Result<Box<Stream>> {
+/// Fails if the connect or the handshake fails or times out, or if the peer is not `node` with `key`.
+pub async fn open(
+    tls: &PeerTls,
+    node: NodeId,
+    key: Option<[u8; 32]>,
+    address: SocketAddr,
+) -> io::Result<Box<Stream>> {
     let wire = Wire::dialed(dial(address).await?);
-    within(SETUP_TIMEOUT, Box::pin(tls.connect(wire, node))).await.map(Box::new)
+    within(SETUP_TIMEOUT, Box::pin(tls.connect(wire, node, key))).await.map(Box::new)
 }
 
 /// Sends a request and waits for its answer.

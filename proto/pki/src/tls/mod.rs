@@ -26,7 +26,7 @@ pub use external::{ExternalTls, ExternalTlsOptions};
 pub use foreign::is_unknown_ca;
 pub use keyed::{KEYS_MAX, KeyConnector, Keys};
 pub use operator::{OperatorCertificate, OperatorCertificateError};
-pub use peers::{PeerStream, PeerTls};
+pub use peers::{PeerId, PeerStream, PeerTls};
 use rustls::crypto::{CryptoProvider, ring};
 /// The client side of a TLS connection.
 pub use tokio_rustls::client::TlsStream;

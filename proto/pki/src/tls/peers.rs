@@ -34,6 +34,14 @@ const PROTOCOL: &[u8] = b"minijob-tunnel/1";
 /// The size of the client's session cache, which keeps up to eight sessions for each peer.
 const SESSIONS: usize = 8 * 256;
 
+/// The node in a verified certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PeerId {
+    pub node: NodeId,
+    /// The hash of the public key. A node that has enrolled again has a new key, but its old certificate stays valid.
+    pub key: [u8; 32],
+}
+
 /// Opens and accepts connections between agents. The caller must limit the duration and number of handshakes.
 pub struct PeerTls {
     credentials: Credentials,
@@ -58,33 +66,42 @@ impl PeerTls {
     ///
     /// # Errors
     /// Fails unless the peer has a valid agent certificate of this cluster.
-    pub async fn accept<T>(&self, stream: T) -> io::Result<(PeerStream<T>, NodeId)>
+    pub async fn accept<T>(&self, stream: T) -> io::Result<(PeerStream<T>, PeerId)>
     where
         T: AsyncRead + AsyncWrite + Unpin,
     {
         let stream = self.current(|configs| configs.acceptor.accept(stream))?.await?.into();
-        let node = self.node_of(&stream)?;
-        Ok((stream, node))
+        let peer = self.peer_of(&stream)?;
+        Ok((stream, peer))
     }
 
     /// Performs the client's handshake. A rejection of this agent's certificate only appears on the first read.
     ///
     /// # Errors
-    /// Fails unless the peer has a valid agent certificate for `node`.
-    pub async fn connect<T>(&self, stream: T, node: NodeId) -> io::Result<PeerStream<T>>
+    /// Fails unless the peer has a valid agent certificate for `node`, and for `key` if that is given.
+    pub async fn connect<T>(
+        &self,
+        stream: T,
+        node: NodeId,
+        key: Option<[u8; 32]>,
+    ) -> io::Result<PeerStream<T>>
     where
         T: AsyncRead + AsyncWrite + Unpin,
     {
         // The name is only the key of the session cache. TLS does not send a name that is an IP address.
         let name = ServerName::from(Ipv6Addr::from_bits(node.0.into()));
         let stream = self.current(|configs| configs.connector.connect(name, stream))?.await?.into();
-        match self.node_of(&stream)? {
-            found if found == node => Ok(stream),
-            found => Err(io::Error::other(format!("the peer is node {found}, expected node {node}"))),
+        let found = self.peer_of(&stream)?;
+        if found.node != node {
+            return Err(io::Error::other(format!("the peer is node {}, expected node {node}", found.node)));
         }
+        if key.is_some_and(|key| key != found.key) {
+            return Err(io::Error::other("the peer's certificate has been replaced by one with another key"));
+        }
+        Ok(stream)
     }
 
-    fn node_of<T>(&self, stream: &PeerStream<T>) -> io::Result<NodeId> {
+    fn peer_of<T>(&self, stream: &PeerStream<T>) -> io::Result<PeerId> {
         let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let presented = presented.ok_or_else(|| io::Error::other("the peer has no certificate"))?;
         let info = certificate::read(presented).map_err(io::Error::other)?;
@@ -95,7 +112,7 @@ impl PeerTls {
         } else if self.credentials.is_revoked(info.member.id) {
             "has been revoked"
         } else {
-            return Ok(NodeId(info.member.id));
+            return Ok(PeerId { node: NodeId(info.member.id), key: info.key });
         };
         Err(io::Error::other(format!("the peer, {}, {problem}", info.member)))
     }
@@ -173,11 +190,11 @@ mod tests {
     async fn call(client: &PeerTls, server: &PeerTls, node: u64) -> Result<(u64, bool), String> {
         let (near, far) = tokio::io::duplex(1 << 16);
         let accept = async {
-            let (mut stream, node) = server.accept(far).await?;
-            stream.write_u64(node.0).await
+            let (mut stream, peer) = server.accept(far).await?;
+            stream.write_u64(peer.node.0).await
         };
         let connect = async {
-            let mut stream = client.connect(near, NodeId(node)).await?;
+            let mut stream = client.connect(near, NodeId(node), None).await?;
             let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
             io::Result::Ok((stream.read_u64().await?, is_resumed))
         };

@@ -3,18 +3,21 @@
 use std::collections::BTreeSet;
 
 use proto::catalog::{CopyEntry, GroupEntry, GroupKey, NodeEntry, ServiceEntry};
-use proto::ids::AllocId;
+use proto::ids::{AllocId, NodeId};
 use proto::model::{AllocState, CheckResult, Desired, Group, Liveness, Network, Service, TaskPhase};
 
-use crate::state::{Alloc, NodeRecord, State};
+use crate::state::{Alloc, State};
 
-pub(super) fn node_entry(node: &NodeRecord) -> NodeEntry {
-    NodeEntry {
+/// Returns `None` for a revoked node, because the other nodes accept tunnels from every node in the catalog.
+pub(super) fn node_entry(state: &State, id: NodeId) -> Option<NodeEntry> {
+    let node = state.nodes.get(&id).filter(|_| !state.revoked.contains_key(&id.0))?;
+    Some(NodeEntry {
         name: node.identity.name.clone(),
         address: node.identity.address.clone(),
         tunnel_port: node.identity.tunnel_port(),
         is_up: node.liveness == Liveness::Up,
-    }
+        key: state.enrolled_agents.get(&id).and_then(|agent| agent.key),
+    })
 }
 
 /// Returns a group's entry without its copies, or `None` if the group neither exists nor has an address.

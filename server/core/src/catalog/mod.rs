@@ -98,8 +98,10 @@ impl Builder {
         let old = std::mem::replace(&mut self.state, state.clone());
         let mut examined = 0;
         self.put(Key::Range, Some(encode(&Update::Reset(state.settings.service_range))));
-        for id in state.nodes.changed_since(&old.nodes) {
-            let update = state.nodes.get(&id).map(|node| Update::Node(id, Some(entries::node_entry(node))));
+        let revoked = changed_keys(&old.revoked, &state.revoked).map(NodeId);
+        let access = revoked.chain(changed_keys(&old.enrolled_agents, &state.enrolled_agents));
+        for id in access.chain(state.nodes.changed_since(&old.nodes)) {
+            let update = entries::node_entry(state, id).map(|entry| Update::Node(id, Some(entry)));
             self.put(Key::Node(id), update.as_ref().map(encode));
             examined += 1;
         }
@@ -165,6 +167,15 @@ fn changed_groups(old: &State, new: &State) -> BTreeSet<GroupKey> {
         groups.extend(record.current().job.groups.keys().map(key));
     }
     groups
+}
+
+fn changed_keys<K: Ord + Copy, V: PartialEq>(
+    old: &OrdMap<K, V>,
+    new: &OrdMap<K, V>,
+) -> impl Iterator<Item = K> {
+    old.diff(new).map(|item| match item {
+        DiffItem::Add(key, _) | DiffItem::Remove(key, _) | DiffItem::Update { new: (key, _), .. } => *key,
+    })
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use proto::model::{
 };
 
 use super::*;
-use crate::state::{DeploymentAction, Kind};
+use crate::state::{DeploymentAction, Kind, Revocation};
 use crate::testing::{CLUSTER_EPOCH, World, batch, job};
 
 /// Returns a job with one service on a dynamic port.
@@ -98,6 +98,22 @@ fn lost_node_is_down_and_has_no_copies() {
     );
     world.apply(Kind::PurgeNode { node: world.node(0) });
     assert_eq!(updates(&mut builder, &world), [Update::Node(world.node(0), None)]);
+}
+
+#[test]
+fn revoked_node_is_omitted_and_the_others_have_their_newest_key() {
+    let (mut world, mut builder) = (World::new(1), Builder::default());
+    let node = world.node(0);
+    updates(&mut builder, &world);
+    let revoked = Revocation { role: "agent".into(), name: "n".into(), until: world.state.now };
+    world.apply(Kind::RevokeMember { id: node.0, revoked: Some(revoked) });
+    assert_eq!(updates(&mut builder, &world), [Update::Node(node, None)]);
+    world.apply(Kind::RevokeMember { id: node.0, revoked: None });
+    assert!(matches!(&updates(&mut builder, &world)[..], [Update::Node(_, Some(it))] if it.key.is_none()));
+    world.state.enrolled_agents.entry(node).or_default().key = Some([7; 32]);
+    assert!(
+        matches!(&updates(&mut builder, &world)[..], [Update::Node(_, Some(it))] if it.key == Some([7; 32]))
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use client_core::names::access::Refusal;
 use pki::tls::PeerTls;
-use proto::catalog::Change;
+use proto::catalog::{Change, NodeEntry};
 use proto::ids::{AllocId, NodeId};
 use testing::{Cluster, GROUP, PATIENCE, SLOT, assert_echoes, assert_reset, credentials, listen, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -166,14 +166,17 @@ async fn upgrade_fails_no_connection_and_the_old_process_ends_with_its_last_one(
 }
 
 #[tokio::test]
-async fn node_that_leaves_the_catalog_loses_its_connections() {
+async fn node_that_leaves_the_catalog_or_has_a_replaced_key_loses_its_connections() {
     // Only the other side learns of the removal, as when the removed node is hostile.
-    for (removed, informed) in [(0, 1), (1, 0)] {
+    for (removed, informed, is_replaced) in [(0, 1, false), (1, 0, false), (0, 1, true), (1, 0, true)] {
         let mut cluster = Cluster::new(2).await;
         cluster.place_echo(1, 1).await;
         cluster.wait_for_candidates(1).await;
         let (mut socket, _) = cluster.nodes[0].greeted(GROUP).await;
-        cluster.nodes[informed].tables.change_catalog(vec![Change::Node(NodeId(removed), None)]);
+        let tables = &cluster.nodes[informed].tables;
+        let entry =
+            NodeEntry { key: Some([1; 32]), ..tables.catalog.borrow().nodes()[&NodeId(removed)].clone() };
+        tables.change_catalog(vec![Change::Node(NodeId(removed), is_replaced.then_some(entry))]);
         timeout(SECOND * 3, assert_reset(&mut socket)).await.unwrap();
         assert!(cluster.nodes[0].open("default", GROUP).await.read_u8().await.is_err());
     }
@@ -188,14 +191,10 @@ async fn hostile_peers_are_rejected_and_disturb_nobody() {
     let mut garbage = TcpStream::connect(address).await.unwrap();
     garbage.write_all(&[0xff; 100]).await.unwrap();
     assert_reset(&mut garbage).await;
-    let open = async |id| {
-        tunnel::open(&PeerTls::new(credentials(&cluster.ca, id)), NodeId(1), address).await.unwrap()
-    };
-    assert_eq!(
-        tunnel::request(&mut *open(9).await, &Request::Link).await.unwrap(),
-        Err(Refusal::UnknownNode)
-    );
-    let mut member = open(0).await;
+    let open = async |own| tunnel::open(&PeerTls::new(own), NodeId(1), None, address).await.unwrap();
+    let mut stranger = open(credentials(&cluster.ca, 9)).await;
+    assert_eq!(tunnel::request(&mut stranger, &Request::Link).await.unwrap(), Err(Refusal::UnknownNode));
+    let mut member = open(cluster.nodes[0].credentials.clone()).await;
     member.write_all(&[0xff; 100]).await.unwrap();
     assert!(member.read_u8().await.is_err());
     cluster.wait_for_candidates(1).await;
@@ -263,4 +262,25 @@ async fn drain_waits_for_open_connections_unless_the_only_copy_is_idle() {
     assert!(!is_drained(SECOND).await);
     drop(socket);
     assert!(is_drained(PATIENCE).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn burst_of_connections_is_served_completely() {
+    let mut cluster = Cluster::new(3).await;
+    for (id, node) in [(1, 0), (2, 1), (3, 2)] {
+        cluster.place_echo(id, node).await;
+    }
+    cluster.wait_for_candidates(3).await;
+    let exchange = async || {
+        let (mut socket, _) = cluster.nodes[0].greeted(GROUP).await;
+        assert_echoes(&mut socket).await;
+        socket.shutdown().await.unwrap();
+        assert_eq!(socket.read(&mut [0]).await.unwrap(), 0);
+    };
+    for _ in 0..5 {
+        futures::future::join_all((0..60).map(|_| exchange())).await;
+    }
+    let used =
+        |node: &testing::Node| node.proxy.0.limits.outgoing.used() + node.proxy.0.limits.tunnels.used();
+    until(|| cluster.nodes.iter().all(|node| used(node) == 0)).await;
 }

@@ -160,7 +160,9 @@ impl Cluster {
     }
 
     pub fn register(&self, node: usize, tunnel_port: Option<u16>, is_up: bool) {
-        let entry = NodeEntry { name: format!("n{node}"), address: "localhost".into(), tunnel_port, is_up };
+        let key = self.nodes[node].credentials.identity().map(|identity| identity.key);
+        let entry =
+            NodeEntry { name: format!("n{node}"), address: "localhost".into(), tunnel_port, is_up, key };
         self.change(&Change::Node(NodeId(node as u64), Some(entry)));
     }
 

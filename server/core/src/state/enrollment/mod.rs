@@ -43,7 +43,7 @@ pub struct EnrolledAgent {
     /// When the agent's node was purged or replaced, unless the agent has enrolled again since.
     pub purged: Option<Revision>,
     /// The hash of the certificate's public key. `None` for a purged node whose enrollment a restore had lost.
-    key: Option<[u8; 32]>,
+    pub(crate) key: Option<[u8; 32]>,
     /// The ID of the join token, until the first renewal. Repeating the enrollment does not count as a use.
     token: Option<String>,
     /// Whether the next registration may take the name from another node.
