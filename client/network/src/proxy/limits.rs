@@ -19,7 +19,7 @@ const MAX_CONNECTIONS: u64 = 32_768;
 const DESCRIPTOR_SHARE: u64 = 5;
 const MAX_LINKS: usize = 4_096;
 /// The maximum number of connections of one listener whose caller is not known yet.
-pub(super) const LOBBY_SIZE: usize = 1_024;
+pub(super) const MAX_UNIDENTIFIED: usize = 1_024;
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -58,80 +58,80 @@ impl Limits {
     }
 }
 
-/// The connections whose caller is not known yet. A full lobby closes the oldest connection of the address that has the
+/// The connections whose caller is not known yet. A full set closes the oldest connection of the address that has the
 /// most. A pool would refuse the newest one, so a task could lock out its whole node with idle connections.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lobby(Arc<Mutex<Seats>>);
+pub(super) struct Unidentified(Arc<Mutex<Tickets>>);
 
 #[derive(Debug, Default)]
-struct Seats {
+struct Tickets {
     /// No inner map is empty. Dropping a sender closes its connection.
     by_address: BTreeMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
     taken: usize,
     next_number: u64,
 }
 
-impl Seats {
+impl Tickets {
     fn remove(&mut self, address: IpAddr, number: u64) {
-        let Some(seats) = self.by_address.get_mut(&address) else { return };
-        self.taken -= usize::from(seats.remove(&number).is_some());
-        if seats.is_empty() {
+        let Some(tickets) = self.by_address.get_mut(&address) else { return };
+        self.taken -= usize::from(tickets.remove(&number).is_some());
+        if tickets.is_empty() {
             self.by_address.remove(&address);
         }
     }
 }
 
-/// The place of one connection in a [`Lobby`].
+/// The place of one connection in [`Unidentified`].
 #[derive(Debug)]
-pub(super) struct Seat {
-    lobby: Lobby,
+pub(super) struct Ticket {
+    unidentified: Unidentified,
     address: IpAddr,
     number: u64,
     evicted: oneshot::Receiver<()>,
 }
 
-impl Lobby {
-    fn lock(&self) -> MutexGuard<'_, Seats> {
+impl Unidentified {
+    fn lock(&self) -> MutexGuard<'_, Tickets> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn enter(&self, address: IpAddr) -> Seat {
-        let mut seats = self.lock();
-        if seats.taken >= LOBBY_SIZE {
-            let oldest = seats
+    pub(super) fn enter(&self, address: IpAddr) -> Ticket {
+        let mut tickets = self.lock();
+        if tickets.taken >= MAX_UNIDENTIFIED {
+            let oldest = tickets
                 .by_address
                 .iter()
                 .filter_map(|(from, all)| Some((all.len(), *all.keys().next()?, *from)));
             if let Some((_, number, from)) =
                 oldest.max_by_key(|(count, number, _)| (*count, u64::MAX - number))
             {
-                seats.remove(from, number);
+                tickets.remove(from, number);
             }
         }
-        let ((sender, evicted), number) = (oneshot::channel(), seats.next_number);
-        seats.next_number += 1;
-        seats.taken += 1;
-        seats.by_address.entry(address).or_default().insert(number, sender);
-        Seat { lobby: self.clone(), address, number, evicted }
+        let ((sender, evicted), number) = (oneshot::channel(), tickets.next_number);
+        tickets.next_number += 1;
+        tickets.taken += 1;
+        tickets.by_address.entry(address).or_default().insert(number, sender);
+        Ticket { unidentified: self.clone(), address, number, evicted }
     }
 }
 
-impl Seat {
-    /// Runs `identify` unless the connection is evicted first, and then frees the seat.
+impl Ticket {
+    /// Runs `identify` unless the connection is evicted first, and then frees the ticket.
     pub(super) async fn wait<T>(mut self, identify: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         tokio::select! {
             biased;
             result = identify => result,
             _ = &mut self.evicted => {
-                Err(io::Error::other(format!("more than {LOBBY_SIZE} connections have not identified their caller")))
+                Err(io::Error::other(format!("more than {MAX_UNIDENTIFIED} connections have not identified their caller")))
             }
         }
     }
 }
 
-impl Drop for Seat {
+impl Drop for Ticket {
     fn drop(&mut self) {
-        self.lobby.lock().remove(self.address, self.number);
+        self.unidentified.lock().remove(self.address, self.number);
     }
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use client_core::names::access::Refusal;
 use destination::Usage;
-use limits::{Limits, Lobby, Seat, Throttle};
+use limits::{Limits, Throttle, Ticket, Unidentified};
 use pki::tls::{Credentials, PeerTls};
 use pool::Owner;
 use proto::ids::JobKey;
@@ -42,7 +42,7 @@ struct Shared {
     peers: Arc<Peers>,
     limits: Limits,
     usage: Usage,
-    /// Limit the log messages that tasks and strangers can cause.
+    /// Limit the log messages that tasks and other hosts can cause.
     denials: Throttle,
     failures: Throttle,
 }
@@ -86,13 +86,15 @@ impl Proxy {
         let from_tasks = async {
             // Until then, a predecessor accepts the connections, or they wait in the backlog.
             self.settled().await;
-            self.accept(redirected, |socket, seat| drop(tasks.spawn(self.clone().serve_task(socket, seat))))
-                .await;
+            self.accept(redirected, |socket, ticket| {
+                drop(tasks.spawn(self.clone().serve_task(socket, ticket)))
+            })
+            .await;
         };
         let from_nodes = async {
             let Some(listener) = tunnel else { return };
-            let spawn = |socket, seat| {
-                tasks.spawn(self.clone().serve_node(socket, seat, stop_accepting.clone()));
+            let spawn = |socket, ticket| {
+                tasks.spawn(self.clone().serve_node(socket, ticket, stop_accepting.clone()));
             };
             self.accept(listener, spawn).await;
         };
@@ -110,12 +112,12 @@ impl Proxy {
         }
     }
 
-    async fn accept(&self, listener: TcpListener, spawn: impl Fn(TcpStream, Seat)) {
-        let lobby = Lobby::default();
+    async fn accept(&self, listener: TcpListener, spawn: impl Fn(TcpStream, Ticket)) {
+        let unidentified = Unidentified::default();
         loop {
             match listener.accept().await {
                 Ok((socket, from)) if tunnel::prepare(&socket).is_ok() => {
-                    spawn(socket, lobby.enter(from.ip()))
+                    spawn(socket, unidentified.enter(from.ip()))
                 }
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -127,8 +129,8 @@ impl Proxy {
         }
     }
 
-    async fn serve_task(self, client: TcpStream, seat: Seat) {
-        match seat.wait(Box::pin(self.identify(&client))).await {
+    async fn serve_task(self, client: TcpStream, ticket: Ticket) {
+        match ticket.wait(Box::pin(self.identify(&client))).await {
             Ok((caller, destination)) => self.forward(client, &caller, destination).await,
             Err(error) => self.0.denials.warn(format_args!("rejected a local connection: {error}")),
         }
@@ -159,7 +161,7 @@ impl Proxy {
         }
     }
 
-    async fn serve_node(self, socket: TcpStream, seat: Seat, stop_links: CancellationToken) {
+    async fn serve_node(self, socket: TcpStream, ticket: Ticket, stop_links: CancellationToken) {
         let (Some(tls), Ok(from)) = (&self.0.peers.tls, socket.peer_addr()) else { return };
         let greet = async {
             let (stream, peer) = tls.accept(Wire::accepted(socket)).await?;
@@ -172,7 +174,7 @@ impl Proxy {
             Ok((stream, peer, request, admitted))
         };
         let (mut stream, peer, request, (name, reset)) =
-            match seat.wait(Box::pin(within(SETUP_TIMEOUT, greet))).await {
+            match ticket.wait(Box::pin(within(SETUP_TIMEOUT, greet))).await {
                 Ok(greeted) => greeted,
                 // A node resets the attempts that it no longer needs.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return,
@@ -207,7 +209,7 @@ impl Proxy {
     }
 }
 
-/// Sends the answer to a request. Returns the result if it is a success and the peer can be told so.
+/// Sends the answer to a request. Returns the result if it is a success and the answer was sent.
 async fn answer<T>(stream: &mut Stream, result: Result<T, Refusal>) -> Option<T> {
     let answer: Answer = result.as_ref().map(drop).map_err(|refusal| *refusal);
     within(SETUP_TIMEOUT, tunnel::write(stream, &answer)).await.ok()?;

@@ -76,8 +76,8 @@ impl Proxy {
         let (mut error, mut give_up_at) = (io::Error::other("no copy is ready"), next_at + CANDIDATE_TIMEOUT);
         let mut is_final = false;
         loop {
-            let has_room = attempts.len() < MAX_PARALLEL_ATTEMPTS && tried.len() < MAX_ATTEMPTS;
-            let mut is_due = has_room && next_at <= Instant::now();
+            let may_start = attempts.len() < MAX_PARALLEL_ATTEMPTS && tried.len() < MAX_ATTEMPTS;
+            let mut is_due = may_start && next_at <= Instant::now();
             if is_due && let Some((copy, link)) = peers.choose(&target, &tried, turn) {
                 tried.push(copy);
                 attempts.push(
@@ -103,7 +103,7 @@ impl Proxy {
                     }
                     Err(failure) => (error, next_at) = (pki::tls::with_explanation(failure), Instant::now()),
                 },
-                () = sleep_until(next_at), if has_room && !is_due => {}
+                () = sleep_until(next_at), if may_start && !is_due => {}
                 _ = passes.changed(), if is_due => {}
                 () = sleep_until(give_up_at), if attempts.is_empty() => {}
             }

@@ -9,12 +9,12 @@ use client_core::names::access::Refusal;
 use pki::tls::PeerTls;
 use proto::catalog::{Change, NodeEntry};
 use proto::ids::{AllocId, NodeId};
-use testing::{Cluster, GROUP, PATIENCE, SLOT, assert_echoes, assert_reset, credentials, listen, until};
+use testing::{Cluster, GROUP, SLOT, TIMEOUT, assert_echoes, assert_reset, credentials, listen, until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::limits::{LOBBY_SIZE, Lobby};
+use super::limits::{MAX_UNIDENTIFIED, Unidentified};
 use crate::tunnel::{self, Request};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -192,8 +192,8 @@ async fn hostile_peers_are_rejected_and_disturb_nobody() {
     garbage.write_all(&[0xff; 100]).await.unwrap();
     assert_reset(&mut garbage).await;
     let open = async |own| tunnel::open(&PeerTls::new(own), NodeId(1), None, address).await.unwrap();
-    let mut stranger = open(credentials(&cluster.ca, 9)).await;
-    assert_eq!(tunnel::request(&mut stranger, &Request::Link).await.unwrap(), Err(Refusal::UnknownNode));
+    let mut unknown = open(credentials(&cluster.ca, 9)).await;
+    assert_eq!(tunnel::request(&mut unknown, &Request::Link).await.unwrap(), Err(Refusal::UnknownNode));
     let mut member = open(cluster.nodes[0].credentials.clone()).await;
     member.write_all(&[0xff; 100]).await.unwrap();
     assert!(member.read_u8().await.is_err());
@@ -211,12 +211,12 @@ async fn direct_connection_to_the_proxy_port_is_rejected() {
 }
 
 #[tokio::test]
-async fn full_lobby_evicts_the_oldest_connection_of_the_busiest_address() {
-    let lobby = Lobby::default();
-    let quiet = lobby.enter([10, 0, 0, 1].into());
-    let mut flood: Vec<_> = (0..LOBBY_SIZE).map(|_| lobby.enter([10, 0, 0, 2].into())).collect();
-    for (seat, is_evicted) in [(quiet, false), (flood.remove(0), true), (flood.remove(0), false)] {
-        let wait = seat.wait(std::future::pending::<std::io::Result<()>>());
+async fn too_many_unidentified_connections_evict_the_oldest_connection_of_the_busiest_address() {
+    let unidentified = Unidentified::default();
+    let quiet = unidentified.enter([10, 0, 0, 1].into());
+    let mut flood: Vec<_> = (0..MAX_UNIDENTIFIED).map(|_| unidentified.enter([10, 0, 0, 2].into())).collect();
+    for (ticket, is_evicted) in [(quiet, false), (flood.remove(0), true), (flood.remove(0), false)] {
+        let wait = ticket.wait(std::future::pending::<std::io::Result<()>>());
         assert_eq!(timeout(Duration::ZERO, wait).await.is_ok(), is_evicted);
     }
 }
@@ -256,12 +256,12 @@ async fn drain_waits_for_open_connections_unless_the_only_copy_is_idle() {
         assert_echoes(&mut socket).await;
         assert!(!is_drained(SECOND / 5).await);
     }
-    assert!(is_drained(PATIENCE).await);
+    assert!(is_drained(TIMEOUT).await);
     cluster.place_echo(2, 0).await;
     until(|| cluster.nodes[1].is_live(GROUP)).await;
     assert!(!is_drained(SECOND).await);
     drop(socket);
-    assert!(is_drained(PATIENCE).await);
+    assert!(is_drained(TIMEOUT).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::testing::{Cluster, GROUP, PATIENCE, assert_reset, listen, until};
+use super::testing::{Cluster, GROUP, TIMEOUT, assert_reset, listen, until};
 
 /// Runs `test` with the client's and the server's socket, for a local and for a remote copy.
 async fn with_both_paths(test: impl AsyncFn(TcpStream, TcpStream)) {
@@ -19,7 +19,7 @@ async fn with_both_paths(test: impl AsyncFn(TcpStream, TcpStream)) {
         let limits = [0, 1].map(|node| &cluster.nodes[node].proxy.0.limits);
         until(|| limits[0].outgoing.used() + limits[1].tunnels.used() == 0).await;
     };
-    timeout(PATIENCE * 4, async { tokio::join!(run(0), run(1)) }).await.unwrap();
+    timeout(TIMEOUT * 4, async { tokio::join!(run(0), run(1)) }).await.unwrap();
 }
 
 async fn read_all(socket: &mut TcpStream) -> Vec<u8> {
@@ -91,7 +91,7 @@ async fn reset_after_a_half_close_ends_the_connection() {
         drop(client);
         // The server stays open and silent, and the proxy must still release the connection.
         tokio::spawn(async move {
-            sleep(PATIENCE * 2).await;
+            sleep(TIMEOUT * 2).await;
             drop(server);
         });
     })

@@ -25,7 +25,7 @@ pub const GROUP: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 10);
 pub const SLOT: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 11);
 pub const PORT: u16 = 80;
 /// Bounds every wait that is expected to end.
-pub const PATIENCE: Duration = Duration::from_secs(15);
+pub const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Node {
     pub tables: Arc<Tables>,
@@ -66,14 +66,14 @@ pub async fn listen() -> (TcpListener, SocketAddr) {
 pub async fn until(mut condition: impl FnMut() -> bool) -> Duration {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "the condition never became true");
+        assert!(start.elapsed() < TIMEOUT, "the condition never became true");
         sleep(Duration::from_millis(2)).await;
     }
     start.elapsed()
 }
 
 pub async fn assert_reset(socket: &mut TcpStream) {
-    let result = timeout(PATIENCE, socket.read_to_end(&mut Vec::new())).await.unwrap();
+    let result = timeout(TIMEOUT, socket.read_to_end(&mut Vec::new())).await.unwrap();
     assert_eq!(result.map_err(|error| error.kind()), Err(io::ErrorKind::ConnectionReset));
 }
 
@@ -134,7 +134,7 @@ impl Node {
     /// Returns an open connection and the copy that has greeted it.
     pub async fn greeted(&self, address: Ipv4Addr) -> (TcpStream, u8) {
         let mut socket = self.open("default", address).await;
-        let copy = timeout(PATIENCE, socket.read_u8()).await.unwrap().unwrap();
+        let copy = timeout(TIMEOUT, socket.read_u8()).await.unwrap().unwrap();
         (socket, copy)
     }
 }
@@ -230,5 +230,5 @@ impl Cluster {
 
 pub async fn assert_echoes(socket: &mut TcpStream) {
     socket.write_u8(42).await.unwrap();
-    assert_eq!(timeout(PATIENCE, socket.read_u8()).await.unwrap().unwrap(), 42);
+    assert_eq!(timeout(TIMEOUT, socket.read_u8()).await.unwrap().unwrap(), 42);
 }
