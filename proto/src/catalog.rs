@@ -4,7 +4,7 @@
 //! passes them on as [`Change`]s.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,10 @@ pub struct GroupEntry {
     /// The names under which Docker resolves the group's containers. For callers of the same job, these names never
     /// refer to another job.
     pub container_names: BTreeSet<String>,
+    /// The registered names of the group's `services`. Only templates read them.
+    pub service_names: BTreeSet<String>,
+    /// The group's `allow_from`, for templates. For a connection, the destination node decides.
+    pub allow_from: BTreeSet<String>,
     /// The allocations that have neither ended nor been lost. Empty for a batch group.
     pub copies: BTreeMap<AllocId, CopyEntry>,
 }
@@ -76,6 +80,8 @@ pub struct CopyEntry {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceEntry {
     pub name: String,
+    /// `None` means the address of the copy's node.
+    pub address: Option<IpAddr>,
     /// The port on the copy's node, or 0 if the service has none.
     pub port: u16,
     pub tags: Vec<String>,

@@ -330,6 +330,7 @@ fn plan(changed: bool) -> Plan {
         groups: BTreeMap::from([("web".to_owned(), group)]),
         preempted: BTreeMap::new(),
         image_notes: Vec::new(),
+        warnings: Vec::new(),
         runs: None,
         revision: Revision(10),
     }

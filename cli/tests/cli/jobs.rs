@@ -383,6 +383,7 @@ fn sleep_plan(changes: Vec<Change>) -> serde_json::Value {
         groups: BTreeMap::new(),
         preempted: BTreeMap::new(),
         image_notes: Vec::new(),
+        warnings: Vec::new(),
         runs: None,
         revision: Revision(10),
     };

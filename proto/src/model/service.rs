@@ -8,8 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::named::named_enum;
-use super::{Group, Lifecycle, Protocol};
+use super::{DEFAULT_NAMESPACE, Group, Lifecycle, NodeIdentity, Protocol};
 use crate::encoding::{is_default, millis};
+use crate::ids::JobKey;
 use crate::units::show_duration;
 
 /// Maximum number of tags. A Traefik router needs about five.
@@ -297,16 +298,43 @@ impl fmt::Display for Probe {
     }
 }
 
+/// Adds the prefix that default service names have outside the default namespace.
+#[must_use]
+pub fn name_in_namespace(namespace: &str, name: &str) -> String {
+    if namespace == DEFAULT_NAMESPACE { name.to_owned() } else { format!("{namespace}-{name}") }
+}
+
 impl Group {
-    /// Returns the name under which a service is registered. It defaults to the job name, or to `JOB-PORT` if
-    /// the group has several services.
+    /// Returns the name under which a service of this group, whose name is `group`, is registered.
+    ///
+    /// The default is `NAMESPACE-JOB-GROUP-PORT`. It omits the default namespace, a group that is named after its job,
+    /// and the port of the group's only service. It does not depend on the job's other groups.
     #[must_use]
-    pub fn service_name(&self, job: &str, service: &Service) -> String {
-        match (&service.name, &service.port) {
-            (Some(name), _) => name.clone(),
-            (None, Some(port)) if self.services.len() > 1 => format!("{job}-{port}"),
-            (None, _) => job.to_owned(),
-        }
+    pub fn service_name(&self, job: &JobKey, group: &str, service: &Service) -> String {
+        service.name.clone().unwrap_or_else(|| {
+            let mut parts = vec![job.name.as_str()];
+            parts.extend((group != job.name).then_some(group));
+            parts.extend(service.port.as_deref().filter(|_| self.services.len() > 1));
+            name_in_namespace(&job.namespace, &parts.join("-"))
+        })
+    }
+
+    /// Returns the [`Self::service_name`] of each service.
+    pub fn service_names(&self, job: &JobKey, group: &str) -> impl Iterator<Item = String> {
+        self.services.iter().map(move |service| self.service_name(job, group, service))
+    }
+
+    /// Returns the address at which other hosts reach a service on `node`, or `None` if that is the node's address.
+    #[must_use]
+    pub fn service_address(&self, service: &Service, node: &NodeIdentity) -> Option<IpAddr> {
+        let address = match service.address {
+            Address::Private => self.ports.get(service.port.as_ref()?)?.address,
+            Address::Public => node.attributes.get("network.public")?.parse().ok(),
+            Address::At(address) => Some(address),
+            // Another host reaches a container through its node's address.
+            Address::Node | Address::Container => None,
+        };
+        address.filter(|address| !address.is_unspecified())
     }
 
     /// Returns the default task for a service: the task that listens on `port`, or else the only main task.
@@ -435,11 +463,15 @@ mod tests {
         let mut group = group(&[("a", Task::new("/a"))]);
         let web = Service { port: Some("http".into()), ..Service::new("a") };
         group.services = vec![web.clone()];
-        assert_eq!(group.service_name("shop", &web), "shop");
+        let (shop, staging) = (JobKey::new("default", "shop"), JobKey::new("staging", "shop"));
+        assert_eq!(group.service_name(&shop, "shop", &web), "shop");
+        assert_eq!(group.service_name(&shop, "db", &web), "shop-db");
+        assert_eq!(group.service_name(&staging, "shop", &web), "staging-shop");
         let named = Service { name: Some("api".into()), ..web.clone() };
         group.services.push(named.clone());
-        assert_eq!(group.service_name("shop", &web), "shop-http");
-        assert_eq!(group.service_name("shop", &named), "api");
+        assert_eq!(group.service_name(&shop, "shop", &web), "shop-http");
+        assert_eq!(group.service_name(&staging, "db", &web), "staging-shop-db-http");
+        assert_eq!(group.service_name(&staging, "db", &named), "api");
     }
 
     #[test]

@@ -95,6 +95,9 @@ pub struct Plan {
     /// The image tags that have moved or could not be checked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub image_notes: Vec<ImageNote>,
+    /// The service names that another group also registers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Present for a job with a schedule or parameters. Submitting it starts and stops nothing: the placements and
     /// preemptions are those of one run that starts after the runs in progress have ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]

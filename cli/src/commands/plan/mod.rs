@@ -142,6 +142,7 @@ fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {
     let Plan { name, version, .. } = plan;
     let key = JobKey::new(&plan.namespace, name);
     image_lines(&key, &plan.image_notes).try_for_each(|line| out.toned(line.tone, &line.text))?;
+    plan.warnings.iter().try_for_each(|text| out.toned(Tone::Warn, &format!("{key}: warning: {text}")))?;
     let start = if plan.runs.is_some() { "resume" } else { "start" };
     let headline = match plan.present {
         _ if !plan.changed => {

@@ -34,7 +34,8 @@ pub(super) fn lines(group: &str, plan: &RolloutPlan) -> Vec<Line> {
     }
     if plan.traefik_delay {
         let delay = time(plan.shutdown_delay_ms);
-        let text = format!("shutdown_delay defaults to {delay}, because Traefik polls Consul every 15s");
+        let text =
+            format!("shutdown_delay defaults to {delay}, because Traefik polls for services every 15s");
         lines.push(line(Tone::Plain, &text));
     }
     lines
@@ -64,7 +65,7 @@ mod tests {
             "web: start first; 1 at a time, each healthy for 10s",
             "web: no downtime",
             "web: 2 canaries run beside the old version until they are promoted",
-            "web: shutdown_delay defaults to 20s, because Traefik polls Consul every 15s",
+            "web: shutdown_delay defaults to 20s, because Traefik polls for services every 15s",
         ];
         assert_eq!(texts(&plan), expected);
         let reason = "the group has a writable volume".to_owned();

@@ -108,8 +108,10 @@ pub const NODE: &str = "minijob_node";
 /// The metadata key for the name of the entry's task.
 pub const TASK: &str = "minijob_task";
 
-const JOB: &str = "minijob_job";
-const NAMESPACE: &str = "minijob_namespace";
+// The metadata keys for the names of the entry's job, group and namespace.
+pub const JOB: &str = "minijob_job";
+pub const GROUP: &str = "minijob_group";
+pub const NAMESPACE: &str = "minijob_namespace";
 
 /// The name of the placeholder check for a service without checks.
 const PLACEHOLDER_CHECK: &str = "runs";
@@ -190,7 +192,7 @@ fn entry(
     health: Vec<(String, CheckHealth)>,
 ) -> Entry {
     let AllocView { alloc, spec, .. } = view;
-    let name = spec.group.service_name(&spec.job, service);
+    let name = spec.group.service_name(&spec.job_key(), &spec.group_name, service);
     let port = service.port.as_ref();
     let bound_address = || port.and_then(|port| spec.group.ports.get(port)?.address);
     let address = match service.address {
@@ -224,7 +226,7 @@ fn entry(
         ("minijob_alloc", alloc.to_string()),
         (JOB, spec.job.clone()),
         (NAMESPACE, spec.namespace.clone()),
-        ("minijob_group", spec.group_name.clone()),
+        (GROUP, spec.group_name.clone()),
         (TASK, service.task.clone()),
     ];
     let origin = origin.into_iter().map(|(key, text)| (key.to_owned(), text));

@@ -45,7 +45,7 @@ fn entry_has_port_tags_and_metadata_from_job_file() {
     })
     .remove(0);
     let ServiceInfo { name, tags, meta, address, port, checks } = &entry.service;
-    assert_eq!((name.as_str(), address.as_str(), *port), ("shop", "10.0.0.7", 20_001));
+    assert_eq!((name.as_str(), address.as_str(), *port), ("shop-api", "10.0.0.7", 20_001));
     assert_eq!((tags.len(), meta["team"].as_str(), meta["minijob_job"].as_str()), (2, "a", "shop"));
     assert_eq!(meta[NODE], NodeId(7).to_string());
     assert_eq!(

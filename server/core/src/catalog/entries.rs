@@ -28,6 +28,8 @@ pub(super) fn group_entry(state: &State, key: &GroupKey) -> Option<GroupEntry> {
         address: addresses.map(|(address, _)| address),
         slots: addresses.map(|(_, slots)| slots.to_vec()).unwrap_or_default(),
         container_names: spec.map(|spec| container_names(spec)).unwrap_or_default(),
+        service_names: spec.into_iter().flat_map(|spec| spec.service_names(&key.job, &key.group)).collect(),
+        allow_from: spec.map(|spec| spec.access.allow_from.clone()).unwrap_or_default(),
         ..GroupEntry::default()
     })
 }
@@ -62,7 +64,7 @@ pub fn copy_entry(state: &State, alloc: &Alloc) -> Option<CopyEntry> {
         node: alloc.node,
         slot: alloc.index,
         is_eligible: is_wanted && !awaits_promotion,
-        services: services.filter_map(|service| service_entry(alloc, spec, service)).collect(),
+        services: services.filter_map(|service| service_entry(state, alloc, spec, service)).collect(),
     })
 }
 
@@ -73,7 +75,7 @@ pub(super) fn has_same_entry(old: &Alloc, new: &Alloc) -> bool {
 }
 
 /// Returns the entry of a service whose task runs and has passed its checks.
-fn service_entry(alloc: &Alloc, spec: &Group, service: &Service) -> Option<ServiceEntry> {
+fn service_entry(state: &State, alloc: &Alloc, spec: &Group, service: &Service) -> Option<ServiceEntry> {
     let task = alloc.tasks.iter().find(|task| task.name == service.task)?;
     if task.phase != TaskPhase::Running || !task.health.as_ref().is_none_or(CheckResult::last_passed) {
         return None;
@@ -84,7 +86,8 @@ fn service_entry(alloc: &Alloc, spec: &Group, service: &Service) -> Option<Servi
     };
     let has_canary_tags = alloc.is_canary() && !service.canary_tags.is_empty();
     Some(ServiceEntry {
-        name: spec.service_name(&alloc.job.name, service),
+        name: spec.service_name(&alloc.job, &alloc.group, service),
+        address: spec.service_address(service, &state.nodes.get(&alloc.node)?.identity),
         port,
         tags: if has_canary_tags { &service.canary_tags } else { &service.tags }.clone(),
         meta: service.meta.clone(),

@@ -70,7 +70,13 @@ fn copy_is_listed_from_its_placement_until_it_ends_and_its_group_until_the_purge
     assert_eq!((sum.address, web.addresses().count(), copy.is_eligible), (None, 2, true));
 
     report(&mut world, id, CheckStatus::Passing);
-    let www = ServiceEntry { name: "www".into(), port: 20_001, tags: vec!["live".into()], meta: [].into() };
+    let www = ServiceEntry {
+        name: "www".into(),
+        address: None,
+        port: 20_001,
+        tags: vec!["live".into()],
+        meta: [].into(),
+    };
     let serving = CopyEntry { services: vec![www], ..copy.clone() };
     assert_eq!(updates(&mut builder, &world), [Update::Copy(key("web"), id, Some(serving))]);
     world.apply(Kind::StopJob { key: key("web").job, purge: true });
@@ -189,7 +195,13 @@ fn unknown_allocation_is_a_copy_only_after_a_restore_and_until_its_slot_has_anot
 fn large_services_are_omitted_from_a_large_catalog() {
     let mut builder = Builder::default();
     let large = |bytes| {
-        let service = ServiceEntry { name: "x".repeat(bytes), port: 0, tags: Vec::new(), meta: [].into() };
+        let service = ServiceEntry {
+            name: "x".repeat(bytes),
+            address: None,
+            port: 0,
+            tags: Vec::new(),
+            meta: [].into(),
+        };
         Some(CopyEntry { node: NodeId(1), slot: 0, is_eligible: true, services: vec![service] })
     };
     (0..40).for_each(|id| builder.put_copy(key("web"), AllocId(id), large(1 << 20)));

@@ -209,7 +209,14 @@ pub fn job_status(
 ) -> Result<JobStatus, Error> {
     caller.require(Capability::Read)?;
     let (state, key) = (cluster.snapshot(), caller.job_key(namespace, name)?);
-    resolve::job(&state, caller, &key).map(|record| views::job_status(&state, record, cluster.now()))
+    let record = resolve::job(&state, caller, &key)?;
+    let mut status = views::job_status(&state, record, cluster.now());
+    if !record.stopped {
+        status
+            .warnings
+            .extend(views::service_collisions(&state, &record.current().job, |key| caller.can_see(key)));
+    }
+    Ok(status)
 }
 
 impl Handler for GetJob {

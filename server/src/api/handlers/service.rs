@@ -79,7 +79,7 @@ fn find_service(state: &State, alloc: &Alloc, requested: &str) -> Result<(String
     let version = state.jobs.get(&alloc.job).and_then(|record| record.version(alloc.version));
     let group = version.and_then(|version| version.job.groups.get(&*alloc.group));
     let services = group.into_iter().flat_map(|group| {
-        let name = |service| group.service_name(&alloc.job.name, service);
+        let name = |service| group.service_name(&alloc.job, &alloc.group, service);
         group.services.iter().map(move |service| (name(service), service.task.clone()))
     });
     let mut services: Vec<(String, String)> = services.collect();

@@ -176,7 +176,8 @@ impl Handler for PlanJob {
                 .map(|(_, count)| count)
                 .sum();
             outcome.preempted.retain(|key, _| reader.can_see(key));
-            let mut plan = Plan { image_notes, ..views::plan(&state, &job, &outcome) };
+            let warnings = views::service_collisions(&state, &job, |key| reader.can_see(key));
+            let mut plan = Plan { image_notes, warnings, ..views::plan(&state, &job, &outcome) };
             plan.preempted.extend((hidden > 0).then(|| ("other jobs".to_owned(), hidden)));
             Ok(plan)
         })

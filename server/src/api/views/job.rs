@@ -93,14 +93,14 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
     }
 }
 
-fn services(job: &str, group: &Group) -> Vec<ServiceSummary> {
+fn services(job: &proto::ids::JobKey, name: &str, group: &Group) -> Vec<ServiceSummary> {
     let check = |check: &Check| {
         // A query string may contain a password.
         let probe = check.probe.to_string();
         format!("{} every {}", probe.split('?').next().unwrap_or_default(), format_duration(check.interval))
     };
     let summary = |service: &Service| ServiceSummary {
-        name: group.service_name(job, service),
+        name: group.service_name(job, name, service),
         task: service.task.clone(),
         port: service.port.clone(),
         checks: service.checks.iter().map(check).collect(),
@@ -206,8 +206,8 @@ fn group_status(state: &State, record: &JobRecord, name: &str, group_count: &Gro
     let spec = job.groups.get(name);
     GroupStatus {
         count: spec.filter(|spec| !spec.kind.is_per_node() && !job.has_runs()).map(|spec| spec.count),
-        services: spec.map(|spec| services(&record.key.name, spec)).unwrap_or_default(),
         service_name: None,
+        services: spec.map(|spec| services(&record.key, name, spec)).unwrap_or_default(),
         failed: u32::try_from(failed).unwrap_or(u32::MAX),
         step: !job.is_batch() && spec.is_some_and(|spec| is_step(spec)),
         crash_tolerance_ms: crash_tolerance(job, name).map(millis),

@@ -2,6 +2,7 @@
 
 mod alerts;
 mod alloc;
+mod collisions;
 mod conditions;
 mod deployment;
 mod event;
@@ -20,6 +21,7 @@ mod volume;
 
 pub use alerts::alert_list;
 pub use alloc::alloc;
+pub use collisions::service_collisions;
 pub use deployment::{deployments_of_job, latest_deployments};
 pub use event::event;
 pub use explain::{of_alloc, of_job, of_node};

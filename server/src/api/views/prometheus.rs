@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::ids::JobKey;
-use proto::model::service::Address;
-use proto::model::{AllocState, Group, NodeIdentity, Service};
+use proto::model::{AllocState, Service};
 use proto::view::ScrapeGroup;
 use server_core::state::{Alloc, JobRecord, State};
 
@@ -29,7 +28,7 @@ fn of_alloc(state: &State, record: &JobRecord, alloc: &Alloc) -> Vec<ScrapeGroup
     let target = |service: &Service| {
         let path = service.meta.get(PATH)?;
         let port = alloc.ports.iter().find(|(name, _)| Some(name) == service.port.as_ref())?.1;
-        let name = group.service_name(&record.key.name, service);
+        let name = group.service_name(&record.key, &alloc.group, service);
         let mut labels =
             BTreeMap::from([("__metrics_path__".to_owned(), path.clone()), ("job".to_owned(), name.clone())]);
         let discovery_labels = [
@@ -47,23 +46,11 @@ fn of_alloc(state: &State, record: &JobRecord, alloc: &Alloc) -> Vec<ScrapeGroup
         labels.extend(
             meta.map(|(key, text)| (format!("__meta_minijob_meta_{}", key.replace('-', "_")), text.clone())),
         );
-        let host = host(group, service, &node.identity).unwrap_or_else(|| bracketed(&node.identity.address));
+        let address = group.service_address(service, &node.identity).map(|address| address.to_string());
+        let host = bracketed(address.as_ref().unwrap_or(&node.identity.address));
         Some(ScrapeGroup { targets: vec![format!("{host}:{port}")], labels })
     };
     group.services.iter().filter_map(target).collect()
-}
-
-/// Returns the service's address, or `None` if it uses its node's address.
-fn host(group: &Group, service: &Service, node: &NodeIdentity) -> Option<String> {
-    let of_port = || group.ports.get(service.port.as_ref()?)?.address;
-    let address = match service.address {
-        Address::Private => of_port(),
-        Address::Public => node.attributes.get("network.public").and_then(|address| address.parse().ok()),
-        Address::At(address) => Some(address),
-        // An external scraper reaches a container through its node's address.
-        Address::Node | Address::Container => None,
-    };
-    address.filter(|address| !address.is_unspecified()).map(|address| bracketed(&address.to_string()))
 }
 
 pub(super) fn bracketed(address: &str) -> String {

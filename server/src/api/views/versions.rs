@@ -83,6 +83,7 @@ pub fn plan(state: &State, job: &proto::model::Job, outcome: &DryRun) -> Plan {
         groups: outcome.groups.iter().map(group).collect(),
         preempted: outcome.preempted.iter().map(|(key, count)| (key.to_string(), *count)).collect(),
         image_notes: Vec::new(),
+        warnings: Vec::new(),
         runs: jobspec::schedule::preview(job, outcome.at)
             .map(|runs| proto::view::RunsPreview { queued, ..runs }),
         revision: state.revision,

@@ -125,6 +125,7 @@ impl Planned<'_> {
         for (job, allocs) in &plan.preempted {
             warnings.push(format!("{} of {job} would be preempted.", count(*allocs as usize, "allocation")));
         }
+        warnings.extend(plan.warnings.iter().cloned());
         warnings
     }
 

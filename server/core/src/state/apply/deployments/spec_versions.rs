@@ -56,18 +56,20 @@ impl State {
 /// Returns the group's spec version in `older`, if its allocations can be updated to `job` in place.
 fn compatible(older: &VersionRecord, job: &Job, name: &str) -> Option<JobVersion> {
     let (old, new) = (older.job.groups.get(name)?, job.groups.get(name)?);
-    let is_risky = adds_probe(old, new) || moves_service(&job.key.name, old, new);
+    let is_risky = adds_probe(old, new) || moves_service(job, name, old, new);
     let is_in_place = older.job.meta == job.meta && old.can_update_in_place(new) && !is_risky;
     older.spec_version.get(name).copied().filter(|_| is_in_place)
 }
 
 /// Returns whether `new` replaces a registration of `old` with a different one. A registry may refuse that one,
 /// and an update in place would by then have deregistered all allocations.
-fn moves_service(job: &str, old: &Group, new: &Group) -> bool {
+fn moves_service(job: &Job, name: &str, old: &Group, new: &Group) -> bool {
     let registrations = |group: &Group| -> Vec<_> {
         let services = group.services.iter();
         services
-            .map(|it| (group.service_name(job, it), it.port.clone(), it.address, it.register_in.clone()))
+            .map(|it| {
+                (group.service_name(&job.key, name, it), it.port.clone(), it.address, it.register_in.clone())
+            })
             .collect()
     };
     let (old, new) = (registrations(old), registrations(new));
