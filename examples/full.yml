@@ -107,7 +107,7 @@ groups:
             on_change: {signal: SIGHUP}
             debounce: 2s
             splay: 1s
-            # Templates can query Consul with `service("NAME")` and `key("PATH")`.
+            # Templates can list instances with `service("NAME")`, and read Consul with `key("PATH")`.
             content: |
               node {{ node.name }}, port {{ port.http }}
         workdir: /tmp

@@ -20,9 +20,9 @@ use self::names::NodeState;
 use crate::config::Config;
 use crate::discovery;
 use crate::discovery::desired::DesiredServices;
-use crate::discovery::lookup::Resolver;
 use crate::drivers::Driver;
 use crate::enrollment::{EnrollmentError, Membership};
+use crate::names::catalog::SharedCatalog;
 use crate::node::limits::Limits;
 use crate::node::{Observations, conditions, external_services};
 use crate::runner::allocs::alloc::Shared;
@@ -125,9 +125,10 @@ impl Agent {
         let (outbox, exits) = (Arc::new(Outbox::default()), driver.exits());
         let node = NodeState::new(identity.clone(), node_settings(&config, &identity));
         let settings = node.settings.subscribe();
-        let limits = Limits::default();
-        let lookup = Resolver::new(consul_config(&config), limits.clone(), tracker.clone(), cancel.clone());
-        let tasks = Arc::new(Context::new(driver, store, settings, tracker.clone(), lookup, limits));
+        let (limits, catalog) = (Limits::default(), SharedCatalog::default());
+        let lookup = registries::resolver(&config, &catalog, &limits, &tracker, &cancel);
+        let tasks = Context::new(driver, store, settings, tracker.clone(), lookup, limits);
+        let tasks = Arc::new(Context { catalog, ..tasks });
         tasks.catalog.persist(dir.clone(), &tracker, &cancel).await;
         names::start(&config, &node, membership.as_ref(), &tasks, &cancel).await;
         let services = desired_services(&config, &tasks);
@@ -228,14 +229,6 @@ fn load_identity(
 fn open_membership(config: &Config, identity: &NodeIdentity) -> Result<Option<Membership>, EnrollmentError> {
     let member = Member { role: Role::Agent, name: identity.name.clone(), id: identity.id.0 };
     Membership::open(&config.data_dir, member, config.join_token.clone())
-}
-
-/// Returns the Consul registry, which templates also use for lookups.
-fn consul_config(config: &Config) -> Option<discovery::consul::Config> {
-    config.registries.iter().find_map(|registry| match registry {
-        discovery::Config::Consul(consul) => Some(consul.clone()),
-        discovery::Config::Kv(_) => None,
-    })
 }
 
 /// Starts monitoring node conditions and the configured systemd units. Returns the shared results.

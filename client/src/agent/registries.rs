@@ -1,4 +1,4 @@
-//! Starts the tasks that write to the service registries.
+//! Starts the tasks that write to the service registries, and creates the resolver that reads from them.
 
 use std::sync::Arc;
 
@@ -9,8 +9,11 @@ use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
 use crate::discovery::desired::DesiredServices;
+use crate::discovery::lookup::Resolver;
 use crate::discovery::{self, consul, registrator};
+use crate::names::catalog::SharedCatalog;
 use crate::node::Observations;
+use crate::node::limits::Limits;
 use crate::store::standing::{Standing, Verdict};
 
 /// Starts a syncer for each registry, and the registrator if it is enabled. Returns the channel on which the
@@ -34,10 +37,29 @@ pub(super) fn spawn(
         let sync = move || discovery::sync(registry.clone(), node, services.clone(), clock, token.clone());
         tracker.spawn(unless_clone(standing.verdict(), stop.clone(), sync));
     }
-    if let Some(consul) = super::consul_config(config) {
+    if let Some(consul) = consul_config(config) {
         tracker.spawn(stop.clone().run_until_cancelled_owned(deregister_replaced(consul, replaced)));
     }
     announce
+}
+
+pub(super) fn resolver(
+    config: &Config,
+    catalog: &SharedCatalog,
+    limits: &Limits,
+    tracker: &TaskTracker,
+    stop: &CancellationToken,
+) -> Resolver {
+    let catalog = (!config.servers.is_empty()).then(|| catalog.watch());
+    Resolver::new(consul_config(config), catalog, limits.clone(), tracker.clone(), stop.clone())
+}
+
+/// Returns the Consul registry, which templates also use for lookups.
+fn consul_config(config: &Config) -> Option<discovery::consul::Config> {
+    config.registries.iter().find_map(|registry| match registry {
+        discovery::Config::Consul(consul) => Some(consul.clone()),
+        discovery::Config::Kv(_) => None,
+    })
 }
 
 /// Runs `sync` whenever the node ID is this agent's alone, until `stop` is canceled. A clone would deregister

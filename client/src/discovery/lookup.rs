@@ -1,5 +1,6 @@
-//! Watches Consul services and keys for templates, with one blocking query per service or key.
+//! Watches services and keys for templates. Services come from Consul if the node has it, and otherwise from the catalog.
 //!
+//! Each service or key in Consul has one blocking query.
 //! Consul limits the connections of a client, so the lookups beyond a job's share of connections are polled.
 
 use std::collections::BTreeMap;
@@ -8,9 +9,11 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use client_core::names::lookup::Call;
 use hyper::{Method, StatusCode};
-use jobspec::template::{Instance, Lookup, LookupResult};
+use jobspec::template::{Instance, Lookup, LookupResult, ServiceQuery};
 use pool::{Exhausted, Owner};
+use proto::catalog::{Catalog, GroupKey};
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -36,8 +39,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub struct LookupState {
     /// The last result, or `None` before the first. It is kept while Consul is unavailable.
     pub value: Option<LookupResult>,
-    /// The error of the last query, if it failed.
+    /// The error of the last query to Consul, if it failed.
     pub error: Option<String>,
+    /// Why the job cannot use the service. `value` then has no instances.
+    pub refusal: Option<String>,
 }
 
 /// The reason that a lookup cannot be started.
@@ -49,7 +54,20 @@ pub enum LookupError {
     TooMany(#[from] Exhausted),
 }
 
-/// Runs the Consul queries for all templates of a node. Clones share the same watchers.
+/// The subject of a watcher.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Subject {
+    Call(GroupKey, ServiceQuery),
+    Consul(ConsulQuery),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum ConsulQuery {
+    Service(String),
+    Key(String),
+}
+
+/// Runs the lookups for all templates of a node. Clones share the same watchers.
 #[derive(Clone)]
 pub struct Resolver {
     shared: Arc<Shared>,
@@ -57,22 +75,26 @@ pub struct Resolver {
 
 struct Shared {
     consul: Option<Config>,
+    catalog: Option<watch::Receiver<Catalog>>,
     limits: Limits,
-    watched: Mutex<BTreeMap<Lookup, watch::Sender<LookupState>>>,
+    watched: Mutex<BTreeMap<Subject, watch::Sender<LookupState>>>,
     tracker: TaskTracker,
     stop: CancellationToken,
 }
 
 impl Resolver {
-    /// Creates a lookup client whose watchers run until `stop` is canceled.
+    /// Creates a lookup client whose watchers run until `stop` is canceled. An agent without servers has no `catalog`.
     #[must_use]
     pub fn new(
         consul: Option<Config>,
+        catalog: Option<watch::Receiver<Catalog>>,
         limits: Limits,
         tracker: TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        Self { shared: Arc::new(Shared { consul, limits, watched: Mutex::default(), tracker, stop }) }
+        Self {
+            shared: Arc::new(Shared { consul, catalog, limits, watched: Mutex::default(), tracker, stop }),
+        }
     }
 
     /// Returns whether Consul is configured, both for lookups and for service registration.
@@ -85,83 +107,142 @@ impl Resolver {
     /// last receiver is dropped. It counts against the share of its first subscriber.
     ///
     /// # Errors
-    /// If Consul is not configured or `owner` has too many lookups. See [`LookupError`].
+    /// If the lookup needs Consul and it is not configured, or the job has too many lookups. See [`LookupError`].
     pub fn subscribe(
         &self,
         need: &Lookup,
-        owner: &Owner,
+        caller: &GroupKey,
     ) -> Result<watch::Receiver<LookupState>, LookupError> {
-        let consul = self.shared.consul.clone().ok_or(LookupError::NoConsul)?;
-        let mut watched = self.shared.watched();
-        if let Some(existing) = watched.get(need) {
-            return Ok(existing.subscribe());
-        }
-        let permit = self.shared.limits.lookups.try_acquire(owner, 1)?;
-        let (sender, state) = watch::channel(LookupState::default());
-        watched.insert(need.clone(), sender.clone());
-        let watcher = watcher(self.shared.clone(), consul, need.clone(), owner.clone(), sender);
-        let watcher = async move {
-            let _permit = permit;
-            watcher.await;
+        let subject = match need {
+            Lookup::Service(query) if self.has_consul() || self.shared.catalog.is_some() => {
+                Subject::Call(caller.clone(), query.clone())
+            }
+            Lookup::Key(path) if self.has_consul() => Subject::Consul(ConsulQuery::Key(path.clone())),
+            _ => return Err(LookupError::NoConsul),
         };
-        self.shared.tracker.spawn(self.shared.stop.clone().run_until_cancelled_owned(watcher));
-        Ok(state)
+        Ok(self.shared.subscribe(subject, Owner::Job(caller.job.clone()))?)
     }
 }
 
 impl Shared {
-    fn watched(&self) -> MutexGuard<'_, BTreeMap<Lookup, watch::Sender<LookupState>>> {
+    fn watched(&self) -> MutexGuard<'_, BTreeMap<Subject, watch::Sender<LookupState>>> {
         self.watched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes a watcher unless it has new subscribers. Returns whether it was removed.
-    fn remove_if_unused(&self, need: &Lookup, sender: &watch::Sender<LookupState>) -> bool {
+    fn subscribe(
+        self: &Arc<Self>,
+        subject: Subject,
+        owner: Owner,
+    ) -> Result<watch::Receiver<LookupState>, Exhausted> {
         let mut watched = self.watched();
-        let is_unused = sender.receiver_count() == 0;
-        if is_unused {
-            watched.remove(need);
+        if let Some(existing) = watched.get(&subject) {
+            return Ok(existing.subscribe());
         }
-        is_unused
+        // Only a call subscribes to a service in Consul, and the call is already counted.
+        let is_counted = !matches!(subject, Subject::Consul(ConsulQuery::Service(_)));
+        let permit = is_counted.then(|| self.limits.lookups.try_acquire(&owner, 1)).transpose()?;
+        let (sender, state) = watch::channel(LookupState::default());
+        watched.insert(subject.clone(), sender.clone());
+        let shared = self.clone();
+        let watcher = async move {
+            let _permit = permit;
+            let watch = async {
+                match &subject {
+                    Subject::Call(caller, query) => shared.watch_call(caller, query, &owner, &sender).await,
+                    Subject::Consul(query) => shared.watch_consul(query, &owner, &sender).await,
+                }
+            };
+            tokio::select! {
+                () = watch => {}
+                () = shared.remove_when_unused(&subject, &sender) => {}
+            }
+        };
+        self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(watcher));
+        Ok(state)
+    }
+
+    /// Waits until a watcher has no subscriber, and removes it.
+    async fn remove_when_unused(&self, subject: &Subject, sender: &watch::Sender<LookupState>) {
+        loop {
+            sender.closed().await;
+            let mut watched = self.watched();
+            if sender.receiver_count() == 0 {
+                watched.remove(subject);
+                return;
+            }
+        }
+    }
+
+    async fn watch_call(
+        self: &Arc<Self>,
+        caller: &GroupKey,
+        query: &ServiceQuery,
+        owner: &Owner,
+        sender: &watch::Sender<LookupState>,
+    ) {
+        let (_no_servers, empty) = watch::channel(Catalog::default());
+        let mut catalog = self.catalog.clone().unwrap_or(empty);
+        // The scope of the call depends on the catalog, even with Consul.
+        if self.catalog.is_some() && catalog.wait_for(|catalog| catalog.range().is_some()).await.is_err() {
+            return;
+        }
+        let mut consul;
+        loop {
+            let state = {
+                let catalog = catalog.borrow_and_update();
+                let call = Call { catalog: &catalog, caller, query };
+                // The new subscription precedes the drop of the old one, so an unchanged name keeps its watcher.
+                let subject = Subject::Consul(ConsulQuery::Service(call.registered_name()));
+                consul = self.consul.as_ref().and_then(|_| self.subscribe(subject, owner.clone()).ok());
+                answer(call, consul.as_mut().map(|consul| consul.borrow_and_update().clone()))
+            };
+            publish(sender, &state);
+            let consul_changed = async { consul.as_mut()?.changed().await.ok() };
+            tokio::select! {
+                Ok(()) = catalog.changed() => {}
+                Some(()) = consul_changed => {}
+                else => return,
+            }
+        }
+    }
+
+    async fn watch_consul(&self, need: &ConsulQuery, owner: &Owner, sender: &watch::Sender<LookupState>) {
+        let Some(consul) = self.consul.clone() else { return };
+        let client = HttpClient::new(consul.endpoint.clone());
+        let mut query = BlockingQuery { client, consul, index: 0, poll_at: Instant::now() };
+        let mut backoff = REGISTRY_RETRY_FIRST;
+        loop {
+            match query.next(need, owner, &self.limits).await {
+                Ok(value) => {
+                    backoff = REGISTRY_RETRY_FIRST;
+                    publish(sender, &LookupState { value: Some(value), ..LookupState::default() });
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "Consul lookup failed");
+                    let state = LookupState { error: Some(error.to_string()), ..sender.borrow().clone() };
+                    publish(sender, &state);
+                    tokio::time::sleep(backoff).await;
+                    backoff = (backoff * 2).min(REGISTRY_RETRY_MAX);
+                }
+            }
+        }
     }
 }
 
-async fn watcher(
-    shared: Arc<Shared>,
-    consul: Config,
-    need: Lookup,
-    owner: Owner,
-    sender: watch::Sender<LookupState>,
-) {
-    let mut query = BlockingQuery {
-        client: HttpClient::new(consul.endpoint.clone()),
-        consul,
-        index: 0,
-        poll_at: Instant::now(),
+/// Returns the state of a call, from the state of its service in Consul or else from the catalog.
+fn answer(call: Call<'_>, consul: Option<LookupState>) -> LookupState {
+    let (found, error) = match consul {
+        Some(LookupState { value: Some(LookupResult::Service(found)), error, .. }) => (found, error),
+        Some(unanswered) => return unanswered,
+        None => (call.catalog_instances(), None),
     };
-    let mut backoff = REGISTRY_RETRY_FIRST;
-    loop {
-        let result = tokio::select! {
-            result = query.next(&need, &owner, &shared.limits) => result,
-            () = sender.closed() => match shared.remove_if_unused(&need, &sender) {
-                true => return,
-                false => continue,
-            },
-        };
-        match result {
-            Ok(value) => {
-                backoff = REGISTRY_RETRY_FIRST;
-                let now = LookupState { value: Some(value), error: None };
-                sender.send_if_modified(|state| std::mem::replace(state, now.clone()) != now);
-            }
-            Err(error) => {
-                tracing::debug!(%need, %error, "Consul lookup failed");
-                let error = Some(error.to_string());
-                sender.send_if_modified(|state| std::mem::replace(&mut state.error, error.clone()) != error);
-                tokio::time::sleep(backoff).await;
-                backoff = (backoff * 2).min(REGISTRY_RETRY_MAX);
-            }
-        }
-    }
+    let selected = call.select(found);
+    let refusal = selected.as_ref().err().cloned();
+    LookupState { value: Some(LookupResult::Service(selected.unwrap_or_default())), error, refusal }
+}
+
+fn publish(sender: &watch::Sender<LookupState>, new: &LookupState) {
+    sender.send_if_modified(|state| std::mem::replace(state, new.clone()) != *new);
 }
 
 /// A repeated Consul blocking query.
@@ -179,7 +260,7 @@ impl BlockingQuery {
     /// made for each query, so that the connections are divided again when another job needs some.
     async fn next(
         &mut self,
-        need: &Lookup,
+        need: &ConsulQuery,
         owner: &Owner,
         limits: &Limits,
     ) -> Result<LookupResult, RegistryError> {
@@ -197,12 +278,12 @@ impl BlockingQuery {
     }
 
     /// Waits for the next result, which may equal the previous one.
-    async fn poll(&mut self, need: &Lookup) -> Result<LookupResult, RegistryError> {
+    async fn poll(&mut self, need: &ConsulQuery) -> Result<LookupResult, RegistryError> {
         let path = match need {
-            Lookup::Service(name) => {
+            ConsulQuery::Service(name) => {
                 format!("/v1/health/service/{}?passing=1", percent_encode(name).replace('/', "%2F"))
             }
-            Lookup::Key(path) => format!("/v1/kv/{}?", percent_encode(path.trim_matches('/'))),
+            ConsulQuery::Key(path) => format!("/v1/kv/{}?", percent_encode(path.trim_matches('/'))),
         };
         let path = format!("{path}&index={}&wait={}s", self.index, LOOKUP_WAIT.as_secs());
         let headers = self.consul.token.header().await?;
@@ -213,7 +294,7 @@ impl BlockingQuery {
             .send_with_timeout(LOOKUP_TIMEOUT, request)
             .await
             .map_err(RegistryError::Unavailable)?;
-        let is_missing_key = status == StatusCode::NOT_FOUND && matches!(need, Lookup::Key(_));
+        let is_missing_key = status == StatusCode::NOT_FOUND && matches!(need, ConsulQuery::Key(_));
         if !status.is_success() && !is_missing_key {
             self.index = 0;
             let message = String::from_utf8_lossy(&body);
@@ -229,9 +310,9 @@ impl BlockingQuery {
             RegistryError::Unavailable(format!("invalid response from Consul: {error}"))
         };
         match need {
-            Lookup::Key(_) if is_missing_key => Ok(LookupResult::Key(None)),
-            Lookup::Key(_) => parse_key(&body).map_err(invalid),
-            Lookup::Service(_) => parse_service(&body).map_err(invalid),
+            ConsulQuery::Key(_) if is_missing_key => Ok(LookupResult::Key(None)),
+            ConsulQuery::Key(_) => parse_key(&body).map_err(invalid),
+            ConsulQuery::Service(_) => parse_service(&body).map_err(invalid),
         }
     }
 }
@@ -318,8 +399,9 @@ mod tests {
 
     #[test]
     fn lookup_fails_without_consul() {
-        let lookup = Resolver::new(None, Limits::default(), TaskTracker::new(), CancellationToken::new());
-        let owner = Owner::Job(proto::ids::JobKey::new("default", "web"));
-        assert_eq!(lookup.subscribe(&Lookup::Key("a".into()), &owner).err(), Some(LookupError::NoConsul));
+        let lookup =
+            Resolver::new(None, None, Limits::default(), TaskTracker::new(), CancellationToken::new());
+        let caller = GroupKey { job: proto::ids::JobKey::new("default", "web"), group: "web".into() };
+        assert_eq!(lookup.subscribe(&Lookup::Key("a".into()), &caller).err(), Some(LookupError::NoConsul));
     }
 }

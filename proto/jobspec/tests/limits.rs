@@ -111,7 +111,7 @@ fn exceeded_limit_is_named() {
     let doubled = "{% set a = [a, a] %}{% set b = [b, b] %}".repeat(60);
     let slow = &format!("{{% set a = 1 %}}{{% set b = 1 %}}{doubled}{{{{ a == b }}}}");
     for (source, limit) in [(deep, "stack"), (slow, "CPU time"), (long, "output")] {
-        let sources = ["valid", source].map(|source| (source, Default::default()));
+        let sources = ["valid", source].map(|source| template::Input { source, ..Default::default() });
         let rendered = template::render_all(&sources, &TemplateContext::new(), &LookupResults::new());
         let (index, error) = rendered.expect_err(limit);
         assert!(index == 1 && error.message.contains(&format!("the {limit} limit")), "{limit}: {error}");

@@ -1,4 +1,4 @@
-//! Templates: files that the agent renders on the node.
+//! Templates: files and environment variables that the agent renders on the node.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding::millis;
 
-/// A file that is rendered before each start of its task, and again whenever its content would change.
+/// Text that is rendered before each start of its task, and again whenever its content would change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Template {
-    /// The destination, relative to the task directory.
-    pub to: String,
+    /// The destination, relative to the task directory. `None` if the output sets environment variables instead.
+    pub to: Option<String>,
     /// The template text. See `jobspec::template`.
     pub source: String,
     /// Permission bits, at most 0o777.
@@ -48,6 +48,6 @@ impl Template {
 impl std::fmt::Debug for Template {
     /// Omits the source, which may be long.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "Template({}, {} bytes, {:?})", self.to, self.source.len(), self.on_change)
+        write!(out, "Template({:?}, {} bytes, {:?})", self.to, self.source.len(), self.on_change)
     }
 }

@@ -5,4 +5,6 @@ mod consul_tls;
 mod key_value;
 mod prometheus;
 mod registrator;
+mod template_env;
+mod template_services;
 mod templates;

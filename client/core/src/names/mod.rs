@@ -3,6 +3,7 @@
 pub mod access;
 pub mod balance;
 pub mod local;
+pub mod lookup;
 pub mod resolve;
 
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};

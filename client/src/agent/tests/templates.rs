@@ -25,7 +25,7 @@ async fn only_a_different_rendering_counts_as_a_change() {
     let input = fixture.dir.path().join("input");
     std::fs::write(&input, "DB=a").expect("write file");
     let template = |to: &str, on_change| Template {
-        to: to.into(),
+        to: Some(to.into()),
         source: "{{ env.DB }}".into(),
         mode: 0o644,
         on_change,

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_core::names::lookup::Losses;
 use client_core::spec::Spec;
 use client_core::task_machine::{Phase, TaskEvent};
 use proto::ids::{AllocId, random_u64};
@@ -21,7 +22,7 @@ use crate::runner::tasks::environment::TaskEnvironment;
 use crate::runner::tasks::files::WriteFileError;
 use crate::runner::tasks::perform::attempt_id;
 use crate::runner::tasks::secrets::TaskSecrets;
-use crate::runner::tasks::templates::{RenderError, render_all};
+use crate::runner::tasks::templates::{RenderError, render_all, save_services};
 
 /// Timeout of the command that notifies a task of a changed file.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -92,19 +93,27 @@ impl TemplateWatcher {
         let debounce = templates.iter().map(|template| template.debounce).max().unwrap_or_default();
         let splay = templates.iter().map(|template| template.splay).max().unwrap_or_default();
         stop.run_until_cancelled(async {
+            let mut losses = Losses::default();
             loop {
-                match render_all(&self.shared.tasks, &self.spec, &self.target.id).await {
+                let now = self.shared.clock.boot();
+                let (tasks, expired) = (&self.shared.tasks, losses.expired(now));
+                match render_all(tasks, &self.spec, &self.target.id, &expired, Duration::ZERO).await {
                     Ok(mut rendered) => {
                         let error = rendered.lookup_error().map(|error| self.target.redactor().text(&error));
                         self.lookup_problem.set(error.map(Problem::new));
-                        let applied = self.apply(templates, &rendered.files, rendered.user.as_ref()).await;
+                        losses.update(&rendered.lost, now);
+                        let saved = self.save_services(rendered.services.take()).await;
+                        let applied =
+                            self.apply(templates, &rendered.files, rendered.user.as_ref()).await.and(saved);
                         self.render_problem
                             .set(applied.as_ref().err().map(|error| stale(&error.to_string())));
-                        match applied {
-                            Ok(()) if rendered.may_change() => rendered.changed().await,
-                            // The watcher's problems last as long as the watcher.
-                            Ok(()) => std::future::pending().await,
-                            Err(_) => tokio::time::sleep(TEMPLATE_RETRY).await,
+                        match (applied, losses.next_expiry(now)) {
+                            (Ok(()), Some(expiry)) => tokio::select! {
+                                () = rendered.changed() => {}
+                                () = self.shared.clock.sleep_until(expiry) => {}
+                            },
+                            (Ok(()), None) => rendered.changed().await,
+                            (Err(_), _) => tokio::time::sleep(TEMPLATE_RETRY).await,
                         }
                     }
                     // The task keeps its last rendered files.
@@ -117,6 +126,13 @@ impl TemplateWatcher {
             }
         })
         .await;
+    }
+
+    async fn save_services(&self, services: Option<Vec<u8>>) -> io::Result<()> {
+        let (spec, name) = (self.spec.clone(), self.target.id.task.clone());
+        let root = self.shared.tasks.store.alloc_dir(AllocId(self.target.id.alloc));
+        let save = move || save_services(&TaskSecrets::load(&spec, &root, &name), services.as_deref());
+        self.shared.tasks.run_for(self.spec.job_key(), save).await?
     }
 
     fn report_failure(&self, error: RenderError) {
@@ -145,6 +161,10 @@ impl TemplateWatcher {
         let (mut updated, mut written) = (Vec::new(), Ok(()));
         for (index, (template, file)) in templates.iter().zip(rendered).enumerate() {
             let restarts = template.on_change == OnChange::Restart;
+            // The copy must remain the environment of the running task, which `exec` may need.
+            if template.to.is_none() && !restarts {
+                continue;
+            }
             let (spec, root, name) = (self.spec.clone(), root.clone(), id.task.clone());
             let (file, user) = (file.clone(), user.cloned());
             let sync = move || {

@@ -76,6 +76,8 @@ impl TaskEnvironment {
         let (alloc, task, spec) = (AllocId(id.alloc), id.task.clone(), self.spec.clone());
         let env = with_node(&self.context, alloc, spec.job_key(), move |node_settings, dir| {
             with_task_context(alloc, &spec, &task, node_settings, dir, |mut task| {
+                task.env
+                    .extend(super::template_env::variables(task.vars.task, &task.secrets.env_renderings()?)?);
                 task.env.extend(task.secrets.environment()?);
                 Ok(task.env)
             })

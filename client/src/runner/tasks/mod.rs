@@ -21,6 +21,7 @@ pub mod prepare;
 mod privileges;
 pub mod renderings;
 pub mod secrets;
+mod template_env;
 pub mod templates;
 pub mod user;
 pub mod variables;

@@ -48,7 +48,7 @@ pub struct Context {
     /// finished.
     pub tracker: TaskTracker,
     pub artifacts: Cache,
-    /// Consul lookups for templates.
+    /// Service and key lookups for templates.
     pub lookup: Resolver,
     /// The names, addresses and copies of all groups. Empty until the first session, and under `supervise`.
     pub catalog: SharedCatalog,
@@ -174,7 +174,7 @@ pub async fn start(
         }
     }
     let rendered = tokio::select! {
-        rendered = templates::render_all(&context, &spec, &id) => rendered.map_err(ExitReason::from),
+        rendered = templates::render_for_start(&context, &spec, &id) => rendered.map_err(ExitReason::from),
         () = cancel.cancelled() => return find(&context, &id).await,
     };
     let prepared = match rendered {
@@ -182,7 +182,11 @@ pub async fn start(
             let (alloc, task) = (AllocId(id.alloc), id.task.clone());
             with_node(&context, alloc, spec.job_key(), move |node_settings, dir| {
                 let start = prepare(alloc, &spec, &task, attempt, node_settings, dir, &rendered.files);
-                start.map(Box::new).map_err(|error| error.reason())
+                let start = start.map_err(|error| error.reason())?;
+                // The template watcher repeats this write, and reports its failure.
+                templates::save_services(&TaskSecrets::load(&spec, dir, &task), rendered.services.as_deref())
+                    .ok();
+                Ok(Box::new(start))
             })
             .await
         }

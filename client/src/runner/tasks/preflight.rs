@@ -18,7 +18,7 @@ use proto::model::{ExitReason, Task};
 use super::dirs::TaskDirs;
 use super::node_settings::NodeSettings;
 use super::perform::{Context, attempt_id, with_node};
-use super::{artifacts, container, prepare, templates};
+use super::{artifacts, container, prepare, template_env, templates};
 use crate::drivers::{AttemptId, Program, StartSpec};
 
 /// Prepares all tasks concurrently. `is_pulled` means that an earlier preparation has pulled the images.
@@ -81,11 +81,15 @@ async fn prepare_task(
 
 async fn resolve_start(context: &Context, spec: &Arc<Spec>, id: &AttemptId) -> Result<StartSpec, ExitReason> {
     artifacts::install(context, spec, id).await?;
-    templates::render_all(context, spec, id).await?;
+    let rendered = templates::render_for_start(context, spec, id).await?;
     let (spec, name) = (spec.clone(), id.task.clone());
     let alloc = AllocId(id.alloc);
     with_node(context, alloc, spec.job_key(), move |node_settings, root| {
-        prepare::resolve(alloc, &spec, &name, 0, node_settings, root).map_err(|error| error.reason())
+        let mut start =
+            prepare::resolve(alloc, &spec, &name, 0, node_settings, root).map_err(|error| error.reason())?;
+        template_env::add_to(&mut start, &spec.group.tasks[&name], &rendered.files)
+            .map_err(|error| error.reason())?;
+        Ok(start)
     })
     .await
 }
@@ -121,7 +125,8 @@ struct TaskPaths<'a> {
 
 impl<'a> TaskPaths<'a> {
     fn new(start: &'a StartSpec, task: &Task, dirs: &TaskDirs) -> Self {
-        let files = task.files.iter().map(|file| &file.to).chain(task.templates.iter().map(|file| &file.to));
+        let files =
+            task.files.iter().map(|file| &file.to).chain(task.templates.iter().flat_map(|file| &file.to));
         Self { start, created: files.map(|to| dirs.task.join(to)).chain(start.dirs.clone()).collect() }
     }
 

@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-/// The last rendering of one template. All methods block on the disk.
+/// The last rendering of one template, or the instances in a task's renderings. All methods block on the disk.
 #[derive(Clone, Debug)]
 pub struct LastRendering {
     dir: PathBuf,
@@ -17,10 +17,15 @@ pub struct LastRendering {
 }
 
 impl LastRendering {
-    /// `index` is the position of the template in its task.
     #[must_use]
-    pub fn new(dir: PathBuf, index: usize) -> Self {
-        Self { file: dir.join(index.to_string()), dir }
+    pub fn new(dir: PathBuf, name: &str) -> Self {
+        Self { file: dir.join(name), dir }
+    }
+
+    /// # Errors
+    /// If there is no copy or it cannot be read.
+    pub fn read(&self) -> io::Result<Vec<u8>> {
+        std::fs::read(&self.file)
     }
 
     /// Returns whether `content` is a change. Any content is a change if there is no copy.
@@ -28,7 +33,7 @@ impl LastRendering {
     /// # Errors
     /// If the copy exists but cannot be read.
     pub fn differs_from(&self, content: &[u8]) -> io::Result<bool> {
-        match std::fs::read(&self.file) {
+        match self.read() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
             last => Ok(last? != content),
         }

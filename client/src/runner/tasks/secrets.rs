@@ -103,7 +103,8 @@ impl<'a> TaskSecrets<'a> {
                 }
             }
         }
-        Ok(select_values(dir)?)
+        let encoding = self.task.templates.iter().filter(|it| it.source.contains("urlencode"));
+        Ok(select_values(dir, &encoding.flat_map(|it| template::secret_names(&it.source)).collect())?)
     }
 
     /// Returns the variables to add to the finished environment. Interpolation and templates must not see them,
@@ -186,11 +187,14 @@ impl<'a> TaskSecrets<'a> {
     }
 
     /// Writes the output of template `index`: to memory if the template reads a secret, and otherwise to the task
-    /// directory.
+    /// directory. A template with `env: true` has no file.
     ///
     /// # Errors
     /// If the file cannot be written.
     pub fn write_rendered(&self, index: usize, file: &TaskFile, user: Option<&UserIds>) -> io::Result<()> {
+        if self.is_env(index) {
+            return Ok(());
+        }
         if !self.is_in_template(index) {
             return write(&self.dirs.task, file.clone(), user);
         }
@@ -208,12 +212,36 @@ impl<'a> TaskSecrets<'a> {
     /// # Errors
     /// If it belongs in memory-backed storage, and the allocation has none.
     pub fn last_rendering(&self, index: usize) -> io::Result<LastRendering> {
-        let dir = if self.is_in_template(index) {
-            self.dir()?.join("renderings")
-        } else {
-            self.dirs.renderings.clone()
+        self.copy(&index.to_string(), self.is_in_template(index))
+    }
+
+    /// Returns the agent's copy of the instances in the last renderings. A service's name may come from a secret.
+    ///
+    /// # Errors
+    /// As for [`Self::last_rendering`].
+    pub fn last_services(&self) -> io::Result<LastRendering> {
+        self.copy("services", (0..self.task.templates.len()).any(|index| self.is_in_template(index)))
+    }
+
+    /// Returns the outputs that set the environment of the last start. Those of the other templates are empty.
+    ///
+    /// # Errors
+    /// If a copy cannot be read.
+    pub fn env_renderings(&self) -> Result<Vec<TaskFile>, SecretError> {
+        let output = |index| {
+            let content = if self.is_env(index) { self.last_rendering(index)?.read()? } else { Vec::new() };
+            Ok(TaskFile { to: String::new(), content: content.into(), mode: 0 })
         };
-        Ok(LastRendering::new(dir, index))
+        (0..self.task.templates.len()).map(output).collect()
+    }
+
+    fn copy(&self, name: &str, is_secret: bool) -> io::Result<LastRendering> {
+        let dir = if is_secret { self.dir()?.join("renderings") } else { self.dirs.renderings.clone() };
+        Ok(LastRendering::new(dir, name))
+    }
+
+    fn is_env(&self, index: usize) -> bool {
+        self.task.templates.get(index).is_some_and(|it| it.to.is_none())
     }
 
     fn is_in_template(&self, index: usize) -> bool {
@@ -221,7 +249,7 @@ impl<'a> TaskSecrets<'a> {
     }
 
     fn has_rendered(&self) -> bool {
-        (0..self.task.templates.len()).any(|index| self.is_in_template(index))
+        (0..self.task.templates.len()).any(|index| self.is_in_template(index) && !self.is_env(index))
     }
 
     fn dir(&self) -> io::Result<&Path> {
@@ -264,9 +292,15 @@ pub async fn wait_until_received(context: &Context, spec: &Spec, alloc: AllocId,
 /// Writes the latest values to the `values` file in a task's directory `dir`.
 ///
 /// A task may print a replaced value that another task or attempt has left in a file. The values of earlier starts
-/// are therefore added for redaction, newest first, under names that no secret can have and that sort last.
-fn select_values(dir: &Path) -> io::Result<()> {
+/// are therefore added for redaction, newest first, under names that no secret can have and that sort last. So is the URL
+/// encoding of the secrets that are named in `in_urls`.
+fn select_values(dir: &Path, in_urls: &BTreeSet<String>) -> io::Result<()> {
     let mut values = read_secrets(&dir.with_file_name(RECEIVED))?;
+    for name in in_urls {
+        let encoded =
+            values.secrets.get(name).map(|value| template::url_encode(&String::from_utf8_lossy(value)));
+        values.secrets.extend(encoded.map(|encoded| (format!("~url-{name}"), encoded.into())));
+    }
     let tasks = fs::read_dir(dir.join(".."))?.flatten();
     let files = tasks.filter_map(|task| read_secrets(&task.path().join(VALUES)).ok());
     let earlier: BTreeSet<(String, Bytes)> = files.flat_map(|file| file.secrets).collect();
@@ -307,7 +341,7 @@ mod tests {
             let received = v1::Assignment { secrets, ..Default::default() };
             fs::write(root.path().join(RECEIVED), received.encode_to_vec()).expect("write the values");
             fs::create_dir_all(root.path().join(task)).expect("create directory");
-            select_values(&root.path().join(task)).expect("select the values");
+            select_values(&root.path().join(task), &BTreeSet::new()).expect("select the values");
             let values = values_of(root.path(), task).secrets;
             assert_eq!(values["db"], value);
             Redactor::new(values.values())

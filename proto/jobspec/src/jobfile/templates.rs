@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::model::{OnChange, TaskFile, Template};
 
 use super::emit::YamlWriter;
-use super::keys::Shape::{Section, Text};
+use super::keys::Shape::{Bool, Section, Text};
 use super::keys::{Level, keys, keywords};
 use super::syntax::{Syntax, custom_sections, duration, string};
 use super::table::{Table, strings};
@@ -14,8 +14,9 @@ use crate::validate::RELOAD_HINT;
 use crate::yaml::{Node, Reader, Value};
 
 keys!(TEMPLATE_KEYS: Level::Template => Template {
-    to: string(paths::literal).required("the template has no `to`", "for example `to: web.conf`"),
+    to: string(paths::literal).optional(),
         "The destination, relative to the task directory, which is `/minijob/task` in a container";
+    env(manual): Bool, "Set environment variables from the `NAME=VALUE` lines of the output, instead of writing a file";
     content(manual): Text, "The template source, in Jinja syntax";
     from(manual): Text, "A file with the template source, relative to the job file; at most 256KiB";
     mode: files::mode(), "Permission bits in octal (default: 0644)";
@@ -31,7 +32,7 @@ keys!(ON_CHANGE_KEYS: Level::OnChange => () {
 });
 
 const DEFAULT: Template = Template {
-    to: String::new(),
+    to: None,
     source: String::new(),
     mode: TaskFile::DEFAULT_MODE,
     on_change: OnChange::Restart,
@@ -45,14 +46,28 @@ pub(super) fn templates() -> Syntax<Vec<Template>> {
         "write `templates: [{to: web.conf, from: web.conf.j2}]`",
         |reader, table| {
             let template = TEMPLATE_KEYS.decode(reader, table, DEFAULT);
+            check_destination(reader, table);
             Some(Template { source: source(reader, table).unwrap_or_default(), ..template })
         },
         |out, template| {
-            TEMPLATE_KEYS.print_keys(out, &["to", "mode"], template, &DEFAULT);
+            match template.to {
+                Some(_) => TEMPLATE_KEYS.print_keys(out, &["to", "mode"], template, &DEFAULT),
+                None => out.yaml("env", "true"),
+            }
             out.text("content", &variables::escape(&template.source));
             TEMPLATE_KEYS.print_keys(out, &["on_change", "debounce", "splay"], template, &DEFAULT);
         },
     )
+}
+
+/// Requires either `to` or `env: true`.
+fn check_destination(reader: &mut Reader<'_>, table: &Table<'_>) {
+    if !table.flag(reader, "env") {
+        table.require(reader, "to", "the template has no `to`", "for example `to: web.conf`, or `env: true`");
+    } else if table.get("to").is_some() {
+        let hint = "remove `to`, or add a second template for the file";
+        reader.error(table.key_at("to"), "a template with `env: true` writes no file", hint);
+    }
 }
 
 fn source(reader: &mut Reader<'_>, table: &Table<'_>) -> Option<String> {

@@ -42,7 +42,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task) {
     }
     // Archives in the task directory may overlap with each other, and other files replace their entries.
     let exclusive = task.artifacts.iter().filter(|it| is_file(it) || it.to.starts_with('/')).map(|it| &it.to);
-    let others = task.files.iter().map(|it| &it.to).chain(task.templates.iter().map(|it| &it.to));
+    let others = task.files.iter().map(|it| &it.to).chain(task.templates.iter().flat_map(|it| &it.to));
     let paths = exclusive.chain(others).map(String::as_str);
     let is_archive = |to: &str| task.artifacts.iter().any(|it| !is_file(it) && it.to == to);
     match rules::overlap(paths.clone()) {

@@ -14,7 +14,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, task: &Task) {
         report.add(at.key("sensitive_env"), format!("{} is not a variable of `env`", quote(name)));
     }
     let mut variables: BTreeSet<String> = task.env.keys().cloned().collect();
-    let files = task.files.iter().map(|file| &file.to).chain(task.templates.iter().map(|file| &file.to));
+    let files = task.files.iter().map(|file| &file.to).chain(task.templates.iter().flat_map(|file| &file.to));
     let files = files.chain(task.artifacts.iter().map(|artifact| &artifact.to));
     let mut paths: Vec<String> = files.chain(task.mounts.iter().map(|mount| &mount.to)).cloned().collect();
     report.list(at.key("secrets"), &task.secrets, SECRETS_PER_TASK, |report, at, secret| {

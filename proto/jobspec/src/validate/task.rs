@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::model::{
     CAPABILITIES, Confinement, Container, Group, Job, Mount, OnChange, Program, RLIMITS, Rlimit, Task,
+    TaskFile,
 };
 use proto::units::{show_cpu, show_size};
 
@@ -124,10 +125,21 @@ fn check_files(report: &mut Report, at: Path<'_>, task: &Task) {
         check_overlap(report, at.key("files"), files.clone());
     }
     report.list(at.key("templates"), &task.templates, TEMPLATES_PER_TASK, |report, at, template| {
-        report.path(at.key("to"), &template.to, rules::in_task_dir);
-        check_mode(report, at, template.mode);
+        if let Some(to) = &template.to {
+            report.path(at.key("to"), to, rules::in_task_dir);
+            check_mode(report, at, template.mode);
+        } else if template.mode != TaskFile::DEFAULT_MODE {
+            report
+                .add(at.key("mode"), "a template with `env: true` writes no file")
+                .hint("remove `mode`")
+                .at_key();
+        }
         let on_change = at.key("on_change");
         match &template.on_change {
+            OnChange::Reload(_) | OnChange::Signal(_) if template.to.is_none() => {
+                let hint = "with `env: true`, write `on_change: restart` or `on_change: none`";
+                report.add(on_change, "the environment of a running task cannot be changed").hint(hint);
+            }
             OnChange::Reload(words) => check_command(report, on_change, "reload", words, RELOAD_HINT),
             OnChange::Signal(signal) => {
                 report.integer(on_change.key("signal"), *signal, 1..=rules::SIGNAL_MAX.into())
@@ -136,7 +148,7 @@ fn check_files(report: &mut Report, at: Path<'_>, task: &Task) {
         }
     });
     if report.violations.len() == before && !task.templates.is_empty() {
-        let templates = task.templates.iter().map(|template| template.to.as_str());
+        let templates = task.templates.iter().filter_map(|template| template.to.as_deref());
         check_overlap(report, at.key("templates"), files.chain(templates));
     }
 }

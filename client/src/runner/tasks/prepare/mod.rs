@@ -10,7 +10,7 @@ use jobspec::interpolate::{self, render};
 use jobspec::template;
 use jobspec::validate::rules;
 use proto::ids::AllocId;
-use proto::model::{ExitReason, Mount, Program, Task, TaskFile};
+use proto::model::{ExitReason, Mount, Program, Task, TaskFile, Template};
 use proto::names::alloc_name;
 
 use super::container;
@@ -83,15 +83,21 @@ pub enum PrepareError {
     #[error(transparent)]
     Secret(#[from] SecretError),
     /// A template cannot be rendered.
-    #[error("template for `{to}`: {diagnostic}")]
+    #[error("template {name}: {diagnostic}")]
     Template {
-        /// The template's destination file.
-        to: String,
+        /// Identifies the template by its destination.
+        name: String,
         diagnostic: template::Diagnostic,
     },
 }
 
 impl PrepareError {
+    pub(super) fn template(template: &Template, diagnostic: template::Diagnostic) -> Self {
+        let name =
+            template.to.as_ref().map_or_else(|| "with `env: true`".to_owned(), |to| format!("for `{to}`"));
+        Self::Template { name, diagnostic }
+    }
+
     /// Returns the exit reason to report.
     #[must_use]
     pub fn reason(&self) -> ExitReason {
@@ -173,6 +179,7 @@ pub fn prepare(
     rendered: &[TaskFile],
 ) -> Result<StartSpec, PrepareError> {
     let mut start = resolve(alloc, spec, task_name, attempt, node_settings, alloc_root)?;
+    super::template_env::add_to(&mut start, &spec.group.tasks[task_name], rendered)?;
     dirs::restrict(alloc_root, spec)
         .map_err(|source| PrepareError::CreateDir { path: alloc_root.into(), source })?;
     // The executor does this check for a process.

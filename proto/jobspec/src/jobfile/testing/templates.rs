@@ -29,14 +29,20 @@ pub(super) fn templates() -> impl Strategy<Value = Vec<Template>> {
     let one = (source, 0u32..=0o777, on_change, times);
     vec(one, 0..3).prop_map(|list| {
         let template = |(number, (source, mode, on_change, (debounce, splay)))| Template {
-            to: format!("rendered/{number}.conf"),
+            to: Some(format!("rendered/{number}.conf")),
             source,
             mode,
             on_change,
             debounce,
             splay,
         };
-        list.into_iter().enumerate().map(template).collect()
+        let as_env = |file: Template| match file.on_change {
+            OnChange::Restart | OnChange::Nothing if file.mode < 0o400 => {
+                Template { to: None, mode: 0o644, ..file }
+            }
+            _ => file,
+        };
+        list.into_iter().enumerate().map(template).map(as_env).collect()
     })
 }
 

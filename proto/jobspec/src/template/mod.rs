@@ -4,6 +4,8 @@
 //! Rendering is pure. Unresolved lookups are returned to the caller, which resolves them and renders again.
 //! This terminates because results are only added. The parser and the renderer run only in the [`sandbox`].
 
+pub mod env;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,6 +13,7 @@ use minijinja::machinery::{Token, tokenize};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Kwargs, Serde};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, Value};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::names;
 use serde::{Deserialize, Serialize};
 
@@ -38,24 +41,65 @@ const FUNCTIONS: [&str; 3] = ["service", "key", "secret"];
 /// The entry of a [`TemplateContext`] that holds the values for `secret`. It is not a valid variable name.
 const SECRET_VALUES: &str = "secret values";
 
+/// All characters except the unreserved ones of RFC 3986.
+const URL_RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+
 /// Values for the [`VARIABLES`], by name.
 pub type TemplateContext = BTreeMap<&'static str, BTreeMap<String, String>>;
 /// The lookups resolved so far.
 pub type LookupResults = BTreeMap<Lookup, LookupResult>;
 
-/// A registry query made by a template.
+/// A template to render.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Input<'a> {
+    pub source: &'a str,
+    /// The values of the secrets that the template may read.
+    pub secrets: BTreeMap<String, String>,
+    /// Whether the output is for [`env::parse`].
+    pub is_env: bool,
+}
+
+/// The arguments of a call of `service`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ServiceQuery {
+    pub name: String,
+    /// `None` means the namespace of the caller.
+    pub namespace: Option<String>,
+    pub tag: Option<String>,
+    /// Whether an empty result is normal, so that it takes effect at once.
+    pub is_optional: bool,
+}
+
+/// A query made by a template.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Lookup {
-    /// The healthy instances of the named service.
-    Service(String),
+    /// The healthy instances of a service.
+    Service(ServiceQuery),
     /// The value of a key in the key-value store.
     Key(String),
+}
+
+impl Lookup {
+    /// Returns the number of bytes in the arguments.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Service(ServiceQuery { name, namespace, tag, .. }) => {
+                namespace.iter().chain(tag).chain([name]).map(String::len).sum()
+            }
+            Self::Key(path) => path.len(),
+        }
+    }
 }
 
 impl std::fmt::Display for Lookup {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Service(name) => write!(out, "service `{name}`"),
+            Self::Service(ServiceQuery { name, namespace, tag, .. }) => {
+                write!(out, "service `{name}`")?;
+                namespace.iter().try_for_each(|namespace| write!(out, " of namespace `{namespace}`"))?;
+                tag.iter().try_for_each(|tag| write!(out, " with tag `{tag}`"))
+            }
             Self::Key(path) => write!(out, "key `{path}`"),
         }
     }
@@ -75,9 +119,8 @@ pub enum LookupResult {
 pub struct Instance {
     pub address: String,
     pub port: u16,
-    /// The service ID in the registry.
+    /// The service ID in Consul, or the allocation ID without Consul.
     pub id: String,
-    /// The node name in the registry.
     pub node: String,
     pub tags: Vec<String>,
     pub meta: BTreeMap<String, String>,
@@ -131,13 +174,12 @@ pub fn check_all(sources: &[&str]) -> Vec<(usize, Diagnostic)> {
     }
 }
 
-/// Renders templates in one child process, with the lookup results that are available so far. Each source comes with the
-/// secrets that it may read. Blocks.
+/// Renders templates in one child process, with the lookup results that are available so far. Blocks.
 ///
 /// # Errors
 /// Returns the index and the error of a template that fails or exceeds a limit.
 pub fn render_all(
-    sources: &[(&str, BTreeMap<String, String>)],
+    sources: &[Input<'_>],
     context: &TemplateContext,
     results: &LookupResults,
 ) -> Result<Vec<Rendered>, (usize, Diagnostic)> {
@@ -149,11 +191,11 @@ pub fn render_all(
 /// The child's side of [`render_all`].
 pub(crate) fn render_item(
     (context, results): &(TemplateContext, Arc<LookupResults>),
-    (source, secrets): (&str, BTreeMap<String, String>),
+    Input { source, secrets, is_env }: Input<'_>,
 ) -> Result<Rendered, Diagnostic> {
     let mut context = context.clone();
     context.insert(SECRET_VALUES, secrets);
-    render(source, &context, results)
+    render(source, is_env, &context, results)
 }
 
 fn exceeded(Failure { index, message }: Failure) -> (usize, Diagnostic) {
@@ -259,6 +301,7 @@ fn secret_calls(source: &str) -> Vec<Result<String, Diagnostic>> {
 /// default.
 fn render(
     source: &str,
+    is_env: bool,
     context: &TemplateContext,
     results: &Arc<LookupResults>,
 ) -> Result<Rendered, Diagnostic> {
@@ -274,14 +317,15 @@ fn render(
     };
     let resolve_service = resolve.clone();
     environment.add_function("service", move |name: String, options: Kwargs| -> Result<Value, Error> {
-        let tag: Option<String> = options.get("tag")?;
+        let (namespace, tag) = (options.get("namespace")?, options.get("tag")?);
+        let is_optional = options.get::<Option<bool>>("optional")?.unwrap_or(false);
         options.assert_all_used()?;
-        let found = match resolve_service(Lookup::Service(name)) {
+        let found = match resolve_service(Lookup::Service(ServiceQuery { name, namespace, tag, is_optional }))
+        {
             Some(LookupResult::Service(found)) => found,
             _ => Vec::new(),
         };
-        let has_tag = |one: &Instance| tag.as_ref().is_none_or(|tag| one.tags.contains(tag));
-        Ok(found.into_iter().filter(has_tag).map(|one| Value::from(Serde(one))).collect())
+        Ok(found.into_iter().map(|one| Value::from(Serde(one))).collect())
     });
     environment.add_function("key", move |path: String, default: Option<String>| -> Result<String, Error> {
         match resolve(Lookup::Key(path.clone())) {
@@ -299,13 +343,22 @@ fn render(
         let message = "call `secret` directly, with one name in quotes";
         secrets.get(&name).cloned().ok_or_else(|| Error::new(ErrorKind::InvalidOperation, message))
     });
-    let rendered = environment.render_str(source, Serde(context));
+    let rendered = match is_env {
+        true => env::render(environment, source, context),
+        false => environment.render_str(source, Serde(context)),
+    };
     let lookups = std::mem::take(&mut *lookups.lock().unwrap_or_else(PoisonError::into_inner));
     // Ignore errors while lookups are unresolved, because the placeholder values may have caused them.
     match lookups.iter().all(|lookup| results.contains_key(lookup)) {
         true => Ok(Rendered { text: Some(rendered?), lookups }),
         false => Ok(Rendered { text: None, lookups }),
     }
+}
+
+/// The `urlencode` filter. Unlike the filter of Jinja, it also encodes `/`, which would end the password in a URL.
+#[must_use]
+pub fn url_encode(text: &str) -> String {
+    utf8_percent_encode(text, URL_RESERVED).to_string()
 }
 
 fn environment<'source>() -> Environment<'source> {
@@ -318,102 +371,10 @@ fn environment<'source>() -> Environment<'source> {
     if let Ok(syntax) = syntax.build() {
         environment.set_syntax(syntax);
     }
+    environment.add_filter("urlencode", url_encode);
     environment.set_fuel(Some(TEMPLATE_STEPS));
     environment
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const UPSTREAM: &str = "upstream web {\n  {% for one in service(\"web\") %}\n  server {{ one.address }}:{{ one.port }};\n  {% endfor %}\n}\n";
-
-    fn context() -> TemplateContext {
-        let node = BTreeMap::from([("name".to_owned(), "vm7".to_owned())]);
-        TemplateContext::from([("node", node), ("env", BTreeMap::new())])
-    }
-
-    fn lookup_results(results: impl IntoIterator<Item = (Lookup, LookupResult)>) -> Arc<LookupResults> {
-        Arc::new(results.into_iter().collect())
-    }
-
-    fn service(name: &str) -> Lookup {
-        Lookup::Service(name.to_owned())
-    }
-
-    fn instance(address: &str, tag: &str) -> Instance {
-        Instance { address: address.into(), port: 80, tags: vec![tag.into()], ..Instance::default() }
-    }
-
-    #[test]
-    fn renders_once_lookups_are_resolved() {
-        let first = render(UPSTREAM, &context(), &lookup_results([])).expect("valid");
-        assert_eq!(first, Rendered { text: None, lookups: [service("web")].into() });
-        let both = LookupResult::Service(vec![instance("10.0.0.1", "a"), instance("10.0.0.2", "b")]);
-        let then = render(UPSTREAM, &context(), &lookup_results([(service("web"), both)])).expect("valid");
-        let text = "upstream web {\n  server 10.0.0.1:80;\n  server 10.0.0.2:80;\n}\n";
-        assert_eq!(then.text.as_deref(), Some(text));
-    }
-
-    #[test]
-    fn services_are_chosen_by_tag_and_keys_have_defaults() {
-        let source = "{% for one in service('web', tag='b') %}{{ one.address }}{% endfor %} {{ key('x', 'red') }} {{ node.name }}";
-        let both = LookupResult::Service(vec![instance("10.0.0.1", "a"), instance("10.0.0.2", "b")]);
-        let results =
-            lookup_results([(service("web"), both), (Lookup::Key("x".into()), LookupResult::Key(None))]);
-        let rendered = render(source, &context(), &results).expect("valid");
-        assert_eq!(rendered.text.as_deref(), Some("10.0.0.2 red vm7"));
-    }
-
-    #[test]
-    fn missing_key_and_missing_variable_are_errors() {
-        let results = lookup_results([(Lookup::Key("a/b".into()), LookupResult::Key(None))]);
-        let error = render("\n{{ key('a/b') }}", &context(), &results).expect_err("there is no key");
-        assert_eq!(
-            error.to_string(),
-            "line 2: key `a/b` not found; set a default with `key(\"a/b\", \"TEXT\")`"
-        );
-        render("{{ env.NOTHING }}", &context(), &lookup_results([])).expect_err("there is no such variable");
-    }
-
-    #[test]
-    fn check_finds_errors_without_rendering() {
-        check(UPSTREAM).expect("valid");
-        check("{% set x = node.name %}{{ x }}{{ range(3) }}").expect("valid");
-        let error = check("a\n{% for one in service('web') %}").expect_err("unclosed block");
-        assert!(error.line.is_some(), "{error}");
-        let error = check("a\n{{ nodes.name }}").expect_err("there is no such name");
-        assert!(
-            error.to_string().starts_with("line 2: unknown variable `nodes`; available: job, "),
-            "{error}"
-        );
-    }
-
-    /// A test thread has the same 2 MiB of stack as a server's worker thread.
-    #[test]
-    fn long_chains_are_refused_before_they_overflow_the_stack() {
-        let chains = |n: usize| {
-            [
-                format!("{{{{ 1{} }}}}", "+1".repeat(n)),
-                format!("{{{{ {}1 }}}}", "-".repeat(n)),
-                format!("{{{{ {}1 }}}}", "not ".repeat(n)),
-                format!("{{{{ ''{} }}}}", "~'}}'".repeat(n)),
-                format!("{{{{ node{} }}}}", ".a".repeat(n / 2)),
-                format!("{{% if 1 %}}{}{{% endif %}}", "{% elif 1 %}".repeat(n)),
-            ]
-        };
-        for source in chains(MAX_CHAIN - 4) {
-            check(&source).expect("it is within the limit");
-        }
-        for source in chains(80_000) {
-            let error = check(&source).expect_err("it is too long");
-            assert!(error.line == Some(1) && error.message.contains("more than 250"), "{error}");
-        }
-    }
-
-    #[test]
-    fn long_running_template_is_aborted() {
-        let source = "{% for a in range(9999) %}{% for b in range(9999) %}{{ b }}{% endfor %}{% endfor %}";
-        render(source, &context(), &lookup_results([])).expect_err("it takes too long");
-    }
-}
+mod tests;
