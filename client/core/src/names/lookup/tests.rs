@@ -34,8 +34,13 @@ fn group(service: &str, ports: &[u16]) -> GroupEntry {
 fn catalog() -> Catalog {
     let mut catalog = Catalog::default();
     for id in 0..2 {
-        let node =
-            NodeEntry { name: "n".into(), address: "[fd00::1]".into(), tunnel_port: None, is_up: id == 0 };
+        let node = NodeEntry {
+            name: "n".into(),
+            address: "[fd00::1]".into(),
+            tunnel_port: None,
+            is_up: id == 0,
+            key: None,
+        };
         catalog.apply(Change::Node(NodeId(id), Some(node)));
     }
     for (key, entry) in [
