@@ -12,6 +12,7 @@ mod job;
 mod limits;
 mod machine;
 mod minijob;
+mod names;
 mod network;
 mod oom;
 mod restarts;
