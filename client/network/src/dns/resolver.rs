@@ -136,3 +136,84 @@ fn read_configuration() -> ResolvConf {
     let (host, of_docker) = (ResolvConf::of_host(), docker_servers());
     if of_docker.is_empty() { host } else { ResolvConf { servers: of_docker, ..host } }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, SocketAddrV4};
+
+    use client_core::names::Source;
+    use client_core::names::resolve::NAME_SERVER;
+    use hickory_proto::op::Message;
+    use hickory_proto::rr::RecordType;
+    use proto::catalog::{Change, GroupEntry, GroupKey};
+    use proto::ids::{AllocId, JobKey, NodeId};
+
+    use super::*;
+    use crate::dns::message::tests::query;
+
+    const CONTAINER: Ipv4Addr = Ipv4Addr::new(172, 17, 0, 2);
+    const FLOW: Flow =
+        Flow { origin: Origin::Container(CONTAINER), destination: SocketAddrV4::new(NAME_SERVER, DNS_PORT) };
+
+    fn group() -> GroupKey {
+        GroupKey { job: JobKey::new("prod", "db"), group: "db".into() }
+    }
+
+    fn resolver() -> Resolver {
+        let tables = Tables::new(NodeId(1));
+        let entry = GroupEntry { address: Some(Ipv4Addr::new(198, 18, 0, 1)), ..GroupEntry::default() };
+        tables.change_catalog(vec![Change::Group(group(), Some(entry))]);
+        Resolver::new(Arc::new(tables))
+    }
+
+    fn start_container(resolver: &Resolver, id: u64, name_servers: &[&str]) {
+        let alloc = LocalAlloc {
+            group: group(),
+            slot: 0,
+            is_ready: false,
+            access: Default::default(),
+            ports: Default::default(),
+            containers: Vec::new(),
+            sources: [Source::Address(CONTAINER)].into(),
+            name_servers: name_servers.iter().map(|server| server.parse().unwrap()).collect(),
+        };
+        resolver.tables.allocs.send_modify(|allocs| drop(allocs.insert(AllocId(id), alloc)));
+    }
+
+    async fn ask(resolver: &Resolver, name: &str, kind: RecordType) -> ResponseCode {
+        let response = resolver.respond(Protocol::Udp, FLOW, &query(name, kind)).await.unwrap();
+        Message::from_vec(&response).unwrap().metadata.response_code
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn bare_name_waits_for_exactly_one_caller() {
+        let resolver = resolver();
+        assert_eq!(ask(&resolver, "db.", RecordType::A).await, ResponseCode::ServFail);
+        assert_eq!(ask(&resolver, "db.prod.internal.", RecordType::A).await, ResponseCode::NoError);
+        let start = async {
+            tokio::time::sleep(START_TIMEOUT / 2).await;
+            start_container(&resolver, 1, &[]);
+        };
+        assert_eq!(tokio::join!(ask(&resolver, "db.", RecordType::A), start).0, ResponseCode::NoError);
+        start_container(&resolver, 2, &[]);
+        assert_eq!(ask(&resolver, "db.", RecordType::A).await, ResponseCode::ServFail);
+    }
+
+    #[tokio::test]
+    async fn container_gets_neither_zone_transfers_nor_loopback_servers() {
+        let resolver = resolver();
+        start_container(&resolver, 1, &["127.0.0.1", "::ffff:127.0.0.1", "0.0.0.0", "192.0.2.1"]);
+        assert_eq!(resolver.upstreams(FLOW), ["192.0.2.1:53".parse().unwrap()]);
+        assert_eq!(ask(&resolver, "corp.example.", RecordType::AXFR).await, ResponseCode::Refused);
+    }
+
+    #[test]
+    fn unknown_callers_cannot_take_the_share_of_a_job() {
+        let resolver = resolver();
+        let forged = |number: u32| Flow { origin: Origin::Container(number.into()), ..FLOW };
+        let held: Vec<Permit> = (0..1000).filter_map(|number| resolver.admit(forged(number))).collect();
+        assert_eq!(held.len(), MAX_REQUESTS / 2);
+        start_container(&resolver, 1, &[]);
+        assert!(resolver.admit(FLOW).is_some());
+    }
+}
