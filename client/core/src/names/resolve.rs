@@ -24,7 +24,7 @@ pub enum Resolution {
 /// Resolves a name, given as its labels in any case.
 ///
 /// `search_domain` is the domain that the caller's resolver appends before it tries a name by itself. Such a query
-/// cannot be told from one for a real host in that domain, and the service wins. Later search domains need no such
+/// is the same as one for a real host in that domain, and the service wins. Later search domains need no such
 /// rule, because a resolver stops at the first answer.
 #[must_use]
 pub fn resolve(

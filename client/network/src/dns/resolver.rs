@@ -97,7 +97,7 @@ impl Resolver {
                 _ = allocs.changed() => {}
                 _ = catalog.changed() => {}
                 () = tokio::time::sleep_until(deadline) => {
-                    // A stranger's `www.SEARCH-DOMAIN` is more likely a real host than a service.
+                    // For an unknown caller, `www.SEARCH-DOMAIN` is more likely a real host than a service.
                     let is_bare = request.labels().len() == 1;
                     return if is_bare { resolution } else { Resolution::Foreign };
                 }
