@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn bare_name_waits_for_exactly_one_caller() {
+    async fn bare_name_waits_until_the_address_belongs_to_one_job() {
         let resolver = resolver();
         assert_eq!(ask(&resolver, "db.", RecordType::A).await, ResponseCode::ServFail);
         assert_eq!(ask(&resolver, "db.prod.internal.", RecordType::A).await, ResponseCode::NoError);
@@ -195,7 +195,10 @@ mod tests {
             start_container(&resolver, 1, &[]);
         };
         assert_eq!(tokio::join!(ask(&resolver, "db.", RecordType::A), start).0, ResponseCode::NoError);
-        start_container(&resolver, 2, &[]);
+        resolver.tables.allocs.send_modify(|allocs| {
+            let group = GroupKey { job: JobKey::new("test", "db"), ..group() };
+            allocs.insert(AllocId(2), LocalAlloc { group, ..allocs[&AllocId(1)].clone() });
+        });
         assert_eq!(ask(&resolver, "db.", RecordType::A).await, ResponseCode::ServFail);
     }
 
