@@ -147,7 +147,7 @@ pub async fn render_for_start(
 /// Renders a task's templates, waiting for the data that they need.
 ///
 /// A service without instances gets those of the task's last rendering, unless it is `expired`. If it has none of those
-/// either, the rendering waits up to `patience` for one.
+/// either, the rendering waits up to `instance_timeout` for one.
 ///
 /// # Errors
 /// Returns the reason for which a start would fail.
@@ -156,9 +156,9 @@ pub async fn render_all(
     spec: &Arc<Spec>,
     id: &AttemptId,
     expired: &BTreeSet<Lookup>,
-    patience: Duration,
+    instance_timeout: Duration,
 ) -> Result<RenderedFiles, RenderError> {
-    let (mut until, instances_due) = (Instant::now() + TEMPLATE_TIMEOUT, Instant::now() + patience);
+    let (mut until, instances_due) = (Instant::now() + TEMPLATE_TIMEOUT, Instant::now() + instance_timeout);
     let mut result = RenderedFiles::default();
     if spec.group.tasks.get(&id.task).is_none_or(|task| task.templates.is_empty()) {
         return Ok(result);
