@@ -56,7 +56,7 @@ struct Process {
     agents: watch::Sender<u32>,
     /// Canceled by [`Request::Synced`].
     synced: CancellationToken,
-    /// Canceled when the process has told its predecessors to retire, and so owns the firewall rules.
+    /// Canceled when the process has retired its predecessors, and so owns the firewall rules.
     in_charge: CancellationToken,
     retired: CancellationToken,
     quit: CancellationToken,
@@ -100,9 +100,10 @@ async fn run(settings: Settings) -> io::Result<()> {
     let listener = UnixListener::bind(&name)?;
     let path = control::directory(&settings.data_dir).join(&name);
     let process = Arc::new(Process::new(settings, sockets.try_clone()?));
+    // The agent can attach until the very end, so that it can wait for the exit.
+    tokio::spawn(process.clone().accept(listener));
     report_start(&Started::Listening).await?;
     let outcome = tokio::select! {
-        Err(error) = process.accept(listener) => Err(error),
         outcome = process.serve(sockets, predecessors) => outcome,
         reason = process.wait_until_unneeded(path) => {
             tracing::info!("exiting, because {reason}");
@@ -171,7 +172,7 @@ impl Process {
         }
     }
 
-    async fn accept(self: &Arc<Self>, listener: UnixListener) -> io::Result<Infallible> {
+    async fn accept(self: Arc<Self>, listener: UnixListener) -> Infallible {
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => drop(tokio::spawn(self.clone().serve_connection(stream))),
