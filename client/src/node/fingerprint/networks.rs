@@ -8,6 +8,8 @@ use procfs::net::RouteEntry;
 
 /// The maximum number of routes in the node's attribute.
 const ROUTES_MAX: usize = 32;
+/// The network process creates this interface on a host without a default route, and routes the service range to it.
+const NAMES_INTERFACE: &str = "minijob0";
 
 /// Resolves `text` to an address. A literal address is returned as is. An interface name (`eth0`) or network
 /// (`10.0.0.0/8`) selects the host's first matching address.
@@ -37,9 +39,10 @@ pub fn is_local(address: IpAddr) -> bool {
     local_addresses().iter().any(|(_, local)| *local == address)
 }
 
-/// Lists the largest routed networks, separated by commas. It omits loopback routes, and those that act as a default route.
+/// Lists the largest routed networks, separated by commas. It omits the routes of loopback and of service
+/// names, and those that act as a default route.
 pub(super) fn routes(table: &[RouteEntry]) -> String {
-    let external = table.iter().filter(|route| route.iface != "lo");
+    let external = table.iter().filter(|route| route.iface != "lo" && route.iface != NAMES_INTERFACE);
     let networks: BTreeSet<_> = external.map(|it| (it.mask.to_bits().count_ones(), it.destination)).collect();
     let specific = networks.into_iter().filter(|(bits, _)| *bits >= 8).take(ROUTES_MAX);
     specific.map(|(bits, network)| format!("{network}/{bits}")).collect::<Vec<_>>().join(",")
@@ -51,8 +54,7 @@ fn local_addresses() -> Vec<(String, IpAddr)> {
     let mut local: Vec<(String, IpAddr)> = getifaddrs()
         .into_iter()
         .flatten()
-        // The network process creates this interface on a host without a default route.
-        .filter(|interface| interface.interface_name != "minijob0")
+        .filter(|interface| interface.interface_name != NAMES_INTERFACE)
         .filter_map(|interface| {
             let address = interface.address?;
             let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
@@ -95,12 +97,13 @@ mod tests {
 
     #[test]
     #[cfg(target_endian = "little")]
-    fn routes_omit_default_and_loopback_routes() {
+    fn routes_omit_default_loopback_and_own_routes() {
         let table = "header\n\
             eth0 00000000 0101A8C0 0003 0 0 0 00000000 0 0 0\n\
             eth0 0001A8C0 00000000 0001 0 0 0 00FFFFFF 0 0 0\n\
             tun0 00000080 00000000 0001 0 0 0 00000080 0 0 0\n\
             lo 000012C6 00000000 0001 0 0 0 0000FFFF 0 0 0\n\
+            minijob0 000012C6 00000000 0001 0 0 0 0000FFFF 0 0 0\n\
             docker0 000011AC 00000000 0001 0 0 0 0000FFFF 0 0 0\n";
         let table: procfs::net::RouteEntries =
             procfs::FromRead::from_read(table.as_bytes()).expect("a table");
