@@ -53,8 +53,8 @@ pub struct GroupEntry {
     pub address: Option<Ipv4Addr>,
     /// The virtual address of each slot, by index, including the slots that a scale-down has removed. A system group has none.
     pub slots: Vec<Ipv4Addr>,
-    /// The names under which Docker resolves the group's containers. For callers of the same job, these names never
-    /// refer to another job.
+    /// The names under which Docker resolves the group's containers. For the other groups of the job, they are aliases
+    /// of this group, and never refer to another job.
     pub container_names: BTreeSet<String>,
     /// The registered names of the group's `services`. Only templates read them.
     pub service_names: BTreeSet<String>,

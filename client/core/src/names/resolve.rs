@@ -55,7 +55,8 @@ fn resolve_exactly(catalog: &Catalog, caller: Option<&GroupKey>, labels: &[&str]
 }
 
 fn resolve_bare(catalog: &Catalog, caller: Option<&GroupKey>, name: &str) -> Resolution {
-    let Some(GroupKey { job, .. }) = caller.filter(|caller| catalog.groups().contains_key(caller)) else {
+    let Some(caller @ GroupKey { job, .. }) = caller.filter(|caller| catalog.groups().contains_key(caller))
+    else {
         return Resolution::NeedsCaller;
     };
     if let Some(address) = find_group(catalog, job, name) {
@@ -63,8 +64,13 @@ fn resolve_bare(catalog: &Catalog, caller: Option<&GroupKey>, name: &str) -> Res
     }
     let from_first = catalog.groups().range(GroupKey { job: job.clone(), group: String::new() }..);
     let own_groups = from_first.take_while(|(key, _)| key.job == *job);
-    if own_groups.flat_map(|(_, entry)| &entry.container_names).any(|own| own.eq_ignore_ascii_case(name)) {
-        return Resolution::NoSuchName;
+    let mut owners = own_groups
+        .filter(|(_, entry)| entry.container_names.iter().any(|own| own.eq_ignore_ascii_case(name)));
+    if let Some((owner, entry)) = owners.next() {
+        // Docker forwards an alias, such as the Compose name `my_db`, if its container is on another node. The name of
+        // a container in the caller's own group means that allocation's container, and not any copy.
+        let address = entry.address.filter(|_| owner != caller && owners.next().is_none());
+        return address.map_or(Resolution::NoSuchName, Resolution::Address);
     }
     find_job(catalog, &job.namespace, name).flatten().map_or(Resolution::Foreign, Resolution::Address)
 }
@@ -111,8 +117,8 @@ mod tests {
     fn ask(caller: &str, name: &str, search_domain: Option<&str>) -> Resolution {
         let mut catalog = Catalog::default();
         for (path, address, slots, containers) in [
-            ("prod/shop/web", Some(1), &[][..], &["Cache"][..]),
-            ("prod/shop/db", Some(2), &[20, 21], &[]),
+            ("prod/shop/web", Some(1), &[][..], &["Cache", "proxy"][..]),
+            ("prod/shop/db", Some(2), &[20, 21], &["my_db", "proxy"]),
             ("prod/shop/migrate", None, &[], &[]),
             ("prod/db/db", Some(3), &[30, 31, 32], &[]),
             ("prod/db-1/db-1", Some(4), &[], &[]),
@@ -161,7 +167,11 @@ mod tests {
         for (caller, name, expected) in [
             ("prod/shop/web", "db", at(2)),
             ("prod/shop/migrate", "db-1", at(21)),
-            ("prod/shop/db", "cache", NoSuchName),
+            ("prod/shop/web", "cache", NoSuchName),
+            ("prod/shop/db", "cache", at(1)),
+            ("prod/shop/web", "My_DB", at(2)),
+            ("prod/shop/migrate", "proxy", NoSuchName),
+            ("prod/backup/backup", "my_db", Foreign),
             ("prod/shop/web", "migrate", NoSuchName),
             ("prod/shop/web", "db-2", at(32)),
             ("prod/backup/backup", "db", at(3)),
