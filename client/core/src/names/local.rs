@@ -142,8 +142,7 @@ fn local_port(
         let containers = candidates().flat_map(|(_, attempt)| attempt.addresses());
         unique(containers.map(|address| SocketAddr::new(address, number)))
     };
-    let is_published = port.address.is_none_or(|address| !address.is_loopback());
-    Some((number, LocalPort { addresses, is_published }))
+    Some((number, LocalPort { addresses, is_published: spec.group.is_published(name) }))
 }
 
 fn unique<T: Copy + Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
@@ -193,6 +192,17 @@ mod tests {
         assert_eq!(describe(Some(Network::Bridge), &[attempt(1, "172.17.0.2")]), ["172.17.0.2:80"]);
         let isolated = Attempt { sources: Vec::new(), ..attempt(1, "") };
         assert_eq!(describe(Some(Network::None), &[isolated]), [""; 0]);
+    }
+
+    #[test]
+    fn only_docker_publishes_a_port() {
+        let is_published =
+            |spec| Description::new(&spec, BTreeMap::new(), None).alloc.ports[&80].is_published;
+        let mut container = with_port(&["web"], Some(Network::Bridge));
+        assert!(is_published(container.clone()));
+        container.group.ports.values_mut().for_each(|port| port.address = Some(Ipv4Addr::LOCALHOST.into()));
+        assert!(!is_published(container));
+        assert!(!is_published(with_port(&["web"], None)), "`private` would have no effect on a process");
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub struct LocalAlloc {
 pub struct LocalPort {
     /// The addresses at which the task may listen, in the order in which to try them.
     pub addresses: Vec<SocketAddr>,
-    /// Whether the port is published on an address other than loopback.
+    /// Whether Docker publishes the port on an address other than loopback.
     pub is_published: bool,
 }
 
