@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use pki::tls::{PeerId, PeerTls};
-use proto::catalog::NodeEntry;
+use proto::catalog::{NodeEntry, UNREACHABLE_PREFIX};
 use proto::ids::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{PROBLEM_PREFIX, Peers};
+use super::Peers;
 use crate::tunnel::{self, Announcement, Request, SETUP_TIMEOUT, Socket as _, Stream, within};
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -109,7 +109,7 @@ impl Link {
             "cannot reach the services on node `{name}` at {address}: {error}; open TCP port {port} on `{name}` \
              for the other nodes"
         );
-        Some((format!("{PROBLEM_PREFIX}{name}"), message))
+        Some((format!("{UNREACHABLE_PREFIX}{name}"), message))
     }
 }
 

@@ -19,8 +19,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::tables::Tables;
 
-/// The start of the name of each problem about an unreachable node. The node's name follows.
-pub const PROBLEM_PREFIX: &str = "names.unreachable.";
 /// An address stays live for this long after it has lost its last candidate. A connection that arrives between the end
 /// of one copy and the start of another then waits instead of being refused.
 const REMOVAL_DELAY: Duration = Duration::from_millis(250);
