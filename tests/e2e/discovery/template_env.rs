@@ -50,7 +50,7 @@ fn expect_variables_and_no_leak(cluster: &Cluster, program: &str) {
     });
     let found = Command::new("grep").args(["-rl", "canary%2F"]).arg(cluster.agent_dir(0)).output();
     assert_eq!(String::from_utf8_lossy(&found.expect("run grep").stdout), "");
-    assert!(!cluster.logs().contains("INJECTED"));
+    assert!(!cluster.logs().contains("canary"));
 }
 
 #[test]

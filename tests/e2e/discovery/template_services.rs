@@ -53,8 +53,10 @@ fn expect_namespaces_to_be_separate(cluster: &Cluster) -> String {
         ("group", "'web'", "`web` is a group and not a service; connect to `web.staging.internal`"),
     ] {
         cluster.submit(&client("staging", name, &[call]).to_string());
-        cluster
-            .wait_job(&format!("staging/{name}"), expected, |status| status.to_string().contains(expected));
+        until(DEFAULT_TIMEOUT, expected, || match cluster.status(&format!("staging/{name}"))?.to_string() {
+            status if status.contains(expected) => Ok(()),
+            status => Err(status),
+        });
     }
     output
 }
