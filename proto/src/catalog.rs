@@ -56,6 +56,8 @@ pub struct GroupEntry {
     /// The names under which Docker resolves the group's containers. For the other groups of the job, they are aliases
     /// of this group, and never refer to another job.
     pub container_names: BTreeSet<String>,
+    /// The named Docker networks of a private group. See [`Catalog::separates`].
+    pub networks: BTreeSet<String>,
     /// The registered names of the group's `services`. Only templates read them.
     pub service_names: BTreeSet<String>,
     /// The group's `allow_from`, for templates. For a connection, the destination node decides.
@@ -170,6 +172,16 @@ impl Catalog {
     #[must_use]
     pub fn target(&self, address: Ipv4Addr) -> Option<&Target> {
         self.targets.get(&address)
+    }
+
+    /// Returns whether two private groups of one job have named networks, but none in common. As under Compose, they can
+    /// neither resolve nor reach each other.
+    #[must_use]
+    pub fn separates(&self, caller: &GroupKey, address: Ipv4Addr) -> bool {
+        let networks = |key| self.groups.get(key).map(|entry| &entry.networks).filter(|it| !it.is_empty());
+        let target = self.target(address).filter(|target| target.group.job == caller.job);
+        let both = target.and_then(|target| networks(&target.group).zip(networks(caller)));
+        both.is_some_and(|(one, other)| one.is_disjoint(other))
     }
 
     pub fn apply(&mut self, change: Change) {

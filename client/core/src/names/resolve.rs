@@ -13,7 +13,7 @@ pub const BARE_FIRST_NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 54);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolution {
     Address(Ipv4Addr),
-    /// The name belongs to the caller's job, but has no virtual address.
+    /// The name belongs to the caller's job, but has no virtual address or is on another Docker network.
     NoSuchName,
     /// The host's name servers resolve the name.
     Foreign,
@@ -38,9 +38,15 @@ pub fn resolve(
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
     let as_written = resolve_exactly(catalog, caller, &labels);
     let suffix: Option<Vec<&str>> = search_domain.map(|domain| domain.split('.').collect());
-    match suffix.and_then(|suffix| labels.strip_suffix(suffix.as_slice())) {
+    let found = match suffix.and_then(|suffix| labels.strip_suffix(suffix.as_slice())) {
         Some(short) if as_written == Resolution::Foreign => resolve_exactly(catalog, caller, short),
         _ => as_written,
+    };
+    match (found, caller) {
+        (Resolution::Address(address), Some(caller)) if catalog.separates(caller, address) => {
+            Resolution::NoSuchName
+        }
+        _ => found,
     }
 }
 
@@ -188,6 +194,20 @@ mod tests {
             assert_eq!(ask(caller, &extended, Some("corp.example")), expected, "{extended} for {caller}");
             assert_eq!(ask(caller, &extended, Some("example")), Foreign, "{extended} for {caller}");
         }
+    }
+
+    #[test]
+    fn private_groups_without_a_common_network_are_hidden_from_each_other() {
+        let mut catalog = Catalog::default();
+        let groups = [("web", &["front"][..]), ("api", &["front", "back"]), ("db", &["back"]), ("open", &[])];
+        for (last, (group, networks)) in (1..).zip(groups) {
+            let networks = networks.iter().map(|name| (*name).to_owned()).collect();
+            let entry = GroupEntry { address: Some(vip(last)), networks, ..GroupEntry::default() };
+            catalog.apply(Change::Group(key(&format!("prod/shop/{group}")), Some(entry)));
+        }
+        let web = key("prod/shop/web");
+        let found = groups.map(|(group, _)| resolve(&catalog, Some(&web), &[group.as_bytes()], None));
+        assert_eq!(found, [at(1), at(2), NoSuchName, at(4)]);
     }
 
     #[test]

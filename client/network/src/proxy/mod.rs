@@ -145,9 +145,13 @@ impl Proxy {
             io::Error::other(format!("{from} connected to the proxy's port instead of a service"))
         })?;
         let alloc = callers::identify(&self.0.tables, client).await;
-        let job = alloc.and_then(|alloc| Some(self.0.tables.allocs.borrow().get(&alloc)?.group.job.clone()));
-        let job = job.ok_or_else(|| io::Error::other(format!("{from} does not belong to a task")))?;
-        Ok((job, destination))
+        let group = alloc.and_then(|alloc| Some(self.0.tables.allocs.borrow().get(&alloc)?.group.clone()));
+        let group = group.ok_or_else(|| io::Error::other(format!("{from} does not belong to a task")))?;
+        if self.0.tables.catalog.borrow().separates(&group, *destination.ip()) {
+            let name = group.host_name(None);
+            return Err(io::Error::other(format!("{name} has no network in common with {destination}")));
+        }
+        Ok((group.job, destination))
     }
 
     /// Connects `client` to a copy, and resets it if that fails.

@@ -28,10 +28,16 @@ pub(super) fn group_entry(state: &State, key: &GroupKey) -> Option<GroupEntry> {
         address: addresses.map(|(address, _)| address),
         slots: addresses.map(|(_, slots)| slots.to_vec()).unwrap_or_default(),
         container_names: spec.map(|spec| container_names(spec)).unwrap_or_default(),
+        networks: spec.map(|spec| private_networks(spec)).unwrap_or_default(),
         service_names: spec.into_iter().flat_map(|spec| spec.service_names(&key.job, &key.group)).collect(),
         allow_from: spec.map(|spec| spec.access.allow_from.clone()).unwrap_or_default(),
         ..GroupEntry::default()
     })
+}
+
+fn private_networks(group: &Group) -> BTreeSet<String> {
+    let joined = group.networks.iter().filter(|(name, _)| group.access.private && group.joins(name));
+    joined.map(|(_, network)| network.name.clone()).collect()
 }
 
 fn container_names(group: &Group) -> BTreeSet<String> {
