@@ -18,7 +18,7 @@ const LEASE_SECONDS: u32 = 6;
 const DNS: &str = "meta l4proto { tcp, udp } th dport 53";
 /// A UDP socket that gets the port of a recent one inherits its tracked connection, with or without a redirect. A
 /// separate zone keeps the redirected queries apart from all others.
-const SET_ZONE: &str = "ct original zone set 4653";
+const ZONE: u16 = 4653;
 
 /// The local ports to which connections are redirected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,13 +46,15 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
     let mut add = |chain: &str, rule: String| rules.push(format!("add rule inet {TABLE} {chain} {rule}\n"));
 
     let to_name_server = format!("ip daddr {} {DNS} {container}", set([NAME_SERVER, BARE_FIRST_NAME_SERVER]));
-    add("prerouting_zone", format!("udp dport 53 {to_name_server} {LEASED} {SET_ZONE}"));
+    add("prerouting_zone", format!("udp dport 53 {to_name_server} {LEASED} ct original zone set {ZONE}"));
     add("prerouting_nat", format!("{to_name_server} {LEASED} redirect to :{dns}"));
     add("prerouting_nat", format!("{to_name_server} dnat ip to {}", host.fallback_server));
     if !v4.is_empty() {
-        add("output_zone", format!("ip daddr {} udp dport 53 {task} {SET_ZONE}", set(&v4)));
+        add("output_zone", format!("ip daddr {} udp dport 53 {task} ct original zone set {ZONE}", set(&v4)));
         add("output_nat", format!("ip daddr {} {DNS} {task} redirect to :{dns}", set(&v4)));
     }
+    // While the process restarts, its port is closed. A resolver gives up after an ICMP error, but retries after a timeout.
+    add("output_filter", format!("icmp type destination-unreachable ct original zone {ZONE} drop"));
     if !v4.is_empty() && !v6.is_empty() {
         // The resolver continues with an IPv4 server.
         add("output_filter", format!("ip6 daddr {} {DNS} {task} goto refuse", set(&v6)));
