@@ -42,7 +42,8 @@ impl Net {
         let dir = std::env::temp_dir().join(&name);
         std::fs::create_dir_all(&dir).expect("a directory");
         let switch = Netns::create(&format!("{name}-switch"));
-        switch.ip("link add bridge type bridge forward_delay 0");
+        // By default, a bridge takes the address of one of its ports, and changes it when that host is disconnected.
+        switch.ip("link add bridge address 02:00:00:00:01:00 type bridge forward_delay 0");
         switch.ip(&format!("addr add {}/24 dev bridge", address(0)));
         switch.ip("link set bridge up");
         Self { name, switch, dir }
