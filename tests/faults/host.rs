@@ -148,7 +148,13 @@ impl Host {
                 daemon.as_ref().map(|daemon| format!("== {prefix}{}\n{}\n", self.number, daemon.logs()));
             logs.unwrap_or_default()
         };
-        format!("{}{}{}", self.past_logs, section("s", &self.server), section("n", &self.agent))
+        let (server, agent) = (section("s", &self.server), section("n", &self.agent));
+        format!("{}{server}{agent}== network process\n{}\n", self.past_logs, self.network_log())
+    }
+
+    /// Returns the log of this host's network processes.
+    pub fn network_log(&self) -> String {
+        std::fs::read_to_string(self.dir.join("agent/network/log")).unwrap_or_default()
     }
 
     /// Returns the subset of `pids` that is running on this host.

@@ -5,6 +5,7 @@
 mod chaos;
 mod clients;
 mod measure;
+mod names;
 mod scenarios;
 mod slots;
 mod writer;

@@ -1,0 +1,82 @@
+//! Unmodified PostgreSQL and Redis, and their clients.
+
+use std::path::Path;
+
+use faults::cluster::Cluster;
+use faults::services::jobs::{Driver, FIRST_ON_N1, SMALL};
+use faults::services::{IMAGE, copy_with_libraries};
+use serde_json::json;
+
+use super::deploy_with_caller;
+
+const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
+const DATABASES_IMAGE: &str = "names/databases:1";
+
+/// Creates a database in a directory that all hosts share, and returns a job that does not declare its port.
+fn postgres(cluster: &Cluster, data: &Path) -> String {
+    let data = data.display();
+    cluster.net.admin_netns().sh(&format!(
+        "install -d -o nobody {data}; cd /
+         runuser -u nobody -- {POSTGRES_BIN}/initdb --no-sync --no-locale -U postgres {data}
+         echo 'host all all all trust' >{data}/pg_hba.conf
+         printf '%s\\n' \"listen_addresses='*'\" \"unix_socket_directories=''\" fsync=off jit=off >{data}/postgresql.conf"
+    ));
+    format!(
+        "name: db\nimage: {DATABASES_IMAGE}\nargs: [{POSTGRES_BIN}/postgres, -D, /data]\nuser: nobody\n{SMALL}\n\
+         volumes: {{data: {{path: {data}, shared: true}}}}\nmounts: [{{volume: data, to: /data}}]\n{FIRST_ON_N1}"
+    )
+}
+
+/// PostgreSQL is a container with process clients, and Redis is a process with a container client.
+#[test]
+fn postgres_and_redis_clients_follow_a_drain() {
+    let mut cluster = Cluster::for_names(3);
+    cluster.start_docker(&[1, 2]);
+    let (data, probe) = (cluster.net.dir().join("pgdata"), cluster.bin_dir().join("probe"));
+    for host in &mut cluster.hosts[1..] {
+        host.docker().image_with(DATABASES_IMAGE, &json!({"StopSignal": "SIGINT"}), |root| {
+            let server = format!("{POSTGRES_BIN}/postgres");
+            copy_with_libraries(
+                root,
+                &[&server, "/usr/bin/redis-cli", "/usr/share/postgresql/15/timezonesets"],
+            );
+            std::fs::create_dir_all(root.join("usr/lib/postgresql/15/lib")).expect("writable");
+            std::fs::copy(&probe, root.join("bin/probe")).expect("copy the probe");
+        });
+        host.environment.push(("MINIJOB_ALLOW_PATHS".into(), data.display().to_string()));
+    }
+    let postgres = postgres(&cluster, &data);
+    cluster.bootstrap();
+    let redis = format!(
+        "name: cache\ncommand: redis-server\nargs: [--port, \"${{port.main}}\", --protected-mode, 'no', --save, '']\n\
+         ports: {{main: {{to: 6379}}}}\nservices: [{{port: main}}]\n{SMALL}\n{FIRST_ON_N1}"
+    );
+    let container = cluster.caller(2);
+    let job = container.job("container", Driver::Container, "").replace(IMAGE, DATABASES_IMAGE);
+    let process = deploy_with_caller(&cluster, &[postgres, redis, job]);
+
+    let psql = |host: &str, query: &str| format!("{POSTGRES_BIN}/psql -h {host} -U postgres -Atc '{query}'");
+    let pgbench = |host: &str, flags: &str| {
+        process
+            .run(&format!("{POSTGRES_BIN}/pgbench -h {host} -U postgres {flags} postgres"))
+            .expect("pgbench succeeds")
+    };
+    process.wait_for(&psql("db", "select 1"), Ok("1"));
+    pgbench("db", "--initialize --quiet");
+    pgbench("db", "--client=4 --transactions=25");
+    container.wait_for("redis-cli -h cache set key value", Ok("OK"));
+    assert_eq!(process.run("redis-cli -h cache get key").as_deref(), Ok("value"));
+
+    let (db, cache) =
+        (process.resolve("db").expect("an address"), container.resolve("cache").expect("an address"));
+    let clients = || ["caller", "container"].map(|job| cluster.pids_of(job));
+    let before = clients();
+    for job in ["db", "cache"] {
+        cluster.wait_settled_elsewhere(job, &[1], 1);
+    }
+    cluster.run_ok(&["node", "drain", "n1"]);
+    process.wait_for(&psql(&db, "select count(*) from pgbench_history"), Ok("100"));
+    pgbench(&db, "--connect --client=4 --transactions=25");
+    container.wait_for(&format!("redis-cli -h {cache} exists key"), Ok("0"));
+    assert_eq!(clients(), before, "no client may restart");
+}

@@ -1,0 +1,155 @@
+//! Names and connections while parts of minijob or of the host fail.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
+use faults::cluster::{Cluster, LONG_TIMEOUT};
+use faults::host::Host;
+use faults::services::{Caller, TUNNEL_PORT, jobs};
+use nix::sys::signal::Signal;
+use support::process::signal;
+use support::wait::until;
+
+use super::{assert_no_failure, deploy_with_caller};
+
+const EXTERNAL: (&str, &str) = ("www.example.org", "192.0.2.13");
+
+/// Starts two hosts with a caller on `n0` and the job `web` on `n1`. A slow restart of an agent loses no node.
+fn start_pair(prepare: impl Fn(&mut Host)) -> (Cluster, Caller) {
+    let mut cluster = Cluster::for_names(2);
+    cluster.hosts.iter_mut().for_each(prepare);
+    cluster.bootstrap();
+    cluster.run_ok(&["operator", "settings", "set", "node_timeout=2m"]);
+    let caller = deploy_with_caller(&cluster, &[jobs::server("web", "node: n1")]);
+    caller.reach("web:80");
+    (cluster, caller)
+}
+
+/// Returns whether each network process of the host runs the installed binary, rather than a replaced one.
+fn runs_installed_binary(host: &Host) -> Vec<bool> {
+    let inode = |path: String| std::fs::metadata(path).map(|file| file.ino()).ok();
+    let installed = inode(host.dir().join("minijob").display().to_string());
+    host.network_pids().iter().map(|pid| inode(format!("/proc/{pid}/exe")) == installed).collect()
+}
+
+#[test]
+fn connections_survive_a_crash_and_an_upgrade_of_the_agent() {
+    let (mut cluster, caller) = start_pair(|host| host.install("old"));
+    let mut open = caller.open("web:80", |_| true);
+    let load = caller.load("web:80", 50, 200);
+    for number in 0..2 {
+        cluster.kill_agent(number);
+    }
+    assert_eq!(open.echo(), Ok(()));
+    caller.get("web:80").expect("names work without agents");
+    for number in 0..2 {
+        cluster.start_agent(number);
+    }
+    for job in ["caller", "web"] {
+        cluster.wait_output(&["exec", job, "--", "echo", "connected"], &["connected\n"]);
+    }
+
+    for number in 0..2 {
+        cluster.hosts[number].install("new");
+        cluster.stop_agent(number, Signal::SIGTERM);
+        cluster.start_agent(number);
+        until(LONG_TIMEOUT, "the network process is upgraded", || {
+            let versions = runs_installed_binary(&cluster.hosts[number]);
+            if versions.contains(&true) { Ok(()) } else { Err(format!("{versions:?}")) }
+        });
+        load.wait_answer("the copy", cluster.now() + 2_000_000, |_| true);
+        assert_eq!(open.echo(), Ok(()));
+    }
+    // The old processes must not mistake each other for dead nodes.
+    load.wait_answer("the copy", cluster.now() + 10_000_000, |_| true);
+    assert_eq!(open.echo(), Ok(()));
+    assert_no_failure(&load.finish());
+    drop(open);
+    until(LONG_TIMEOUT, "the old processes exit after their last connection", || {
+        let versions: Vec<_> = cluster.hosts.iter().flat_map(runs_installed_binary).collect();
+        if versions == [true, true] { Ok(()) } else { Err(format!("{versions:?}")) }
+    });
+}
+
+/// Each node restores the catalog from its disk.
+#[test]
+fn names_return_after_agents_and_network_processes_restart_without_servers() {
+    let (mut cluster, caller) = start_pair(|_| {});
+    // An agent may delay the write of a changed catalog.
+    std::thread::sleep(Duration::from_secs(3));
+    cluster.kill_server(0);
+    for number in 0..2 {
+        cluster.kill_agent(number);
+        kill_network_process(&cluster.hosts[number]);
+    }
+    caller.wait_for(&format!("probe resolve {}", EXTERNAL.0), Ok(EXTERNAL.1));
+    for number in 0..2 {
+        cluster.start_agent(number);
+    }
+    caller.reach("web:80");
+}
+
+fn kill_network_process(host: &Host) {
+    let pids = host.network_pids();
+    assert!(!pids.is_empty(), "{} has a network process", host.node());
+    pids.into_iter().for_each(|pid| signal(pid, Signal::SIGKILL));
+}
+
+pub(super) fn crash_of_the_network_process_stops_no_task(cluster: &Cluster, callers: &[&Caller], job: &str) {
+    let tasks = || [job, "caller", "container"].map(|job| cluster.pids_of(job));
+    let before = tasks();
+    for caller in callers {
+        cluster.hosts.iter().for_each(kill_network_process);
+        assert_eq!(caller.resolve(EXTERNAL.0).as_deref(), Ok(EXTERNAL.1));
+        caller.reach(&format!("{job}:80"));
+    }
+    assert_eq!(tasks(), before, "no task may restart");
+}
+
+/// moby/moby#12294. `nft flush ruleset` is the first command of Debian's `nftables.service`.
+pub(super) fn firewall_reload_is_repaired(cluster: &Cluster, callers: &[&Caller], target: &str) {
+    let clients: Vec<_> =
+        callers.iter().map(|caller| (caller.load(target, 200, 0), caller.open(target, |_| true))).collect();
+    for host in &cluster.hosts {
+        host.netns.sh("nft flush ruleset");
+    }
+    let flushed_at = cluster.now();
+    for ((load, mut open), caller) in clients.into_iter().zip(callers) {
+        let delay = Duration::from_micros(load.wait_answer(target, flushed_at, |_| true).start - flushed_at);
+        assert!(delay < Duration::from_secs(5), "the rules returned after {delay:?}");
+        caller.get(target).expect("names resolve again");
+        assert_eq!(open.echo(), Ok(()));
+        load.finish();
+    }
+}
+
+/// moby/moby#31208
+#[test]
+fn idle_connection_stays_open_and_its_tunnel_has_keepalives() {
+    let (cluster, caller) = start_pair(|_| {});
+    let with_keepalive = || {
+        let sockets = cluster.hosts[0].netns.sh(&format!("ss -Hnto state established dport {TUNNEL_PORT}"));
+        sockets.matches("keepalive").count()
+    };
+    let mut connections: Vec<_> = (0..10).map(|_| caller.open("web:80", |_| true)).collect();
+    std::thread::sleep(Duration::from_secs(15));
+    assert!(with_keepalive() >= connections.len());
+    for open in &mut connections {
+        assert_eq!(open.echo(), Ok(()));
+    }
+}
+
+/// moby/moby#31208. Cloud firewalls forget an idle connection after four minutes or more.
+#[test]
+#[ignore = "takes six minutes"]
+fn idle_connection_outlives_the_timeout_of_a_stateful_firewall() {
+    let (_cluster, caller) = start_pair(|host| {
+        host.netns.sh(
+            "iptables -A INPUT -i eth0 -m conntrack --ctstate INVALID -j DROP
+             sysctl net.netfilter.nf_conntrack_tcp_loose=0 net.netfilter.nf_conntrack_tcp_timeout_established=240",
+        );
+    });
+    let mut open = caller.open("web:80", |_| true);
+    std::thread::sleep(Duration::from_secs(330));
+    assert_eq!(open.echo(), Ok(()));
+}
