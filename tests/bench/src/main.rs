@@ -4,6 +4,7 @@
 mod alerts;
 mod consul;
 mod containers;
+mod names;
 mod nomad;
 mod report;
 mod restart;
@@ -27,6 +28,7 @@ const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
     ("restart", "Time to restart a crashed task", restart::run),
     ("containers", "Time to start containers, compared with Docker alone", containers::run),
     ("consul", "Time to register and deregister a service in Consul", consul::run),
+    ("names", "Failed connections, speed and scale of service names, compared with HAProxy", names::run),
     ("alerts", "Time from a crash to its notification", alerts::run),
     ("schedules", "Start delay of scheduled runs, and CPU time of idle schedules", schedules::run),
     ("runs", "Memory use after many runs of one job", schedules::memory),
@@ -40,8 +42,8 @@ struct Options {
     /// Benchmarks to run
     #[arg(default_value = "all", value_parser = benchmark_names())]
     benchmarks: Vec<String>,
-    /// Measure only these parts of the comparison with Nomad
-    #[arg(long, value_name = "PART,..", value_delimiter = ',', value_parser = nomad::scenario_names())]
+    /// Measure only these parts of the benchmarks `nomad` and `names`
+    #[arg(long, value_name = "PART,..", value_delimiter = ',', value_parser = part_names())]
     only: Vec<String>,
     /// Repeat each short measurement this many times
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
@@ -64,6 +66,10 @@ impl Options {
     fn duration(&self, full: std::time::Duration) -> std::time::Duration {
         if self.quick { full / 10 } else { full }
     }
+}
+
+fn part_names() -> Vec<&'static str> {
+    nomad::scenario_names().into_iter().chain(names::PARTS.map(|(name, _)| name)).collect()
 }
 
 fn benchmark_names() -> PossibleValuesParser {
