@@ -139,17 +139,18 @@ fn idle_connection_stays_open_and_its_tunnel_has_keepalives() {
     }
 }
 
-/// moby/moby#31208. Cloud firewalls forget an idle connection after four minutes or more.
+/// moby/moby#31208. The firewall forgets a connection after 45 idle seconds, except for the test's own connections.
 #[test]
-#[ignore = "takes six minutes"]
+#[ignore = "takes more than a minute"]
 fn idle_connection_outlives_the_timeout_of_a_stateful_firewall() {
     let (_cluster, caller) = start_pair(|host| {
-        host.netns.sh(
-            "iptables -A INPUT -i eth0 -m conntrack --ctstate INVALID -j DROP
-             sysctl net.netfilter.nf_conntrack_tcp_loose=0 net.netfilter.nf_conntrack_tcp_timeout_established=240",
-        );
+        host.netns.sh(&format!(
+            "iptables -A INPUT -i eth0 ! -s {} -m conntrack --ctstate INVALID -j DROP
+             sysctl net.netfilter.nf_conntrack_tcp_loose=0 net.netfilter.nf_conntrack_tcp_timeout_established=45",
+            faults::net::address(0)
+        ));
     });
     let mut open = caller.open("web:80", |_| true);
-    std::thread::sleep(Duration::from_secs(330));
+    std::thread::sleep(Duration::from_secs(70));
     assert_eq!(open.echo(), Ok(()));
 }
