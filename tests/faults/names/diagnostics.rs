@@ -41,6 +41,16 @@ fn closed_tunnel_port_is_reported_with_the_port_to_open() {
     });
 }
 
+/// The firewall accepts established connections, so the link between the nodes stays open.
+#[test]
+fn tunnel_port_that_is_closed_later_is_reported() {
+    let mut cluster = Cluster::for_names(2);
+    cluster.bootstrap();
+    deploy_with_caller(&cluster, &[jobs::server("web", "node: n1")]).reach("web:80");
+    cluster.hosts[1].netns.sh(&format!("iptables -I INPUT -p tcp --syn --dport {TUNNEL_PORT} -j DROP"));
+    cluster.wait_output(&["why", "caller"], &["n1", &TUNNEL_PORT.to_string()]);
+}
+
 /// `n1` has names turned off after it has used them, and `n2` has no `nft`.
 #[test]
 fn status_says_why_a_node_has_no_names_and_its_tasks_still_run() {

@@ -26,6 +26,8 @@ const LATE_AFTER: Duration = Duration::from_millis(1_500);
 const DEAD_AFTER: Duration = Duration::from_secs(5);
 /// The shortest time between two changes from one node. It bounds the work that a node can cause.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(10);
+/// How often to check that the node accepts new connections. A firewall that is enabled later keeps the link itself open.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The number of concurrent handshakes with one node. It keeps a burst below that node's limit on new connections.
@@ -49,12 +51,14 @@ struct Status {
     alive: Option<(SocketAddr, CancellationToken)>,
     /// The last error since the last announcement.
     error: Option<String>,
+    /// The error of the last probe.
+    probe_error: Option<String>,
 }
 
 impl Link {
     pub(super) fn new(node: NodeId, key: Option<[u8; 32]>) -> Self {
         let key = key.map(OnceLock::from).unwrap_or_default();
-        let status = Status { heard_at: Instant::now(), alive: None, error: None };
+        let status = Status { heard_at: Instant::now(), alive: None, error: None, probe_error: None };
         Self { node, key, status: Mutex::new(status), handshakes: Semaphore::new(MAX_HANDSHAKES) }
     }
 
@@ -86,7 +90,8 @@ impl Link {
     }
 
     pub(super) fn is_late(&self) -> bool {
-        self.status().heard_at.elapsed() > LATE_AFTER
+        let status = self.status();
+        status.heard_at.elapsed() > LATE_AFTER || status.probe_error.is_some()
     }
 
     pub(super) fn has_result(&self) -> bool {
@@ -99,12 +104,15 @@ impl Link {
         self.status().alive.take().inspect(|(_, reset)| reset.cancel()).is_some()
     }
 
-    /// Returns the name and the message of the problem if the node is dead. A node without a tunnel is no problem of
+    /// Returns the name and the message of the problem if the node is dead or accepts no new connections. A node without a tunnel is no problem of
     /// this node: it reports the reason itself, and the reason may be a deliberate setting.
     pub(super) fn problem(&self, entry: &NodeEntry) -> Option<(String, String)> {
         let (status, NodeEntry { name, address, .. }) = (self.status(), entry);
-        let port = entry.tunnel_port.filter(|port| *port != 0 && status.heard_at.elapsed() >= DEAD_AFTER)?;
-        let error = status.error.as_deref().unwrap_or("timed out");
+        let port = entry.tunnel_port.filter(|port| *port != 0)?;
+        let error = match status.heard_at.elapsed() >= DEAD_AFTER {
+            true => status.error.as_deref().unwrap_or("timed out"),
+            false => status.probe_error.as_deref()?,
+        };
         let message = format!(
             "cannot reach the services on node `{name}` at {address}: {error}; open TCP port {port} on `{name}` \
              for the other nodes"
@@ -150,6 +158,21 @@ pub(super) async fn maintain(peers: Arc<Peers>, link: Arc<Link>) {
         biased;
         () = reconnect => {}
         () = watch => {}
+        () = probe(&link) => {}
+    }
+}
+
+/// Opens and resets a TCP connection at intervals. A failure resets nothing, because the open connections still work.
+async fn probe(link: &Link) {
+    loop {
+        let has_failed = link.status().probe_error.is_some();
+        sleep(if has_failed { HEARTBEAT } else { PROBE_INTERVAL }).await;
+        let address = link.status().alive.as_ref().map(|(address, _)| *address);
+        let error = match address {
+            Some(address) => tunnel::dial(address).await.err(),
+            None => None,
+        };
+        link.status().probe_error = error.map(|error| error.to_string());
     }
 }
 
@@ -194,7 +217,7 @@ async fn subscribe(peers: &Peers, link: &Link) -> io::Result<std::convert::Infal
             let mut status = link.status();
             is_changed |= status.alive.is_none();
             let reset = status.alive.take().map(|(_, reset)| reset).unwrap_or_default();
-            *status = Status { heard_at: Instant::now(), alive: Some((address, reset)), error: None };
+            (status.heard_at, status.alive, status.error) = (Instant::now(), Some((address, reset)), None);
         }
         if std::mem::take(&mut is_changed) {
             peers.set_ready(link, Some(ready.clone()));
