@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
 use minijinja::{Environment, Error, escape_formatter};
 use percent_encoding::{percent_decode_str, percent_encode};
@@ -45,6 +46,8 @@ pub(super) fn render(
     source: &str,
     context: &TemplateContext,
 ) -> Result<String, Error> {
+    // Files drop the newline after a block tag. Here, that would join two variables.
+    environment.set_syntax(SyntaxConfig::default());
     let mut encoder = Encoder::default();
     let in_expression = encoder.in_expression.clone();
     // The formatter cannot do the encoding, because it also writes the text that a macro or a `set` block captures.

@@ -106,6 +106,12 @@ proptest::proptest! {
 }
 
 #[test]
+fn block_tag_at_the_end_of_a_line_does_not_join_variables() {
+    let found = variables("A={% if true %}a{% endif %}\nB=b", "");
+    assert_eq!(found, Ok(vec![("A".into(), "a".into()), ("B".into(), "b".into())]));
+}
+
+#[test]
 fn password_can_be_encoded_for_a_url() {
     let source = "{% set p %}{{ secret('s') }}{% endset %}\nURL=pg://u:{{ p | urlencode }}@db";
     assert_eq!(variables(source, "a/b@c d"), Ok(vec![("URL".into(), "pg://u:a%2Fb%40c%20d@db".into())]));
