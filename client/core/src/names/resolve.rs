@@ -57,7 +57,12 @@ fn resolve_exactly(catalog: &Catalog, caller: Option<&GroupKey>, labels: &[&str]
         [name, job, namespace, DOMAIN] => find_group(catalog, &JobKey::new(namespace, job), name),
         _ => None,
     };
-    found.flatten().map_or(Resolution::Foreign, Resolution::Address)
+    // An alias with dots is often also a public name, which stays resolvable where the alias does not apply.
+    let alias = || {
+        let caller = caller?;
+        find_alias(catalog, caller, &labels.join("."))?.filter(|address| !catalog.separates(caller, *address))
+    };
+    found.flatten().or_else(alias).map_or(Resolution::Foreign, Resolution::Address)
 }
 
 fn resolve_bare(catalog: &Catalog, caller: Option<&GroupKey>, name: &str) -> Resolution {
@@ -65,20 +70,22 @@ fn resolve_bare(catalog: &Catalog, caller: Option<&GroupKey>, name: &str) -> Res
     else {
         return Resolution::NeedsCaller;
     };
-    if let Some(address) = find_group(catalog, job, name) {
-        return address.map_or(Resolution::NoSuchName, Resolution::Address);
-    }
-    let from_first = catalog.groups().range(GroupKey { job: job.clone(), group: String::new() }..);
-    let own_groups = from_first.take_while(|(key, _)| key.job == *job);
-    let mut owners = own_groups
-        .filter(|(_, entry)| entry.container_names.iter().any(|own| own.eq_ignore_ascii_case(name)));
-    if let Some((owner, entry)) = owners.next() {
-        // Docker forwards an alias, such as the Compose name `my_db`, if its container is on another node. The name of
-        // a container in the caller's own group means that allocation's container, and not any copy.
-        let address = entry.address.filter(|_| owner != caller && owners.next().is_none());
+    if let Some(address) = find_group(catalog, job, name).or_else(|| find_alias(catalog, caller, name)) {
         return address.map_or(Resolution::NoSuchName, Resolution::Address);
     }
     find_job(catalog, &job.namespace, name).flatten().map_or(Resolution::Foreign, Resolution::Address)
+}
+
+/// Looks up a container name in the caller's job. Docker forwards an alias, such as the Compose name `my_db`, if its
+/// container is on another node.
+fn find_alias(catalog: &Catalog, caller: &GroupKey, name: &str) -> Option<Option<Ipv4Addr>> {
+    let from_first = catalog.groups().range(GroupKey { job: caller.job.clone(), group: String::new() }..);
+    let own_groups = from_first.take_while(|(key, _)| key.job == caller.job);
+    let mut owners = own_groups
+        .filter(|(_, entry)| entry.container_names.iter().any(|own| own.eq_ignore_ascii_case(name)));
+    let (owner, entry) = owners.next()?;
+    // The name of a container in the caller's own group means that allocation's container, and not any copy.
+    Some(entry.address.filter(|_| owner != caller && owners.next().is_none()))
 }
 
 fn find_group(catalog: &Catalog, job: &JobKey, label: &str) -> Option<Option<Ipv4Addr>> {
@@ -124,7 +131,7 @@ mod tests {
         let mut catalog = Catalog::default();
         for (path, address, slots, containers) in [
             ("prod/shop/web", Some(1), &[][..], &["Cache", "proxy"][..]),
-            ("prod/shop/db", Some(2), &[20, 21], &["my_db", "proxy"]),
+            ("prod/shop/db", Some(2), &[20, 21], &["my_db", "proxy", "pg.example"]),
             ("prod/shop/migrate", None, &[], &[]),
             ("prod/db/db", Some(3), &[30, 31, 32], &[]),
             ("prod/db-1/db-1", Some(4), &[], &[]),
@@ -194,6 +201,12 @@ mod tests {
             assert_eq!(ask(caller, &extended, Some("corp.example")), expected, "{extended} for {caller}");
             assert_eq!(ask(caller, &extended, Some("example")), Foreign, "{extended} for {caller}");
         }
+    }
+
+    #[test]
+    fn alias_with_dots_applies_only_to_the_other_groups_of_its_job() {
+        let found = ["prod/shop/web", "prod/shop/db", "prod/db/db", ""].map(|it| ask(it, "pg.example", None));
+        assert_eq!(found, [at(2), Foreign, Foreign, Foreign]);
     }
 
     #[test]
