@@ -57,7 +57,7 @@ impl SettingRange {
 }
 
 impl SettingValue {
-    /// Parses `none`, or a URL without a path, and converts it to the form of [`Settings::public_url`].
+    /// Parses `none`, or a URL without a path, and converts it to the form of [`super::Settings::public_url`].
     ///
     /// # Errors
     /// Returns the reason, which does not repeat the text because it may contain a password.
