@@ -138,6 +138,7 @@ fn to_end(reason: ExitReason) -> exec_end::Kind {
     match reason {
         ExitReason::Exit(code) => exec_end::Kind::Code(code.unsigned_abs()),
         ExitReason::Signal(signal) => exec_end::Kind::Signal(signal.unsigned_abs()),
+        ExitReason::Oom(_) => exec_end::Kind::Signal(libc::SIGKILL.unsigned_abs()),
         ExitReason::StartFailed { step, errno, message, .. } => {
             let is_missing = io::Error::from_raw_os_error(errno).kind() == io::ErrorKind::NotFound;
             let code = if step != "exec" { 0 } else { 126 + u32::from(is_missing) };
