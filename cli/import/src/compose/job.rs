@@ -208,6 +208,16 @@ fn note_remote(project: &mut Project<'_>, services: &Services) {
         let text = "with `--spread` or `mode: global`, services on different nodes reach each other by name only over TCP, and do not share volumes";
         project.note(service.at, text);
     }
+    let is_internal = |it: &&Service| !it.networks.is_empty() && it.networks.values().all(|net| net.internal);
+    if project.options.spread {
+        for service in services.values().filter(is_internal) {
+            let text = format!(
+                "{} has only internal networks, so it cannot connect to services on other nodes; remove `internal` or `--spread`",
+                quote(&service.name)
+            );
+            project.note(service.at, text);
+        }
+    }
 }
 
 /// Gives each service its own group. A service with `network_mode: service:NAME` joins the group of NAME.

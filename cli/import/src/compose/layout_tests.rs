@@ -54,6 +54,16 @@ fn each_service_is_a_group_of_a_colocated_job() {
 }
 
 #[test]
+fn spread_notes_a_service_with_only_internal_networks() {
+    let text = "services: {web: {image: x, networks: [default, back]}, db: {image: x, networks: [back]}}
+networks: {back: {internal: true}}";
+    let notes =
+        format!("{:?}", convert_with(text, &[], &Options { spread: true, ..Options::default() }).notes);
+    assert_eq!(notes.matches("has only internal networks").count(), 1, "{notes}");
+    assert_eq!(converted(text).notes, []);
+}
+
+#[test]
 fn a_group_does_not_depend_on_other_services_or_its_count() {
     let web = "web: {image: x, ports: ['80'], volumes: ['data:/data']";
     let alone = job(&format!("services: {{{web}}}}}\nvolumes: {{data: }}"));
