@@ -39,6 +39,8 @@ servers: [10.0.0.1:4650, 10.0.0.2:4650]  # agent.yml:3
 # join_token_file: not set               # default
 # advertise: not set                     # default
 # networks: not set                      # default
+names: true                              # default
+names_port: 4652                         # default
 http: 127.0.0.1:4651                     # --http-addr
 meta: {note: \"a: b\", rack: r1}           # agent.yml:4
 # failure_domain: not set                # default

@@ -37,10 +37,12 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         WhoAmI CreateLoginCode GET/nodes GET/nodes/_ GET/monitored GET/loss GET/alerts GET/settings GET/settings/_ GET/servers \
         GET/version GET/openapi.json GET/whoami",
     ),
+    // Unlike `GET/services`, this sample names the job.
+    (Viewer, JOB, "ListServiceNames"),
     (
         Viewer,
         IN_NAMESPACE,
-        "ListServiceNames GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
+        "GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
         GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history GetRebalance GET/rebalance",
     ),
     (Deployer, IN_NAMESPACE, "Rebalance POST/rebalance"),
