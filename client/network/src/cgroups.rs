@@ -3,11 +3,18 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// `nft` resolves the paths in its rules below this directory.
-pub(crate) const MOUNTS: &str = "/sys/fs/cgroup";
+const MOUNTS: &str = "/sys/fs/cgroup";
 
-/// Computes the mark of a socket's task. Tasks are at level 2, so their own child cgroups get the same mark.
-pub(crate) const MARK_EXPRESSION: &str = "jhash socket cgroupv2 level 2 mod 4294967295 seed 1";
+/// The depth of the cgroup that contains all tasks.
+pub(crate) const PARENT_LEVEL: u32 = 1;
+/// The depth of a task's cgroup.
+pub(crate) const TASK_LEVEL: u32 = 2;
+
+/// Returns the nftables expression that computes the [`hash`] of a socket's ancestor cgroup at this depth. Rules do not
+/// name cgroups by path, because a saved ruleset would then fail to load at boot, before the cgroups exist.
+pub(crate) fn hash_expression(level: u32) -> String {
+    format!("jhash socket cgroupv2 level {level} mod 4294967295 seed 1")
+}
 
 /// Returns the root of the v2 hierarchy, also on a hybrid host.
 pub(crate) fn root() -> Option<PathBuf> {
@@ -16,7 +23,7 @@ pub(crate) fn root() -> Option<PathBuf> {
         .find(|root: &PathBuf| root.join("cgroup.controllers").exists())
 }
 
-/// Returns the value of [`MARK_EXPRESSION`] for the sockets in a cgroup, given as a path below `root`.
+/// Returns the mark of the connections of a task's cgroup, given as a path below `root`.
 pub(crate) fn mark(root: &Path, cgroup: &str) -> Option<u32> {
     let mut levels = cgroup.split('/').filter(|name| !name.is_empty());
     let task = root.join(levels.next()?).join(levels.next()?);
@@ -25,7 +32,7 @@ pub(crate) fn mark(root: &Path, cgroup: &str) -> Option<u32> {
 }
 
 /// The kernel's `jhash` of eight bytes with seed 1, scaled like `reciprocal_scale`.
-fn hash(id: u64) -> u32 {
+pub(crate) fn hash(id: u64) -> u32 {
     let key = u64::from_le_bytes(id.to_ne_bytes());
     let initial = 0xdead_beef_u32 + 8 + 1;
     let mut state = [initial.wrapping_add(key as u32), initial.wrapping_add((key >> 32) as u32), initial];

@@ -123,6 +123,20 @@ pub(super) fn firewall_reload_is_repaired(cluster: &Cluster, callers: &[&Caller]
     }
 }
 
+/// Operators save their firewall with `nft list ruleset`. A file that does not load would leave the host without one.
+#[test]
+fn saved_ruleset_loads_before_any_cgroup_exists() {
+    let (cluster, caller) = start_pair(|_| {});
+    let boot = "mount -t tmpfs tmpfs /sys/fs/cgroup && nft -f - && nft list tables";
+    let tables =
+        cluster.hosts[0].netns.sh(&format!("nft list ruleset | unshare --net --mount sh -c '{boot}'"));
+    assert!(tables.contains("table inet minijob"), "{tables}");
+
+    let saved = "nft list ruleset | sed '/^table .* minijob-[0-9]/,/^}/d'";
+    cluster.hosts[0].netns.sh(&format!("(echo flush ruleset; {saved}) | nft -f -"));
+    caller.reach("web:80");
+}
+
 /// moby/moby#31208
 #[test]
 fn idle_connection_stays_open_and_its_tunnel_has_keepalives() {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
 
 use crate::cgroups;
 use crate::resolv_conf::{ResolvConf, docker_servers};
@@ -18,8 +17,8 @@ const DOCKER_DEFAULT_SERVER: Ipv4Addr = Ipv4Addr::new(8, 8, 8, 8);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Host {
-    /// The parent cgroups of tasks, as paths for `nft`, with their IDs.
-    pub(super) parents: Vec<(String, u64)>,
+    /// The parent cgroups of tasks, as hashes of their IDs.
+    pub(super) parents: Vec<u32>,
     pub(super) name_servers: BTreeSet<IpAddr>,
     /// The name server of containers while the network process does not run.
     pub(super) fallback_server: Ipv4Addr,
@@ -31,7 +30,6 @@ impl Host {
         let root = cgroups::root().ok_or(
             "cgroup v2 is not mounted; boot the host with `systemd.unified_cgroup_hierarchy=1`".to_owned(),
         )?;
-        let for_nft = |dir: PathBuf| dir.strip_prefix(cgroups::MOUNTS).unwrap_or(&dir).display().to_string();
         let controllers = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
         let has_cpu = controllers.split_whitespace().any(|name| name == "cpu");
         let mut parents = Vec::new();
@@ -39,7 +37,7 @@ impl Host {
             let created = fs::create_dir_all(dir.join(ANCHOR)).and_then(|()| dir.metadata());
             let id =
                 created.map_err(|error| format!("cannot create cgroup {}: {error}", dir.display()))?.ino();
-            parents.push((for_nft(dir), id));
+            parents.push(cgroups::hash(id));
         }
         let servers = ResolvConf::of_host().servers;
         Ok(Self {

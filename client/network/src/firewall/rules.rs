@@ -8,7 +8,7 @@ use client_core::names::resolve::{BARE_FIRST_NAME_SERVER, NAME_SERVER};
 use ipnet::Ipv4Net;
 
 use super::host::Host;
-use crate::cgroups::MARK_EXPRESSION;
+use crate::cgroups::{PARENT_LEVEL, TASK_LEVEL, hash_expression};
 
 pub(super) const TABLE: &str = "minijob";
 
@@ -38,17 +38,16 @@ pub(super) struct Routing {
 /// Returns a script that replaces the table, and renews the lease.
 pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTreeSet<Ipv4Addr>) -> String {
     let Ports { proxy, dns } = ports;
-    let parents = set(host.parents.iter().map(|(path, _)| format!("\"{path}\"")));
-    let task = format!("{LEASED} socket cgroupv2 level 1 {parents}");
+    let task = format!("{LEASED} {} {}", hash_expression(PARENT_LEVEL), set(&host.parents));
     let container = from_container(&routing.uplinks);
     let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = host.name_servers.iter().partition(|server| server.is_ipv4());
     let mut rules = Vec::new();
     let mut add = |chain: &str, rule: String| rules.push(format!("add rule inet {TABLE} {chain} {rule}\n"));
 
-    let to_name_server = format!("ip daddr {} {DNS} {container}", set([NAME_SERVER, BARE_FIRST_NAME_SERVER]));
+    let to_name_server = format!("ip daddr {} {container}", set([NAME_SERVER, BARE_FIRST_NAME_SERVER]));
     add("prerouting_zone", format!("udp dport 53 {to_name_server} {LEASED} ct original zone set {ZONE}"));
-    add("prerouting_nat", format!("{to_name_server} {LEASED} redirect to :{dns}"));
-    add("prerouting_nat", format!("{to_name_server} dnat ip to {}", host.fallback_server));
+    add("prerouting_nat", format!("{DNS} {to_name_server} {LEASED} redirect to :{dns}"));
+    add("prerouting_nat", format!("{DNS} {to_name_server} dnat ip to {}", host.fallback_server));
     if !v4.is_empty() {
         add("output_zone", format!("ip daddr {} udp dport 53 {task} ct original zone set {ZONE}", set(&v4)));
         add("output_nat", format!("ip daddr {} {DNS} {task} redirect to :{dns}", set(&v4)));
@@ -84,10 +83,11 @@ pub(super) fn install(ports: Ports, host: &Host, routing: &Routing, live: &BTree
             chain output_nat {{ type nat hook output priority -110; }}
             chain output_filter {{
                 type filter hook output priority -10;
-                ip daddr 127.0.0.1 th dport {{ {proxy}, {dns} }} ct status dnat ct mark set {MARK_EXPRESSION}
+                ip daddr 127.0.0.1 th dport {{ {proxy}, {dns} }} ct status dnat ct mark set {mark}
             }}
         }}\n{rules}{lease}{live}",
         replace = delete_table(),
+        mark = hash_expression(TASK_LEVEL),
         rules = rules.concat(),
         lease = lease_elements(),
         live = change_live(&BTreeSet::new(), live),
