@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use pki::ca::EXPIRY_WARNING_THRESHOLD;
-use proto::model::AlertKind;
+use proto::model::{AlertKind, Liveness};
 use proto::time::Timestamp;
 use proto::units::show_size;
 use proto::view::ServerView;
+use server_core::alerts::REBOOT_GRACE;
 use server_core::alerts::conditions::{Condition, Finding, SubjectStatus, new_alert};
 use server_core::membership::leadership_transfer::FREE_DISK_BYTES;
-use server_core::state::State;
+use server_core::state::{NodeRecord, State};
 use tokio::sync::watch;
 
 use super::Alerting;
@@ -76,13 +77,18 @@ fn quorum_at_risk(state: &State, servers: &[ServerView], now: Timestamp) -> Opti
     Some(Condition::with_causes(alert, unreachable).planned_until(planned_until).into())
 }
 
-/// Returns the end of the maintenance of a server's host. A node is on that host if it has the server's name or address.
+/// Returns the end of the maintenance or the reboot of a server's host. The node's own alert reports a reboot. A node is
+/// on that host if it has the server's name or address.
 fn planned_until(state: &State, server: &ServerView, now: Timestamp) -> Option<Timestamp> {
     let address = server.address.parse::<SocketAddr>().ok().map(|it| it.ip()).filter(|ip| !ip.is_loopback());
     let on_host = state.nodes.iter().map(|(_, node)| node).filter(|node| {
         node.identity.name == server.name || address.is_some_and(|ip| node.identity.address.parse() == Ok(ip))
     });
-    on_host.filter_map(|node| node.planned_until(now)).max()
+    let rebooted_by = |node: &NodeRecord| {
+        let left_at = if node.liveness == Liveness::Up { now } else { node.since };
+        node.identity.is_shutting_down().then(|| left_at.plus(REBOOT_GRACE))
+    };
+    on_host.filter_map(|node| node.planned_until(now).max(rebooted_by(node))).max()
 }
 
 fn check_server(server: &ServerView, now: Timestamp) -> Vec<Finding> {
@@ -178,6 +184,21 @@ mod tests {
         assert!(is_planned(&[server(1), server(2), away("s3", "10.0.0.7:4650")]));
         assert!(!is_planned(&[server(1), server(2), away("n1", "10.0.0.8:4650")]));
         assert!(!is_planned(&[server(1), server(2), server(3), away("n0", ""), away("n1", "")]));
+    }
+
+    #[test]
+    fn quorum_risk_waits_for_a_rebooting_host_but_not_for_a_crashed_one() {
+        let mut world = server_core::testing::World::new(2);
+        let mut identity = server_core::testing::node_identity(0);
+        identity.attributes.insert(proto::model::NodeIdentity::SHUTTING_DOWN.into(), "true".into());
+        world.apply(server_core::state::Kind::RegisterNode { identity, reported: vec![], seen: None });
+        world.lose(world.node(1));
+        world.lose(world.node(0));
+        let deadline = world.state.now.plus(REBOOT_GRACE);
+        let on = |name: &str| {
+            planned_until(&world.state, &ServerView { name: name.into(), ..server(9) }, deadline)
+        };
+        assert_eq!((on("n0"), on("n1")), (Some(deadline), None));
     }
 
     #[test]

@@ -24,8 +24,8 @@ use crate::state::{Alloc, JobRecord, RunProblem, State, truncate_tail};
 /// How long a group may be without a healthy allocation while it is restarted or moved, before that is reported
 /// as `job_down`. The failure or the lost node that began the outage is reported at once.
 const DOWN_GRACE: Duration = Duration::from_secs(30);
-/// How long the loss of a node that has announced its shutdown stands in for `job_down`.
-const REBOOT_GRACE: Duration = Duration::from_secs(300);
+/// How long the loss of a node that has announced its shutdown stands in for `job_down` and `quorum_at_risk`.
+pub const REBOOT_GRACE: Duration = Duration::from_secs(300);
 /// How long a resolved problem of a run waits for an alert. No alert records it if no rule matches it.
 const UNREPORTED_RETENTION: Duration = Duration::from_secs(30 * 60);
 

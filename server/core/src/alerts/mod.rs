@@ -17,4 +17,5 @@ mod tests;
 mod tokens;
 
 pub use causes::describe;
+pub use jobs::REBOOT_GRACE;
 pub use observed::{Observed, Resolved};
