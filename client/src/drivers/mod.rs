@@ -11,6 +11,7 @@ pub mod exits;
 pub mod isolation;
 mod monitor;
 pub mod process;
+pub mod process_views;
 pub mod router;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

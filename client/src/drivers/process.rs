@@ -128,6 +128,12 @@ impl ProcessDriver {
         ProcessDriver { requests, exits, status, externals: true, owner, conditions }
     }
 
+    /// Lists the attempts of process tasks, even on the handle for containers.
+    pub(super) async fn list_processes(&self) -> Result<Vec<AttemptInfo>, Unavailable> {
+        let items = self.items(false).await?.into_iter().filter(|item| !item.external);
+        Ok(items.map(|item| self.attempt_info(item)).collect())
+    }
+
     /// Asks the executor to supervise a running process: to signal, stop and fence it, and to detect its
     /// exit.
     ///

@@ -27,6 +27,10 @@ pub enum ClaimError {
         "a writable mount would connect {}, which containers use, with a directory that processes use; mount a smaller directory, or make the mount read-only ({GUIDE})", .0.display()
     )]
     SpansBothDrivers(PathBuf),
+    #[error(
+        "processes that started on this node before {change} could reach the container's sockets; restart the jobs of the allocations {allocs}, which `minijob node status` lists ({GUIDE})"
+    )]
+    OlderProcesses { change: String, allocs: String },
     #[error("cannot record which tasks may use Unix sockets: {0}")]
     Storage(String),
 }

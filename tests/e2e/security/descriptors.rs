@@ -223,3 +223,19 @@ fn nested_missing_and_withdrawn_directories_are_no_way_around() {
     let by_path = node.process(&format!("$TOOL send {}/db/s", node.srv.display()));
     node.assert_fails("by-path", by_path, &["connect: No such file"]);
 }
+
+#[test]
+fn container_is_refused_a_directory_that_an_older_process_sees() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let node = Node::start(docker);
+    node.serve("old", node.process("exec sleep 1000"));
+    let added = format!("{}-missing", node.srv.display());
+    std::fs::create_dir(&added).expect("writable");
+    let mounting = |dir: &str| node.mounting(node.container("true"), dir, false);
+    node.assert_fails("early", mounting(&added), &["-missing was added", "restart the jobs"]);
+    assert_eq!(node.run("unaffected", mounting("db")), Ok(()));
+
+    assert_eq!(node.cluster.run(&["restart", "old"]).code, 0);
+    assert_eq!(node.run("late", mounting(&added)), Ok(()));
+}

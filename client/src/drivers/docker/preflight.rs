@@ -35,7 +35,12 @@ impl Shared {
         let Program::Container(container) = &mut spec.program else { return Ok(()) };
         let Ok(client) = self.daemon.client().await else { return Ok(()) };
         let Ok(pinned) = self.with_pinned_image(&client, container).await else { return Ok(()) };
-        **container = pinned;
+        **container = pinned.clone();
+        if let Err(error @ DockerError::Volume { .. }) =
+            self.check_process_views(&spec, &pinned, Vec::new()).await
+        {
+            return Err(error.into_start_failure(""));
+        }
         let _guard = self.preflight_lock.lock().await;
         check(&self.daemon, Path::new(&self.owner.dir), &spec).await
     }

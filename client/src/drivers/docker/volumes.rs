@@ -23,9 +23,9 @@ use tokio_util::sync::CancellationToken;
 use super::containers::listed_name;
 use super::error::DockerError;
 use super::pinned_mounts::Pinned;
+use super::unix_sockets::claim_mounts;
 use super::{Shared, label, lock, namespaces};
 use crate::drivers::container::{DockerVolume, Slot};
-use crate::drivers::unix_sockets::{self, ClaimError};
 use crate::drivers::volume_policy::resolve_links;
 use crate::drivers::{AttemptId, Bind, Container, Driver as _, StartSpec};
 use crate::node::problems::Problem;
@@ -121,7 +121,11 @@ impl Shared {
                 return Err(DockerError::Volume { message, job_fault: false });
             }
         }
-        let deny_unix_sockets = claim_mounts(spec, container, &binds).await?;
+        let host_paths: Vec<Bind> = binds.iter().map(|it| it.bind.clone()).collect();
+        let checked =
+            token.run_until_cancelled(self.check_process_views(spec, container, host_paths.clone()));
+        checked.await.ok_or(DockerError::Canceled)??;
+        let deny_unix_sockets = claim_mounts(spec, container, host_paths).await?;
         let replaceable = binds.into_iter().filter(|it| it.is_replaceable).map(|it| it.bind).collect();
         let (mut spec, pinned) = self.pin_mounts(spec, &mut prepared, replaceable).await?;
         spec.isolation.deny_unix_sockets = deny_unix_sockets;
@@ -382,21 +386,6 @@ async fn check_options(container: &Container, found: Volume) -> Result<Option<(P
         )),
     };
     tokio::task::spawn_blocking(check).await.unwrap_or_else(|error| Err(error.to_string())).map_err(refused)
-}
-
-/// Returns whether the container must run without Unix sockets.
-async fn claim_mounts(
-    spec: &StartSpec,
-    container: &Container,
-    binds: &[VolumeBind],
-) -> Result<bool, DockerError> {
-    let (spec, policy) = (spec.clone(), container.volume_policy.clone());
-    let binds: Vec<Bind> = binds.iter().map(|it| it.bind.clone()).collect();
-    let claimed =
-        tokio::task::spawn_blocking(move || unix_sockets::claim_mounts(&spec, &binds, true, &policy));
-    let claimed = claimed.await.unwrap_or_else(|error| Err(ClaimError::Storage(error.to_string())));
-    claimed
-        .map_err(|error| DockerError::Volume { message: error.to_string(), job_fault: error.is_job_fault() })
 }
 
 /// Returns the kept volumes that a container mounts.

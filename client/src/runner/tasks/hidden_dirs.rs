@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use super::node_settings::NodeSettings;
 use super::prepare::PrepareError;
 use crate::drivers::StartSpec;
+use crate::drivers::process_views::{can_hide, has_had_containers};
 use crate::drivers::unix_sockets::container_paths;
 use crate::drivers::volume_policy::resolve_links;
 
@@ -33,8 +34,10 @@ pub(super) fn apply(
     node: &NodeSettings,
     alloc_dir: &Path,
 ) -> Result<(), PrepareError> {
-    let has_docker = node.docker_socket.as_deref().is_some_and(Path::exists);
-    let Some(claims_file) = node.volumes.claims_file.as_ref().filter(|_| has_docker) else { return Ok(()) };
+    let Some(claims_file) = &node.volumes.claims_file else { return Ok(()) };
+    if !node.docker_socket.as_deref().is_some_and(Path::exists) && !has_had_containers(claims_file) {
+        return Ok(());
+    }
     let granted = node.permissions.restricted_directories().chain(container_paths(claims_file)?);
     let real = granted.filter_map(|dir| node.volumes.resolve_configured(&dir).ok());
     let all = real.filter(|dir| can_hide(dir)).chain(alloc_dir.parent().map(Path::to_owned));
@@ -58,12 +61,6 @@ pub(super) fn apply(
         }
     }
     Ok(())
-}
-
-/// No program could run without the system's directories. A container that may write to them controls the node anyway.
-fn can_hide(dir: &Path) -> bool {
-    let is_needed = proto::fs::is_system_path(dir) || ["/", "/var"].iter().any(|root| dir == Path::new(root));
-    !is_needed || dir.parent().is_some_and(|parent| parent.starts_with("/run"))
 }
 
 fn outermost(mut dirs: Vec<PathBuf>) -> Vec<PathBuf> {

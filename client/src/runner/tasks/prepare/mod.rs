@@ -199,6 +199,7 @@ pub fn prepare(
     if spec.group.tasks[task_name].container().is_none() {
         let has_container = spec.group.tasks.values().any(|task| task.container().is_some());
         start.isolation.deny_unix_sockets = claim_mounts(&start, &[], has_container, &node_settings.volumes)?;
+        drivers::process_views::record(&start, alloc_root, &node_settings.volumes)?;
     }
     if spec.one_off.is_some() {
         super::one_off::substitute_sleep(&mut start);
