@@ -117,6 +117,8 @@ pub struct Group {
     pub drain_timeout: Option<Duration>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub access: Access,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub routes: Vec<super::Route>,
 }
 
 impl Job {
@@ -218,6 +220,7 @@ impl Group {
             shutdown_delay: None,
             drain_timeout: None,
             access: Access::default(),
+            routes: Vec::new(),
         }
     }
 
@@ -361,7 +364,7 @@ impl Group {
     /// Returns whether a change to `other` can be applied without replacing running allocations. This is the
     /// case if the groups differ only in count, restart, reschedule, update, migrate, dependencies, services,
     /// `shutdown_delay`, `drain_timeout`, `access`, `on_loss`, `rerun`, `sensitive_env`, logs or the `shared` flag of
-    /// volumes.
+    /// volumes, or in routes that leave the same ports published.
     #[must_use]
     pub fn can_update_in_place(&self, other: &Self) -> bool {
         let only_logs_differ = |mine: &Task, theirs: &Task| {
@@ -376,6 +379,7 @@ impl Group {
         };
         self.kind == other.kind
             && self.ports == other.ports
+            && self.ports.keys().all(|port| self.is_route_only(port) == other.is_route_only(port))
             && self.networks == other.networks
             && self.volumes.keys().eq(other.volumes.keys())
             && self.volumes.values().zip(other.volumes.values()).all(same_volume)

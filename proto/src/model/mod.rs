@@ -29,6 +29,7 @@ pub mod policy;
 mod port;
 mod reason;
 mod resources;
+pub mod route;
 mod run;
 mod schedule;
 mod secret;
@@ -73,6 +74,7 @@ pub use policy::{Backoff, Interval, Migrate, OnExhausted, OnLoss, Reschedule, Re
 pub use port::{Access, DYNAMIC_PORTS, Port, Protocol};
 pub use reason::Reason;
 pub use resources::Resources;
+pub use route::{Route, RouteTls};
 pub use run::{Run, RunStatus};
 pub use schedule::{IfMissed, Overlap, Parameter, Schedule, Times};
 pub use secret::{SecretRef, SecretValues};

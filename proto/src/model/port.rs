@@ -101,7 +101,9 @@ impl Group {
     #[must_use]
     pub fn is_published(&self, port: &str) -> bool {
         let address = self.ports.get(port).and_then(|port| port.address);
-        self.publisher(port).is_some() && !address.is_some_and(|address| address.is_loopback())
+        self.publisher(port).is_some()
+            && !self.is_route_only(port)
+            && !address.is_some_and(|address| address.is_loopback())
     }
 
     /// Returns the number on which the task listens, given the port's number on the node. A process always listens

@@ -43,7 +43,7 @@ pub struct TaskCheck {
 }
 
 /// Returns the health checks of a task. `has_docker_check` means that the container defines a Docker health
-/// check, which is included even if no service refers to it.
+/// check, which is included even if no service refers to it. A routed port without a service gets a TCP check.
 #[must_use]
 pub fn task_checks(group: &Group, task: &str, has_docker_check: bool) -> Vec<TaskCheck> {
     let of_task = group.services.iter().enumerate().filter(|(_, service)| service.task == task);
@@ -58,6 +58,12 @@ pub fn task_checks(group: &Group, task: &str, has_docker_check: bool) -> Vec<Tas
             })
         })
         .collect();
+    for port in group.routed_ports().into_iter().filter(|port| group.listener(port) == Some(task)) {
+        if !group.services.iter().any(|service| service.port.as_deref() == Some(port)) {
+            let (check, port) = (Check::new(Probe::Tcp), Some(port.to_owned()));
+            all.push(TaskCheck { check, service: None, port, restart: None });
+        }
+    }
     if has_docker_check && !all.iter().any(|item| item.check.probe == Probe::Docker) {
         let check = Check { interval: DOCKER_HEALTH_INTERVAL, ..Check::new(Probe::Docker) };
         all.push(TaskCheck { check, service: None, port: None, restart: None });

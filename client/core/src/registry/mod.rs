@@ -195,7 +195,9 @@ fn entry(
     let name = spec.group.service_name(&spec.job_key(), &spec.group_name, service);
     let port = service.port.as_ref();
     let bound_address = || port.and_then(|port| spec.group.ports.get(port)?.address);
-    let address = match service.address {
+    let is_unpublished = port.is_some_and(|port| spec.group.is_route_only(port));
+    let selector = if is_unpublished { Address::Container } else { service.address };
+    let address = match selector {
         // A port that is published on all addresses is reached at the node's address.
         Address::Private => {
             bound_address().filter(|address| !address.is_unspecified()).map(|address| address.to_string())
@@ -207,7 +209,7 @@ fn entry(
     };
     // Mark the service critical if its address is unavailable, so that no traffic goes to the fallback
     // address.
-    let unreachable_reason = match service.address {
+    let unreachable_reason = match selector {
         Address::Public if address.is_none() => Some(NO_PUBLIC_ADDRESS),
         Address::Container if address.is_none() => Some(NO_CONTAINER_ADDRESS),
         _ => None,
@@ -219,7 +221,7 @@ fn entry(
         None => health,
     };
     let host_port = port.and_then(|port| spec.ports.get(port)).copied().unwrap_or(0);
-    let container_port = port.filter(|_| service.address == Address::Container);
+    let container_port = port.filter(|_| selector == Address::Container);
     let number = container_port.map_or(host_port, |port| spec.group.listen_port(port, host_port));
     let origin = [
         (NODE, local_node.node.to_string()),

@@ -135,7 +135,7 @@ fn attachments<'g>(group: &'g Group, tasks: impl IntoIterator<Item = &'g str>) -
 
 fn publish(spec: &Spec, task: &str) -> Vec<Publish> {
     let ports = spec.group.published_by(task).filter_map(|(name, port)| {
-        let host_port = *spec.ports.get(name)?;
+        let host_port = *spec.ports.get(name).filter(|_| !spec.group.is_route_only(name))?;
         let container_port = port.to.unwrap_or(host_port);
         Some(Publish { host_port, container_port, protocol: port.protocol, address: port.address })
     });

@@ -11,7 +11,7 @@ use super::keys::{Level, Shape, keys, keywords};
 use super::scope::Scope;
 use super::syntax::{Syntax, boolean, duration, integer, keyword};
 use super::table::{Table, strings};
-use super::{depends, files, networks, placement, ports, restart, services, task, update};
+use super::{depends, files, networks, placement, ports, restart, routes, services, task, update};
 use crate::validate::{COUNT, TASKS_HINT, TASKS_PER_GROUP};
 use crate::yaml::{Node, Reader, pairs};
 
@@ -22,6 +22,7 @@ keys!(GROUP_KEYS: Level::Group => Group {
         "Tasks by name; all tasks of an allocation run on the same node";
     ports: Syntax::custom(Section(Level::Port).map(), ports::ports, ports::render_ports),
         "Ports on the node by name: `{}` for a dynamic port, `{static: 8080}` for a fixed one";
+    routes: routes::routes(), "The domain names and paths under which the ingress nodes serve the group";
     restart(manual): Section(Level::Restart), "How the agent restarts a task that exits";
     reschedule(manual): Section(Level::Reschedule),
         "How an allocation is rescheduled after its restart attempts are exhausted";
@@ -194,7 +195,7 @@ pub(super) fn render_group(out: &mut YamlWriter, job: &Job, group: &Group, only_
     if let Some(task) = only_task {
         task::render_task(out, task);
     }
-    print(out, &["ports"]);
+    print(out, &["ports", "routes"]);
     if out.should_write(!group.services.is_empty()) {
         out.list_of("services", &group.services, |out, service| {
             out.nested_item(|out| services::render_service(out, group, service));

@@ -75,6 +75,8 @@ levels! {
     Resources: "`resources`", isolation::RESOURCES_KEYS;
     Logs: "`logs`", task::LOGS_KEYS;
     Port: "a port", ports::PORT_KEYS;
+    Route: "a route", routes::ROUTE_KEYS;
+    Tls: "`tls`", routes::TLS_KEYS;
     Dependency: "a dependency", depends::DEPENDENCY_KEYS;
     Affinity: "an affinity", placement::AFFINITY_KEYS;
     Spread: "a spread", placement::SPREAD_KEYS;

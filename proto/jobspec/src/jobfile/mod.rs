@@ -22,6 +22,7 @@ mod paths;
 mod placement;
 mod ports;
 mod restart;
+mod routes;
 mod runs;
 mod schema;
 mod scope;

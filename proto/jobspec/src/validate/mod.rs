@@ -12,6 +12,7 @@ mod names;
 pub(crate) mod networks;
 mod placement;
 mod report;
+mod routes;
 pub mod rules;
 mod runs;
 mod secrets;
@@ -207,6 +208,7 @@ fn check_job(report: &mut Report, job: &Job, parses: bool) {
                 placement::check(report, groups.key(name), &group.placement, &mut valid_expressions);
             }
         }
+        routes::check(report, groups, job);
         if parses {
             task::check_templates(report, job);
         }

@@ -24,6 +24,7 @@ fn check_batch(report: &mut Report, at: Path<'_>, group: &Group) {
     for (key, is_set) in [
         ("allow_from", !group.access.allow_from.is_empty()),
         ("private", group.access.private),
+        ("routes", !group.routes.is_empty()),
         ("drain_timeout", group.drain_timeout.is_some()),
     ] {
         if is_set {

@@ -86,14 +86,22 @@ fn service_entry(state: &State, alloc: &Alloc, spec: &Group, service: &Service) 
     if task.phase != TaskPhase::Running || !task.health.as_ref().is_none_or(CheckResult::last_passed) {
         return None;
     }
-    let port = match &service.port {
+    let mut port = match &service.port {
         Some(wanted) => alloc.host_ports(spec).into_iter().find(|(name, _)| name == wanted)?.1,
         None => 0,
     };
+    let mut address = spec.service_address(service, &state.nodes.get(&alloc.node)?.identity);
+    if let Some(name) = service.port.as_ref().filter(|name| spec.is_route_only(name)) {
+        // Only a virtual address leads to a port that is not published.
+        let key = GroupKey { job: alloc.job.as_ref().clone(), group: alloc.group.to_string() };
+        let (of_group, slots) = state.addresses.of_group(&key)?;
+        address = Some(slots.get(alloc.index as usize).copied().unwrap_or(of_group).into());
+        port = spec.listen_port(name, port);
+    }
     let has_canary_tags = alloc.is_canary() && !service.canary_tags.is_empty();
     Some(ServiceEntry {
         name: spec.service_name(&alloc.job, &alloc.group, service),
-        address: spec.service_address(service, &state.nodes.get(&alloc.node)?.identity),
+        address,
         port,
         tags: if has_canary_tags { &service.canary_tags } else { &service.tags }.clone(),
         meta: service.meta.clone(),

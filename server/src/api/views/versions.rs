@@ -121,7 +121,7 @@ fn open_ports(group: &Group) -> Vec<OpenPort> {
         let published = network.is_some_and(Network::publishes).then_some(publication);
         Some(OpenPort { name: name.clone(), min, max, published })
     };
-    group.ports.iter().filter_map(open).collect()
+    group.ports.iter().filter(|(name, _)| !group.is_route_only(name)).filter_map(open).collect()
 }
 
 fn host_network(group: &Group) -> Vec<String> {

@@ -17,7 +17,8 @@ use proto::model::{
     Access, Affinity, AlertKind, Auth, Backoff, CAPABILITIES, Condition, Confinement, Container, Dependency,
     Group, Healthcheck, Interval, Isolate, Job, JobAlerts, JobType, Lifecycle, Limits, LogPolicy, Logging,
     Mount, Network, NodeEnvFile, OnExhausted, OnLoss, Placement, Port, Program, Protocol, Pull, RLIMITS,
-    Reschedule, Resources, Restart, RestartOn, Rlimit, Spread, Task, TaskFile, Volume, VolumeSource,
+    Reschedule, Resources, Restart, RestartOn, Rlimit, Route, RouteTls, Spread, Task, TaskFile, Volume,
+    VolumeSource,
 };
 use templates::templates;
 
@@ -488,9 +489,28 @@ fn group(kind: JobType) -> impl Strategy<Value = Group> {
 fn with_name_settings(group: impl Strategy<Value = Group>) -> impl Strategy<Value = Group> {
     let access = (btree_set(name(), 0..3), any::<bool>())
         .prop_map(|(allow_from, private)| Access { allow_from, private });
-    (group, access, option::of(millis(0, 1 << 30))).prop_map(|(group, access, drain_timeout)| {
-        if group.kind.is_batch() { group } else { Group { drain_timeout, access, ..group } }
+    let settings = (access, option::of(millis(0, 1 << 30)), proptest::collection::vec(route(), 0..3));
+    (group, settings).prop_map(|(group, (access, drain_timeout, routes))| {
+        if group.kind.is_batch() { group } else { Group { drain_timeout, access, routes, ..group } }
     })
+}
+
+/// A redirect, which is valid with any ports.
+fn route() -> impl Strategy<Value = Route> {
+    let secrets = (name(), name()).prop_map(|(certificate, key)| RouteTls::Secrets { certificate, key });
+    let tls = prop_oneof![Just(RouteTls::Auto), Just(RouteTls::None), secrets];
+    let rules = (any::<bool>(), option::of(any::<std::net::IpAddr>()), option::of(name()));
+    ("[a-z]{16}\\.example", "(/[a-z:@]{1,4}){1,2}", rules, tls).prop_map(
+        |(host, path, (strip_prefix, client, basic_auth), tls)| Route {
+            path,
+            strip_prefix,
+            redirect: Some("https://example.com".to_owned()),
+            allow_ips: client.map(Into::into).into_iter().collect(),
+            basic_auth,
+            tls,
+            ..Route::new(host)
+        },
+    )
 }
 
 /// Adds dependencies on other jobs and on groups that sort earlier by name, so that there is no cycle.

@@ -1,0 +1,124 @@
+//! Rules for the routes of a job. The servers check the conflicts with other jobs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::model::route::is_host_name;
+use proto::model::service::Address;
+use proto::model::{Group, Job, Protocol, Route, RouteTls, Service};
+
+use super::report::{Path, Report};
+use crate::yaml::one_of;
+
+const ROUTES_PER_GROUP: usize = 100;
+const NETWORKS_PER_ROUTE: usize = 256;
+/// The limit for `path` and `redirect`.
+const URL_BYTES: usize = 1024;
+
+pub(super) fn check(report: &mut Report, groups: Path<'_>, job: &Job) {
+    let (mut names, mut certificates) = (BTreeSet::new(), BTreeMap::new());
+    for (name, group) in &job.groups {
+        let at = groups.key(name);
+        report.list(at.key("routes"), &group.routes, ROUTES_PER_GROUP, |report, at, route| {
+            check_route(report, at, route);
+            check_destination(report, at, route, group);
+            if !names.insert(route.name()) {
+                let hint = "give one of them another `host` or `path`";
+                report.add(at, format!("the job has two routes for {}", route.name())).hint(hint);
+            } else if route.tls != RouteTls::None
+                && *certificates.entry(route.host.clone()).or_insert(route.tls.clone()) != route.tls
+            {
+                let message = format!("the routes for {} have different certificates", route.host);
+                report
+                    .add(at, message)
+                    .hint("a host has one certificate; write the same `tls` in each route");
+            }
+        });
+    }
+}
+
+fn check_route(report: &mut Report, at: Path<'_>, route: &Route) {
+    let domain = route.host.strip_prefix("*.");
+    if !is_host_name(domain.unwrap_or(&route.host)) {
+        let hint = "omit the scheme and the port, and write a path as `{host: shop.example.com, path: /api}`";
+        report.expected(at.key("host"), &route.host, "a domain name such as `shop.example.com`").hint(hint);
+    } else if route.tls == RouteTls::Auto && (domain.is_some() || !route.host.contains('.')) {
+        let hint = "write `tls: {certificate: SECRET, key: SECRET}`, or `tls: none` for plain HTTP";
+        report.add(at.key("host"), format!("cannot order a certificate for `{}`", route.host)).hint(hint);
+    }
+    if !is_path(&route.path) {
+        let hint =
+            "a path is a prefix, not a pattern; its segments consist of letters, digits and `-._~@:+=,`";
+        report.expected(at.key("path"), &route.path, "a path such as `/api`").hint(hint);
+    } else if route.strip_prefix && route.path == "/" {
+        let message = "`strip_prefix` has no effect without a `path`";
+        report.add(at.key("strip_prefix"), message).hint("add a `path`, or remove the key").at_key();
+    }
+    report.entries(at.key("allow_ips"), route.allow_ips.len(), NETWORKS_PER_ROUTE);
+    if route.basic_auth.as_ref().is_some_and(|name| !proto::names::is_name(name)) {
+        // The value may be a password, so the message does not repeat it.
+        let hint =
+            "store the lines `USER:PASSWORD` with `minijob secret set users`, and write `basic_auth: users`";
+        report.add(at.key("basic_auth"), "`basic_auth` must be the name of a secret").hint(hint);
+    }
+    if let RouteTls::Secrets { certificate, key } = &route.tls {
+        report.name(at.key("tls").key("certificate"), certificate, "secret");
+        report.name(at.key("tls").key("key"), key, "secret");
+    }
+}
+
+fn is_path(path: &str) -> bool {
+    let is_segment = |segment: &str| {
+        !["", ".", ".."].contains(&segment)
+            && segment.chars().all(|c| c.is_ascii_alphanumeric() || "-._~@:+=,".contains(c))
+    };
+    let segments = path.strip_prefix('/').filter(|_| path.len() <= URL_BYTES);
+    segments.is_some_and(|segments| segments.is_empty() || segments.split('/').all(is_segment))
+}
+
+fn check_destination(report: &mut Report, at: Path<'_>, route: &Route, group: &Group) {
+    if let Some(url) = &route.redirect {
+        return check_redirect(report, at, route, url);
+    }
+    let hint = match group.ports.is_empty() {
+        true => "add the port on which the program listens: `ports: {http: {to: 8080}}`".to_owned(),
+        false => format!("set the route's `port` to {}", one_of(group.ports.keys().map(String::as_str))),
+    };
+    let Some(name) = group.route_port(route) else {
+        report.add(at, format!("the route for {} needs a port", route.name())).hint(hint);
+        return;
+    };
+    let is_advertised = |service: &Service| {
+        let has_clients =
+            service.name.is_some() || !service.tags.is_empty() || !service.register_in.is_empty();
+        let is_on_node = service.address != Address::Container;
+        service.port.as_deref() == Some(name)
+            && is_on_node
+            && (has_clients || service.address != Address::Private)
+    };
+    if group.ports.get(name).is_none_or(|port| port.protocol == Protocol::Udp) {
+        report.add(at.key("port"), format!("the group has no TCP port `{name}`")).hint(hint);
+    } else if group.is_route_only(name) && group.services.iter().any(is_advertised) {
+        let message =
+            format!("a service registers port `{name}`, but a routed port is not published on the node");
+        let hint = "add `address: 0.0.0.0` to the port to publish it, or `address: container` to the service";
+        report.add(at, message).hint(hint);
+    }
+}
+
+fn check_redirect(report: &mut Report, at: Path<'_>, route: &Route, url: &str) {
+    let target = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://")).unwrap_or_default();
+    let is_plain =
+        url.len() <= URL_BYTES && url.bytes().all(|it| it.is_ascii_graphic() && !b"?#\\".contains(&it));
+    if !is_plain || !target.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+        report.expected(at.key("redirect"), url, "a URL without a query, such as `https://example.com`");
+    } else if target.trim_end_matches('/') == route.host && !route.strip_prefix {
+        let hint = "remove `redirect`; HTTP is redirected to HTTPS unless the route has `tls: none`";
+        report.add(at.key("redirect"), "the route redirects to itself").hint(hint);
+    }
+    if route.port.is_some() {
+        report
+            .add(at.key("port"), "`port` has no effect with `redirect`")
+            .hint("remove one of them")
+            .at_key();
+    }
+}
