@@ -58,7 +58,7 @@ const RULES: &[Rule] = &[
     Rule(Except("status, logs, why, events, audit, plan, history, export, runs, uptime, whoami, alloc *, node, \
                  node status, deployment list, deployment status, secret list, secret history, secret get, \
                  alert, alert list, alert history, alert status, alert export, join-token list, token list, \
-                 service list, volume list, server members, operator settings, operator settings get, operator key status, \
+                 service list, ingress status, volume list, server members, operator settings, operator settings get, operator key status, \
                  operator member list, operator snapshot save"),
         Always, "--stale", "applies only to commands that read from a cluster and change nothing"),
     Rule(Only("logs"), Always, "--stale", "has no effect, because only the leader can read logs"),
@@ -99,7 +99,7 @@ const RULES: &[Rule] = &[
     Rule(Only("agent"), With("--standalone"),
         "--name --servers --token --token-file --join-token --join-token-file --network --http-addr --meta \
          --failure-domain --capacity --reserve --volume --allow-path --allow-root --allow-user --default-user \
-         --drain-on-shutdown --max-download --watch-unit --names --names-port",
+         --drain-on-shutdown --max-download --watch-unit --names --names-port --ingress-http --ingress-https",
         "has no effect with `--standalone`, which only registers containers"),
 ];
 

@@ -64,6 +64,8 @@ pub struct Config {
     pub registrator_config: Option<registrator::Config>,
     /// The port for connections from other nodes. `None` turns service names off.
     pub names_port: Option<u16>,
+    /// Where the node listens if an operator enables its ingress. `None` without servers.
+    pub ingress: Option<network::control::IngressAddresses>,
     /// The systemd units to monitor and report to the servers.
     pub watch: Vec<String>,
     /// Reads the free disk space.
@@ -113,6 +115,7 @@ impl Config {
             health_needs_registration: true,
             registrator_config: None,
             names_port: None,
+            ingress: None,
             watch: Vec::new(),
             disk_usage: DiskUsage::Host,
             sweep_interval: SWEEP_INTERVAL,

@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{AllocId, JobKey, NodeId};
+use crate::ingress;
 
 /// The top-level domain of all service names.
 pub const DOMAIN: &str = "internal";
@@ -114,6 +116,8 @@ pub enum Change {
     Group(GroupKey, Option<GroupEntry>),
     /// Replaces or removes a node.
     Node(NodeId, Option<NodeEntry>),
+    /// Replaces the configuration of the ingress, or disables it on this node.
+    Ingress(Option<Arc<ingress::Config>>),
 }
 
 /// A change as the leader sends it. Its size does not depend on the number of copies either.
@@ -125,6 +129,10 @@ pub enum Update {
     /// Replaces everything but the copies of a group, or removes the group.
     Group(GroupKey, Option<GroupEntry>),
     Copy(GroupKey, AllocId, Option<CopyEntry>),
+    /// Replaces the configuration of the ingress. Its routes and values follow in the same batch.
+    Ingress(Option<ingress::Config>),
+    Route(ingress::RouteEntry),
+    RouteValue(String, ingress::Value),
 }
 
 /// The owner of a virtual address.
@@ -142,6 +150,7 @@ pub struct Catalog {
     groups: BTreeMap<GroupKey, GroupEntry>,
     nodes: BTreeMap<NodeId, NodeEntry>,
     targets: BTreeMap<Ipv4Addr, Target>,
+    ingress: Option<Arc<ingress::Config>>,
 }
 
 impl GroupEntry {
@@ -169,6 +178,12 @@ impl Catalog {
         &self.nodes
     }
 
+    /// Returns `None` unless this node is an ingress node.
+    #[must_use]
+    pub const fn ingress(&self) -> Option<&Arc<ingress::Config>> {
+        self.ingress.as_ref()
+    }
+
     #[must_use]
     pub fn target(&self, address: Ipv4Addr) -> Option<&Target> {
         self.targets.get(&address)
@@ -189,6 +204,7 @@ impl Catalog {
             Change::Reset(range) => *self = Self { range: Some(range), ..Self::default() },
             Change::Node(id, Some(entry)) => drop(self.nodes.insert(id, entry)),
             Change::Node(id, None) => drop(self.nodes.remove(&id)),
+            Change::Ingress(config) => self.ingress = config,
             Change::Group(key, entry) => {
                 for (address, _) in self.groups.remove(&key).iter().flat_map(GroupEntry::addresses) {
                     // An earlier change of the same batch may have given the address to another group.
@@ -208,6 +224,7 @@ impl Catalog {
     pub fn changes(&self) -> impl Iterator<Item = Change> {
         let nodes = self.nodes.iter().map(|(id, entry)| Change::Node(*id, Some(entry.clone())));
         let groups = self.groups.iter().map(|(key, entry)| Change::Group(key.clone(), Some(entry.clone())));
-        self.range.map(Change::Reset).into_iter().chain(nodes).chain(groups)
+        let ingress = self.ingress.clone().map(|config| Change::Ingress(Some(config)));
+        self.range.map(Change::Reset).into_iter().chain(nodes).chain(groups).chain(ingress)
     }
 }

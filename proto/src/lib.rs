@@ -11,6 +11,7 @@ pub mod encoding;
 pub mod error;
 pub mod fs;
 pub mod ids;
+pub mod ingress;
 pub mod key;
 pub mod links;
 pub mod model;

@@ -3,6 +3,7 @@
 // Tests may unwrap: the panic reports the location and the cause.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod acme;
 pub mod alerts;
 pub mod api;
 pub mod backup;

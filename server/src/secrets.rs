@@ -231,7 +231,7 @@ impl SecretStore {
 /// Returns the label that binds a ciphertext to its secret.
 #[must_use]
 pub fn label(id: &SecretId) -> String {
-    format!("secret {}/{}", id.namespace, id.name)
+    proto::ingress::secret_label(&id.namespace, &id.name)
 }
 
 fn derive(key: &ClusterKey) -> WrappingKey {

@@ -6,6 +6,7 @@
 pub mod cluster;
 pub mod credentials;
 pub mod host;
+pub mod ingress;
 pub mod inject;
 pub mod net;
 pub mod services;

@@ -1,4 +1,5 @@
-//! Fault tests on the hosts of the `faults` library. [`scenarios`] tests servers and agents, and [`names`] tests service names.
+//! Fault tests on the hosts of the `faults` library. [`scenarios`] tests servers and agents, [`names`] tests service names,
+//! and [`routes`] tests the ingress.
 //!
 //! They need root; run them with `tests/run`.
 
@@ -6,6 +7,7 @@ mod chaos;
 mod clients;
 mod measure;
 mod names;
+mod routes;
 mod scenarios;
 mod slots;
 mod writer;

@@ -12,8 +12,8 @@ use super::*;
 /// To add a command, add a line. Words in capitals stand for the [`SETS`]. Every command honors `--color`.
 /// `tests/cli/flags.rs` covers the modes that depend on the content of the files.
 const HONORED: &str = "
-dev                             | --json --data-dir --listen --names --docker-socket --log-level --file
-dev f                           | --json --data-dir --listen --names --docker-socket --log-level FILES
+dev                             | --json --data-dir --listen --ingress-http --names --docker-socket --log-level --file
+dev f                           | --json --data-dir --listen --ingress-http --names --docker-socket --log-level FILES
 run f                           | JOB FILES SUBMIT --prune --pull --take-over --build --docker-socket --replace
 run f --wait                    | JOB FILES --timeout --check-version --message --exit-code --prune --pull --build --docker-socket --replace
 run f --detach                  | JOB FILES --check-version --message --prune --pull --build --docker-socket --replace
@@ -42,6 +42,10 @@ exec j --new                    | JOB --interactive --tty --user --writable --en
 signal j --signal HUP           | JOB
 service list                    | JOB --stale
 service set j                   | JOB --tag --meta
+ingress status                  | JOB --stale
+ingress enable n                | JOB --email --acme-directory --acme-ca-file --trusted-proxies --access-log --ui
+ingress disable n               | JOB
+ingress retry j                 | JOB
 secret set s                    | JOB FOLLOW --from-file --no-rollback
 secret list                     | JOB --stale
 secret history s                | JOB --stale
@@ -131,7 +135,7 @@ token rotate t                  | CLUSTER --ttl --grace
 whoami                          | READ
 server                          | DAEMON --name --listen --heartbeat --node-timeout --raft-heartbeat --raft-election-timeout --join --bootstrap-expect --snapshots-to --snapshots-every --snapshots-keep --key-file --tls-cert --tls-key
 server members                  | READ
-agent                           | DAEMON REGISTRATOR --standalone --name --servers --token --token-file --join-token --join-token-file --network --http-addr --meta --failure-domain --capacity --reserve --volume --allow-path --allow-root --allow-user --default-user --drain-on-shutdown --max-download --watch-unit --names --names-port
+agent                           | DAEMON REGISTRATOR --standalone --name --servers --token --token-file --join-token --join-token-file --network --http-addr --meta --failure-domain --capacity --reserve --volume --allow-path --allow-root --allow-user --default-user --drain-on-shutdown --max-download --watch-unit --names --names-port --ingress-http --ingress-https
 agent --standalone              | DAEMON REGISTRATOR
 registrator                     | --json --dry-run --config --consul
 up                              | --json --dry-run --join

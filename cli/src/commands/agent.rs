@@ -83,6 +83,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             advertise: config.advertise.value.clone(),
             networks: config.networks.value.clone(),
             names_port: config.names.value.then_some(config.names_port.value),
+            ingress: config.ingress_addresses(),
             artifacts: config.artifacts.value,
             docker: config.docker.value.clone(),
             registries,

@@ -17,6 +17,7 @@ mod events;
 mod exec;
 mod export;
 mod history;
+mod ingress;
 mod join_token;
 mod logs;
 mod man;
@@ -111,6 +112,7 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
             "revert",
             "deployment",
             "service",
+            "ingress",
             "secret",
         ],
     ),
@@ -150,6 +152,8 @@ pub enum Command {
     Signal(signal::Args),
     /// List service names, or set extra tags on a task's service
     Service(service::Args),
+    /// Serve routes over HTTPS, and show their certificates
+    Ingress(ingress::Args),
     /// Set, list, read and remove secrets
     Secret(secret::Args),
     /// Stop jobs
@@ -248,6 +252,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Logs(args) => logs::main(&args, &in_context()?),
         Command::Exec(args) => exec::main(&args, &in_context()?),
         Command::Signal(args) => signal::main(&args, &in_context()?),
+        Command::Ingress(args) => ingress::main(&args, &in_context()?),
         Command::Service(args) => service::main(&args, &in_context()?),
         Command::Secret(args) => secret::main(&args, &in_context()?),
         Command::Stop(args) => stop::main(&args, &in_context()?),

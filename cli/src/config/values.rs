@@ -53,6 +53,22 @@ pub(super) fn socket(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<
     parse_with(reader, node, key, address::parse_listen)
 }
 
+pub(super) fn port_or_address(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<SocketAddr> {
+    parse_with(reader, node, key, parse_port_or_address)
+}
+
+/// Parses a listen address. A port by itself means all addresses.
+pub fn parse_port_or_address(text: &str) -> Result<SocketAddr, String> {
+    let parsed =
+        text.parse().map(any).or_else(|_| text.parse()).ok().filter(|it: &SocketAddr| it.port() != 0);
+    parsed.ok_or_else(|| "expected a port, or an IP address and a port, such as `203.0.113.7:443`".to_owned())
+}
+
+/// Returns a port on all IPv4 and IPv6 addresses.
+pub(super) fn any(port: u16) -> SocketAddr {
+    (std::net::Ipv6Addr::UNSPECIFIED, port).into()
+}
+
 /// Decodes `true` or `false`.
 pub(super) fn boolean(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<bool> {
     reader.keyword(node, key, &[("true", true), ("false", false)])

@@ -63,6 +63,7 @@ pub struct Options {
     pub networks: Networks,
     /// The port for connections from other nodes. `None` turns service names off.
     pub names_port: Option<u16>,
+    pub ingress: network::control::IngressAddresses,
     /// The settings that can change at run time.
     pub settings: ReloadableSettings,
     pub artifacts: client::artifacts::Limits,
@@ -132,7 +133,7 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
     };
     let agent = agent.map_err(|error| Error::new(Kind::Refused, super::error_chain(&error)))?;
     if config.names_port.is_none() {
-        client::names::shut_down(&data_dir).await;
+        client::names::turn_off(&data_dir).await;
     }
     let stop = CancellationToken::new();
     let stop_requested = stop.clone();
@@ -221,6 +222,7 @@ fn build_config(options: &Options) -> Result<Config, Error> {
         .then(|| options.registrator.resolve(&options.docker.socket, &config.address));
     config.registrator_config = registrator;
     config.names_port = options.names_port;
+    config.ingress = Some(options.ingress);
     config.watch = options.watch.clone();
     config.artifacts = options.artifacts;
     config.docker_socket = Some(options.docker.socket.clone());

@@ -78,10 +78,22 @@ fn changes(catalog: &Catalog, updates: Vec<Update>) -> Vec<Change> {
     let is_complete = matches!(updates.first(), Some(Update::Reset(_)));
     let current = |key: &GroupKey| catalog.groups().get(key).filter(|_| !is_complete).cloned();
     let (mut changes, mut groups) = (Vec::new(), BTreeMap::<GroupKey, Option<GroupEntry>>::new());
+    let mut ingress = None;
     for update in updates {
         match update {
             Update::Reset(range) => changes.push(Change::Reset(range)),
             Update::Node(id, entry) => changes.push(Change::Node(id, entry)),
+            Update::Ingress(config) => ingress = Some(config),
+            Update::Route(entry) => {
+                if let Some(Some(config)) = &mut ingress {
+                    config.routes.push(entry);
+                }
+            }
+            Update::RouteValue(label, value) => {
+                if let Some(Some(config)) = &mut ingress {
+                    config.values.insert(label, value);
+                }
+            }
             Update::Group(key, entry) => {
                 let group = groups.entry(key).or_insert_with_key(current);
                 let copies = group.take().map(|old| old.copies).unwrap_or_default();
@@ -95,6 +107,7 @@ fn changes(catalog: &Catalog, updates: Vec<Update>) -> Vec<Change> {
         }
     }
     changes.extend(groups.into_iter().map(|(key, entry)| Change::Group(key, entry)));
+    changes.extend(ingress.map(|config| Change::Ingress(config.map(Into::into))));
     changes
 }
 

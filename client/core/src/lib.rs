@@ -17,6 +17,7 @@ pub mod foreign_writers;
 pub mod hold;
 pub mod identity;
 pub mod images;
+pub mod ingress;
 pub mod lifecycle;
 pub mod names;
 pub mod node_conditions;

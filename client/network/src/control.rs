@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,12 +13,17 @@ use client_core::names::local::Description;
 use proto::catalog::Change;
 use proto::encoding;
 use proto::ids::{AllocId, NodeId};
+use proto::ingress::{TrafficByRoute, Value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The first argument of a network process.
 pub const SUBCOMMAND: &str = "network";
+
+/// The two kinds of process. Each has a directory of that name in the data directory.
+pub const NETWORK: &str = "network";
+pub const INGRESS: &str = "ingress";
 
 /// The largest message is the complete catalog, which takes about 200 bytes for each allocation of the cluster.
 const MAX_MESSAGE_BYTES: u32 = 256 << 20;
@@ -32,14 +38,24 @@ pub struct Settings {
     pub port: u16,
     /// Identifies the executable file.
     pub binary: String,
+    /// Makes the process an ingress process, which serves routes instead of service names.
+    pub ingress: Option<IngressAddresses>,
+}
+
+/// The addresses on which an ingress node listens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IngressAddresses {
+    pub http: SocketAddr,
+    /// `None` under `minijob dev`.
+    pub https: Option<SocketAddr>,
 }
 
 /// The only message on the standard output of a network process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Started {
     Listening,
-    PortInUse,
-    /// Holds the reason why the node cannot have service names.
+    PortInUse(u16),
+    /// Holds the reason why the process cannot start.
     Failed(String),
 }
 
@@ -53,8 +69,11 @@ pub enum Request {
     Alloc(AllocId, Box<Description>),
     /// Removes all allocations except these.
     Retain(BTreeSet<AllocId>),
-    /// The certificate or the trusted CAs in the data directory have changed.
-    ReloadCredentials,
+    /// The node's key and certificate, and the trusted CAs, in PEM.
+    Credentials {
+        identity: Value,
+        trust: String,
+    },
     /// The process has received all allocations and the catalog, and may accept connections.
     Synced,
     /// Asks for [`Event::Done`] with this number once the condition holds.
@@ -89,6 +108,8 @@ pub enum Event {
     Done(u64),
     /// All current problems, by name.
     Problems(BTreeMap<String, String>),
+    /// The responses of an ingress process since its last report.
+    Traffic(TrafficByRoute),
     /// A successor has taken over. The process exits after its last connection.
     Retired,
 }
@@ -96,31 +117,36 @@ pub enum Event {
 impl Settings {
     /// Returns the arguments that follow the name of the program.
     #[must_use]
-    pub fn to_arguments(&self) -> [std::ffi::OsString; 5] {
-        let (node, port) = (self.node.to_string(), self.port.to_string());
-        [
-            SUBCOMMAND.into(),
-            self.data_dir.clone().into(),
-            node.into(),
-            port.into(),
-            self.binary.clone().into(),
-        ]
+    pub fn to_arguments(&self) -> Vec<std::ffi::OsString> {
+        let addresses = self.ingress.iter().flat_map(|it| [Some(it.http), it.https]).flatten();
+        let rest = [self.node.to_string(), self.port.to_string(), self.binary.clone()];
+        let rest = rest.into_iter().chain(addresses.map(|address| address.to_string()));
+        [SUBCOMMAND.into(), self.data_dir.clone().into()].into_iter().chain(rest.map(Into::into)).collect()
     }
 
     /// Reverses [`Self::to_arguments`]. Returns `None` for the arguments of any other command.
     #[must_use]
-    pub fn from_arguments(arguments: impl Iterator<Item = std::ffi::OsString>) -> Option<Self> {
-        let [command, data_dir, node, port, binary] = Vec::from_iter(arguments).try_into().ok()?;
-        let (node, port) = (node.to_str()?.parse().ok()?, port.to_str()?.parse().ok()?);
-        let settings = Self { data_dir: data_dir.into(), node, port, binary: binary.into_string().ok()? };
-        (command == SUBCOMMAND).then_some(settings)
+    pub fn from_arguments(mut arguments: impl Iterator<Item = std::ffi::OsString>) -> Option<Self> {
+        arguments.next().filter(|command| command == SUBCOMMAND)?;
+        let data_dir = arguments.next()?.into();
+        let mut next = || arguments.next()?.into_string().ok();
+        let (node, port, binary) = (next()?.parse().ok()?, next()?.parse().ok()?, next()?);
+        let mut address = || next()?.parse().ok();
+        let ingress = address().map(|http| IngressAddresses { http, https: address() });
+        Some(Self { data_dir, node, port, binary, ingress })
     }
-}
 
-/// Returns the directory of the control sockets and the log.
-#[must_use]
-pub fn directory(data_dir: &Path) -> PathBuf {
-    data_dir.join("network")
+    /// Returns [`NETWORK`] or [`INGRESS`].
+    #[must_use]
+    pub const fn kind(&self) -> &'static str {
+        if self.ingress.is_some() { INGRESS } else { NETWORK }
+    }
+
+    /// Returns the directory of the control sockets and the log.
+    #[must_use]
+    pub fn directory(&self) -> PathBuf {
+        self.data_dir.join(self.kind())
+    }
 }
 
 #[must_use]
@@ -181,7 +207,9 @@ mod tests {
 
     #[test]
     fn only_the_arguments_of_a_network_process_are_settings() {
-        let settings = Settings { data_dir: "/a b".into(), node: NodeId(7), port: 0, binary: "1 2".into() };
+        let ingress = Some(IngressAddresses { http: "[::]:80".parse().unwrap(), https: None });
+        let settings =
+            Settings { data_dir: "/a b".into(), node: NodeId(7), port: 0, binary: "1 2".into(), ingress };
         let mut arguments = settings.to_arguments();
         assert_eq!(Settings::from_arguments(arguments.clone().into_iter()), Some(settings));
         arguments[0] = "run".into();

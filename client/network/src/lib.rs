@@ -1,6 +1,7 @@
 //! The network process: resolves service names for the tasks of a node, and forwards their TCP connections.
 //!
 //! It runs beside the agent, so that open connections survive a restart of the agent. `docs/design/names.md` describes the design.
+//! An ingress node runs a second instance, which serves the HTTP routes instead.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may fail by panicking"))]
@@ -10,6 +11,7 @@ mod cgroups;
 pub mod control;
 pub mod dns;
 pub mod firewall;
+pub mod ingress;
 mod netlink;
 pub mod peers;
 pub mod process;

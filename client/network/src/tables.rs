@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use client_core::names::LocalAlloc;
 use proto::catalog::{Catalog, Change, GroupKey};
 use proto::ids::{AllocId, NodeId};
+use proto::ingress::TrafficByRoute;
 use tokio::sync::watch;
 
 #[derive(Debug)]
@@ -20,6 +21,23 @@ pub struct Tables {
     pub installed: watch::Sender<Option<BTreeSet<Ipv4Addr>>>,
     /// Messages by the name of their problem. The agent reports them as node conditions.
     pub problems: watch::Sender<BTreeMap<String, String>>,
+    pub traffic: UnreportedTraffic,
+}
+
+/// Adds up the traffic of routes until it is passed on. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct UnreportedTraffic(watch::Sender<TrafficByRoute>);
+
+impl UnreportedTraffic {
+    pub fn add(&self, traffic: &TrafficByRoute) {
+        self.0.send_modify(|sum| sum.add(traffic));
+    }
+
+    /// Waits until there is traffic, and removes it. This method is cancel safe.
+    pub async fn take(&self) -> TrafficByRoute {
+        self.0.subscribe().wait_for(|sum| !sum.0.is_empty()).await.ok();
+        self.0.send_replace(TrafficByRoute::default())
+    }
 }
 
 impl Tables {
@@ -32,6 +50,7 @@ impl Tables {
             allocs: watch::Sender::default(),
             installed: watch::Sender::default(),
             problems: watch::Sender::default(),
+            traffic: UnreportedTraffic::default(),
         }
     }
 
@@ -43,7 +62,7 @@ impl Tables {
                 match &change {
                     Change::Reset(_) => changed.extend(catalog.groups().keys().cloned()),
                     Change::Group(key, _) => changed.push(key.clone()),
-                    Change::Node(..) => {}
+                    Change::Node(..) | Change::Ingress(_) => {}
                 }
                 catalog.apply(change);
             }

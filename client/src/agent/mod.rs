@@ -1,6 +1,7 @@
 //! Starts the agent's components and connects them to each other.
 
 mod identity;
+mod ingress;
 mod names;
 mod registries;
 
@@ -313,7 +314,8 @@ impl Handle {
             let before = identity.clone();
             let NodeIdentity { capacity, mut attributes, failure_domain, .. } =
                 node_identity(config, before.id);
-            let kept = names::ATTRIBUTES.into_iter().chain([NodeIdentity::EXECUTOR]);
+            let kept =
+                names::ATTRIBUTES.into_iter().chain(ingress::ATTRIBUTES).chain([NodeIdentity::EXECUTOR]);
             attributes.extend(kept.filter_map(|key| identity.attributes.remove_entry(key)));
             *identity = NodeIdentity { capacity, attributes, failure_domain, ..before.clone() };
             if config.address_source == AddressSource::Configured {

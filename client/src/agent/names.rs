@@ -1,12 +1,12 @@
-//! Starts the supervisor of the network process, and publishes its status as a node attribute.
+//! Starts the supervisors of the network process and the ingress process, and publishes their status.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use network::control::Settings;
-use proto::catalog::TURNED_OFF;
+use proto::catalog::{DEFAULT_TUNNEL_PORT, TURNED_OFF};
 use proto::model::NodeIdentity;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
@@ -27,7 +27,7 @@ pub(super) struct NodeState {
     pub(super) link: watch::Sender<LinkStatus>,
 }
 
-/// Returns once the node's attributes say whether it has service names.
+/// Returns once the node's attributes say whether it has service names, and whether it serves routes.
 pub(super) async fn start(
     config: &Config,
     node: &NodeState,
@@ -35,30 +35,58 @@ pub(super) async fn start(
     tasks: &Context,
     cancel: &CancellationToken,
 ) {
-    let Some(port) = config.names_port else {
-        return node.set_status(Err(TURNED_OFF.to_owned()));
+    if config.names_port.is_some() || config.ingress.is_some() {
+        tasks.local_allocs.enable();
+    }
+    let port = if membership.is_some() { config.names_port.unwrap_or(DEFAULT_TUNNEL_PORT) } else { 0 };
+    let data_dir = config.data_dir.canonicalize().unwrap_or_else(|_| config.data_dir.clone());
+    let settings = Settings {
+        data_dir,
+        node: node.identity.borrow().id,
+        port,
+        binary: executor::binary_id(),
+        ingress: None,
     };
+    let inputs = Inputs {
+        catalog: tasks.catalog.clone(),
+        allocs: tasks.local_allocs.clone(),
+        traffic: tasks.traffic.clone(),
+        credentials: membership.map(|membership| membership.credentials().clone()),
+    };
+    let (link, conditions) = (node.link.subscribe(), tasks.conditions.clone());
+    let supervise = move |settings| {
+        let link = link.clone();
+        Supervisor::new(
+            settings,
+            inputs.clone(),
+            conditions.clone(),
+            Box::new(move || link.borrow().server.is_some()),
+        )
+    };
+    if config.ingress.is_some() {
+        let (settings, (starting, started)) =
+            (Settings { ingress: config.ingress, ..settings.clone() }, oneshot::channel());
+        let ingress =
+            super::ingress::run(settings, supervise.clone(), (node.clone(), tasks.catalog.clone()), starting);
+        tasks.tracker.spawn(cancel.clone().run_until_cancelled_owned(ingress));
+        tokio::time::timeout(STATUS_TIMEOUT, started).await.ok();
+    }
+    if config.names_port.is_none() {
+        return node.set_status(Err(TURNED_OFF.to_owned()));
+    }
     if !nix::unistd::geteuid().is_root() {
         return node.set_status(Err("the agent does not run as root".to_owned()));
     }
-    let port = if membership.is_some() { port } else { 0 };
-    let data_dir = config.data_dir.canonicalize().unwrap_or_else(|_| config.data_dir.clone());
-    let settings =
-        Settings { data_dir, node: node.identity.borrow().id, port, binary: executor::binary_id() };
-    let credentials = membership.map(|membership| membership.credentials().clone());
-    let inputs = Inputs { catalog: tasks.catalog.clone(), allocs: tasks.local_allocs.clone(), credentials };
-    let link = node.link.subscribe();
-    let has_session = Box::new(move || link.borrow().server.is_some());
-    let supervisor = Supervisor::new(settings, inputs, tasks.conditions.clone(), has_session);
+    let supervisor = supervise(settings.clone());
     let mut status = supervisor.status();
     tasks.tracker.spawn(cancel.clone().run_until_cancelled_owned(supervisor.run()));
     tokio::time::timeout(STATUS_TIMEOUT, status.changed()).await.ok();
     // A slow start must not make the other nodes close their links to this one.
-    node.set_status(status.borrow_and_update().clone().unwrap_or(Ok(port)));
+    node.set_status(status.borrow_and_update().clone().unwrap_or_else(|| Ok(settings.clone())));
     let node = node.clone();
     tasks.tracker.spawn(async move {
         while status.changed().await.is_ok() {
-            node.set_status(status.borrow_and_update().clone().unwrap_or(Ok(port)));
+            node.set_status(status.borrow_and_update().clone().unwrap_or_else(|| Ok(settings.clone())));
         }
     });
 }
@@ -70,16 +98,22 @@ impl NodeState {
     }
 
     fn set_status(&self, status: Status) {
-        let (key, value) = match status {
-            Ok(port) => (NodeIdentity::NAMES_PORT, port.to_string()),
+        let attribute = match status {
+            Ok(settings) => (NodeIdentity::NAMES_PORT, settings.port.to_string()),
             Err(reason) => (NodeIdentity::NAMES_ERROR, reason),
         };
+        self.set_attribute(&ATTRIBUTES, Some(attribute));
+    }
+
+    /// Removes the attributes `replaced`, and adds `attribute`.
+    pub(super) fn set_attribute(&self, replaced: &[&str], attribute: Option<(&str, String)>) {
         self.identity.send_if_modified(|identity| {
-            if identity.attributes.get(key) == Some(&value) {
+            let before = identity.attributes.clone();
+            identity.attributes.retain(|key, _| !replaced.contains(&key.as_str()));
+            identity.attributes.extend(attribute.map(|(key, value)| (key.to_owned(), value)));
+            if identity.attributes == before {
                 return false;
             }
-            identity.attributes.retain(|key, _| !ATTRIBUTES.contains(&key.as_str()));
-            identity.attributes.insert(key.to_owned(), value);
             let attributes = identity.attributes.clone();
             self.settings.send_modify(|settings| Arc::make_mut(settings).node.attributes = attributes);
             true

@@ -9,10 +9,13 @@ use std::time::Duration;
 
 use client_core::names::local::Description;
 use network::control::{self, Condition, Event, Request, Settings};
+use network::tables::UnreportedTraffic;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use pki::tls::Credentials;
+use proto::catalog::Change;
 use proto::ids::AllocId;
+use proto::ingress::Value;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use tokio::io::BufReader;
 use tokio::net::UnixStream;
@@ -43,6 +46,8 @@ const EVENT_QUEUE: usize = 64;
 pub struct Inputs {
     pub catalog: SharedCatalog,
     pub allocs: LocalAllocs,
+    /// Receives the reports of an ingress process.
+    pub traffic: UnreportedTraffic,
     /// `None` in a cluster without TLS.
     pub credentials: Option<Credentials>,
 }
@@ -168,13 +173,15 @@ impl<'s> Sender<'s> {
                     Event::Done(0) => missed_pings = 0,
                     Event::Done(number) => drop(self.waits.remove(&number)),
                     Event::Problems(problems) => drop(process.problems.send_replace(problems)),
+                    Event::Traffic(traffic) => inputs.traffic.add(&traffic),
                     Event::Retired => process.retired.cancel(),
                     Event::Attached { .. } => {}
                 },
                 changes = catalog.next() => {
                     // The first catalog follows the enrollment.
                     self.send_credentials(inputs).await?;
-                    self.send(&Request::Catalog(changes.to_vec())).await?;
+                    let is_needed = |it: &&Change| process.settings.ingress.is_some() || !matches!(it, Change::Ingress(_));
+                    self.send(&Request::Catalog(changes.iter().filter(is_needed).cloned().collect())).await?;
                 }
                 Ok(()) = table.changed() => self.send_allocs(&inputs.allocs).await?,
                 _ = ticks.tick() => {
@@ -201,7 +208,11 @@ impl<'s> Sender<'s> {
             return Ok(());
         }
         self.credentials = current;
-        self.send(&Request::ReloadCredentials).await
+        let enrolled = inputs.credentials.as_ref().filter(|it| it.is_enrolled());
+        let Some((identity, trust)) = enrolled.and_then(|it| Some((it.secret_pem()?, it.trust_pem()))) else {
+            return Ok(());
+        };
+        self.send(&Request::Credentials { identity: Value(identity.into()), trust }).await
     }
 
     /// Sends the changes of the allocations, and then `Synced` if the process has all of them for the first time.

@@ -48,7 +48,12 @@ impl Default for LocalAllocs {
 }
 
 impl LocalAllocs {
-    /// Returns whether service names are turned on.
+    /// Makes the allocations describe themselves.
+    pub fn enable(&self) {
+        self.table.send_modify(|table| table.is_enabled = true);
+    }
+
+    /// Returns whether the node may have service names or an ingress.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.table.borrow().is_enabled

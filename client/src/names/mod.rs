@@ -7,4 +7,4 @@ mod supervisor;
 
 pub use link::Inputs;
 pub use local::LocalAllocs;
-pub use supervisor::{Status, Supervisor, shut_down};
+pub use supervisor::{Status, Supervisor, end_processes, shut_down, turn_off};

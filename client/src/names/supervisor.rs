@@ -1,4 +1,4 @@
-//! Keeps one network process with the current settings running, and reports its problems.
+//! Keeps one network process or ingress process with the current settings running, and reports its problems.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use network::control::{self, Settings, Started};
 use proto::catalog::UNREACHABLE_PREFIX;
+use proto::ids::AllocId;
 use proto::model::Protocol;
 use tokio::process::Command;
 use tokio::sync::watch;
@@ -41,8 +42,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The variables that a network process does not inherit.
 const SECRET_VARIABLES: [&str; 2] = ["MINIJOB_TOKEN", "MINIJOB_JOIN_TOKEN"];
 
-/// The tunnel port, or the reason why the node has no service names.
-pub type Status = Result<u16, String>;
+/// The settings of the running process, or the reason why there is none.
+pub type Status = Result<Settings, String>;
 
 pub struct Supervisor {
     settings: Settings,
@@ -65,7 +66,6 @@ impl Supervisor {
         conditions: Conditions,
         has_session: Box<dyn Fn() -> bool + Send + Sync>,
     ) -> Self {
-        inputs.allocs.table.send_modify(|table| table.is_enabled = true);
         let (status, links, processes, problems) = Default::default();
         Self { settings, inputs, conditions, has_session, status, links, processes, problems }
     }
@@ -78,38 +78,41 @@ impl Supervisor {
 
     /// Runs until the future is dropped, which leaves the processes running.
     pub async fn run(mut self) -> Infallible {
-        let directory = control::directory(&self.settings.data_dir);
+        let (directory, kind) = (self.settings.directory(), self.settings.kind());
         for socket in control::sockets(&directory) {
             if let Ok(link) = Link::attach(socket, &self.inputs.allocs).await {
                 self.add(link);
             }
         }
-        let (fault, log) = (self.conditions.scoped("network process"), directory.join(LOG));
-        let (mut failures, mut has_worked) = (0u32, !self.processes.is_empty());
+        let (fault, log) = (self.conditions.scoped(format!("{kind} process")), directory.join(LOG));
+        let purpose =
+            if self.settings.ingress.is_some() { "serves routes" } else { "provides service names" };
+        let (mut failures, mut is_expected) =
+            (0u32, self.settings.ingress.is_some() || !self.processes.is_empty());
         loop {
             let started = self.ensure(&directory).await;
             // After a failed upgrade, the previous process continues.
-            let port = self.processes.last().map(|process| process.settings.port);
-            let status = port.map_or_else(|| started.clone().map(|current| current.settings.port), Ok);
+            let running = self.processes.last().map(|process| process.settings.clone());
+            let status = running.map_or_else(|| started.clone().map(|current| current.settings), Ok);
             self.status.send_if_modified(|current| current.replace(status.clone()) != Some(status));
             let cause = match started {
                 Ok(Process { retired, .. }) => {
-                    has_worked = true;
+                    is_expected = true;
                     if retired.run_until_cancelled(self.report_for(STABLE_AFTER)).await.is_some() {
                         fault.set(None);
                         failures = 0;
                         retired.run_until_cancelled(self.report()).await;
                     }
-                    tracing::warn!("restarting the network process, which has exited; see {}", log.display());
+                    tracing::warn!("restarting the {kind} process, which has exited; see {}", log.display());
                     format!("keeps exiting; see {}", log.display())
                 }
                 Err(cause) => format!("cannot start: {cause}"),
             };
             failures = failures.saturating_add(1);
             // A node that cannot have service names has no fault.
-            if failures >= CRASH_LOOP && has_worked {
-                let problem = Problem::new(format!("the process that provides service names {cause}"));
-                fault.set(Some(problem.affecting(self.inputs.allocs.ids()).after(Duration::ZERO)));
+            if failures >= CRASH_LOOP && is_expected {
+                let problem = Problem::new(format!("the process that {purpose} {cause}"));
+                fault.set(Some(problem.affecting(self.affected()).after(Duration::ZERO)));
             }
             self.report_for(FIRST_BACKOFF.saturating_mul(4u32.saturating_pow(failures - 1)).min(MAX_BACKOFF))
                 .await;
@@ -134,16 +137,10 @@ impl Supervisor {
             return Ok(current.clone());
         }
         let started = timeout(START_TIMEOUT, spawn(&self.settings, directory)).await;
-        let pid = match started.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(pid) => pid,
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                return Err(describe_port_in_use(self.settings.port).await);
-            }
-            Err(error) => return Err(error.to_string()),
-        };
+        let pid = started.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(|error| error.to_string())?;
         let link = Link::attach(directory.join(control::socket_name(pid)), &self.inputs.allocs).await;
         let link = link.map_err(|error| error.to_string())?;
-        tracing::info!(pid, "started the network process");
+        tracing::info!(pid, "started the {} process", self.settings.kind());
         let process = link.process.clone();
         self.add(link);
         Ok(process)
@@ -153,7 +150,12 @@ impl Supervisor {
         timeout(duration, self.report()).await.ok();
     }
 
-    /// Reports the problems of the processes as node conditions that affect all allocations of the node.
+    /// Service names concern all allocations of the node, and the ingress none in particular.
+    fn affected(&self) -> Vec<AllocId> {
+        if self.settings.ingress.is_some() { Vec::new() } else { self.inputs.allocs.ids() }
+    }
+
+    /// Reports the problems of the processes as node conditions.
     async fn report(&mut self) -> Infallible {
         loop {
             self.forget_retired();
@@ -163,26 +165,39 @@ impl Supervisor {
             current.retain(|name, _| (self.has_session)() || !name.starts_with(UNREACHABLE_PREFIX));
             self.problems.retain(|name, _| current.contains_key(name));
             for (name, message) in current {
-                let condition =
-                    self.problems.entry(name).or_insert_with_key(|name| self.conditions.scoped(name));
-                condition.set(Some(Problem::new(message).affecting(self.inputs.allocs.ids())));
+                let problem = Problem::new(message).affecting(self.affected());
+                // Both kinds of process may have a problem of the same name.
+                let prefix = if self.settings.ingress.is_some() { "ingress: " } else { "" };
+                let scoped = |name: &String| self.conditions.scoped(format!("{prefix}{name}"));
+                self.problems.entry(name).or_insert_with_key(scoped).set(Some(problem));
             }
             tokio::time::sleep(REPORT_INTERVAL).await;
         }
     }
 }
 
-/// Ends the network processes of a data directory, and removes their firewall rules.
-pub async fn shut_down(data_dir: &Path) {
-    let directory = control::directory(data_dir);
-    if !directory.exists() {
-        return;
-    }
-    for socket in control::sockets(&directory) {
+/// Ends the processes that have their control sockets in `directory`.
+pub async fn end_processes(directory: &Path) {
+    for socket in control::sockets(directory) {
         if let Ok(link) = Link::attach(socket, &Default::default()).await {
             link.quit().await;
         }
     }
+}
+
+/// Ends the ingress processes and the network processes of a data directory.
+pub async fn shut_down(data_dir: &Path) {
+    end_processes(&data_dir.join(control::INGRESS)).await;
+    turn_off(data_dir).await;
+}
+
+/// Ends the network processes of a data directory, and removes their firewall rules.
+pub async fn turn_off(data_dir: &Path) {
+    let directory = data_dir.join(control::NETWORK);
+    if !directory.exists() {
+        return;
+    }
+    end_processes(&directory).await;
     // A process that was killed has left its rules behind.
     network::process::remove_unused_rules().await;
     proto::fs::remove_tree(&directory).ok();
@@ -201,20 +216,31 @@ async fn spawn(settings: &Settings, directory: &Path) -> io::Result<u32> {
         command.env_remove(name);
     }
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()?;
-    let exited =
-        || io::Error::other(format!("the network process has exited; see {}", directory.join(LOG).display()));
+    let exited = || {
+        io::Error::other(format!(
+            "the {} process has exited; see {}",
+            settings.kind(),
+            directory.join(LOG).display()
+        ))
+    };
     let (pid, mut output) = child.id().zip(child.stdout.take()).ok_or_else(exited)?;
     tokio::spawn(async move { child.wait().await });
     match control::receive(&mut output).await.map_err(|_| exited())? {
         Started::Listening => Ok(pid),
-        Started::PortInUse => Err(io::ErrorKind::AddrInUse.into()),
+        Started::PortInUse(port) => Err(io::Error::other(describe_port_in_use(port, settings).await)),
         Started::Failed(message) => Err(io::Error::other(message)),
     }
 }
 
-async fn describe_port_in_use(port: u16) -> String {
+async fn describe_port_in_use(port: u16, settings: &Settings) -> String {
     let find = move || sockets::listener(Some(Ipv4Addr::UNSPECIFIED.into()), port, Protocol::Tcp)?.holder();
     let holder = tokio::task::spawn_blocking(find).await.ok().flatten();
     let holder = holder.map(|it| format!(" by {} (PID {})", it.program, it.pid)).unwrap_or_default();
-    format!("TCP port {port} is in use{holder}; free it, or set `names_port` in agent.yml")
+    let alternative = match settings.ingress {
+        Some(addresses) if addresses.http.port() == port => ", or set `ingress_http` in agent.yml",
+        Some(_) => ", or set `ingress_https` in agent.yml",
+        None if settings.port == port => ", or set `names_port` in agent.yml",
+        None => "",
+    };
+    format!("TCP port {port} is in use{holder}; free it{alternative}")
 }

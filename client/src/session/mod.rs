@@ -20,4 +20,5 @@ mod report;
 pub mod route;
 mod rpc;
 pub mod task_ops;
+mod traffic;
 mod uplink;

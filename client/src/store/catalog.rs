@@ -1,4 +1,5 @@
-//! Stores the service catalog, so that names resolve after a reboot without the servers.
+//! Stores the service catalog, so that names and routes work after a reboot without the servers. On an ingress
+//! node, it contains the keys of the routes.
 
 use client_core::catalog::CATALOG_BYTES_MAX;
 use proto::catalog::Change;

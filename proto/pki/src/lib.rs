@@ -21,6 +21,7 @@ pub mod seal;
 #[cfg(test)]
 mod testing;
 pub mod tls;
+pub mod users;
 
 pub use ca::Ca;
 pub use certificate::CertificateInfo;

@@ -16,6 +16,7 @@ pub mod cluster;
 mod fields;
 #[cfg(feature = "grpc")]
 pub mod grpc;
+pub mod ingress;
 pub mod jobs;
 pub mod nodes;
 pub mod secrets;

@@ -106,7 +106,11 @@ kinds! {
     DiskPressure = "disk_pressure", Critical;
     /// Scheduled snapshots are failing.
     SnapshotOverdue = "snapshot_overdue", Warning;
-    /// A server's certificate expires soon and has not been renewed.
+    /// A route answers most requests with a 5xx status.
+    RouteFailing = "route_failing", Critical;
+    /// The orders for the certificate of a route keep failing.
+    CertificateFailing = "certificate_failing", Warning;
+    /// The certificate of a member or a route expires soon and has not been renewed.
     CertificateExpiring = "certificate_expiring", Critical;
     /// An API token expires within a week, or has expired.
     TokenExpiring = "token_expiring", Warning;

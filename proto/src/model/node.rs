@@ -38,6 +38,10 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
+    /// The attribute with the HTTP port and the HTTPS port on which the node's ingress listens, such as `80,443`.
+    pub const INGRESS_PORTS: &str = "ingress.ports";
+    /// The attribute with the reason why an enabled ingress does not listen.
+    pub const INGRESS_ERROR: &str = "ingress.error";
     /// The attribute that lists the agent's service registries, separated by commas. Absent if it has none.
     pub const REGISTRIES: &'static str = "registries";
     /// The attribute that holds the name of the agent's executor, a space, and the path of its data directory.
@@ -56,6 +60,13 @@ impl NodeIdentity {
     #[must_use]
     pub fn tunnel_port(&self) -> Option<u16> {
         self.attributes.get(Self::NAMES_PORT)?.parse().ok()
+    }
+
+    /// Returns the ports in [`Self::INGRESS_PORTS`].
+    #[must_use]
+    pub fn ingress_ports(&self) -> Vec<u16> {
+        let ports = self.attributes.get(Self::INGRESS_PORTS).into_iter().flat_map(|ports| ports.split(','));
+        ports.filter_map(|port| port.parse().ok()).collect()
     }
 
     #[must_use]

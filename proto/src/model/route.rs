@@ -77,7 +77,11 @@ impl Route {
     /// Returns whether some host name matches both routes.
     #[must_use]
     pub fn shares_host(&self, other: &Self) -> bool {
-        let covers = |wildcard: &str, host: &str| wildcard_of(host).as_deref() == Some(wildcard);
+        let covers = |wildcard: &str, host: &str| {
+            wildcard
+                .strip_prefix("*.")
+                .is_some_and(|domain| host.split_once('.').is_some_and(|(_, it)| it == domain))
+        };
         self.host == other.host || covers(&self.host, &other.host) || covers(&other.host, &self.host)
     }
 

@@ -8,6 +8,7 @@ mod alerts;
 mod audit;
 mod deployments;
 mod explanation;
+mod ingress;
 mod job_details;
 mod loss;
 mod members;
@@ -28,6 +29,7 @@ pub use alerts::{AlertList, ChannelView, ChatList, ChatView};
 pub use audit::{AuditEntry, AuditList, AuditResult};
 pub use deployments::{DeploymentList, DeploymentView, GroupDeploymentView, RolloutPlan};
 pub use explanation::{Explanation, ExplanationLine};
+pub use ingress::{IngressNode, IngressStatus, RouteTraffic, RouteView};
 pub use job_details::ServiceSummary;
 pub use loss::{GroupLossView, JobLoss, LossView, Move};
 pub use members::{JoinTokenList, JoinTokenView, KeyHolder, KeyStatus, MemberList, MemberView, NewJoinToken};
@@ -172,6 +174,8 @@ pub struct JobStatus {
     pub uid: Option<u32>,
     /// Groups by name.
     pub groups: BTreeMap<String, GroupStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<RouteView>,
     /// Live allocations first, then sorted by group, index and age.
     pub allocs: Vec<AllocView>,
     /// The oldest 20 runs in progress, the last five that ended, and the last result. Newest first.

@@ -8,6 +8,7 @@ mod heartbeat;
 mod leaderless;
 mod outbox;
 pub mod receivers;
+mod route_checks;
 pub mod secrets;
 mod server_checks;
 pub mod standalone;

@@ -31,6 +31,8 @@ pub(super) fn initial_findings(state: &State) -> Vec<Finding> {
             AlertKind::QuorumAtRisk
                 | AlertKind::DiskPressure
                 | AlertKind::CertificateExpiring
+                | AlertKind::CertificateFailing
+                | AlertKind::RouteFailing
                 | AlertKind::ClockSkew
         )
     };
@@ -46,7 +48,7 @@ pub(super) async fn run(alerting: Alerting, findings: watch::Sender<Vec<Finding>
         let list = status::servers(cluster, membership, &alerting.name, "").await;
         let now = cluster.now();
         let each = list.items.iter().flat_map(|server| check_server(server, now));
-        let each = each.chain(clocks.check(&list.items));
+        let each = each.chain(clocks.check(&list.items)).chain(super::route_checks::check(&alerting));
         let quorum = quorum_at_risk(&cluster.snapshot(), &list.items, now);
         findings.send_replace(quorum.into_iter().chain(each).collect());
     }

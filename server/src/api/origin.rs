@@ -15,16 +15,18 @@ const PROXY_HINT: &str =
     "for a reverse proxy or another name, run `minijob operator settings set public_url=URL`";
 
 /// Rejects unknown host names and cross-origin requests. The setting `public_url` adds a name and an origin,
-/// and `tls_cert` adds its names.
+/// and so does the web UI's route. `tls_cert` adds its names.
 pub(super) fn check(context: &Context, request: &Request) -> Result<(), Error> {
     let (authority, state) = (authority(request.uri(), request.headers())?, context.cluster.snapshot());
     let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase();
     let certificate = context.members.as_ref().and_then(Credentials::operator_certificate);
-    if !certificate.is_some_and(|certificate| certificate.covers(&host)) {
+    let is_routed = state.ingress.settings.ui_host.as_ref() == Some(&host);
+    if !is_routed && !certificate.is_some_and(|certificate| certificate.covers(&host)) {
         check_host(context.hosts.iter().map(String::as_str).chain(state.settings.public_host()), &host)?;
     }
     let Some(origin) = request.headers().get(header::ORIGIN) else { return Ok(()) };
-    let allowed = [&own(&authority, request.extensions()), &state.settings.public_url];
+    let own = if is_routed { format!("https://{authority}") } else { own(&authority, request.extensions()) };
+    let allowed = [&own, &state.settings.public_url];
     if allowed.iter().any(|it| !it.is_empty() && it.as_bytes().eq_ignore_ascii_case(origin.as_bytes())) {
         return Ok(());
     }

@@ -5,6 +5,7 @@ mod audit;
 mod clock;
 mod disk;
 mod skew;
+mod traffic;
 mod usage;
 
 use std::sync::{Arc, Mutex};
@@ -47,6 +48,7 @@ struct Shared {
     clock: Clock,
     skew: ClockSkew,
     usage: usage::Usage,
+    traffic: traffic::RouteTraffic,
     disk: disk::Disk,
     audit: Mutex<audit::Queue>,
     limits: Limits,
@@ -67,7 +69,7 @@ impl Cluster {
         let clock = Clock::new(view.clone());
         let skew = ClockSkew::default();
         let leader_epoch = watch::Sender::new(None);
-        let (audit, usage) = Default::default();
+        let (audit, usage, traffic) = Default::default();
         Ok(Self {
             shared: SyncArc::new(Shared {
                 raft,
@@ -76,6 +78,7 @@ impl Cluster {
                 clock,
                 skew,
                 usage,
+                traffic,
                 disk,
                 audit,
                 limits: Limits::default(),
@@ -326,6 +329,10 @@ impl Cluster {
 
     pub(crate) fn usage(&self) -> &usage::Usage {
         &self.shared.usage
+    }
+
+    pub(crate) fn traffic(&self) -> &traffic::RouteTraffic {
+        &self.shared.traffic
     }
 
     pub(crate) fn clock(&self) -> &Clock {

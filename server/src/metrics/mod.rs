@@ -2,6 +2,7 @@
 //! each scrape.
 
 mod process;
+mod routes;
 mod runs;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -95,6 +96,7 @@ impl Metrics {
         limits(&mut registry, cluster);
         state(&mut registry, &cluster.snapshot(), cluster.now());
         registry.register_collector(Box::new(runs::RunMetrics(cluster.snapshot())));
+        registry.register_collector(Box::new(routes::RouteMetrics(cluster.traffic().total())));
         for collector in self.shared.collectors.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             collector(&mut registry);
         }

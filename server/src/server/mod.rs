@@ -235,6 +235,9 @@ fn spawn_background_tasks(
 ) {
     tasks.spawn(stop.clone().run_until_cancelled_owned(hub.clone().run()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(hub.secret_store().clone().rewrap(cluster.clone())));
+    tasks.spawn(
+        stop.clone().run_until_cancelled_owned(crate::acme::run(cluster.clone(), hub.secret_store().clone())),
+    );
     tasks.spawn(stop.clone().run_until_cancelled_owned(membership.clone().run()));
     let limited = cluster.clone();
     tasks.spawn(stop.clone().run_until_cancelled_owned(async move { limited.limits().log_reached().await }));

@@ -4,6 +4,7 @@
 mod alerts;
 mod consul;
 mod containers;
+mod ingress;
 mod names;
 mod nomad;
 mod report;
@@ -29,6 +30,8 @@ const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
     ("containers", "Time to start containers, compared with Docker alone", containers::run),
     ("consul", "Time to register and deregister a service in Consul", consul::run),
     ("names", "Failed connections, speed and scale of service names, compared with HAProxy", names::run),
+    ("ingress", "Speed and memory of HTTPS routes, compared with Traefik, Caddy and nginx", ingress::speed),
+    ("routes", "Failed requests to routes during deployments", ingress::deployments),
     ("alerts", "Time from a crash to its notification", alerts::run),
     ("schedules", "Start delay of scheduled runs, and CPU time of idle schedules", schedules::run),
     ("runs", "Memory use after many runs of one job", schedules::memory),

@@ -64,11 +64,16 @@ impl Netns {
 
     /// Opens a TCP connection from the namespace.
     pub fn connect(&self, address: &str, port: u16) -> io::Result<TcpStream> {
-        let connect = || {
+        self.within(|| TcpStream::connect((address, port)))
+    }
+
+    /// Calls a function in the namespace. The threads that it starts stay there.
+    pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        let inside = || {
             self.enter_thread();
-            TcpStream::connect((address, port))
+            work()
         };
-        std::thread::scope(|scope| scope.spawn(connect).join().expect("enter the namespace"))
+        std::thread::scope(|scope| scope.spawn(inside).join().expect("enter the namespace"))
     }
 
     /// Wraps a command so that it runs in the namespace, without an extra process. Unlike `ip netns exec`,

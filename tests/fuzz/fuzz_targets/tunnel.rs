@@ -49,8 +49,12 @@ fuzz_target!(init: seed(seeds), |input: &[u8]| {
 });
 
 fn seeds() -> Vec<Vec<u8>> {
-    let connect =
-        Connect { caller: JobKey::new("default", "web"), alloc: AllocId(7), is_by_slot: false, port: 80 };
+    let connect = Connect {
+        caller: JobKey::new("default", "web"),
+        alloc: AllocId(7),
+        is_by_slot: false,
+        port: client_core::names::access::PortRef::Number(80),
+    };
     let ids = |range: std::ops::Range<u64>| range.map(AllocId).collect();
     let announcements = Announcement::between(&ids(0..50), &ids(40..100));
     vec![

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use client::drivers::docker;
 use executor::Connector;
+use network::control::IngressAddresses;
 use proto::error::Error;
 
 use super::run::ImageUpdates;
@@ -49,6 +50,9 @@ pub struct Args {
     /// Address to listen on [default: 127.0.0.1:4650, or a free port if that is in use]
     #[arg(long, env = "MINIJOB_LISTEN", value_name = "ADDR", value_parser = address::parse_listen, hide_env_values = true)]
     pub listen: Option<SocketAddr>,
+    /// Address on which to serve routes as `http://NAME.localhost` [default: 127.0.0.1:4680, or a free port]
+    #[arg(long, value_name = "ADDR", value_parser = address::parse_listen)]
+    pub ingress_http: Option<SocketAddr>,
     /// Let tasks reach services by name, which needs root [default: true]
     #[arg(long, env = "MINIJOB_NAMES", value_name = "BOOL", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true, hide_env_values = true)]
     pub names: Option<bool>,
@@ -140,6 +144,11 @@ fn listener(requested: Option<SocketAddr>, stderr: Stderr) -> Result<TcpListener
     })
 }
 
+fn free_ingress_address() -> SocketAddr {
+    let candidates = [4680, 0].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    TcpListener::bind(&candidates[..]).and_then(|listener| listener.local_addr()).unwrap_or(candidates[0])
+}
+
 /// The in-process server and agent.
 struct Cluster {
     url: String,
@@ -181,6 +190,10 @@ impl Cluster {
             advertise: None,
             networks: BTreeMap::new(),
             names_port: args.names.unwrap_or(true).then_some(proto::catalog::DEFAULT_TUNNEL_PORT),
+            ingress: IngressAddresses {
+                http: args.ingress_http.unwrap_or_else(free_ingress_address),
+                https: None,
+            },
             artifacts: Default::default(),
             docker: docker::Config::at(&args.docker.path()),
             registries: Vec::new(),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use proto::api::ingress::ConfigureIngress;
 use proto::api::streams::{Events, Logs};
 use proto::ids::Revision;
 use proto::model::{Job, Liveness, Severity};
@@ -43,6 +44,7 @@ pub(super) async fn run_and_follow(
     let Endpoint { url, token } = endpoint;
     let servers = Servers::with_token(url, token, None)?;
     let stderr = Stderr::new(global);
+    servers.send(&ConfigureIngress { localhost: Some(true), ..ConfigureIngress::default() }).await?;
     progress.line(&Line::new(
         Tone::Strong,
         format!("minijob dev is listening on {url}; press Ctrl-C to stop the cluster and its tasks"),
@@ -114,6 +116,7 @@ async fn run_all(
         if let Some(line) = report.success_line() {
             progress.line(&line);
         }
+        report.route_lines().iter().for_each(|line| progress.line(line));
         if let Some(error) = report.error() {
             stderr.error(&error);
         }

@@ -1,12 +1,26 @@
-//! The lines that follow the success of a single job.
+//! The lines that follow the success of a job.
 
 use proto::view::ServiceName;
 
 use super::report::{FollowResult, Report};
+use crate::commands::ingress::status::describe;
 use crate::follow::Outcome;
+use crate::output::{Line, Tone};
 
 /// The most service names in the output. `minijob service list` has the others.
 const NAMES_SHOWN: usize = 3;
+
+impl Report {
+    /// Returns the URLs of a job that has succeeded, and the reasons why they do not work.
+    pub fn route_lines(&self) -> Vec<Line> {
+        let routes = || self.last.iter().filter(|_| self.error().is_none()).flat_map(|status| &status.routes);
+        let mut problems: Vec<_> = routes().filter_map(|route| route.problem.as_ref()).collect();
+        problems.dedup();
+        let urls = routes().map(|route| Line::new(Tone::Plain, format!("{}: {}", self.key, describe(route))));
+        urls.chain(problems.into_iter().map(|problem| Line::new(Tone::Warn, format!("warning: {problem}"))))
+            .collect()
+    }
+}
 
 pub(super) fn next_steps(report: &Report) -> Vec<String> {
     let key = &report.key;

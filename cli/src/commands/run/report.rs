@@ -290,6 +290,7 @@ pub(super) fn finish(
         if let Some(line) = report.success_line() {
             progress.line(&line);
         }
+        report.route_lines().iter().for_each(|line| progress.line(line));
         progress.write_json(&report.to_json())?;
     }
     for error in reports.iter().filter_map(Report::error) {

@@ -9,6 +9,7 @@ use proto::view::{AllocRole, AllocView, Health, JobStatus, RunsSummary, ServiceN
 
 use super::list;
 use crate::commands::deployment::show::{details, latest_failure};
+use crate::commands::ingress::status::describe as describe_route;
 use crate::exit::Failure;
 use crate::follow::{format_attempt, format_waiting, waiting_tone};
 use crate::output::{
@@ -29,6 +30,7 @@ const SHORT_DIGEST_LEN: usize = 19;
 /// Prints a job's status. Shows only the newest terminal allocations unless `all` is set.
 pub(super) fn show(out: &mut Out, job: &JobStatus, all: bool, now: Timestamp) -> Result<(), Failure> {
     show_head(out, job, now)?;
+    job.routes.iter().try_for_each(|route| out.line(&format!("route: {}", describe_route(route))))?;
     if let Some(runs) = &job.summary.runs {
         return show_runs(out, job, runs, all, now);
     }

@@ -9,6 +9,14 @@ use crate::config::values::ResourceAmounts;
 use crate::config::{grants, networks, registrator, registries, watch};
 
 impl Config {
+    #[must_use]
+    pub const fn ingress_addresses(&self) -> network::control::IngressAddresses {
+        network::control::IngressAddresses {
+            http: self.ingress_http.value,
+            https: Some(self.ingress_https.value),
+        }
+    }
+
     /// Returns the effective value and origin of every key. The token's value is omitted.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
@@ -27,6 +35,8 @@ impl Config {
             Entry::new("networks", &self.networks, networks::to_yaml),
             Entry::new("names", &self.names, |is_on| Some(is_on.to_string())),
             Entry::new("names_port", &self.names_port, |port| Some(port.to_string())),
+            Entry::new("ingress_http", &self.ingress_http, |it| entry::optional(Some(&it.to_string()))),
+            Entry::new("ingress_https", &self.ingress_https, |it| entry::optional(Some(&it.to_string()))),
             Entry::new("http", &self.http, |http| {
                 entry::optional(http.map(|http| http.to_string()).as_deref())
             }),

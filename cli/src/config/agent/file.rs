@@ -31,6 +31,8 @@ const KEYS: &[Key] = &[
     supported("networks"),
     supported("names"),
     supported("names_port"),
+    supported("ingress_http"),
+    supported("ingress_https"),
     supported("http"),
     supported("meta"),
     supported("failure_domain"),
@@ -64,6 +66,8 @@ pub(super) struct FileSettings {
     pub(super) networks: Option<Setting<Networks>>,
     pub(super) names: Option<Setting<bool>>,
     pub(super) names_port: Option<Setting<u16>>,
+    pub(super) ingress_http: Option<Setting<SocketAddr>>,
+    pub(super) ingress_https: Option<Setting<SocketAddr>>,
     pub(super) http: Option<Setting<Option<SocketAddr>>>,
     pub(super) meta: Option<Setting<BTreeMap<String, String>>>,
     pub(super) failure_domain: Option<Setting<Option<String>>>,
@@ -90,6 +94,9 @@ pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -
     let text = |reader: &mut Reader<'_>, key: &str| {
         table.get(reader, key, |reader, node| reader.text(node, key).map(|text| Some(text.to_owned())))
     };
+    let listener = |reader: &mut Reader<'_>, key| {
+        table.get(reader, key, |reader, node| values::port_or_address(reader, node, key))
+    };
     FileSettings {
         name: table.get(reader, "name", values::node_name),
         data_dir: table.get(reader, "data_dir", |reader, node| values::path(reader, node, "data_dir")),
@@ -105,6 +112,8 @@ pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>) -
         names_port: table.get(reader, "names_port", |reader, node| {
             u16::try_from(reader.integer(node, "names_port", 1..=u16::MAX.into())?).ok()
         }),
+        ingress_http: listener(reader, "ingress_http"),
+        ingress_https: listener(reader, "ingress_https"),
         http: table.get(reader, "http", |reader, node| values::socket(reader, node, "http").map(Some)),
         meta: table.get(reader, "meta", |reader, node| values::meta(reader, node, "meta")),
         failure_domain: table

@@ -62,6 +62,12 @@ pub struct Flags {
     /// TCP port on which other nodes connect to this node's services [default: 4652]
     #[arg(long, env = "MINIJOB_NAMES_PORT", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), hide_env_values = true)]
     pub names_port: Option<u16>,
+    /// Port, or address and port, for HTTP if this node is an ingress node [default: 80]
+    #[arg(long, env = "MINIJOB_INGRESS_HTTP", value_name = "ADDR", value_parser = values::parse_port_or_address, hide_env_values = true)]
+    pub ingress_http: Option<SocketAddr>,
+    /// Port, or address and port, for HTTPS if this node is an ingress node [default: 443]
+    #[arg(long, env = "MINIJOB_INGRESS_HTTPS", value_name = "ADDR", value_parser = values::parse_port_or_address, hide_env_values = true)]
+    pub ingress_https: Option<SocketAddr>,
     /// Serve /health and /metrics on this address [default: disabled]
     #[arg(long = "http-addr", env = "MINIJOB_HTTP_ADDR", value_name = "ADDR", value_parser = address::parse_listen, hide_env_values = true)]
     pub http: Option<SocketAddr>,
@@ -139,6 +145,8 @@ pub struct Config {
     pub names: Setting<bool>,
     /// The port for connections from other nodes.
     pub names_port: Setting<u16>,
+    pub ingress_http: Setting<SocketAddr>,
+    pub ingress_https: Setting<SocketAddr>,
     /// The listen address for `/health` and `/metrics`. `None` disables them.
     pub http: Setting<Option<SocketAddr>>,
     /// Operator-defined node metadata.
@@ -215,6 +223,13 @@ pub fn load(flags: &Flags, global: &Global) -> Result<Config, Error> {
         ),
         names: origins.resolve("names", flags.names, file.names, true),
         names_port: origins.resolve("names_port", flags.names_port, file.names_port, DEFAULT_TUNNEL_PORT),
+        ingress_http: origins.resolve("ingress_http", flags.ingress_http, file.ingress_http, values::any(80)),
+        ingress_https: origins.resolve(
+            "ingress_https",
+            flags.ingress_https,
+            file.ingress_https,
+            values::any(443),
+        ),
         http: optional!(http),
         meta: origins.resolve("meta", Some(flags.meta.iter().cloned().collect()), file.meta, BTreeMap::new()),
         failure_domain: optional!(failure_domain),

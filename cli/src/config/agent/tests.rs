@@ -2,7 +2,7 @@ use super::*;
 use crate::config::{self, testing};
 
 const FULL: &str = "name: vm7\ndata_dir: /data\nservers: [10.0.0.1:4650, 10.0.0.2]\ntoken_file: /etc/t\njoin_token_file: /etc/k\nadvertise: 10.0.0.7\nnetworks: {private: eth1, public: 10.0.0.0/8}\n\
-    names: false\nnames_port: 5000\nhttp: 127.0.0.1:4651\nmeta: {rack: r1, note: \"a: b\"}\nfailure_domain: sm1\ncapacity: {cpu: 8}\nreserve: {cpu: 500m, memory: 512MiB}\n\
+    names: false\nnames_port: 5000\ningress_http: 8080\ningress_https: 10.0.0.7:443\nhttp: 127.0.0.1:4651\nmeta: {rack: r1, note: \"a: b\"}\nfailure_domain: sm1\ncapacity: {cpu: 8}\nreserve: {cpu: 500m, memory: 512MiB}\n\
     volumes: {pgdata: /srv/pg, b: {path: /b, namespaces: [shop]}}\nallow_paths: [/srv, {path: /opt, namespaces: [a, b]}]\nallow_root: [infra]\nallow_users: [ann, {user: bob, namespaces: [shop]}]\ndefault_user: web\ndrain_on_shutdown: 10m\nartifacts: {max_download: 1MiB, max_entries: 5}\ndocker: {socket: /run/d.sock, auth_file: /etc/r.json, keep_images: 3d}\n\
     registries: {consul: {address: 127.0.0.1:18500, token_file: /etc/c}, consul_kv: {prefix: /s}, etcd: {endpoints: [a:1, b:2], api: v2}, skydns: {domain: cluster.local}, zookeeper: {endpoints: [z:1], prefix: /z}}\nregistrator: {containers: true, internal: true, explicit: true, deregister: on_success, resync: 2m, tags: [a, '${container.name}'], ip: 10.0.0.7, ip_from_label: ip}\nwatch: {systemd: [nginx.service, cron]}\n\
     log_level: debug\nlog_json: true\n";
@@ -28,6 +28,8 @@ fn every_key_has_a_flag_that_wins() {
         "--network=public=eth0",
         "--names=true",
         "--names-port=5001",
+        "--ingress-http=81",
+        "--ingress-https=444",
         "--http-addr=127.0.0.1:1",
         "--meta=rack=r2",
         "--failure-domain=sm2",

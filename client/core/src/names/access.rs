@@ -1,6 +1,7 @@
 //! Decides on the destination node whether a connection may reach an allocation, and at which addresses.
 
 use core::net::SocketAddr;
+use std::fmt;
 
 use proto::ids::{AllocId, JobKey};
 use serde::{Deserialize, Serialize};
@@ -14,8 +15,25 @@ pub struct Connect {
     pub alloc: AllocId,
     /// Whether the caller used the address of a slot, which ignores health.
     pub is_by_slot: bool,
+    pub port: PortRef,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum PortRef {
     /// The port under the service's name.
-    pub port: u16,
+    Number(u16),
+    /// A key of the group's `ports`. Its number may differ between copies.
+    Name(String),
+}
+
+impl fmt::Display for PortRef {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Number(number) => number.fmt(out),
+            Self::Name(name) => name.escape_debug().fmt(out),
+        }
+    }
 }
 
 /// The reason why a node does not accept a connection. It is part of the tunnel protocol.
@@ -43,7 +61,11 @@ pub enum Refusal {
 pub fn admit(alloc: Option<&LocalAlloc>, request: &Connect) -> Result<Vec<SocketAddr>, Refusal> {
     let alloc = alloc.ok_or(Refusal::NotReady)?;
     let (caller, job) = (&request.caller, &alloc.group.job);
-    let declared = alloc.ports.get(&request.port);
+    let number = match &request.port {
+        PortRef::Number(number) => Some(*number),
+        PortRef::Name(name) => alloc.port_numbers.get(name).copied(),
+    };
+    let declared = number.and_then(|number| alloc.ports.get(&number));
     let is_open = !alloc.access.private || declared.is_some_and(|port| port.is_published);
     let is_allowed = caller == job
         || alloc.access.allow_from.contains(&caller.namespace)
@@ -56,7 +78,9 @@ pub fn admit(alloc: Option<&LocalAlloc>, request: &Connect) -> Result<Vec<Socket
     }
     Ok(match declared {
         Some(port) => port.addresses.clone(),
-        None => alloc.containers.iter().map(|address| SocketAddr::new(*address, request.port)).collect(),
+        None => {
+            alloc.containers.iter().filter_map(|address| Some(SocketAddr::new(*address, number?))).collect()
+        }
     })
 }
 
@@ -75,6 +99,7 @@ mod tests {
             is_published,
         };
         LocalAlloc {
+            port_numbers: [].into(),
             group: GroupKey { job: JobKey::new("prod", "db"), group: "db".into() },
             slot: 0,
             is_ready: true,
@@ -87,7 +112,12 @@ mod tests {
     }
 
     fn request(namespace: &str, job: &str, port: u16) -> Connect {
-        Connect { caller: JobKey::new(namespace, job), alloc: AllocId(1), is_by_slot: false, port }
+        Connect {
+            caller: JobKey::new(namespace, job),
+            alloc: AllocId(1),
+            is_by_slot: false,
+            port: PortRef::Number(port),
+        }
     }
 
     #[test]

@@ -49,14 +49,17 @@ impl Description {
         by_priority.sort_by_key(|attempt| !attempt.is_essential);
         let containers = unique(by_priority.into_iter().flat_map(Attempt::addresses));
         let tcp = spec.group.ports.iter().filter(|(_, port)| port.protocol != Protocol::Udp);
-        let ports = tcp.filter_map(|(name, port)| local_port(spec, (name, port), &attempts, node));
+        let ports: Vec<_> = tcp
+            .filter_map(|(name, port)| Some((name, local_port(spec, (name, port), &attempts, node)?)))
+            .collect();
         let settings = spec.group.tasks.values().filter_map(|task| task.container());
         let alloc = LocalAlloc {
             group: GroupKey { job: spec.job_key(), group: spec.group_name.clone() },
             slot: spec.index,
             is_ready: false,
             access: spec.group.access.clone(),
-            ports: ports.collect(),
+            port_numbers: ports.iter().map(|(name, (number, _))| ((*name).clone(), *number)).collect(),
+            ports: ports.into_iter().map(|(_, port)| port).collect(),
             containers,
             sources: attempts.values().flat_map(|attempt| attempt.sources.clone()).collect(),
             name_servers: unique(settings.flat_map(|it| &it.dns).filter_map(|server| server.parse().ok())),

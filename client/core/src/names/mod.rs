@@ -23,6 +23,8 @@ pub struct LocalAlloc {
     pub access: Access,
     /// The declared TCP ports, by their number under the service's name.
     pub ports: BTreeMap<u16, LocalPort>,
+    /// The keys of `ports`, by the name of the port.
+    pub port_numbers: BTreeMap<String, u16>,
     /// The addresses of the containers that receive connections to any other port, in the order in which to try them.
     pub containers: Vec<IpAddr>,
     /// The origins of the allocation's own connections and queries.

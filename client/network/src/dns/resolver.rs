@@ -168,6 +168,7 @@ mod tests {
 
     fn start_container(resolver: &Resolver, id: u64, name_servers: &[&str]) {
         let alloc = LocalAlloc {
+            port_numbers: [].into(),
             group: group(),
             slot: 0,
             is_ready: false,

@@ -162,15 +162,15 @@ impl Peers {
             caller.reset.cancel();
         }
         state.callers.retain(|_, caller| !caller.reset.is_cancelled());
-        self.update_links(&mut state, &catalog, has_allocs);
+        self.update_links(&mut state, &catalog, has_allocs || catalog.ingress().is_some());
         self.passes.send_replace(state.links.values().all(|task| task.link.has_result()));
         state.expiring.values().copied().min().unwrap_or(now + PASS_INTERVAL)
     }
 
     /// Keeps a link to each node that has a copy or an open connection, and reports the links that fail.
-    fn update_links(self: &Arc<Self>, state: &mut State, catalog: &Catalog, has_allocs: bool) {
+    fn update_links(self: &Arc<Self>, state: &mut State, catalog: &Catalog, has_callers: bool) {
         let is_peer = |node: &NodeId| *node != self.tables.node && catalog.nodes().contains_key(node);
-        let wanted: BTreeSet<_> = state.routes.hosts().filter(|node| has_allocs && is_peer(node)).collect();
+        let wanted: BTreeSet<_> = state.routes.hosts().filter(|node| has_callers && is_peer(node)).collect();
         state.links.retain(|node, task| {
             let is_used = wanted.contains(node) || Arc::strong_count(&task.link) > 2;
             let entry = catalog.nodes().get(node).filter(|entry| is_used && task.link.matches(entry));

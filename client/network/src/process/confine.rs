@@ -4,7 +4,8 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use nix::unistd;
+use rustix::process::{DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit};
 use rustix::thread::{self, CapabilitySet, CapabilitySets};
 
 use crate::cgroups;
@@ -20,21 +21,41 @@ const OPEN_FILES: u64 = 1 << 20;
 const CAPABILITIES: CapabilitySet =
     CapabilitySet::NET_ADMIN.union(CapabilitySet::NET_RAW).union(CapabilitySet::DAC_OVERRIDE);
 
+/// No task has this UID, so none can send a signal to the ingress process.
+const INGRESS_UID: u32 = proto::model::JOB_UIDS.start - 1;
+/// An unprivileged container has only the low UIDs.
+const NOBODY: u32 = 65_534;
+
 /// Call this before any thread exists, because capabilities belong to a thread.
-pub(super) fn enter() -> io::Result<()> {
+pub(super) fn enter(is_ingress: bool) -> io::Result<()> {
     rustix::process::setsid()?;
-    thread::set_name(c"minijob network")?;
-    if let Some(cgroup) = cgroups::root().map(|root| root.join(CGROUP))
+    thread::set_name(if is_ingress { c"minijob ingress" } else { c"minijob network" })?;
+    if let Some(cgroup) =
+        cgroups::root().filter(|_| unistd::geteuid().is_root()).map(|root| root.join(CGROUP))
         && let Err(error) = fs::create_dir_all(&cgroup).and_then(|()| join(&cgroup))
     {
         tracing::warn!(%error, "cannot leave the agent's cgroup, so stopping its unit may end this process");
     }
     // In a container, root may be unable to raise these two limits.
-    fs::write("/proc/self/oom_score_adj", "-900").ok();
+    // A flood of clients must end the ingress process rather than a database.
+    fs::write("/proc/self/oom_score_adj", if is_ingress { "0" } else { "-900" }).ok();
     let inherited = getrlimit(Resource::Nofile).maximum;
     let set_files = |limit| setrlimit(Resource::Nofile, Rlimit { current: limit, maximum: limit });
     set_files(inherited.max(Some(OPEN_FILES))).or_else(|_| set_files(inherited)).ok();
-    drop_capabilities()
+    // Otherwise a program that root executes would get all capabilities again.
+    thread::set_no_new_privs(true)?;
+    if is_ingress { Ok(()) } else { drop_capabilities() }
+}
+
+/// Gives up root and all capabilities, in all threads.
+pub(super) fn drop_root() -> io::Result<()> {
+    if !unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    let become_user = |id: u32| unistd::setgid(id.into()).and_then(|()| unistd::setuid(id.into()));
+    unistd::setgroups(&[])?;
+    become_user(INGRESS_UID).or_else(|_| become_user(NOBODY))?;
+    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
 
 /// Removes the cgroup, unless another network process is in it.
@@ -50,7 +71,8 @@ fn join(cgroup: &Path) -> io::Result<()> {
 
 fn drop_capabilities() -> io::Result<()> {
     let kept = thread::capabilities(None)?.permitted & CAPABILITIES;
-    thread::set_capabilities(None, CapabilitySets { effective: kept, permitted: kept, inheritable: kept })?;
-    // Otherwise a program that root executes would get all capabilities again.
-    Ok(thread::set_no_new_privs(true)?)
+    Ok(thread::set_capabilities(
+        None,
+        CapabilitySets { effective: kept, permitted: kept, inheritable: kept },
+    )?)
 }

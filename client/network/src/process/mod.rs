@@ -7,11 +7,13 @@ mod sockets;
 
 use std::convert::Infallible;
 use std::io::{self, Write as _};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use pki::tls::{Credentials, Trust};
+use rustix::fs::{Mode, OFlags};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -22,7 +24,7 @@ use self::sockets::{PROXY_PORT, Sockets};
 use crate::control::{self, Request, Settings, Started};
 use crate::proxy::Proxy;
 use crate::tables::Tables;
-use crate::{dns, firewall};
+use crate::{dns, firewall, ingress};
 
 /// More threads would cost memory, and this many saturate a 10 Gbit/s link.
 const MAX_THREADS: usize = 4;
@@ -51,7 +53,7 @@ struct Process {
     credentials: Option<Credentials>,
     proxy: Proxy,
     /// The sockets for a successor. `None` once the process has retired.
-    sockets: watch::Sender<Option<Sockets>>,
+    sockets: watch::Sender<Option<Arc<[OwnedFd]>>>,
     /// The number of connected agents.
     agents: watch::Sender<u32>,
     /// Canceled by [`Request::Synced`].
@@ -67,7 +69,7 @@ struct Process {
 /// # Errors
 /// If the process cannot continue. The reason why it cannot start goes to standard output instead.
 pub fn main(settings: Settings) -> io::Result<()> {
-    confine::enter()?;
+    confine::enter(settings.ingress.is_some())?;
     let threads = std::thread::available_parallelism().map_or(1, |count| count.get().min(MAX_THREADS));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     let outcome = runtime.block_on(run(settings));
@@ -98,14 +100,15 @@ async fn run(settings: Settings) -> io::Result<()> {
     // The name is relative, because the path may be too long for a socket address.
     std::fs::remove_file(&name).ok();
     let listener = UnixListener::bind(&name)?;
-    let path = control::directory(&settings.data_dir).join(&name);
-    let process = Arc::new(Process::new(settings, sockets.try_clone()?));
+    let path = settings.directory().join(&name);
+    let file = rustix::fs::open(&name, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    let process = Arc::new(Process::new(settings, sockets.descriptors()?));
     // The agent can attach until the very end, so that it can wait for the exit.
     tokio::spawn(process.clone().accept(listener));
     report_start(&Started::Listening).await?;
     let outcome = tokio::select! {
         outcome = process.serve(sockets, predecessors) => outcome,
-        reason = process.wait_until_unneeded(path) => {
+        reason = process.wait_until_unneeded(path, file) => {
             tracing::info!("exiting, because {reason}");
             Ok(())
         }
@@ -130,22 +133,24 @@ async fn acquire_sockets(
     settings: &Settings,
     own_name: &Path,
 ) -> Result<(Sockets, Vec<UnixStream>), Started> {
-    firewall::check().await.map_err(Started::Failed)?;
-    let (mut inherited, mut predecessors) = (None, Vec::new());
+    if settings.ingress.is_none() {
+        firewall::check().await.map_err(Started::Failed)?;
+    }
+    let (mut inherited, mut predecessors) = (Vec::new(), Vec::new());
     // An interrupted upgrade leaves more than one predecessor.
     for path in control::sockets(Path::new(".")).into_iter().filter(|path| !path.ends_with(own_name)) {
         let inherit = async {
             let mut stream = UnixStream::connect(path).await?;
-            io::Result::Ok((Sockets::inherit(&mut stream).await?, stream))
+            io::Result::Ok((sockets::inherit(&mut stream).await?, stream))
         };
         if let Ok(Ok((sockets, stream))) = timeout(PEER_TIMEOUT, inherit).await {
-            inherited = Some(sockets);
+            inherited = sockets;
             predecessors.push(stream);
         }
     }
     let deadline = Instant::now() + BIND_TIMEOUT;
     loop {
-        match Sockets::complete(inherited.take(), settings.port) {
+        match Sockets::complete(std::mem::take(&mut inherited), settings) {
             Err(_) if predecessors.is_empty() && Instant::now() < deadline => sleep(BIND_INTERVAL).await,
             outcome => return Ok((outcome?, predecessors)),
         }
@@ -153,7 +158,7 @@ async fn acquire_sockets(
 }
 
 impl Process {
-    fn new(settings: Settings, sockets: Sockets) -> Self {
+    fn new(settings: Settings, sockets: Arc<[OwnedFd]>) -> Self {
         let tables = Arc::new(Tables::new(settings.node));
         let credentials = (settings.port != 0).then(|| Credentials::for_client(Trust::empty()));
         let (agents, synced, in_charge, retired, quit) = Default::default();
@@ -182,27 +187,50 @@ impl Process {
         }
     }
 
-    /// Serves tasks once the tables are complete. Returns when the process has retired and has no connection left.
-    async fn serve(
-        &self,
-        Sockets { dns, proxy, tunnel }: Sockets,
-        predecessors: Vec<UnixStream>,
-    ) -> io::Result<()> {
+    /// Serves once the tables are complete. Returns when the process has retired and has no connection left.
+    async fn serve(&self, sockets: Sockets, predecessors: Vec<UnixStream>) -> io::Result<()> {
         if self.retired.run_until_cancelled(self.synced.cancelled()).await.is_none() {
             return Ok(());
         }
+        match sockets {
+            Sockets::Names { dns, proxy, tunnel } => self.serve_names(dns, proxy, tunnel, predecessors).await,
+            Sockets::Ingress { http, https } => {
+                let resources = ingress::Resources { http, https, access_log: ingress::AccessLog::open()? };
+                confine::drop_root()?;
+                let (tables, proxy, credentials) =
+                    (self.tables.clone(), self.proxy.clone(), self.credentials.clone());
+                let serving =
+                    tokio::spawn(ingress::serve(tables, proxy, credentials, resources, self.retired.clone()));
+                self.retire(predecessors).await;
+                serving.await?
+            }
+        }
+    }
+
+    /// Retires the predecessors as soon as this process knows the ready copies.
+    async fn retire(&self, predecessors: Vec<UnixStream>) {
+        if !predecessors.is_empty() {
+            self.proxy.settled().await;
+        }
+        for mut predecessor in predecessors {
+            // An error means that it has exited.
+            control::send(&mut predecessor, &Request::Retire).await.ok();
+        }
+    }
+
+    async fn serve_names(
+        &self,
+        dns: dns::Sockets,
+        proxy: std::net::TcpListener,
+        tunnel: Option<std::net::TcpListener>,
+        predecessors: Vec<UnixStream>,
+    ) -> io::Result<()> {
         let (proxy, tunnel) = (TcpListener::from_std(proxy)?, tunnel.map(TcpListener::from_std).transpose()?);
         let (connections, stop_accepting) = (self.proxy.clone(), self.retired.clone());
         // A worker thread accepts, which saves a switch between threads for each connection.
         let connections = tokio::spawn(async move { connections.serve(proxy, tunnel, stop_accepting).await });
         let take_over = async {
-            if !predecessors.is_empty() {
-                self.proxy.settled().await;
-            }
-            for mut predecessor in predecessors {
-                // An error means that it has exited.
-                control::send(&mut predecessor, &Request::Retire).await.ok();
-            }
+            self.retire(predecessors).await;
             self.in_charge.cancel();
             let ports = firewall::Ports { proxy: PROXY_PORT, dns: dns::PORT };
             firewall::run(self.tables.clone(), ports, self.proxy.live()).await;
@@ -221,14 +249,17 @@ impl Process {
     }
 
     /// Returns the reason why the process must exit.
-    async fn wait_until_unneeded(&self, socket: PathBuf) -> &'static str {
+    async fn wait_until_unneeded(&self, socket: PathBuf, file: OwnedFd) -> &'static str {
         let mut agents = self.agents.subscribe();
         timeout(PEER_TIMEOUT, agents.wait_for(|count| *count > 0)).await.ok();
         while !self.quit.is_cancelled() {
-            if socket.try_exists().is_ok_and(|exists| !exists) {
+            // An ingress process may not look at the path.
+            let is_unlinked = rustix::fs::fstat(&file).is_ok_and(|status| status.st_nlink == 0);
+            if is_unlinked || socket.try_exists().is_ok_and(|exists| !exists) {
                 return "its control socket was deleted";
             }
-            let has_work = self.synced.is_cancelled() && self.allocs.has_running_tasks();
+            let has_work = self.synced.is_cancelled()
+                && (self.settings.ingress.is_some() || self.allocs.has_running_tasks());
             if *agents.borrow_and_update() == 0 && !has_work {
                 return "the node has neither an agent nor tasks";
             }

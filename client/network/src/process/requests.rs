@@ -4,14 +4,15 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
-use pki::files::PkiDir;
+use pki::Identity;
+use pki::tls::Trust;
 use tokio::io::BufReader;
 use tokio::net::UnixStream;
 use tokio::net::unix::ReadHalf;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{Process, Sockets};
+use super::{Process, sockets};
 use crate::control::{self, Condition, Event, Request};
 
 /// The number of finished waits that may be queued while the agent reads slowly.
@@ -28,8 +29,8 @@ impl Process {
                 Err(error)
             }
             Request::ShareSockets => {
-                let sockets = self.sockets.borrow().as_ref().map(Sockets::try_clone);
-                sockets.ok_or(io::ErrorKind::NotFound)??.share(&stream).await?;
+                let descriptors = self.sockets.borrow().clone();
+                sockets::share(descriptors.ok_or(io::ErrorKind::NotFound)?, &stream).await?;
                 if control::receive::<Request>(&mut stream).await? == Request::Retire {
                     tracing::info!("a new process has taken over; exiting after the last connection");
                     self.sockets.send_replace(None);
@@ -55,6 +56,7 @@ impl Process {
                 let event = tokio::select! {
                     Some(number) = done.recv() => Event::Done(number),
                     Ok(()) = problems.changed() => Event::Problems(problems.borrow_and_update().clone()),
+                    traffic = self.tables.traffic.take() => Event::Traffic(traffic),
                     () = self.retired.cancelled(), if !is_retired => Event::Retired,
                 };
                 is_retired |= event == Event::Retired;
@@ -77,7 +79,9 @@ impl Process {
                 Request::Catalog(changes) => self.tables.change_catalog(changes),
                 Request::Alloc(id, description) => self.allocs.insert(id, *description),
                 Request::Retain(ids) => self.allocs.retain(&ids),
-                Request::ReloadCredentials => self.reload_credentials(),
+                Request::Credentials { identity, trust } => {
+                    self.set_credentials(&String::from_utf8_lossy(&identity.0), &trust)
+                }
                 Request::Synced => self.synced.cancel(),
                 Request::Quit => self.quit.cancel(),
                 Request::Wait(number, condition) => {
@@ -97,6 +101,7 @@ impl Process {
     async fn wait_for(&self, condition: Condition) {
         match condition {
             Condition::Received => {}
+            Condition::Serving(_) if self.settings.ingress.is_some() => {}
             Condition::Serving(limit) => {
                 drop(timeout(limit, self.retired.run_until_cancelled(self.serving())).await)
             }
@@ -104,14 +109,13 @@ impl Process {
         }
     }
 
-    fn reload_credentials(&self) {
+    fn set_credentials(&self, identity: &str, trust: &str) {
         let Some(credentials) = &self.credentials else { return };
-        let files = PkiDir::new(&self.settings.data_dir);
-        let loaded = files.member().and_then(|identity| Ok(identity.zip(files.trust()?))).map(|loaded| {
-            if let Some((identity, trust)) = loaded {
-                credentials.set_trust(trust);
-                credentials.set_identity(&identity);
-            }
+        let loaded = Trust::from_pem(trust).map_err(io::Error::other).and_then(|trust| {
+            credentials.set_trust(trust);
+            Identity::from_pem(identity)
+                .map(|identity| credentials.set_identity(&identity))
+                .map_err(io::Error::other)
         });
         let message =
             |error| format!("cannot load the certificate for service names: {error}; restart the agent");

@@ -4,6 +4,7 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::Arc;
 
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -12,7 +13,7 @@ use rustix::net::{
 use tokio::io::Interest;
 use tokio::net::{TcpSocket, UnixStream};
 
-use crate::control::{self, Request, Started};
+use crate::control::{self, IngressAddresses, Request, Settings, Started};
 use crate::dns;
 
 /// The port to which the firewall redirects connections. It is fixed, so that the rules stay valid after a crash.
@@ -23,85 +24,102 @@ const BACKLOG: u32 = 4096;
 
 const MAX_SOCKETS: usize = 4;
 
+/// The listening sockets of a network process or of an ingress process.
 #[derive(Debug)]
-pub(super) struct Sockets {
-    pub(super) dns: dns::Sockets,
-    pub(super) proxy: TcpListener,
-    /// `None` in a cluster without TLS.
-    pub(super) tunnel: Option<TcpListener>,
+pub(super) enum Sockets {
+    /// `tunnel` is `None` in a cluster without TLS.
+    Names {
+        dns: dns::Sockets,
+        proxy: TcpListener,
+        tunnel: Option<TcpListener>,
+    },
+    Ingress {
+        http: TcpListener,
+        https: Option<TcpListener>,
+    },
 }
 
 impl Sockets {
-    /// Binds the sockets that `inherited` lacks. A `tunnel_port` of 0 means no tunnel.
-    pub(super) fn complete(inherited: Option<Self>, tunnel_port: u16) -> Result<Self, Started> {
-        let failed =
-            |port, error: io::Error| Started::Failed(format!("cannot listen on TCP port {port}: {error}"));
-        let mut sockets = match inherited {
-            Some(sockets) => sockets,
-            None => Self {
-                dns: dns::bind().map_err(|error| Started::Failed(error.to_string()))?,
-                proxy: listen((Ipv4Addr::UNSPECIFIED, PROXY_PORT).into())
-                    .map_err(|it| failed(PROXY_PORT, it))?,
-                tunnel: None,
-            },
-        };
-        sockets
-            .tunnel
-            .take_if(|tunnel| !tunnel.local_addr().is_ok_and(|address| address.port() == tunnel_port));
-        if sockets.tunnel.is_none() && tunnel_port != 0 {
-            // The host may have no IPv6.
-            let tunnel =
-                listen((Ipv6Addr::UNSPECIFIED, tunnel_port).into()).or_else(|error| match error.kind() {
-                    io::ErrorKind::AddrInUse => Err(error),
-                    _ => listen((Ipv4Addr::UNSPECIFIED, tunnel_port).into()),
-                });
-            sockets.tunnel = Some(tunnel.map_err(|error| match error.kind() {
-                io::ErrorKind::AddrInUse => Started::PortInUse,
-                _ => failed(tunnel_port, error),
-            })?);
+    /// Binds the sockets that `inherited` lacks. It is empty, or the [`Self::descriptors`] of a predecessor.
+    pub(super) fn complete(inherited: Vec<OwnedFd>, settings: &Settings) -> Result<Self, Started> {
+        let mut inherited = inherited.into_iter();
+        if let Some(IngressAddresses { http, https }) = settings.ingress {
+            let http = listener(inherited.next(), http)?;
+            return Ok(Self::Ingress {
+                http,
+                https: https.map(|it| listener(inherited.next(), it)).transpose()?,
+            });
         }
-        Ok(sockets)
+        let dns = match inherited.next().zip(inherited.next()) {
+            Some((udp, tcp)) => dns::Sockets { udp: udp.into(), tcp: tcp.into() },
+            None => dns::bind().map_err(|error| Started::Failed(error.to_string()))?,
+        };
+        let proxy = listener(inherited.next(), (Ipv4Addr::UNSPECIFIED, PROXY_PORT).into())?;
+        let tunnel = (settings.port != 0)
+            .then(|| listener(inherited.next(), (Ipv6Addr::UNSPECIFIED, settings.port).into()));
+        Ok(Self::Names { dns, proxy, tunnel: tunnel.transpose()? })
     }
 
-    pub(super) fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self {
-            dns: dns::Sockets { udp: self.dns.udp.try_clone()?, tcp: self.dns.tcp.try_clone()? },
-            proxy: self.proxy.try_clone()?,
-            tunnel: self.tunnel.as_ref().map(TcpListener::try_clone).transpose()?,
+    /// Returns duplicates of the sockets, for a successor.
+    pub(super) fn descriptors(&self) -> io::Result<Arc<[OwnedFd]>> {
+        let (required, optional) = match self {
+            Self::Names { dns, proxy, tunnel } => {
+                (vec![dns.udp.as_fd(), dns.tcp.as_fd(), proxy.as_fd()], tunnel)
+            }
+            Self::Ingress { http, https } => (vec![http.as_fd()], https),
+        };
+        required
+            .into_iter()
+            .chain(optional.as_ref().map(TcpListener::as_fd))
+            .map(|it| it.try_clone_to_owned())
+            .collect()
+    }
+}
+
+/// Answers [`Request::ShareSockets`].
+pub(super) async fn share(descriptors: Arc<[OwnedFd]>, successor: &UnixStream) -> io::Result<()> {
+    let fds: Vec<_> = descriptors.iter().map(OwnedFd::as_fd).collect();
+    let send = || {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_SOCKETS))];
+        let mut rights = SendAncillaryBuffer::new(&mut space);
+        rights.push(SendAncillaryMessage::ScmRights(&fds));
+        Ok(rustix::net::sendmsg(successor, &[IoSlice::new(&[0])], &mut rights, SendFlags::NOSIGNAL)?)
+    };
+    successor.async_io(Interest::WRITABLE, send).await.map(drop)
+}
+
+/// Requests the sockets of another process. Fails if that process has retired.
+pub(super) async fn inherit(predecessor: &mut UnixStream) -> io::Result<Vec<OwnedFd>> {
+    control::send(predecessor, &Request::ShareSockets).await?;
+    let receive = || {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_SOCKETS))];
+        let (mut rights, mut byte) = (RecvAncillaryBuffer::new(&mut space), [0]);
+        let mut data = [IoSliceMut::new(&mut byte)];
+        rustix::net::recvmsg(&*predecessor, &mut data, &mut rights, RecvFlags::CMSG_CLOEXEC)?;
+        Ok(match rights.drain().next() {
+            Some(RecvAncillaryMessage::ScmRights(fds)) => fds.collect::<Vec<OwnedFd>>(),
+            _ => Vec::new(),
         })
-    }
+    };
+    let fds = predecessor.async_io(Interest::READABLE, receive).await?;
+    if fds.is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(fds) }
+}
 
-    /// Answers [`Request::ShareSockets`].
-    pub(super) async fn share(self, successor: &UnixStream) -> io::Result<()> {
-        let mut fds = vec![self.dns.udp.as_fd(), self.dns.tcp.as_fd(), self.proxy.as_fd()];
-        fds.extend(self.tunnel.as_ref().map(TcpListener::as_fd));
-        let send = || {
-            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_SOCKETS))];
-            let mut rights = SendAncillaryBuffer::new(&mut space);
-            rights.push(SendAncillaryMessage::ScmRights(&fds));
-            Ok(rustix::net::sendmsg(successor, &[IoSlice::new(&[0])], &mut rights, SendFlags::NOSIGNAL)?)
-        };
-        successor.async_io(Interest::WRITABLE, send).await.map(drop)
-    }
-
-    /// Requests the sockets of another network process. Fails if that process has retired.
-    pub(super) async fn inherit(predecessor: &mut UnixStream) -> io::Result<Self> {
-        control::send(predecessor, &Request::ShareSockets).await?;
-        let receive = || {
-            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_SOCKETS))];
-            let (mut rights, mut byte) = (RecvAncillaryBuffer::new(&mut space), [0]);
-            let mut data = [IoSliceMut::new(&mut byte)];
-            rustix::net::recvmsg(&*predecessor, &mut data, &mut rights, RecvFlags::CMSG_CLOEXEC)?;
-            Ok(match rights.drain().next() {
-                Some(RecvAncillaryMessage::ScmRights(fds)) => fds.collect::<Vec<OwnedFd>>(),
-                _ => Vec::new(),
-            })
-        };
-        let mut fds = predecessor.async_io(Interest::READABLE, receive).await?.into_iter();
-        let mut next = || fds.next().ok_or(io::ErrorKind::UnexpectedEof);
-        let dns = dns::Sockets { udp: next()?.into(), tcp: next()?.into() };
-        Ok(Self { dns, proxy: next()?.into(), tunnel: next().ok().map(TcpListener::from) })
-    }
+/// Returns `inherited` if it has this address, and otherwise a new socket. On a host without IPv6, `[::]` is `0.0.0.0`.
+fn listener(inherited: Option<OwnedFd>, address: SocketAddr) -> Result<TcpListener, Started> {
+    let fallback =
+        (address.ip() == Ipv6Addr::UNSPECIFIED).then(|| (Ipv4Addr::UNSPECIFIED, address.port()).into());
+    let fits =
+        |socket: &TcpListener| socket.local_addr().is_ok_and(|own| own == address || Some(own) == fallback);
+    let bound = inherited.map(TcpListener::from).filter(fits).map_or_else(|| listen(address), Ok);
+    let bound = bound.or_else(|error| match fallback {
+        Some(fallback) if error.kind() != io::ErrorKind::AddrInUse => listen(fallback),
+        _ => Err(error),
+    });
+    bound.map_err(|error| match error.kind() {
+        io::ErrorKind::AddrInUse => Started::PortInUse(address.port()),
+        _ => Started::Failed(format!("cannot listen on TCP port {}: {error}", address.port())),
+    })
 }
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {

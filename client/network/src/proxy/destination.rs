@@ -75,7 +75,11 @@ impl Proxy {
         };
         for address in addresses {
             if let Ok(socket) = tunnel::dial(address).await {
-                return Ok(Upstream { socket: Box::new(socket), place: Place::Local(activity) });
+                return Ok(Upstream {
+                    alloc: request.alloc,
+                    socket: Box::new(socket),
+                    place: Place::Local(activity),
+                });
             }
         }
         Err(Refusal::Closed)

@@ -46,28 +46,33 @@ impl Limits {
         }
     }
 
-    /// Reports the pools that have refused a connection in the past minute. Never returns.
     pub(super) async fn report(&self, tables: &Tables) {
-        loop {
-            for pool in [&self.outgoing, &self.incoming, &self.tunnels, &self.links] {
-                let message = pool.exhausted().map(|exhausted| exhausted.to_string());
-                tables.set_problem(&format!("limit on {}", pool.name()), message);
-            }
-            sleep(REPORT_INTERVAL).await;
-        }
+        report_pools(&[&self.outgoing, &self.incoming, &self.tunnels, &self.links], tables).await;
     }
 }
 
-/// The connections whose caller is not known yet. A full set closes the oldest connection of the address that has the
+/// Reports the pools that have refused a request in the past minute. Never returns.
+pub(crate) async fn report_pools(pools: &[&Pool], tables: &Tables) {
+    loop {
+        for pool in pools {
+            let message = pool.exhausted().map(|exhausted| exhausted.to_string());
+            tables.set_problem(&format!("limit on {}", pool.name()), message);
+        }
+        sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// A bounded set of unauthenticated connections. A full set closes the oldest connection of the address that has the
 /// most. A pool would refuse the newest one, so a task could lock out its whole node with idle connections.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Unidentified(Arc<Mutex<Tickets>>);
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectionSet(Arc<Mutex<Tickets>>);
 
 #[derive(Debug, Default)]
 struct Tickets {
     /// No inner map is empty. Dropping a sender closes its connection.
     by_address: BTreeMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
     taken: usize,
+    capacity: usize,
     next_number: u64,
 }
 
@@ -81,23 +86,32 @@ impl Tickets {
     }
 }
 
-/// The place of one connection in [`Unidentified`].
+/// The place of one connection in [`ConnectionSet`].
 #[derive(Debug)]
-pub(super) struct Ticket {
-    unidentified: Unidentified,
+pub(crate) struct Ticket {
+    set: ConnectionSet,
     address: IpAddr,
     number: u64,
     evicted: oneshot::Receiver<()>,
 }
 
-impl Unidentified {
+impl ConnectionSet {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self(Arc::new(Mutex::new(Tickets { capacity, ..Tickets::default() })))
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        let tickets = self.lock();
+        tickets.taken >= tickets.capacity
+    }
+
     fn lock(&self) -> MutexGuard<'_, Tickets> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn enter(&self, address: IpAddr) -> Ticket {
+    pub(crate) fn enter(&self, address: IpAddr) -> Ticket {
         let mut tickets = self.lock();
-        if tickets.taken >= MAX_UNIDENTIFIED {
+        if tickets.taken >= tickets.capacity {
             let oldest = tickets
                 .by_address
                 .iter()
@@ -112,18 +126,18 @@ impl Unidentified {
         tickets.next_number += 1;
         tickets.taken += 1;
         tickets.by_address.entry(address).or_default().insert(number, sender);
-        Ticket { unidentified: self.clone(), address, number, evicted }
+        Ticket { set: self.clone(), address, number, evicted }
     }
 }
 
 impl Ticket {
-    /// Runs `identify` unless the connection is evicted first, and then frees the ticket.
-    pub(super) async fn wait<T>(mut self, identify: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    /// Runs `work` unless the connection is evicted first, and then frees the ticket.
+    pub(crate) async fn wait<T>(mut self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         tokio::select! {
             biased;
-            result = identify => result,
+            result = work => result,
             _ = &mut self.evicted => {
-                Err(io::Error::other(format!("more than {MAX_UNIDENTIFIED} connections have not identified their caller")))
+                Err(io::Error::other(format!("more than {} connections have not identified their caller", self.set.lock().capacity)))
             }
         }
     }
@@ -131,16 +145,16 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.unidentified.lock().remove(self.address, self.number);
+        self.set.lock().remove(self.address, self.number);
     }
 }
 
 /// Logs at most one warning per second, with the number of warnings that it has omitted.
 #[derive(Debug, Default)]
-pub(super) struct Throttle(Mutex<(Option<Instant>, u64)>);
+pub(crate) struct Throttle(Mutex<(Option<Instant>, u64)>);
 
 impl Throttle {
-    pub(super) fn warn(&self, message: fmt::Arguments<'_>) {
+    pub(crate) fn warn(&self, message: fmt::Arguments<'_>) {
         let (logged_at, omitted) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if logged_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
             *omitted += 1;

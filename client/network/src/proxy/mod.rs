@@ -1,8 +1,9 @@
 //! The TCP proxy. It accepts the connections that the firewall redirects, and the tunnels of other nodes.
 
 mod destination;
-mod limits;
+pub(crate) mod limits;
 mod source;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -14,11 +15,12 @@ use std::time::Duration;
 
 use client_core::names::access::Refusal;
 use destination::Usage;
-use limits::{Limits, Throttle, Ticket, Unidentified};
+use limits::{ConnectionSet, Limits, MAX_UNIDENTIFIED, Throttle, Ticket};
 use pki::tls::{Credentials, PeerTls};
 use pool::Owner;
 use proto::ids::JobKey;
 pub use source::Upstream;
+pub use stream::UpstreamStream;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +32,7 @@ use crate::tables::Tables;
 use crate::tunnel::{self, Answer, Request, SETUP_TIMEOUT, Stream, Wire, within};
 
 /// The pause after a failed accept. Without it, a lack of file descriptors would cause a busy loop.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A handle of the proxy. Clones refer to the same proxy.
 #[derive(Clone, Debug)]
@@ -60,6 +62,10 @@ impl Proxy {
             denials: Throttle::default(),
             failures: Throttle::default(),
         }))
+    }
+
+    pub(crate) fn peers(&self) -> &Arc<Peers> {
+        &self.0.peers
     }
 
     /// Returns the virtual addresses that have a copy to connect to. Only [`Self::serve`] updates them.
@@ -113,7 +119,7 @@ impl Proxy {
     }
 
     async fn accept(&self, listener: TcpListener, spawn: impl Fn(TcpStream, Ticket)) {
-        let unidentified = Unidentified::default();
+        let unidentified = ConnectionSet::new(MAX_UNIDENTIFIED);
         loop {
             match listener.accept().await {
                 Ok((socket, from)) if tunnel::prepare(&socket).is_ok() => {

@@ -5,10 +5,11 @@ use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client_core::names::access::{Connect, Refusal};
+use client_core::names::access::{Connect, PortRef, Refusal};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use proto::ids::JobKey;
+use proto::catalog::Target;
+use proto::ids::{AllocId, JobKey};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -28,6 +29,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An open connection to a copy. Dropping it resets the connection.
 pub struct Upstream {
+    pub alloc: AllocId,
     pub(super) socket: Box<dyn Socket>,
     pub(super) place: Place,
 }
@@ -63,14 +65,31 @@ impl Proxy {
     /// # Errors
     /// Returns the error of the last attempt, or an error if there is no candidate.
     pub async fn connect(&self, caller: &JobKey, destination: SocketAddrV4) -> io::Result<Upstream> {
-        within(CONNECT_TIMEOUT, self.try_copies(caller, destination)).await
-    }
-
-    async fn try_copies(&self, caller: &JobKey, destination: SocketAddrV4) -> io::Result<Upstream> {
         let target = self.0.tables.catalog.borrow().target(*destination.ip()).cloned();
         let target = target.ok_or_else(|| io::Error::other("no group has this address"))?;
-        let (peers, is_by_slot, port) = (&self.0.peers, target.slot.is_some(), destination.port());
-        let (turn, mut passes) = (peers.next_turn(&target), peers.passes.subscribe());
+        let (port, turn) = (PortRef::Number(destination.port()), self.0.peers.next_turn(&target));
+        within(CONNECT_TIMEOUT, self.try_copies(caller, &target, port, turn)).await
+    }
+
+    /// Like [`Self::connect`], for a route of the target's own job. The caller must bound the wait.
+    pub(crate) async fn connect_route(
+        &self,
+        target: &Target,
+        port: String,
+        turn: usize,
+    ) -> io::Result<Upstream> {
+        self.try_copies(&target.group.job, target, PortRef::Name(port), turn).await
+    }
+
+    async fn try_copies(
+        &self,
+        caller: &JobKey,
+        target: &Target,
+        port: PortRef,
+        turn: usize,
+    ) -> io::Result<Upstream> {
+        let (peers, is_by_slot) = (&self.0.peers, target.slot.is_some());
+        let mut passes = peers.passes.subscribe();
         let (mut tried, mut attempts) = (Vec::new(), FuturesUnordered::new());
         let mut next_at = Instant::now();
         let (mut error, mut give_up_at) = (io::Error::other("no copy is ready"), next_at + CANDIDATE_TIMEOUT);
@@ -78,14 +97,12 @@ impl Proxy {
         loop {
             let may_start = attempts.len() < MAX_PARALLEL_ATTEMPTS && tried.len() < MAX_ATTEMPTS;
             let mut is_due = may_start && next_at <= Instant::now();
-            if is_due && let Some((copy, link)) = peers.choose(&target, &tried, turn) {
+            if is_due && let Some((copy, link)) = peers.choose(target, &tried, turn) {
                 tried.push(copy);
-                attempts.push(
-                    self.attempt(
-                        Connect { caller: caller.clone(), alloc: copy.alloc, is_by_slot, port },
-                        link,
-                    ),
-                );
+                attempts.push(self.attempt(
+                    Connect { caller: caller.clone(), alloc: copy.alloc, is_by_slot, port: port.clone() },
+                    link,
+                ));
                 (next_at, is_due) = (Instant::now() + NEXT_ATTEMPT_AFTER, false);
             }
             if attempts.is_empty() && (is_final || give_up_at <= Instant::now()) {
@@ -118,10 +135,10 @@ impl Proxy {
         let Some((link, tls)) = link.zip(self.0.peers.tls.as_ref()) else {
             return Ok(self.connect_locally(&request).await);
         };
-        let (mut stream, reset) = link.open(tls).await?;
+        let ((mut stream, reset), alloc) = (link.open(tls).await?, request.alloc);
         let answer =
             reset.run_until_cancelled(tunnel::request(&mut stream, &Request::Connect(request))).await;
         let answer = answer.ok_or(io::ErrorKind::HostUnreachable)??;
-        Ok(answer.map(|()| Upstream { socket: stream, place: Place::Remote { _link: link, reset } }))
+        Ok(answer.map(|()| Upstream { alloc, socket: stream, place: Place::Remote { _link: link, reset } }))
     }
 }

@@ -53,6 +53,7 @@ pub struct Context {
     /// The names, addresses and copies of all groups. Empty until the first session, and under `supervise`.
     pub catalog: SharedCatalog,
     pub local_allocs: LocalAllocs,
+    pub traffic: network::tables::UnreportedTraffic,
     pub limits: Limits,
     /// Reports problems to the user.
     pub conditions: Conditions,
@@ -86,6 +87,7 @@ impl Context {
             lookup,
             catalog: SharedCatalog::default(),
             local_allocs: LocalAllocs::default(),
+            traffic: Default::default(),
             limits,
             conditions,
             secrets_received,

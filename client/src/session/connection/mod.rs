@@ -320,6 +320,7 @@ impl Session {
         let catalog = CatalogSync::new(&context.ops.tasks, self.newest);
         background.spawn(apply::run(context.manager.clone(), catalog, self.uplink.clone(), messages));
         background.spawn(monitored::run(context.monitored.watch(), self.uplink.clone()));
+        background.spawn(super::traffic::run(context.ops.tasks.traffic.clone(), self.uplink.clone()));
         background.spawn(report::run(context.outbox.clone(), self.uplink.clone(), context.clock));
         let mut last_message = Instant::now();
         loop {

@@ -177,6 +177,12 @@ impl Credentials {
         Connector::new(Arc::new(config))
     }
 
+    /// Returns the private key and the certificate in PEM, for a helper process of this member.
+    #[must_use]
+    pub fn secret_pem(&self) -> Option<String> {
+        self.0.certificate.load().as_ref().map(|identity| identity.secret_pem())
+    }
+
     pub(super) fn trust(&self) -> Arc<Trust> {
         self.0.trust.load_full()
     }

@@ -12,6 +12,7 @@ mod keyed;
 mod operator;
 mod peers;
 mod signatures;
+pub mod site;
 mod trust;
 mod verifier;
 
@@ -28,6 +29,8 @@ pub use keyed::{KEYS_MAX, KeyConnector, Keys};
 pub use operator::{OperatorCertificate, OperatorCertificateError};
 pub use peers::{PeerId, PeerStream, PeerTls};
 use rustls::crypto::{CryptoProvider, ring};
+/// Accepts the connections of [`site::Sites`].
+pub use tokio_rustls::TlsAcceptor;
 /// The client side of a TLS connection.
 pub use tokio_rustls::client::TlsStream;
 /// The server side of a TLS connection.

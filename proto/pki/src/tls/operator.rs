@@ -5,14 +5,9 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use proto::time::Timestamp;
-use rustls::client::verify_server_name;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, DnsName, PrivateKeyDer, ServerName};
-use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
-use x509_parser::extensions::GeneralName;
 
-use super::PROVIDER;
+use super::site::{SiteCertificate, SiteCertificateError};
 
 /// The operator's certificate chain and its private key, loaded from PEM files. Clones share a reload.
 #[derive(Clone, Debug)]
@@ -26,8 +21,7 @@ pub struct OperatorCertificate {
 struct Loaded {
     /// The content of the chain's file.
     pem: Vec<u8>,
-    key: Arc<CertifiedKey>,
-    expires_at: Timestamp,
+    certificate: SiteCertificate,
 }
 
 /// The reason why the operator's certificate or its key is unusable.
@@ -64,20 +58,17 @@ impl OperatorCertificate {
 
     #[must_use]
     pub fn expires_at(&self) -> Timestamp {
-        self.current.load().expires_at
+        self.current.load().certificate.expires_at
     }
 
     /// Returns whether the certificate is for this host name, directly or by a wildcard.
     #[must_use]
     pub fn covers(&self, host: &str) -> bool {
-        let key = self.key();
-        let parsed = key.end_entity_cert().and_then(ParsedCertificate::try_from);
-        let (Ok(parsed), Ok(name)) = (parsed, DnsName::try_from(host)) else { return false };
-        verify_server_name(&parsed, &ServerName::DnsName(name)).is_ok()
+        self.current.load().certificate.covers(host)
     }
 
     pub(super) fn key(&self) -> Arc<CertifiedKey> {
-        self.current.load().key.clone()
+        self.current.load().certificate.key.clone()
     }
 }
 
@@ -90,33 +81,12 @@ fn read(file: &Path) -> Result<Vec<u8>, OperatorCertificateError> {
 }
 
 fn load(pem: Vec<u8>, chain_file: &Path, key_file: &Path) -> Result<Loaded, OperatorCertificateError> {
-    let invalid = || unusable(chain_file, "expected certificates in PEM format");
-    let chain: Vec<_> =
-        CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(|_| invalid())?;
-    let first = chain.first().ok_or_else(invalid)?;
-    let (_, parsed) = x509_parser::parse_x509_certificate(first).map_err(|_| invalid())?;
-    let names = parsed.subject_alternative_name().map_err(|_| invalid())?;
-    let is_dns = |name: &GeneralName<'_>| matches!(name, GeneralName::DNSName(_));
-    if !names.is_some_and(|names| names.value.general_names.iter().any(is_dns)) {
-        let reason = "the first certificate has no DNS name in subjectAltName; it must be the server's own";
-        return Err(unusable(chain_file, reason));
-    }
-    let seconds = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
-    let key = PrivateKeyDer::from_pem_slice(&read(key_file)?)
-        .map_err(|_| unusable(key_file, "expected a private key in PEM format, without a passphrase"))?;
-    let key = PROVIDER.key_provider.load_private_key(key).map_err(|_| {
-        unusable(key_file, "expected an RSA key of 2048 to 4096 bits, or an ECDSA key on P-256 or P-384")
+    let certificate = SiteCertificate::from_pem(&pem, &read(key_file)?).map_err(|error| match &error {
+        SiteCertificateError::Chain(reason) => unusable(chain_file, reason),
+        SiteCertificateError::Key(reason) => unusable(key_file, reason),
+        SiteCertificateError::Mismatch => unusable(key_file, &format!("{error} in {}", chain_file.display())),
     })?;
-    let key = CertifiedKey::new(chain, key);
-    key.keys_match().map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => {
-            let reason =
-                format!("the key does not belong to the first certificate in {}", chain_file.display());
-            unusable(key_file, &reason)
-        }
-        error => unusable(chain_file, &error.to_string()),
-    })?;
-    Ok(Loaded { pem, key: Arc::new(key), expires_at: Timestamp(seconds.saturating_mul(1000)) })
+    Ok(Loaded { pem, certificate })
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod memory;
 mod observed;
 pub mod render;
 mod rollouts;
+pub mod routes;
 pub mod routing;
 #[cfg(test)]
 mod tests;

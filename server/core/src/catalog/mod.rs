@@ -5,6 +5,7 @@
 //! [`Rows::updates_since`] is therefore proportional to the changes.
 
 mod entries;
+pub mod ingress;
 
 pub use entries::copy_entry;
 
@@ -36,21 +37,40 @@ enum Key {
 
 /// The catalog of one state. A clone takes constant time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rows(OrdMap<Key, Bytes>);
+pub struct Rows {
+    common: OrdMap<Key, Bytes>,
+    /// Its values are encrypted. Only the ingress nodes get it.
+    ingress: Arc<proto::ingress::Config>,
+    ingress_nodes: Arc<BTreeSet<NodeId>>,
+}
 
 impl Rows {
     /// Returns whether no row was written since one of the two was cloned from the other.
     #[must_use]
     pub fn is_clone_of(&self, other: &Self) -> bool {
-        self.0.ptr_eq(&other.0)
+        self.common.ptr_eq(&other.common)
+            && Arc::ptr_eq(&self.ingress, &other.ingress)
+            && Arc::ptr_eq(&self.ingress_nodes, &other.ingress_nodes)
+    }
+
+    /// Returns the configuration of an ingress node, whose values are still encrypted.
+    #[must_use]
+    pub fn ingress_of(&self, node: NodeId) -> Option<&Arc<proto::ingress::Config>> {
+        self.ingress_nodes.contains(&node).then_some(&self.ingress)
+    }
+
+    /// Returns whether [`Self::updates_since`] starts with [`Update::Reset`].
+    #[must_use]
+    pub fn is_reset_since(&self, old: &Self) -> bool {
+        self.common.get(&Key::Range) != old.common.get(&Key::Range)
     }
 
     /// Returns the encoded [`Update`]s for an agent that has `old`. They are the complete catalog if `old` is empty or has
     /// another range.
     #[must_use]
     pub fn updates_since(&self, old: &Self) -> Vec<Bytes> {
-        if self.0.get(&Key::Range) != old.0.get(&Key::Range) {
-            return self.0.values().cloned().collect();
+        if self.is_reset_since(old) {
+            return self.common.values().cloned().collect();
         }
         let removal = |key: Key| match key {
             Key::Range => None,
@@ -58,7 +78,7 @@ impl Rows {
             Key::Group(group) => Some(Update::Group(group, None)),
             Key::Copy(id, group) => Some(Update::Copy(group, id, None)),
         };
-        let updates = old.0.diff(&self.0).filter_map(|item| match item {
+        let updates = old.common.diff(&self.common).filter_map(|item| match item {
             DiffItem::Add(_, row) | DiffItem::Update { new: (_, row), .. } => Some(row.clone()),
             DiffItem::Remove(key, _) => Some(encode(&removal(key.clone())?).into()),
         });
@@ -125,7 +145,19 @@ impl Builder {
             self.put_copy(group, id, Some(entry));
             examined += 1;
         }
+        self.advance_ingress(&old, state);
         examined
+    }
+
+    fn advance_ingress(&mut self, old: &State, state: &State) {
+        let nodes = ingress::nodes(state).map(|node| node.identity.id).collect();
+        if *self.rows.ingress_nodes != nodes {
+            self.rows.ingress_nodes = Arc::new(nodes);
+        }
+        let config = ingress::may_differ(old, state).then(|| ingress::config(state));
+        if let Some(config) = config.filter(|config| *config != *self.rows.ingress) {
+            self.rows.ingress = Arc::new(config);
+        }
     }
 
     fn put_copy(&mut self, group: GroupKey, id: AllocId, entry: Option<CopyEntry>) {
@@ -139,13 +171,13 @@ impl Builder {
 
     /// Replaces or removes a row. An equal row is left alone, so that it stays shared with earlier clones.
     fn put(&mut self, key: Key, row: Option<Vec<u8>>) {
-        if self.rows.0.get(&key).map(|old| &old[..]) == row.as_deref() {
+        if self.rows.common.get(&key).map(|old| &old[..]) == row.as_deref() {
             return;
         }
         self.bytes += row.as_ref().map_or(0, Vec::len);
         let old = match row {
-            Some(row) => self.rows.0.insert(key, row.into()),
-            None => self.rows.0.remove(&key),
+            Some(row) => self.rows.common.insert(key, row.into()),
+            None => self.rows.common.remove(&key),
         };
         self.bytes -= old.map_or(0, |old| old.len());
     }

@@ -69,7 +69,9 @@ pub enum Kind {
         cluster_epoch: ClusterEpoch,
     },
     /// Moves the state time to the leader's wall clock. Every timer keeps its remaining time.
-    StepClock { to: Timestamp },
+    StepClock {
+        to: Timestamp,
+    },
     /// Only advances the state time, so that a restarted server knows how long an idle cluster has run.
     Tick,
     /// Appends entries for requests that are not commands to the audit log.
@@ -97,7 +99,9 @@ pub enum Kind {
         count: u32,
     },
     /// Starts a stopped job with its current specification.
-    StartJob { key: JobKey },
+    StartJob {
+        key: JobKey,
+    },
     /// Rolls back by copying an earlier version into a new version.
     RevertJob {
         key: JobKey,
@@ -132,9 +136,14 @@ pub enum Kind {
         restart: Option<images::Restart>,
     },
     /// Stops an allocation, unless it is already terminal, and places a new one in its slot.
-    RestartAlloc { alloc: AllocId },
+    RestartAlloc {
+        alloc: AllocId,
+    },
     /// Moves each allocation to the given node through a rollout.
-    Rebalance { moves: Vec<(AllocId, NodeId)>, allow_downtime: bool },
+    Rebalance {
+        moves: Vec<(AllocId, NodeId)>,
+        allow_downtime: bool,
+    },
     /// Creates a run of a periodic or parameterized job at a user's request.
     StartRun {
         key: JobKey,
@@ -181,15 +190,29 @@ pub enum Kind {
     /// Marks nodes as up or down after their leases started or expired.
     NodeLiveness(Vec<LivenessChange>),
     /// Cordons or uncordons a node.
-    NodeEligibility { node: NodeId, eligibility: Eligibility },
+    NodeEligibility {
+        node: NodeId,
+        eligibility: Eligibility,
+    },
     /// Starts, advances or cancels a node drain.
-    DrainNode { node: NodeId, step: DrainStep },
+    DrainNode {
+        node: NodeId,
+        step: DrainStep,
+    },
     /// Removes a node that is down.
-    PurgeNode { node: NodeId },
+    PurgeNode {
+        node: NodeId,
+    },
     /// Stops the allocations that run on a node but are unknown to the servers, or only those of `job`.
-    StopUnknown { node: NodeId, job: Option<JobKey> },
+    StopUnknown {
+        node: NodeId,
+        job: Option<JobKey>,
+    },
     /// Records that a second agent uses a node's ID or name. `None` records that it is gone.
-    ReportDuplicate { node: NodeId, message: Option<String> },
+    ReportDuplicate {
+        node: NodeId,
+        message: Option<String>,
+    },
     /// Records the allocation statuses that an agent reported.
     AllocStatus {
         node: NodeId,
@@ -198,7 +221,9 @@ pub enum Kind {
         statuses: Vec<AllocStatus>,
     },
     /// Marks allocations as healthy after they have passed their checks for long enough.
-    PutHealth { healthy: Vec<AllocId> },
+    PutHealth {
+        healthy: Vec<AllocId>,
+    },
     /// Replaces the settings.
     PutSettings(Settings),
     /// Changes the listed settings and keeps all others.
@@ -225,7 +250,10 @@ pub enum Kind {
     /// Replaces the admin token. An initial token is stored only if no token exists.
     PutOperatorToken(OperatorToken),
     /// Stores the hash of a new API token.
-    CreateToken { hash: proto::token::TokenHash, spec: super::TokenSpec },
+    CreateToken {
+        hash: proto::token::TokenHash,
+        spec: super::TokenSpec,
+    },
     /// Gives the token of `spec` a new secret. Its earlier secrets keep working for at most `grace`.
     RotateToken {
         hash: proto::token::TokenHash,
@@ -234,14 +262,25 @@ pub enum Kind {
         grace: Duration,
     },
     /// Removes an API token.
-    RevokeToken { name: String },
+    RevokeToken {
+        name: String,
+    },
+    ChangeIngress(Box<super::ingress::IngressChange>),
     /// Stores the key that encrypts secrets, if the current one has the ID `replaces`.
-    PutDataKey { key: DataKey, replaces: Option<u64> },
+    PutDataKey {
+        key: DataKey,
+        replaces: Option<u64>,
+    },
     /// Sets all of the secrets or none, and deploys each job that uses them once. `no_rollback` destroys their older
     /// values.
-    PutSecrets { values: Vec<(SecretId, SealedValue)>, no_rollback: bool },
+    PutSecrets {
+        values: Vec<(SecretId, SealedValue)>,
+        no_rollback: bool,
+    },
     /// Removes a secret that is not in use.
-    RemoveSecret { id: SecretId },
+    RemoveSecret {
+        id: SecretId,
+    },
     /// Stages one chunk of a backup for a restore. A duplicate chunk is ignored.
     RestoreChunk {
         /// Identifies the upload that the chunk belongs to.

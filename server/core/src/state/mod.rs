@@ -23,6 +23,7 @@ mod events;
 mod exit_series;
 mod group_state;
 pub mod images;
+pub mod ingress;
 mod interruption;
 mod invariants;
 mod job_uids;
@@ -194,6 +195,10 @@ pub struct State {
     /// The jobs whose current version sets `colocate`.
     #[serde(skip)]
     pub colocated_jobs: imbl::OrdSet<JobKey>,
+    /// The jobs that have a route in one of their retained versions.
+    #[serde(skip)]
+    pub routed_jobs: imbl::OrdSet<JobKey>,
+    pub ingress: ingress::Ingress,
     /// The periodic jobs, ordered by [`Cursor::due`].
     #[serde(skip)]
     pub due_schedules: imbl::OrdSet<(Timestamp, JobKey)>,
@@ -285,6 +290,8 @@ impl Default for State {
             addresses: Addresses::default(),
             system_jobs: imbl::OrdSet::default(),
             colocated_jobs: imbl::OrdSet::default(),
+            routed_jobs: imbl::OrdSet::default(),
+            ingress: ingress::Ingress::default(),
             dependents: Dependents::default(),
             nodes: Nodes::default(),
             allocs: Pages::default(),

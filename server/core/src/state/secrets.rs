@@ -8,7 +8,7 @@ use jobspec::template::task_secret_names;
 use proto::encoding::{binary, optional_binary};
 use proto::error::Kind as ErrorKind;
 use proto::ids::{JobKey, JobVersion};
-use proto::model::{Group, Job};
+use proto::model::{Group, Job, Route};
 use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -146,6 +146,9 @@ impl Secrets {
                 }
             }
         }
+        let is_set =
+            |name: &String| self.get(&job.key.namespace, name).and_then(|it| it.resolve(LATEST)).is_some();
+        missing.extend(job.routes().flat_map(Route::secrets).filter(|name| !is_set(name)).cloned());
         let Some(first) = missing.first() else { return Ok(()) };
         let (key, list) = (&job.key, missing.iter().map(String::as_str).collect::<Vec<_>>().join(", "));
         let message =
@@ -204,11 +207,25 @@ pub fn referenced(stored: &str) -> Option<SecretId> {
     Some(SecretId::new(namespace, name))
 }
 
+impl JobRecord {
+    /// Returns the current version, and those that an automatic rollback may restore.
+    pub(super) fn reachable_versions(&self) -> BTreeSet<JobVersion> {
+        let current = self.current();
+        let mut versions = BTreeSet::from([current.version]);
+        if !current.is_stable() {
+            versions.extend(current.deployment.referenced_versions());
+            versions.extend(self.last_stable().map(|stable| stable.version));
+        }
+        versions
+    }
+}
+
 impl State {
     /// Returns the data key if it encrypts any value. A backup is then useless without the key that wraps it.
     #[must_use]
     pub fn data_key_in_use(&self) -> Option<&DataKey> {
         let is_used = self.secrets.all.values().any(|secret| secret.digest.is_some())
+            || self.ingress.has_sealed_values()
             || self.alerts.secrets.values().any(|stored| referenced(stored).is_none());
         self.secrets.key.as_ref().filter(|_| is_used)
     }
@@ -234,15 +251,14 @@ impl State {
     /// Returns the pins of the versions that a job runs, would start with, or may be rolled back to.
     #[must_use]
     pub fn needed_pins<'r>(&self, record: &'r JobRecord) -> BTreeSet<(&'r str, u64)> {
-        let current = record.current();
         let live = record.live.iter().filter_map(|id| self.allocs.get(*id)).map(|alloc| alloc.version);
-        let mut needed: BTreeSet<JobVersion> = live.chain([current.version]).collect();
-        if !current.is_stable() {
-            needed.extend(current.deployment.referenced_versions());
-            needed.extend(record.last_stable().map(|stable| stable.version));
-        }
+        let needed: BTreeSet<JobVersion> = live.chain(record.reachable_versions()).collect();
         let versions = needed.into_iter().filter_map(|version| record.version(version));
-        versions.flat_map(|version| version.job.groups.values()).flat_map(|group| pins(group)).collect()
+        let of_tasks = versions.flat_map(|version| version.job.groups.values()).flat_map(|group| pins(group));
+        // A route always uses the current value.
+        of_tasks
+            .chain(record.claimed_routes().flat_map(Route::secrets).map(|name| (name.as_str(), LATEST)))
+            .collect()
     }
 
     /// Returns whether a job that is not stopped pins an older version of a secret, or still runs with one.

@@ -48,6 +48,7 @@ impl Handler for PutJobFile {
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         secrets::check_exist(call.cluster, &jobs)?;
+        super::ingress::check_routes(call, &jobs)?;
         let (state, submitted) = (call.cluster.snapshot(), namespaces::of_jobs(&jobs));
         jobs.iter().try_for_each(|job| namespaces::check_allow_from(&state, call.caller, job, &submitted))?;
         let mut items: Vec<PutItem> = Vec::new();
@@ -90,6 +91,7 @@ async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
     let Call { cluster, caller, .. } = call;
     let mut job = check_job(caller, put.job.0).await?;
     namespaces::check_allow_from(&cluster.snapshot(), caller, &job, &put.namespaces)?;
+    super::ingress::check_routes(call, std::slice::from_ref(&job))?;
     let max = VERSION_MESSAGE_BYTES;
     if put.message.len() > max {
         return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {max} bytes")));

@@ -14,6 +14,7 @@ mod events;
 mod exec;
 mod external_services;
 mod images;
+mod ingress;
 mod jobs;
 mod join_tokens;
 mod keys;

@@ -14,6 +14,7 @@ use proto::view::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretW
 use server_core::state::secrets::{SealedValue, SecretId, SecretRecord, SecretVersion, service_pins};
 use server_core::state::{JobRecord, Kind, State};
 
+use super::ingress::check_new_values;
 use super::{Call, Caller, Handler};
 use crate::cluster::Cluster;
 use crate::secrets::label;
@@ -24,13 +25,14 @@ const SECRETS_PER_REQUEST: usize = 100;
 /// behind.
 ///
 /// # Errors
-/// `invalid` for a bad name, an empty value or one that an alert channel cannot use, `too_large`, or
+/// `invalid` for a bad name, an empty value or one that an alert channel or a route cannot use, `too_large`, or
 /// `refused` if the namespace is full.
 impl Handler for SetSecret {
     async fn handle(self, call: Call<'_>) -> Result<SecretWrite, Error> {
         let value = decode_value(self.value, self.value_base64)?;
         let id = writable(call.caller, SecretId::new(self.namespace, self.name))?;
         let values = vec![(id.clone(), seal(&call, &id, &value).await?)];
+        check_new_values(call, &[(id.clone(), value.into())])?;
         let written = call.write(Kind::PutSecrets { values, no_rollback: self.no_rollback }).await?;
         Ok(describe_write(&call.cluster.snapshot(), id, written.version.0, &written))
     }
@@ -47,19 +49,21 @@ impl Handler for SetSecrets {
             let message = format!("a request must set 1 to {SECRETS_PER_REQUEST} secrets");
             return Err(Error::new(ErrorKind::Invalid, message));
         }
-        let (mut ids, mut values) = (Vec::new(), Vec::new());
+        let (mut plain, mut values) = (Vec::new(), Vec::new());
         for (name, encoded) in self.values_base64 {
             let id = SecretId::new(&namespace, name);
-            values.push((id.clone(), seal(&call, &id, &decode_value(None, Some(encoded))?).await?));
-            ids.push(id);
+            let value = decode_value(None, Some(encoded))?;
+            values.push((id.clone(), seal(&call, &id, &value).await?));
+            plain.push((id, value.into()));
         }
+        check_new_values(call, &plain)?;
         let written = call.write(Kind::PutSecrets { values, no_rollback: self.no_rollback }).await?;
         let state = call.cluster.snapshot();
         let describe = |id: SecretId| {
             let version = state.secrets.all.get(&id).map_or(0, |secret| secret.latest());
             describe_write(&state, id, version, &written)
         };
-        Ok(ids.into_iter().map(describe).collect())
+        Ok(plain.into_iter().map(|(id, _)| describe(id)).collect())
     }
 }
 

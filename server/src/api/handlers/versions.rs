@@ -156,6 +156,7 @@ impl Handler for PlanJob {
         let Call { cluster, caller, .. } = call;
         let mut job = check_job(caller, self.job.0).await?;
         super::namespaces::check_allow_from(&cluster.snapshot(), caller, &job, &self.namespaces)?;
+        super::ingress::check_routes(call, std::slice::from_ref(&job))?;
         job.origin = None;
         let image_notes = pin_images(call, &mut job, &self.images).await?.image_notes;
         let (state, now) = (cluster.snapshot(), cluster.now());

@@ -1,6 +1,7 @@
 //! The sources of the lists of jobs and service names, and of the tabs Overview, Events and Runs of a job.
 
 use futures::StreamExt;
+use proto::api::ingress::GetIngress;
 use proto::api::jobs::{ListJobs, ListRuns, ListServiceNames, Why};
 use proto::api::streams;
 use proto::error::Error;
@@ -64,7 +65,8 @@ pub(in crate::api) struct Services {
 impl Source for Services {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
         let list = context.run(caller, ListServiceNames::default()).await?;
-        Ok(services::Services { list, search: &self.q }.page())
+        let routes = context.run(caller, GetIngress::default()).await?.routes;
+        Ok(services::Services { list, routes, search: &self.q }.page())
     }
 }
 
@@ -77,7 +79,13 @@ pub(in crate::api) struct Overview {
 impl Source for Overview {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
         let Self { namespace, name } = self;
-        let header = header(context, caller, namespace, name, "Overview")?;
+        let mut header = header(context, caller, namespace, name, "Overview")?;
+        if !header.job.routes.is_empty() {
+            // Only this operation adds the traffic.
+            header.job.routes =
+                context.run(caller, GetIngress { namespace: namespace.clone() }).await?.routes;
+            header.job.routes.retain(|route| route.job == *name);
+        }
         let overview = job::Overview {
             why: context.run(caller, Why { target: name.clone(), namespace: namespace.clone() }).await?,
             uptime: uptime(context, caller, namespace, name),

@@ -21,6 +21,10 @@ pub(super) fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Vec<E
         after_restore(state, record).into_iter().take(MAX_LISTED).map(|it| ExplanationLine::new(None, it)),
     );
     lines.extend(super::names::problems(state, record));
+    let mut of_routes: Vec<_> =
+        super::ingress::routes_of(state, record).into_iter().filter_map(|it| it.problem).collect();
+    of_routes.dedup();
+    lines.extend(of_routes.into_iter().take(MAX_LISTED).map(|it| ExplanationLine::new(None, it)));
     lines.extend(oom_kills(state, record, now));
     lines
 }

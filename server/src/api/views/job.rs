@@ -88,6 +88,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         uid: state.job_uids.get(&record.key).filter(|_| uses_own_uid(&record.current().job)),
         volume_note: super::volume::failover_note(state, record),
         groups: counts.iter().map(shown).collect(),
+        routes: super::ingress::routes_of(state, record),
         allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
         recent_runs: super::run_status::recent(record),
     }

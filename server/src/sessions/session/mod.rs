@@ -5,6 +5,7 @@
 
 mod admit;
 mod fence_renewal;
+mod ingress;
 pub mod message;
 mod register;
 
@@ -93,6 +94,7 @@ struct Session {
     base: Revision,
     /// The catalog that was sent last.
     catalog: Rows,
+    ingress: ingress::SentIngress,
     /// Whether a change of the catalog waits for room in the queue. The next heartbeat tries again.
     is_catalog_deferred: bool,
     /// The last revision at which this session was validated. Heartbeats skip the check while the revision is
@@ -156,6 +158,10 @@ impl Session {
             }
             Some(agent_message::Kind::Monitored(report)) => {
                 self.handle_monitored(report, clock);
+                Ok(())
+            }
+            Some(agent_message::Kind::Traffic(report)) => {
+                self.handle_traffic(&report);
                 Ok(())
             }
             // Ignore messages of a newer agent that this version does not know.
@@ -287,7 +293,8 @@ impl Session {
     /// Sends the changes of the catalog up to `state`. They precede all assignments, so that a task finds the names of its job.
     fn send_catalog(&mut self, state: &State) -> Result<(), SessionEnd> {
         let (rows, position) = self.hub.catalog().at_least(state);
-        let updates = rows.updates_since(&self.catalog);
+        let mut updates = rows.updates_since(&self.catalog);
+        updates.extend(self.ingress_updates(state, &rows));
         self.catalog = rows;
         message::catalog(position, updates).into_iter().try_for_each(|kind| self.send(kind))
     }

@@ -111,6 +111,7 @@ pub(super) async fn open(
         inbox: Inbox::new(hub.cluster().clone(), node, generation),
         base: state.revision,
         catalog: Default::default(),
+        ingress: None,
         is_catalog_deferred: false,
         checked: Revision(0),
         fences: FenceRenewal::default(),

@@ -9,6 +9,7 @@ mod badge;
 mod diff;
 mod history;
 mod names;
+mod routes;
 mod uptime;
 
 use std::fmt;
@@ -26,6 +27,7 @@ pub use badge::{Badge, Quorum, Tone};
 pub use diff::Diff;
 pub use history::{Timeline, Why};
 pub use names::NameTable;
+pub use routes::RouteTable;
 pub use uptime::UptimeBar;
 
 impl HtmlSafe for Html {}
@@ -39,6 +41,7 @@ impl HtmlSafe for Empty<'_> {}
 impl HtmlSafe for Tabs {}
 impl HtmlSafe for AllocTable<'_> {}
 impl HtmlSafe for NameTable<'_> {}
+impl HtmlSafe for RouteTable<'_> {}
 impl HtmlSafe for Timeline<'_> {}
 impl HtmlSafe for Why<'_> {}
 impl HtmlSafe for UptimeBar {}

@@ -9,7 +9,8 @@ use proto::view::{DeploymentView, Explanation, ServiceSummary, UptimeView};
 
 use super::job_header::JobHeader;
 use crate::components::{
-    AllocTable, Badge, Deployment, Empty, NameTable, Output, Prose, Time, Timeline, Tone, UptimeBar, Why,
+    AllocTable, Badge, Deployment, Empty, NameTable, Output, Prose, RouteTable, Time, Timeline, Tone,
+    UptimeBar, Why,
 };
 use crate::layout::{Page, Section};
 

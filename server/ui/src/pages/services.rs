@@ -1,9 +1,9 @@
-//! The list of service names.
+//! The list of routes and service names.
 
 use askama::Template;
-use proto::view::ServiceNameList;
+use proto::view::{RouteView, ServiceNameList};
 
-use crate::components::{Empty, NameTable, Prose};
+use crate::components::{Empty, NameTable, Prose, RouteTable};
 use crate::layout::{Page, Section};
 
 /// The most rows on the page, which is sent again after each change.
@@ -13,6 +13,7 @@ const NAMES_SHOWN: usize = 200;
 #[template(path = "pages/services.html")]
 pub struct Services<'a> {
     pub list: ServiceNameList,
+    pub routes: Vec<RouteView>,
     /// A part of the names to list.
     pub search: &'a str,
 }
@@ -21,6 +22,13 @@ impl Services<'_> {
     #[must_use]
     pub fn page(&self) -> Page {
         Page::new(Section::Services, "Services", self)
+    }
+
+    fn route_table(&self) -> RouteTable<'_> {
+        let search = self.search.trim().to_lowercase();
+        RouteTable::new(
+            self.routes.iter().filter(|route| route.url.contains(&search) || route.job.contains(&search)),
+        )
     }
 
     /// Returns the table, and the number of matching names that it omits.

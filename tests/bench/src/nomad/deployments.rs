@@ -15,9 +15,9 @@ use super::products::{Minijob, Nomad};
 use crate::{Options, Result, wait};
 
 /// Long enough to replace three copies, or for Nomad to exhaust its restarts and roll back.
-const OBSERVATION: Duration = Duration::from_secs(60);
+pub(crate) const OBSERVATION: Duration = Duration::from_secs(60);
 /// Both products consider the first version stable after it has been healthy for 10 seconds.
-const SETTLE: Duration = Duration::from_secs(13);
+pub(crate) const SETTLE: Duration = Duration::from_secs(13);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most that minijob may add to the gap of a stop-first deployment.
 const OVERHEAD_TARGET: Duration = Duration::from_millis(200);
@@ -25,15 +25,15 @@ const OVERHEAD_TARGET: Duration = Duration::from_millis(200);
 const STATIC_PORTS: u16 = 18080;
 
 /// One service and the kind of version that it receives.
-struct Scenario {
-    name: String,
+pub(crate) struct Scenario {
+    pub(crate) name: String,
     is_good: bool,
-    count: usize,
-    static_port: Option<u16>,
+    pub(crate) count: usize,
+    pub(crate) static_port: Option<u16>,
 }
 
 impl Scenario {
-    fn all() -> Vec<Self> {
+    pub(crate) fn all() -> Vec<Self> {
         let scenario = |number: u16| Self {
             name: format!("web{number}"),
             is_good: number & 4 == 0,
@@ -44,7 +44,7 @@ impl Scenario {
     }
 
     /// A single copy with a static port is pinned to one node, so its replacement cannot start beside it.
-    fn is_pinned(&self) -> bool {
+    pub(crate) fn is_pinned(&self) -> bool {
         self.count == 1 && self.static_port.is_some()
     }
 
@@ -54,13 +54,13 @@ impl Scenario {
         Duration::from_secs(if self.is_pinned() { 1 } else { 5 })
     }
 
-    fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         let version = if self.is_good { "good version" } else { "version that exits at once" };
         let port = if self.static_port.is_some() { "static" } else { "dynamic" };
         format!("{version}, count {}, {port} port", self.count)
     }
 
-    fn script(&self, release: &str, address: &str) -> String {
+    pub(crate) fn script(&self, release: &str, address: &str) -> String {
         match self.is_good || release == "old" {
             true => format!("echo {release} > index.html; exec busybox httpd -f -p {address}"),
             false => "exit 1".to_owned(),

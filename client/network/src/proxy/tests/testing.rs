@@ -79,6 +79,7 @@ pub async fn assert_reset(socket: &mut TcpStream) {
 
 fn alloc(addresses: Vec<SocketAddr>) -> LocalAlloc {
     LocalAlloc {
+        port_numbers: [].into(),
         group: key(),
         slot: 0,
         is_ready: true,

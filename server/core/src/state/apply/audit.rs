@@ -10,6 +10,7 @@ use proto::view::{AuditEntry, AuditResult};
 
 use crate::state::audit::UNCHANGED;
 use crate::state::command::SERVER_ACTOR;
+use crate::state::ingress::IngressChange;
 use crate::state::secrets::referenced;
 use crate::state::{
     AlertChange, AuditLog, Command, DeploymentAction, DrainStep, EnrollmentChange, Kind, Outcome, State,
@@ -127,6 +128,7 @@ impl State {
             Kind::RevokeMember { id, revoked: None } => {
                 ("member reinstate", self.revoked.get(id).map(|it| format!("{} {}", it.role, it.name))?)
             }
+            Kind::ChangeIngress(change) => ingress_change(change, node)?,
             Kind::Enrollment(change) => enrollment_change(change),
             Kind::PutSecrets { values, no_rollback } => {
                 let names: Vec<String> = values.iter().map(|(id, _)| name(id)).collect();
@@ -159,6 +161,24 @@ fn part(key: &JobKey, group: Option<&String>) -> String {
     group
         .filter(|group| !group.is_empty())
         .map_or_else(|| name(key), |group| format!("{}.{group}", name(key)))
+}
+
+fn ingress_change(
+    change: &IngressChange,
+    node: impl Fn(&NodeId) -> String,
+) -> Option<(&'static str, String)> {
+    match change {
+        IngressChange::Configure { after, .. } => {
+            let nodes: Vec<String> = after.nodes.iter().map(node).collect();
+            let (ca, proxies) = (after.acme.directory(), after.trusted_proxies.len());
+            Some((
+                "ingress configure",
+                format!("nodes [{}], CA {ca}, {proxies} trusted proxies", nodes.join(", ")),
+            ))
+        }
+        IngressChange::Retry(key) => Some(("ingress retry", name(key))),
+        IngressChange::Progress { .. } => None,
+    }
 }
 
 fn enrollment_change(change: &EnrollmentChange) -> (&'static str, String) {

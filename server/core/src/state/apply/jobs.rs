@@ -109,6 +109,7 @@ impl State {
         }
         let rejection =
             self.reject_change_of_runs(record, &job).or_else(|| self.reject_if_spread(record, &job));
+        let rejection = rejection.or_else(|| self.reject_route_conflict(&job, &[]));
         if let Some(rejection) = rejection.or_else(|| self.reject_if_out_of_addresses(&job)) {
             return Outcome::Rejected(rejection);
         }
@@ -141,7 +142,9 @@ impl State {
     }
 
     fn create_job(&mut self, job: Job, actor: String, message: String, changes: &mut Changes) -> Outcome {
-        if let Some(rejection) = self.reject_if_out_of_addresses(&job) {
+        if let Some(rejection) =
+            self.reject_if_out_of_addresses(&job).or_else(|| self.reject_route_conflict(&job, &[]))
+        {
             return Outcome::Rejected(rejection);
         }
         self.assign_addresses(&job);
@@ -239,7 +242,7 @@ impl State {
         self.job_written(&key, true)
     }
 
-    /// Updates the indexes of system and colocated jobs from the job's current version.
+    /// Updates the indexes of system, colocated and routed jobs.
     pub(in crate::state) fn sync_job_indexes(&mut self, key: &JobKey) {
         let record = self.jobs.get(key);
         if record
@@ -248,6 +251,13 @@ impl State {
             self.system_jobs.insert(key.clone());
         } else {
             self.system_jobs.remove(key);
+        }
+        if record
+            .is_some_and(|record| record.versions.iter().any(|version| version.job.routes().next().is_some()))
+        {
+            self.routed_jobs.insert(key.clone());
+        } else {
+            self.routed_jobs.remove(key);
         }
         if record.is_some_and(|record| record.current().job.colocate) {
             self.colocated_jobs.insert(key.clone());

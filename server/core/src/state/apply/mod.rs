@@ -13,6 +13,7 @@ mod drain;
 mod external_services;
 mod gc;
 mod health;
+mod ingress;
 mod jobs;
 mod leader_epoch;
 mod lost;
@@ -164,6 +165,7 @@ impl State {
             Kind::RaiseClusterVersion(version) => self.raise_cluster_version(version, changes),
             Kind::ResumeRescheduling => self.resume_rescheduling(&actor, changes),
             Kind::PutOperatorToken(token) => self.put_operator_token(token),
+            Kind::ChangeIngress(change) => self.change_ingress(*change),
             Kind::PutDataKey { key, replaces } => self.put_data_key(key, replaces),
             Kind::PutSecrets { values, no_rollback } => self.put_secrets(values, no_rollback, &actor, changes),
             Kind::RemoveSecret { id } => self.remove_secret(&id),

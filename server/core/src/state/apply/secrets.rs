@@ -161,6 +161,7 @@ impl State {
             RestoredSecrets::Unchanged => {}
             RestoredSecrets::Rewrapped(key) => self.secrets.key = Some(key),
             RestoredSecrets::Discarded => {
+                (self.ingress.account, self.ingress.certificates) = Default::default();
                 for (id, secret) in std::mem::take(&mut self.secrets).all {
                     let destroy = |it: &SecretVersion| SecretVersion { sealed: None, ..it.clone() };
                     let versions = secret.versions.iter().map(destroy).collect();

@@ -42,7 +42,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
     (
         Viewer,
         IN_NAMESPACE,
-        "GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
+        "GetIngress GET/ingress GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
         GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history GetRebalance GET/rebalance",
     ),
     (Deployer, IN_NAMESPACE, "Rebalance POST/rebalance"),
@@ -53,6 +53,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         GET/jobs/_/history GET/jobs/_/logs GET/jobs/_/deployment GET/why/_ GET/allocs/_ \
         ListRuns GetRun GET/jobs/_/runs GET/jobs/_/runs/_",
     ),
+    (Admin, UNSCOPED, "ConfigureIngress POST/ingress"),
     (Viewer, UNSCOPED, "GET/metrics"),
     (Deployer, ANY, "GET/ui/new"),
     (
@@ -64,7 +65,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         POST/jobs/_/start POST/jobs/_/restart POST/jobs/_/revert POST/plan POST/allocs/_/restart POST/allocs/_/signal \
         POST/allocs/_/service POST/volumes/_/release POST/volumes/_/move POST/jobs/_/deployment/promote \
         POST/jobs/_/deployment/pause POST/jobs/_/deployment/resume POST/jobs/_/deployment/fail \
-        StartRun POST/jobs/_/runs GET/ui/jobs/_/_/edit POST/ui/plan",
+        RetryCertificates POST/jobs/_/certificates/retry StartRun POST/jobs/_/runs GET/ui/jobs/_/_/edit POST/ui/plan",
     ),
     (Deployer, NAMESPACE, "SetSecret SetSecrets RemoveSecret POST/secrets POST/secrets/_ DELETE/secrets/_"),
     (Operator, JOB, "Exec MuteAlerts POST/mutes"),

@@ -3,6 +3,7 @@
 mod addresses;
 mod checks;
 mod images;
+mod ingress;
 mod jobs;
 mod members;
 mod nodes;

@@ -1,0 +1,171 @@
+//! Finds the route of a request.
+//!
+//! The ingress forwards a path unchanged, and applications disagree about what it means: some decode it twice, ignore
+//! case, merge slashes or drop `;parameters`. A request is therefore refused if any of these readings would put it
+//! under the rules of another route.
+
+use std::collections::BTreeMap;
+
+use percent_encoding::percent_decode_str;
+use proto::model::Route;
+use proto::model::route::wildcard_of;
+
+/// The routes by host, longest path first.
+#[derive(Debug)]
+pub struct Table<T>(BTreeMap<String, Vec<T>>);
+
+/// The reason why a request has no route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoMatch {
+    Unknown,
+    AmbiguousPath,
+}
+
+impl<T: AsRef<Route>> Table<T> {
+    pub fn new(routes: impl IntoIterator<Item = T>) -> Self {
+        let mut hosts = BTreeMap::<String, Vec<T>>::new();
+        for route in routes {
+            hosts.entry(route.as_ref().host.clone()).or_default().push(route);
+        }
+        hosts
+            .values_mut()
+            .for_each(|routes| routes.sort_by_key(|it| std::cmp::Reverse(it.as_ref().path.len())));
+        Self(hosts)
+    }
+
+    /// Returns the routes of a host in lowercase, or else those of its wildcard.
+    #[must_use]
+    pub fn of_host(&self, host: &str) -> &[T] {
+        self.0.get(host).or_else(|| self.0.get(&wildcard_of(host)?)).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the route with the longest matching path. `path` starts with a slash and has no query.
+    ///
+    /// # Errors
+    /// See [`NoMatch`].
+    pub fn find(&self, host: &str, path: &str) -> Result<&T, NoMatch> {
+        let routes = self.of_host(host);
+        let index =
+            routes.iter().position(|it| is_below(path, it.as_ref().prefix())).ok_or(NoMatch::Unknown)?;
+        let found = &routes[index];
+        if routes.len() == 1 && found.as_ref().path == "/" {
+            return Ok(found);
+        }
+        let longer =
+            routes.iter().map(AsRef::as_ref).filter(|it| !is_below(found.as_ref().prefix(), it.prefix()));
+        let protected = longer.filter(|route| route.basic_auth.is_some() || !route.allow_ips.is_empty());
+        let protected: Vec<String> = protected.filter_map(|route| simplify(route.prefix())).collect();
+        let is_safe = |reading: &String| {
+            simplify(reading).is_some_and(|path| !protected.iter().any(|prefix| is_below(&path, prefix)))
+        };
+        if decodings(path).iter().all(is_safe) { Ok(found) } else { Err(NoMatch::AmbiguousPath) }
+    }
+}
+
+/// Returns the host of a `Host` header in lowercase, without its port and a final dot. Returns `None` if it is malformed.
+#[must_use]
+pub fn host_of(authority: &str) -> Option<String> {
+    let (host, port) = authority.split_once(':').unwrap_or((authority, ""));
+    let is_valid = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+        && port.bytes().all(|byte| byte.is_ascii_digit());
+    is_valid.then(|| host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase())
+}
+
+/// Returns the path and the query that a route forwards, or appends to its redirect.
+#[must_use]
+pub fn forwarded_target(route: &Route, target: &str) -> String {
+    let rest = target.strip_prefix(route.prefix()).filter(|_| route.strip_prefix).unwrap_or(target);
+    if rest.starts_with('/') { rest.to_owned() } else { format!("/{rest}") }
+}
+
+fn is_below(path: &str, prefix: &str) -> bool {
+    path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns the path after up to two rounds of percent-decoding, with and without its parameters.
+fn decodings(path: &str) -> Vec<String> {
+    if !path.contains(['%', ';']) {
+        return vec![path.to_owned()];
+    }
+    let decode = |text: &String| Some(percent_decode_str(text).decode_utf8_lossy().into_owned());
+    let bare: Vec<&str> = path.split('/').filter_map(|segment| segment.split(';').next()).collect();
+    [path.to_owned(), bare.join("/")]
+        .into_iter()
+        .flat_map(|it| std::iter::successors(Some(it), decode).take(3))
+        .collect()
+}
+
+/// Removes every difference that some application ignores. Returns `None` for a path that has a dot segment.
+fn simplify(path: &str) -> Option<String> {
+    let mut simple = String::new();
+    for segment in path.split(['/', '\\']) {
+        let name = segment.split([';', '?', '#', '\0']).next().unwrap_or_default();
+        let name = name
+            .trim_matches(|c: char| c.is_whitespace() || c.is_control() || "\u{feff}\u{fffd}".contains(c));
+        match name {
+            "" => {}
+            "." | ".." => return None,
+            _ => simple.extend(["/", &name.trim_end_matches('.').to_uppercase().to_lowercase()]),
+        }
+    }
+    Some(simple)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A path that ends with `!` has `basic_auth`.
+    fn find(paths: &[&str], path: &str) -> Result<String, NoMatch> {
+        let route = |path: &&str| {
+            let basic_auth = path.ends_with('!').then(String::new);
+            Box::new(Route { path: path.replace('!', ""), basic_auth, ..Route::new("a.example") })
+        };
+        Table::new(paths.iter().map(route)).find("a.example", path).map(|route| route.path.clone())
+    }
+
+    #[test]
+    fn longest_prefix_of_whole_segments_wins() {
+        let paths = ["/", "/admin!", "/admin/public", "/api"];
+        for (path, expected) in [
+            ("/apix", "/"),
+            ("/api", "/api"),
+            ("/api/a%2Fb;v=1", "/api"),
+            ("/admin/", "/admin"),
+            ("/admin/public/a..b", "/admin/public"),
+            ("/administrator", "/"),
+        ] {
+            assert_eq!(find(&paths, path).as_deref(), Ok(expected), "{path}");
+        }
+        assert_eq!(find(&["/api"], "/"), Err(NoMatch::Unknown));
+    }
+
+    #[test]
+    fn no_spelling_gets_around_a_rule() {
+        let tricks = "//admin /%61dmin /%2561dmin /ADMIN/x /admin;x/y /;x/admin /;%2fx/admin /admin%2fx /admin\\x /admin%20 \
+                      /admin. /admin%00x /admin%3f /./admin /x/../admin /x/%2e%2e/admin /x/..;/admin /admin/public/.. \
+                      /admin/public/..%5cx //admin/PUBLIC /admin%a0";
+        for path in tricks.split(' ') {
+            assert_eq!(find(&["/", "/admin!", "/admin/public"], path), Err(NoMatch::AmbiguousPath), "{path}");
+            assert_eq!(find(&["/!"], path).as_deref(), Ok("/"), "{path}");
+        }
+        assert_eq!(find(&["/api"], "/api/../internal"), Err(NoMatch::AmbiguousPath));
+    }
+
+    #[test]
+    fn wildcard_matches_one_label_of_a_host_without_its_own_routes() {
+        let table = Table::new(["*.example", "a.example"].map(|host| Box::new(Route::new(host))));
+        let find = |authority| Some(table.find(&host_of(authority)?, "/").ok()?.host.as_str());
+        assert_eq!((find("A.Example.:443"), find("b.example")), (Some("a.example"), Some("*.example")));
+        assert_eq!(["example", "x.b.example", "a.example:1@b", "a/b.example"].map(find), [None; 4]);
+    }
+
+    #[test]
+    fn stripped_target_keeps_its_query_and_a_leading_slash() {
+        let route = Route { path: "/api".into(), strip_prefix: true, ..Route::new("a") };
+        assert_eq!(
+            ["/api", "/api?q", "/api/x?q"].map(|it| forwarded_target(&route, it)),
+            ["/", "/?q", "/x?q"]
+        );
+    }
+}

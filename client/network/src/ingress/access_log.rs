@@ -1,0 +1,110 @@
+//! The access log: one JSON object per line. A slow disk never delays a request.
+
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use hyper::http::request::Parts;
+use hyper::{StatusCode, header};
+use serde::Serialize;
+use tokio::sync::watch;
+
+use super::connection::Peer;
+use super::headers::Origin;
+
+/// The current file and the previous one, in the working directory.
+const FILES: [&str; 2] = ["access.log", "access.log.1"];
+const MAX_FILE_BYTES: u64 = 64 << 20;
+const QUEUE_LINES: usize = 4096;
+const MAX_FIELD_CHARS: usize = 1024;
+/// How long a lost line is reported.
+const PROBLEM_TIME: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub struct AccessLog {
+    lines: SyncSender<Vec<u8>>,
+    last_loss: watch::Sender<Option<(Instant, String)>>,
+}
+
+/// It omits the query, which may contain credentials.
+#[derive(Debug, Serialize)]
+pub(super) struct Entry {
+    time: String,
+    client: IpAddr,
+    method: String,
+    host: String,
+    path: String,
+    status: u16,
+    latency_ms: u128,
+    user_agent: String,
+}
+
+impl Entry {
+    pub(super) fn new(head: &Parts, peer: &Peer, origin: Option<&Origin>) -> Self {
+        let field = |text: &str| text.chars().take(MAX_FIELD_CHARS).collect();
+        Self {
+            time: proto::time::now().to_string(),
+            client: origin.map_or(peer.address, |origin| origin.client),
+            method: field(head.method.as_str()),
+            host: field(origin.map_or("", |origin| &origin.host)),
+            path: field(head.uri.path()),
+            status: 0,
+            latency_ms: 0,
+            user_agent: field(
+                head.headers.get(header::USER_AGENT).and_then(|it| it.to_str().ok()).unwrap_or(""),
+            ),
+        }
+    }
+}
+
+impl AccessLog {
+    /// Opens both files, because the process cannot open them once it has dropped its privileges.
+    ///
+    /// # Errors
+    /// If a file cannot be opened.
+    pub fn open() -> io::Result<Self> {
+        let [current, previous] =
+            FILES.map(|name| File::options().create(true).read(true).append(true).mode(0o600).open(name));
+        let (files, (lines, queue)) = ([current?, previous?], sync_channel(QUEUE_LINES));
+        let last_loss = watch::Sender::default();
+        let log = Self { lines, last_loss: last_loss.clone() };
+        std::thread::Builder::new().spawn(move || {
+            while let Err(error) = write_lines(&queue, &files) {
+                last_loss.send_replace(Some((Instant::now(), error.to_string())));
+            }
+        })?;
+        Ok(log)
+    }
+
+    pub(super) fn write(&self, entry: Entry, status: StatusCode, latency: Duration) {
+        let entry = Entry { status: status.as_u16(), latency_ms: latency.as_millis(), ..entry };
+        let mut line = serde_json::to_vec(&entry).unwrap_or_default();
+        line.push(b'\n');
+        if self.lines.try_send(line).is_err() {
+            self.last_loss.send_replace(Some((Instant::now(), "the disk is too slow".to_owned())));
+        }
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        let (_, cause) = self.last_loss.borrow().clone().filter(|(at, _)| at.elapsed() < PROBLEM_TIME)?;
+        Some(format!("the access log of the ingress has lost lines: {cause}"))
+    }
+}
+
+fn write_lines(queue: &Receiver<Vec<u8>>, files: &[File; 2]) -> io::Result<()> {
+    let [mut current, mut previous] = files.each_ref();
+    for mut lines in queue {
+        queue.try_iter().take(QUEUE_LINES).for_each(|line| lines.extend(line));
+        if current.metadata()?.len() > MAX_FILE_BYTES {
+            previous.set_len(0)?;
+            current.rewind()?;
+            io::copy(&mut current, &mut previous)?;
+            current.set_len(0)?;
+        }
+        current.write_all(&lines)?;
+    }
+    Ok(())
+}

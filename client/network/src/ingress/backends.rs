@@ -1,0 +1,284 @@
+//! Sends a request to a ready copy, waits for one if necessary, and keeps the idle connections.
+//!
+//! A general HTTP client would keep its idle connections to a stopping copy open, and so delay every deployment.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error as _;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use hyper::body::{Body as _, Incoming};
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::{Request, Response, StatusCode, Version};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use pki::tls::{Credentials, ExpectedServer, Trust};
+use proto::catalog::GroupKey;
+use proto::ids::AllocId;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::body::{Upload, UploadError};
+use super::connection::BUFFER_BYTES;
+use super::routes::{ActiveRoute, Routes};
+use crate::proxy::limits::Throttle;
+use crate::proxy::{Proxy, UpstreamStream};
+use crate::tunnel::{self, SETUP_TIMEOUT, within};
+
+/// Requests wait for a copy until their group has had none for this long.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A backend may close an idle connection just when a request arrives, and gunicorn does so after two seconds. A
+/// request that cannot be repeated therefore takes only a connection that has been idle for less than this.
+const SAFE_IDLE_TIME: Duration = Duration::from_secs(1);
+const MAX_IDLE_PER_COPY: usize = 1024;
+
+pub(super) struct Backends {
+    proxy: Proxy,
+    /// `None` in a cluster without TLS.
+    credentials: Option<Credentials>,
+    state: Mutex<State>,
+    failures: Throttle,
+}
+
+#[derive(Default)]
+struct State {
+    /// The idle connections, oldest first, for each ready copy. The key `None` is the web UI.
+    idle: BTreeMap<Option<AllocId>, Vec<(Instant, Connection)>>,
+    /// The groups without a ready copy, and the time since when they have had none.
+    down_since: BTreeMap<GroupKey, Instant>,
+    servers: Vec<String>,
+}
+
+/// A connection carries one request at a time, even with HTTP/2.
+struct Connection {
+    sender: Sender,
+    alloc: Option<AllocId>,
+    port: Option<String>,
+}
+
+enum Sender {
+    Http1(http1::SendRequest<Upload>),
+    Http2(http2::SendRequest<Upload>),
+}
+
+/// A connection in use. Dropping the lease makes it available again.
+pub(super) struct Lease(Arc<Backends>, Option<Connection>);
+
+impl Backends {
+    pub(super) fn new(proxy: Proxy, credentials: Option<Credentials>) -> Self {
+        Self { proxy, credentials, state: Mutex::default(), failures: Throttle::default() }
+    }
+
+    /// Closes the idle connections that are old or lead to a copy that is no longer ready.
+    pub(super) fn sweep(&self, routes: &Routes) {
+        let (mut ready, mut down) = (BTreeSet::from([None]), BTreeSet::new());
+        for target in
+            routes.iter().filter(|route| !route.is_stopped).filter_map(|route| route.target.as_ref())
+        {
+            let candidates = self.proxy.peers().candidates(target);
+            down.extend(candidates.is_empty().then_some(&target.group));
+            ready.extend(candidates.iter().map(|candidate| Some(candidate.alloc)));
+        }
+        let (mut state, now) = (self.lock(), Instant::now());
+        let since = |group: &GroupKey| (group.clone(), state.down_since.get(group).copied().unwrap_or(now));
+        state.down_since = down.into_iter().map(since).collect();
+        state.idle.retain(|alloc, _| ready.contains(alloc));
+        for alloc in ready {
+            state.idle.entry(alloc).or_default().retain(|(since, _)| now - *since < IDLE_TIMEOUT);
+        }
+        state.servers.clone_from(&routes.config.servers);
+    }
+
+    /// Returns the header of the response. A request is sent again only if it has not left the ingress, or if it is a
+    /// safe request without a body whose reused connection has ended.
+    ///
+    /// # Errors
+    /// 503 without a ready copy, 502 if the copy has not answered, or 400 if the client's body is incomplete.
+    pub(super) async fn send(
+        self: &Arc<Self>,
+        route: &ActiveRoute,
+        mut request: Request<Upload>,
+    ) -> Result<(Response<Incoming>, Lease), StatusCode> {
+        let (started, version) = (Instant::now(), request.version());
+        let is_repeatable = request.method().is_safe() && request.body().is_end_stream();
+        let mut max_idle = if is_repeatable { IDLE_TIMEOUT } else { SAFE_IDLE_TIME };
+        loop {
+            let turn = route.target.as_ref().map_or(0, |target| self.proxy.peers().next_turn(target));
+            let reused = self.take_idle(route, version, turn, max_idle);
+            let copy = (is_repeatable && reused.is_some()).then(|| without_body(&request));
+            let mut connection = match reused {
+                Some(connection) => connection,
+                None => Box::pin(self.wait_for_copy(route, version, turn, started)).await?,
+            };
+            let mut failure = match connection.sender.send(request).await {
+                Ok(response) => return Ok((response, Lease(self.clone(), Some(connection)))),
+                Err(failure) => failure,
+            };
+            let Some(again) = failure.take_message().or(copy) else {
+                return Err(self.report_failure(route, &failure.into_error()));
+            };
+            if max_idle.is_zero() {
+                sleep(RETRY_DELAY).await;
+            }
+            (request, max_idle) = (again, Duration::ZERO);
+        }
+    }
+
+    fn report_failure(&self, route: &ActiveRoute, error: &hyper::Error) -> StatusCode {
+        if error.source().is_some_and(|cause| cause.is::<UploadError>()) {
+            return StatusCode::BAD_REQUEST;
+        }
+        self.failures.warn(format_args!("route {} got no response: {error}", route.spec.name()));
+        StatusCode::BAD_GATEWAY
+    }
+
+    fn take_idle(
+        &self,
+        route: &ActiveRoute,
+        version: Version,
+        turn: usize,
+        max_idle: Duration,
+    ) -> Option<Connection> {
+        let alloc = match &route.target {
+            Some(target) => Some(self.proxy.peers().choose(target, &[], turn)?.0.alloc),
+            None => None,
+        };
+        let mut state = self.lock();
+        let idle = state.idle.get_mut(&alloc)?;
+        let index =
+            idle.iter().rposition(|(_, it)| it.port == route.spec.port && it.sender.accepts(version))?;
+        (idle[index].0.elapsed() < max_idle).then(|| idle.remove(index).1)
+    }
+
+    fn put_idle(&self, connection: Connection) {
+        if let Some(idle) =
+            self.lock().idle.get_mut(&connection.alloc).filter(|it| it.len() < MAX_IDLE_PER_COPY)
+        {
+            idle.push((Instant::now(), connection));
+        }
+    }
+
+    async fn wait_for_copy(
+        &self,
+        route: &ActiveRoute,
+        version: Version,
+        turn: usize,
+        started: Instant,
+    ) -> Result<Connection, StatusCode> {
+        let down_since =
+            route.target.as_ref().and_then(|target| self.lock().down_since.get(&target.group).copied());
+        let deadline = down_since.unwrap_or(started).min(started) + HOLD_TIMEOUT;
+        let mut cause = io::Error::other("no copy is ready");
+        while Instant::now() < deadline {
+            match timeout_at(deadline, self.connect(route, version, turn)).await {
+                Ok(Ok(connection)) => return Ok(connection),
+                Ok(Err(error)) => cause = error,
+                Err(_) => break,
+            }
+            sleep(RETRY_DELAY).await;
+        }
+        self.failures.warn(format_args!("route {} is unavailable: {cause}", route.spec.name()));
+        Err(StatusCode::SERVICE_UNAVAILABLE)
+    }
+
+    async fn connect(&self, route: &ActiveRoute, version: Version, turn: usize) -> io::Result<Connection> {
+        let port = route.spec.port.clone();
+        let Some(target) = &route.target else {
+            let sender = self.connect_to_server().await?;
+            return Ok(Connection { sender, alloc: None, port });
+        };
+        let upstream = self.proxy.connect_route(target, port.clone().unwrap_or_default(), turn).await?;
+        Ok(Connection {
+            alloc: Some(upstream.alloc),
+            port,
+            sender: Sender::open(UpstreamStream::new(upstream), version).await?,
+        })
+    }
+
+    /// Connects to the server that answers first.
+    async fn connect_to_server(&self) -> io::Result<Sender> {
+        let dials: Vec<_> =
+            self.lock().servers.iter().map(|it| Box::pin(TcpStream::connect(it.clone()))).collect();
+        if dials.is_empty() {
+            return Err(io::Error::other("no server is known"));
+        }
+        let (socket, _) = within(SETUP_TIMEOUT, futures::future::select_ok(dials)).await?;
+        tunnel::prepare(&socket)?;
+        let Some(credentials) = &self.credentials else {
+            return Sender::open(socket, Version::HTTP_2).await;
+        };
+        // With the node's certificate, every visitor would have the rights of the node.
+        let anonymous =
+            Credentials::for_client(Trust::from_pem(&credentials.trust_pem()).map_err(io::Error::other)?);
+        let stream = anonymous.connector(ExpectedServer::default()).connect(socket).await?;
+        Sender::open(stream, Version::HTTP_2).await
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Sender {
+    async fn open(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        version: Version,
+    ) -> io::Result<Self> {
+        let stream = TokioIo::new(stream);
+        if version == Version::HTTP_2 {
+            let (sender, driver) =
+                http2::handshake(TokioExecutor::new(), stream).await.map_err(io::Error::other)?;
+            tokio::spawn(driver);
+            return Ok(Self::Http2(sender));
+        }
+        let handshake =
+            http1::Builder::new().max_buf_size(BUFFER_BYTES).title_case_headers(true).handshake(stream).await;
+        let (sender, driver) = handshake.map_err(io::Error::other)?;
+        tokio::spawn(driver.with_upgrades());
+        Ok(Self::Http1(sender))
+    }
+
+    fn accepts(&self, version: Version) -> bool {
+        match self {
+            Self::Http1(sender) => version != Version::HTTP_2 && sender.is_ready(),
+            Self::Http2(sender) => version == Version::HTTP_2 && sender.is_ready(),
+        }
+    }
+
+    async fn send(
+        &mut self,
+        request: Request<Upload>,
+    ) -> Result<Response<Incoming>, Box<TrySendError<Request<Upload>>>> {
+        match self {
+            Self::Http1(sender) => Ok(sender.try_send_request(request).await?),
+            Self::Http2(sender) => Ok(sender.try_send_request(request).await?),
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let Some(mut connection) = self.1.take() else { return };
+        if !matches!(&connection.sender, Sender::Http1(sender) if !sender.is_ready()) {
+            return self.0.put_idle(connection);
+        }
+        let backends = self.0.clone();
+        tokio::spawn(async move {
+            if let Sender::Http1(sender) = &mut connection.sender
+                && sender.ready().await.is_ok()
+            {
+                backends.put_idle(connection);
+            }
+        });
+    }
+}
+
+fn without_body(request: &Request<Upload>) -> Request<Upload> {
+    let mut copy = Request::new(Upload::default());
+    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
+    copy
+}

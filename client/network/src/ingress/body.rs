@@ -1,0 +1,104 @@
+//! The bodies of forwarded requests and responses. Both are streamed.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use pool::Permit;
+use tokio::time::{Sleep, sleep};
+
+use super::backends::Lease;
+use super::connection::Peer;
+
+/// An upload may take any time, but must not pause for longer than this.
+const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The body of a request. The default is empty.
+#[derive(Debug, Default)]
+pub(super) struct Upload {
+    body: Option<Incoming>,
+    may_pause: bool,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+/// An error of the client's body, which is no fault of the backend.
+#[derive(Debug, thiserror::Error)]
+#[error("the request's body is incomplete")]
+pub(super) struct UploadError;
+
+/// The body of a response.
+pub(super) enum Reply {
+    Own(Option<Bytes>),
+    Forwarded { body: Incoming, _exchange: Box<Exchange> },
+}
+
+/// The resources that a request holds until its response has ended.
+pub(super) struct Exchange {
+    pub(super) _lease: Lease,
+    pub(super) _permits: [Permit; 2],
+    pub(super) _peer: Arc<Peer>,
+}
+
+impl Upload {
+    /// `may_pause` is for gRPC, whose streams can be silent for hours.
+    pub(super) fn new(body: Incoming, may_pause: bool) -> Self {
+        Self { body: Some(body).filter(|body| !body.is_end_stream()), may_pause, pause: None }
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = UploadError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let frame = Pin::new(body).poll_frame(context);
+        if frame.is_ready() || self.may_pause {
+            self.pause = None;
+            return frame.map_err(|_| UploadError);
+        }
+        ready!(self.pause.get_or_insert_with(|| Box::pin(sleep(UPLOAD_IDLE_TIMEOUT))).as_mut().poll(context));
+        Poll::Ready(Some(Err(UploadError)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Body::size_hint)
+    }
+}
+
+impl Body for Reply {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        match self.get_mut() {
+            Self::Own(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
+            Self::Forwarded { body, .. } => Pin::new(body).poll_frame(context).map_err(io::Error::other),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Own(text) => text.is_none(),
+            Self::Forwarded { body, .. } => body.is_end_stream(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Own(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
+            Self::Forwarded { body, .. } => body.size_hint(),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Accepts the connections of clients, and closes the idle ones.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use client_core::ingress::client::limit_key;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto::Builder;
+use pki::tls::TlsAcceptor;
+use rustix::net::sockopt;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use super::Ingress;
+use crate::proxy::ACCEPT_BACKOFF;
+use crate::tunnel::within;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for the header of the first request.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// A connection is closed after one to two such periods without a request. Most load balancers close theirs earlier.
+const IDLE_PERIOD: Duration = Duration::from_secs(90);
+/// The time for the last bytes of an idle connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A client that neither reads nor answers keepalives for this long loses its connection.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+/// The limit on the header of a request, and on the buffer of an HTTP/1.1 connection or an HTTP/2 stream.
+pub(super) const BUFFER_BYTES: usize = 64 << 10;
+const MAX_STREAMS: u32 = 128;
+
+/// The other end of a connection. Each request in progress holds a reference.
+#[derive(Debug)]
+pub(super) struct Peer {
+    pub(super) address: IpAddr,
+    pub(super) is_tls: bool,
+    /// Whether a request has begun since the last check for idleness.
+    was_active: AtomicBool,
+}
+
+impl Ingress {
+    pub(super) async fn accept(
+        self: &Arc<Self>,
+        listener: TcpListener,
+        tls: Option<TlsAcceptor>,
+    ) -> Infallible {
+        loop {
+            let Ok((socket, from)) = listener.accept().await else {
+                sleep(ACCEPT_BACKOFF).await;
+                continue;
+            };
+            let peer =
+                Peer { address: from.ip().to_canonical(), is_tls: tls.is_some(), was_active: false.into() };
+            let ticket = self.connections.enter(limit_key(peer.address));
+            self.tasks.spawn(ticket.wait(self.clone().serve_socket(socket, peer, tls.clone())));
+        }
+    }
+
+    async fn serve_socket(
+        self: Arc<Self>,
+        socket: TcpStream,
+        peer: Peer,
+        tls: Option<TlsAcceptor>,
+    ) -> io::Result<()> {
+        socket.set_nodelay(true)?;
+        sockopt::set_socket_keepalive(&socket, true)?;
+        sockopt::set_tcp_keepidle(&socket, KEEPALIVE_IDLE)?;
+        sockopt::set_tcp_user_timeout(&socket, STALL_TIMEOUT.as_millis() as u32)?;
+        // A silent connection gets no buffers.
+        within(FIRST_REQUEST_TIMEOUT, socket.readable()).await?;
+        match tls {
+            None => Box::pin(self.serve_http(socket, Arc::new(peer))).await,
+            Some(tls) => {
+                let stream = within(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(socket))).await.map(Box::new)?;
+                Box::pin(self.serve_http(stream, Arc::new(peer))).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn serve_http(
+        self: &Arc<Self>,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        peer: Arc<Peer>,
+    ) {
+        let mut builder = Builder::new(TokioExecutor::new());
+        builder.http1().max_buf_size(BUFFER_BYTES);
+        builder
+            .http2()
+            .max_concurrent_streams(MAX_STREAMS)
+            .max_header_list_size(BUFFER_BYTES as u32)
+            .max_send_buf_size(BUFFER_BYTES);
+        let service = service_fn(|request| {
+            peer.was_active.store(true, Ordering::Relaxed);
+            Box::pin(self.clone().respond(request, peer.clone()))
+        });
+        let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        let mut period = FIRST_REQUEST_TIMEOUT;
+        while timeout(period, connection.as_mut()).await.is_err() {
+            let is_busy = Arc::strong_count(&peer) > 1;
+            if !peer.was_active.swap(is_busy, Ordering::Relaxed) && !is_busy {
+                connection.as_mut().graceful_shutdown();
+                // A request may have arrived at the last moment.
+                while timeout(CLOSE_TIMEOUT, connection.as_mut()).await.is_err()
+                    && Arc::strong_count(&peer) > 1
+                {}
+                return;
+            }
+            period = IDLE_PERIOD;
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Reads the origin of a request from its header, and rewrites the header for the backend.
+
+use std::net::IpAddr;
+
+use base64::Engine as _;
+use client_core::ingress::client;
+use client_core::ingress::matching::{forwarded_target, host_of};
+use hyper::body::Body as _;
+use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, Request, Version};
+use ipnet::IpNet;
+use proto::model::Route;
+
+use super::body::Upload;
+use super::connection::Peer;
+
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+
+/// The headers that apply to one connection (RFC 9110, section 7.6.1).
+const HOP_BY_HOP: [&str; 7] = [
+    "connection",
+    "keep-alive",
+    "proxy-authorization",
+    "proxy-connection",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+];
+
+/// The client of a request, and the URL that it has used.
+#[derive(Debug)]
+pub(super) struct Origin {
+    pub(super) client: IpAddr,
+    pub(super) is_https: bool,
+    /// In lowercase, without the port.
+    pub(super) host: String,
+    pub(super) port: Option<u16>,
+    authority: HeaderValue,
+    is_from_trusted_proxy: bool,
+}
+
+/// The protocol between the ingress and the backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Http1,
+    WebSocket,
+    Http2,
+}
+
+impl Origin {
+    /// Returns `None` for a request that a backend could read differently.
+    pub(super) fn of(head: &Parts, peer: &Peer, trusted: &[IpNet]) -> Option<Self> {
+        let all = |name: HeaderName| head.headers.get_all(name).into_iter().map(HeaderValue::as_bytes);
+        let is_plain = head.method != Method::CONNECT
+            && head.uri.path().starts_with('/')
+            && [header::HOST, header::TRANSFER_ENCODING].into_iter().all(|name| all(name).count() <= 1)
+            && all(header::TRANSFER_ENCODING).all(|coding| coding.eq_ignore_ascii_case(b"chunked"));
+        let authority: HeaderValue = match head.uri.authority() {
+            Some(authority) => authority.as_str().parse().ok()?,
+            None => head.headers.get(header::HOST)?.clone(),
+        };
+        let text = authority.to_str().ok().filter(|_| is_plain)?;
+        let is_from_trusted_proxy = client::contains(trusted, peer.address);
+        let scheme = tokens(&head.headers, FORWARDED_PROTO).next().filter(|_| is_from_trusted_proxy);
+        Some(Self {
+            client: client::address(peer.address, all(FORWARDED_FOR), trusted)?,
+            is_https: scheme.map_or(peer.is_tls, |it| it.eq_ignore_ascii_case("https") || it == "wss"),
+            host: host_of(text)?,
+            port: text.split_once(':').and_then(|(_, port)| port.parse().ok()),
+            authority,
+            is_from_trusted_proxy,
+        })
+    }
+}
+
+impl Protocol {
+    /// Other upgrades than to WebSocket are not forwarded, because one to `h2c` would bypass the rules of all routes.
+    pub(super) fn of(head: &Parts) -> Self {
+        let content_type = tokens(&head.headers, header::CONTENT_TYPE).next().unwrap_or_default();
+        let has = |name, token: &str| tokens(&head.headers, name).any(|it| it.eq_ignore_ascii_case(token));
+        match head.version {
+            Version::HTTP_2 if content_type.split(['+', ';']).next() == Some("application/grpc") => {
+                Self::Http2
+            }
+            Version::HTTP_11 if has(header::UPGRADE, "websocket") && has(header::CONNECTION, "upgrade") => {
+                Self::WebSocket
+            }
+            _ => Self::Http1,
+        }
+    }
+}
+
+/// Returns the request for the backend, or `None` if its target is invalid.
+pub(super) fn forwarded(
+    mut head: Parts,
+    body: Upload,
+    origin: &Origin,
+    route: &Route,
+    protocol: Protocol,
+) -> Option<Request<Upload>> {
+    let headers = &mut head.headers;
+    remove_hop_by_hop(headers);
+    remove_where(headers, |name| is_forged(name, origin.is_from_trusted_proxy));
+    add_origin(headers, origin, route)?;
+    // The ingress itself sends `100 Continue` when the backend reads the body.
+    headers.remove(header::EXPECT);
+    let target = forwarded_target(route, head.uri.path_and_query()?.as_str());
+    if protocol == Protocol::Http2 {
+        headers.remove(header::HOST);
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        head.uri = format!("http://{}{target}", origin.authority.to_str().ok()?).try_into().ok()?;
+        head.version = Version::HTTP_2;
+        return Some(Request::from_parts(head, body));
+    }
+    headers.insert(header::HOST, origin.authority.clone());
+    // The framing follows from the body as it was parsed, never from the client's header.
+    let had_length = headers.remove(header::CONTENT_LENGTH).is_some();
+    match body.size_hint().exact() {
+        Some(0) if !had_length => None,
+        Some(length) => headers.insert(header::CONTENT_LENGTH, length.into()),
+        None => headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
+    };
+    // Trailers could add the headers that were removed above.
+    headers.remove(header::TRAILER);
+    // HTTP/2 clients split this header, but HTTP/1.1 allows only one (RFC 9113, section 8.2.3).
+    let cookies: Vec<&[u8]> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if cookies.len() > 1 {
+        headers.insert(header::COOKIE, cookies.join(&b"; "[..]).try_into().ok()?);
+    }
+    if protocol == Protocol::WebSocket {
+        add_upgrade(headers);
+    }
+    (head.uri, head.version) = (target.try_into().ok()?, Version::HTTP_11);
+    Some(Request::from_parts(head, body))
+}
+
+fn add_origin(headers: &mut HeaderMap, origin: &Origin, route: &Route) -> Option<()> {
+    let (scheme, usual_port) = if origin.is_https { ("https", 443) } else { ("http", 80) };
+    let client = HeaderValue::try_from(origin.client.to_string()).ok()?;
+    headers.try_reserve(6).ok()?;
+    headers.insert(FORWARDED_FOR, client.clone());
+    headers.insert(REAL_IP, client);
+    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
+    headers.entry(FORWARDED_HOST).or_insert_with(|| origin.authority.clone());
+    headers.entry(FORWARDED_PORT).or_insert_with(|| origin.port.unwrap_or(usual_port).into());
+    if route.strip_prefix {
+        headers.insert(FORWARDED_PREFIX, route.prefix().parse().ok()?);
+    }
+    Some(())
+}
+
+/// Returns whether an application could take a client's header for one of a proxy. CGI reads `_` and `-` alike.
+fn is_forged(name: &str, is_from_trusted_proxy: bool) -> bool {
+    if name.contains('_') {
+        return is_forged(&name.replace('_', "-"), false);
+    }
+    let names_origin = name.starts_with("x-forwarded-") || ["forwarded", "x-real-ip"].contains(&name);
+    // Some frameworks replace the path with the first two, and CGI turns the last into `HTTP_PROXY`.
+    ["x-original-url", "x-rewrite-url", "proxy"].contains(&name) || (names_origin && !is_from_trusted_proxy)
+}
+
+pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    if headers.contains_key(header::TRANSFER_ENCODING) {
+        headers.remove(header::CONTENT_LENGTH);
+    }
+    let named: Vec<HeaderName> =
+        tokens(headers, header::CONNECTION).filter_map(|name| name.parse().ok()).collect();
+    named.into_iter().for_each(|name| drop(headers.remove(name)));
+    remove_where(headers, |name| HOP_BY_HOP.contains(&name));
+}
+
+pub(super) fn add_upgrade(headers: &mut HeaderMap) {
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+}
+
+/// Returns the user and the password of `Authorization: Basic`.
+pub(super) fn basic_credentials(headers: &HeaderMap) -> Option<(String, String)> {
+    let (scheme, encoded) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let decoded = base64::engine::general_purpose::STANDARD.decode(encoded.trim()).ok()?;
+    let (user, password) = str::from_utf8(&decoded).ok()?.split_once(':')?;
+    scheme.eq_ignore_ascii_case("basic").then(|| (user.to_owned(), password.to_owned()))
+}
+
+fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
+    let names: Vec<HeaderName> = headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect();
+    names.into_iter().for_each(|name| drop(headers.remove(name)));
+}
+
+/// Returns the comma-separated parts of all values of a header.
+fn tokens(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    headers
+        .get_all(name)
+        .into_iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|it| it.split(','))
+        .map(str::trim)
+}

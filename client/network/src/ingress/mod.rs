@@ -1,0 +1,146 @@
+//! The HTTP proxy of an ingress node. `docs/design/ingress.md` describes the design.
+//!
+//! A request passes through `connection`, `request`, `headers` and `backends`, in that order.
+
+mod access_log;
+mod backends;
+mod body;
+mod connection;
+mod headers;
+mod request;
+mod routes;
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use pki::tls::site::Sites;
+use pki::tls::{Credentials, TlsAcceptor};
+use pool::Pool;
+use rustix::process::{Resource, getrlimit};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use self::access_log::AccessLog;
+use self::backends::Backends;
+use self::routes::Routes;
+use crate::proxy::Proxy;
+use crate::proxy::limits::{ConnectionSet, report_pools};
+use crate::tables::Tables;
+
+/// The limit on client connections, and on requests in progress. Each gets at most a quarter of the file descriptors.
+const MAX_CONNECTIONS: u64 = 32_768;
+/// One client can then keep one core busy with wrong passwords.
+const MAX_PASSWORD_CHECKS: usize = 2;
+const TRAFFIC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The sockets and files that the ingress opens before it drops its privileges.
+#[derive(Debug)]
+pub struct Resources {
+    pub http: std::net::TcpListener,
+    pub https: Option<std::net::TcpListener>,
+    pub access_log: AccessLog,
+}
+
+struct Ingress {
+    tables: Arc<Tables>,
+    routes: ArcSwap<Routes>,
+    sites: Arc<Sites>,
+    backends: Arc<Backends>,
+    https_port: Option<u16>,
+    access_log: AccessLog,
+    connections: ConnectionSet,
+    requests_by_job: Pool,
+    requests_by_client: Pool,
+    password_checks: Pool,
+    /// The connections of clients, including the upgraded ones.
+    tasks: TaskTracker,
+}
+
+/// Accepts connections until `stop_accepting` is canceled, and returns when the last one has ended.
+///
+/// # Errors
+/// If a listener is unusable.
+pub async fn serve(
+    tables: Arc<Tables>,
+    proxy: Proxy,
+    credentials: Option<Credentials>,
+    Resources { http, https, access_log }: Resources,
+    stop_accepting: CancellationToken,
+) -> io::Result<()> {
+    let (http, https) = (TcpListener::from_std(http)?, https.map(TcpListener::from_std).transpose()?);
+    let capacity =
+        (getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 4).min(MAX_CONNECTIONS) as usize;
+    let ingress = Arc::new(Ingress {
+        tables,
+        routes: ArcSwap::default(),
+        sites: Arc::default(),
+        backends: Arc::new(Backends::new(proxy.clone(), credentials)),
+        https_port: https.as_ref().and_then(|listener| Some(listener.local_addr().ok()?.port())),
+        access_log,
+        connections: ConnectionSet::new(capacity),
+        requests_by_job: Pool::new("ingress requests", capacity),
+        requests_by_client: Pool::new("ingress requests by client", capacity),
+        password_checks: Pool::new("password checks", MAX_PASSWORD_CHECKS),
+        tasks: TaskTracker::new(),
+    });
+    let serve = async {
+        // Until then, a predecessor accepts the connections, or they wait in the backlog.
+        proxy.settled().await;
+        let tls: TlsAcceptor = ingress.sites.clone().acceptor();
+        let listeners = [(http, None)].into_iter().chain(https.map(|listener| (listener, Some(tls))));
+        let accepting = listeners.map(|(listener, tls)| ingress.accept(listener, tls));
+        stop_accepting.run_until_cancelled(futures::future::join_all(accepting)).await;
+        ingress.tasks.close();
+        ingress.tasks.wait().await;
+    };
+    let pools = [&ingress.requests_by_job, &ingress.requests_by_client];
+    // The routes must be loaded before the first connection is accepted.
+    tokio::select! {
+        biased;
+        _ = proxy.peers().run() => {}
+        _ = ingress.follow_tables(&proxy) => {}
+        _ = ingress.report_traffic() => {}
+        () = report_pools(&pools, &ingress.tables) => {}
+        () = serve => {}
+    }
+    Ok(())
+}
+
+impl Ingress {
+    /// Applies each new configuration and each change of health.
+    async fn follow_tables(&self, proxy: &Proxy) -> Infallible {
+        let (mut catalog, mut passes) = (self.tables.catalog.subscribe(), proxy.peers().passes.subscribe());
+        loop {
+            let config = catalog.borrow_and_update().ingress().cloned();
+            if let Some(config) = config.filter(|config| !Arc::ptr_eq(config, &self.routes.load().config)) {
+                let mut problems = Vec::new();
+                self.sites.replace(routes::certificates(&config, &mut problems));
+                self.routes.store(Arc::new(Routes::new(config, &self.routes.load(), &mut problems)));
+                self.tables.set_problem("routes", problems.into_iter().next());
+            }
+            self.backends.sweep(&self.routes.load());
+            tokio::select! {
+                _ = catalog.changed() => {}
+                _ = passes.changed() => {}
+            }
+        }
+    }
+
+    async fn report_traffic(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(TRAFFIC_INTERVAL).await;
+            self.tables.traffic.add(&self.routes.load().take_traffic());
+            self.tables.set_problem("access log", self.access_log.problem());
+            let message =
+                "the limit on ingress connections is reached; the client with the most loses its oldest";
+            self.tables.set_problem(
+                "limit on ingress connections",
+                self.connections.is_full().then(|| message.into()),
+            );
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Answers one request: finds its route, applies the route's rules, and forwards it.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client_core::ingress::client::{contains, limit_key};
+use client_core::ingress::matching::{NoMatch, forwarded_target};
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::upgrade::OnUpgrade;
+use hyper::{Method, Request, Response, StatusCode, Version};
+use hyper_util::rt::TokioIo;
+use pki::users::Users;
+use pool::Owner;
+use proto::model::RouteTls;
+use tokio::time::Instant;
+
+use super::Ingress;
+use super::access_log::Entry;
+use super::body::{Exchange, Reply, Upload};
+use super::connection::Peer;
+use super::headers::{self, Origin, Protocol};
+use super::routes::{ActiveRoute, Routes};
+
+const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+const PASSWORD_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An error is the status of a page that the ingress writes itself.
+type Answer = Result<Response<Reply>, StatusCode>;
+
+impl Ingress {
+    pub(super) async fn respond(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        peer: Arc<Peer>,
+    ) -> Result<Response<Reply>, Infallible> {
+        let (started, routes, (head, body)) = (Instant::now(), self.routes.load_full(), request.into_parts());
+        let origin = Origin::of(&head, &peer, &routes.config.trusted_proxies);
+        let entry = routes.config.access_log.then(|| Entry::new(&head, &peer, origin.as_ref()));
+        let is_head = head.method == Method::HEAD;
+        let answer = match origin {
+            Some(origin) => self.dispatch(&routes, head, body, &origin, peer).await,
+            None => Err(StatusCode::BAD_REQUEST),
+        };
+        let mut response = answer.unwrap_or_else(error_page);
+        if let (Reply::Own(text), true) = (response.body_mut(), is_head) {
+            *text = None;
+        }
+        if let Some(entry) = entry {
+            self.access_log.write(entry, response.status(), started.elapsed());
+        }
+        Ok(response)
+    }
+
+    async fn dispatch(
+        &self,
+        routes: &Routes,
+        head: Parts,
+        body: Incoming,
+        origin: &Origin,
+        peer: Arc<Peer>,
+    ) -> Answer {
+        if let Some(answer) = challenge_answer(routes, &origin.host, head.uri.path()) {
+            return Ok(page(StatusCode::OK, answer));
+        }
+        let route = routes.table.find(&origin.host, head.uri.path()).map_err(|reason| match reason {
+            NoMatch::Unknown => StatusCode::NOT_FOUND,
+            NoMatch::AmbiguousPath => StatusCode::BAD_REQUEST,
+        })?;
+        if route.spec.tls != RouteTls::None && !origin.is_https {
+            // A client that has used the default port may have come through a port mapping.
+            let port =
+                self.https_port.filter(|port| *port != 443 && origin.port.is_some_and(|used| used != 80));
+            let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+            return redirect(&head, format!("https://{}{port}{}", origin.host, target(&head)));
+        }
+        let started = Instant::now();
+        let answer = self.serve_route(route, head, body, origin, peer).await;
+        let status = answer.as_ref().map_or_else(|status| *status, Response::status);
+        route.traffic().record(status.as_u16(), started.elapsed());
+        answer
+    }
+
+    async fn serve_route(
+        &self,
+        route: &ActiveRoute,
+        mut head: Parts,
+        body: Incoming,
+        origin: &Origin,
+        peer: Arc<Peer>,
+    ) -> Answer {
+        if !route.spec.allow_ips.is_empty() && !contains(&route.spec.allow_ips, origin.client) {
+            return Err(StatusCode::FORBIDDEN);
+        }
+        let client = Owner::Address(limit_key(origin.client));
+        let permits = [
+            self.requests_by_client.try_acquire(&client, 1).map_err(|_| StatusCode::TOO_MANY_REQUESTS)?,
+            self.requests_by_job.try_acquire(&route.owner, 1).map_err(|_| StatusCode::SERVICE_UNAVAILABLE)?,
+        ];
+        if let Some(users) = &route.users {
+            Box::pin(self.authenticate(users.clone(), &head, &client)).await?;
+        }
+        if route.is_stopped {
+            return Err(StatusCode::SERVICE_UNAVAILABLE);
+        }
+        if let Some(url) = &route.spec.redirect {
+            return redirect(
+                &head,
+                url.trim_end_matches('/').to_owned() + &forwarded_target(&route.spec, target(&head)),
+            );
+        }
+        let protocol = match route.target {
+            Some(_) => Protocol::of(&head),
+            // The servers' port also has the gRPC services of the cluster's members.
+            None if matches!(head.uri.path().split('/').nth(1), Some("" | "ui" | "v1")) => Protocol::Http2,
+            None => return Err(StatusCode::NOT_FOUND),
+        };
+        let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| protocol == Protocol::WebSocket);
+        let body = Upload::new(body, protocol == Protocol::Http2);
+        let request =
+            headers::forwarded(head, body, origin, &route.spec, protocol).ok_or(StatusCode::BAD_REQUEST)?;
+        let (mut response, lease) = self.backends.send(route, request).await?;
+        let exchange = Box::new(Exchange { _lease: lease, _permits: permits, _peer: peer });
+        headers::remove_hop_by_hop(response.headers_mut());
+        *response.version_mut() = Version::HTTP_11;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response.map(|body| Reply::Forwarded { body, _exchange: exchange }));
+        }
+        self.tasks.spawn(relay(
+            upgrade.ok_or(StatusCode::BAD_GATEWAY)?,
+            hyper::upgrade::on(&mut response),
+            exchange,
+        ));
+        headers::add_upgrade(response.headers_mut());
+        Ok(response.map(|_| Reply::Own(None)))
+    }
+
+    async fn authenticate(&self, users: Arc<Users>, head: &Parts, client: &Owner) -> Result<(), StatusCode> {
+        let (user, password) = headers::basic_credentials(&head.headers).ok_or(StatusCode::UNAUTHORIZED)?;
+        let mut is_correct = users.check(&user, &password);
+        if is_correct.is_none() {
+            let permit = self.password_checks.acquire_within(client, 1, PASSWORD_CHECK_TIMEOUT).await;
+            let permit = permit.map_err(|_| StatusCode::TOO_MANY_REQUESTS)?;
+            let verify = move || {
+                let _permit = permit;
+                // Another request of the same page may have verified it in the meantime.
+                users.check(&user, &password).unwrap_or_else(|| users.verify(&user, &password))
+            };
+            is_correct = tokio::task::spawn_blocking(verify).await.ok();
+        }
+        if is_correct == Some(true) { Ok(()) } else { Err(StatusCode::UNAUTHORIZED) }
+    }
+}
+
+/// Forwards the bytes of a WebSocket until both sides have closed it, or the backend's node dies.
+async fn relay(client: OnUpgrade, backend: OnUpgrade, _exchange: Box<Exchange>) {
+    let Ok((client, backend)) = tokio::try_join!(client, backend) else { return };
+    let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
+    tokio::io::copy_bidirectional(&mut client, &mut backend).await.ok();
+}
+
+/// Returns the key authorization of an HTTP-01 challenge (RFC 8555, section 8.3). It is only valid for the cluster's
+/// account, so every token can get an answer.
+fn challenge_answer(routes: &Routes, host: &str, path: &str) -> Option<String> {
+    let (token, thumbprint) = (path.strip_prefix(CHALLENGE_PATH)?, routes.config.thumbprint.as_ref()?);
+    let is_token = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    let is_ordered = routes.table.of_host(host).iter().any(|route| route.spec.tls == RouteTls::Auto);
+    (is_token && is_ordered).then(|| format!("{token}.{thumbprint}"))
+}
+
+fn target(head: &Parts) -> &str {
+    head.uri.path_and_query().map_or("/", |target| target.as_str())
+}
+
+fn redirect(head: &Parts, location: String) -> Answer {
+    // After a 301, clients turn a POST into a GET.
+    let status =
+        if head.method.is_safe() { StatusCode::MOVED_PERMANENTLY } else { StatusCode::PERMANENT_REDIRECT };
+    let mut response = error_page(status);
+    response
+        .headers_mut()
+        .insert(header::LOCATION, location.try_into().map_err(|_| StatusCode::BAD_REQUEST)?);
+    Ok(response)
+}
+
+/// Returns a page that says nothing but its status.
+fn error_page(status: StatusCode) -> Response<Reply> {
+    let mut response = page(status, format!("{status}\n"));
+    if status == StatusCode::UNAUTHORIZED {
+        let challenge = HeaderValue::from_static("Basic realm=\"restricted\", charset=\"UTF-8\"");
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    }
+    response
+}
+
+fn page(status: StatusCode, text: String) -> Response<Reply> {
+    let mut response = Response::new(Reply::Own(Some(text.into())));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    response
+}

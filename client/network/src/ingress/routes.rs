@@ -1,0 +1,122 @@
+//! The routes of one configuration, with their parsed secrets and their counters.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use client_core::ingress::matching::Table;
+use pki::tls::site::SiteCertificate;
+use pki::users::Users;
+use pool::Owner;
+use proto::catalog::{GroupKey, Target};
+use proto::ingress::{Config, RouteEntry, Traffic, TrafficByRoute};
+use proto::model::{Route, RouteTls};
+
+pub(super) struct Routes {
+    pub(super) config: Arc<Config>,
+    pub(super) table: Table<ActiveRoute>,
+    by_name: BTreeMap<String, ActiveRoute>,
+}
+
+/// Clones refer to the same route.
+#[derive(Clone)]
+pub(super) struct ActiveRoute(Arc<RouteState>);
+
+pub(super) struct RouteState {
+    pub(super) spec: Route,
+    pub(super) is_stopped: bool,
+    /// `None` is the web UI.
+    pub(super) target: Option<Target>,
+    pub(super) owner: Owner,
+    /// `None` without `basic_auth`.
+    pub(super) users: Option<Arc<Users>>,
+    /// The responses that have not been reported. The same route of the next configuration shares them.
+    traffic: Arc<Mutex<Traffic>>,
+}
+
+impl Routes {
+    /// A route whose list of users is unusable accepts nobody, and adds a message to `problems`.
+    pub(super) fn new(config: Arc<Config>, before: &Self, problems: &mut Vec<String>) -> Self {
+        let mut activate = |entry: &RouteEntry| {
+            let name = entry.route.name();
+            let users = entry.users_label().map(|label| {
+                let parsed = Users::parse(config.values.get(&label).map_or(&[], |value| &value.0));
+                let report = |reason: &String| {
+                    problems.push(format!("route {name} cannot use its list of users: {reason}"))
+                };
+                Arc::new(parsed.inspect_err(report).unwrap_or_default())
+            });
+            let state = RouteState {
+                spec: entry.route.clone(),
+                is_stopped: entry.is_stopped,
+                target: entry
+                    .group
+                    .clone()
+                    .map(|(job, group)| Target { group: GroupKey { job, group }, slot: None }),
+                owner: entry.job().cloned().map_or_else(|| Owner::Token("web UI".to_owned()), Owner::Job),
+                users,
+                traffic: before.by_name.get(&name).map(|route| route.traffic.clone()).unwrap_or_default(),
+            };
+            (name, ActiveRoute(Arc::new(state)))
+        };
+        let by_name: BTreeMap<_, _> = config.routes.iter().map(&mut activate).collect();
+        Self { table: Table::new(by_name.values().cloned()), by_name, config }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ActiveRoute> {
+        self.by_name.values()
+    }
+
+    pub(super) fn take_traffic(&self) -> TrafficByRoute {
+        let taken = self.by_name.iter().map(|(name, route)| (name, std::mem::take(&mut *route.traffic())));
+        TrafficByRoute(
+            taken.filter(|(_, it)| it.requests() > 0).map(|(name, it)| (name.clone(), it)).collect(),
+        )
+    }
+}
+
+impl Default for Routes {
+    fn default() -> Self {
+        Self { config: Arc::default(), table: Table::new([]), by_name: BTreeMap::new() }
+    }
+}
+
+/// Returns the certificate of each host. If its routes differ, the one with the shortest path decides.
+pub(super) fn certificates(config: &Config, problems: &mut Vec<String>) -> HashMap<String, SiteCertificate> {
+    let (mut by_host, mut parsed) = (HashMap::new(), HashMap::new());
+    let value = |label: &String| config.values.get(label).map_or(&[][..], |value| &value.0);
+    for (route, labels) in config.routes.iter().filter_map(|entry| Some((&entry.route, entry.tls_labels()?)))
+    {
+        let is_pending = route.tls == RouteTls::Auto && !config.values.contains_key(&labels[0]);
+        if is_pending || by_host.contains_key(&route.host) {
+            continue;
+        }
+        match parsed
+            .entry(labels)
+            .or_insert_with_key(|[chain, key]| SiteCertificate::from_pem(value(chain), value(key)))
+        {
+            Ok(certificate) => drop(by_host.insert(route.host.clone(), certificate.clone())),
+            Err(error) => problems.push(format!("cannot use the certificate of {}: {error}", route.host)),
+        }
+    }
+    by_host
+}
+
+impl RouteState {
+    pub(super) fn traffic(&self) -> MutexGuard<'_, Traffic> {
+        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::ops::Deref for ActiveRoute {
+    type Target = RouteState;
+
+    fn deref(&self) -> &RouteState {
+        &self.0
+    }
+}
+
+impl AsRef<Route> for ActiveRoute {
+    fn as_ref(&self) -> &Route {
+        &self.spec
+    }
+}

@@ -1,0 +1,60 @@
+//! Runs the ingress process while the servers enable it on this node, and publishes its status as a node attribute.
+
+use std::convert::Infallible;
+
+use network::control::Settings;
+use proto::model::NodeIdentity;
+use tokio::sync::oneshot;
+
+use super::names::NodeState;
+use crate::names::catalog::SharedCatalog;
+use crate::names::{Status, Supervisor, end_processes};
+
+/// An ingress node has one of these attributes.
+pub(super) const ATTRIBUTES: [&str; 2] = [NodeIdentity::INGRESS_PORTS, NodeIdentity::INGRESS_ERROR];
+
+/// Runs until the future is dropped, which leaves the process running. Drops `starting` once the attributes are set.
+pub(super) async fn run(
+    settings: Settings,
+    supervise: impl Fn(Settings) -> Supervisor,
+    (node, catalog): (NodeState, SharedCatalog),
+    starting: oneshot::Sender<Infallible>,
+) {
+    let (mut catalog, mut starting) = (catalog.watch(), Some(starting));
+    starting.take_if(|_| catalog.borrow().ingress().is_none());
+    // An agent without a catalog does not know whether a running process is still wanted.
+    catalog.wait_for(|catalog| catalog.range().is_some()).await.ok();
+    loop {
+        if catalog.borrow().ingress().is_none() {
+            end_processes(&settings.directory()).await;
+            node.set_attribute(&ATTRIBUTES, None);
+        }
+        catalog.wait_for(|catalog| catalog.ingress().is_some()).await.ok();
+        let supervisor = supervise(settings.clone());
+        let mut status = supervisor.status();
+        let publish = async {
+            while status.changed().await.is_ok() {
+                node.set_attribute(&ATTRIBUTES, status.borrow_and_update().clone().map(attribute));
+                starting.take();
+            }
+        };
+        tokio::select! {
+            _ = supervisor.run() => {}
+            () = publish => {}
+            _ = catalog.wait_for(|catalog| catalog.ingress().is_none()) => {}
+        }
+    }
+}
+
+fn attribute(status: Status) -> (&'static str, String) {
+    match status {
+        Ok(settings) => {
+            let addresses = settings.ingress.iter().flat_map(|it| [Some(it.http), it.https]).flatten();
+            (
+                NodeIdentity::INGRESS_PORTS,
+                addresses.map(|it| it.port().to_string()).collect::<Vec<_>>().join(","),
+            )
+        }
+        Err(reason) => (NodeIdentity::INGRESS_ERROR, reason),
+    }
+}

@@ -1,0 +1,135 @@
+//! The configuration that the leader sends to the ingress nodes, and the traffic figures that they report.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use crate::encoding::binary;
+use crate::ids::JobKey;
+use crate::model::{Route, RouteTls};
+
+/// Everything that an ingress node needs besides the service catalog.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Config {
+    /// The clients whose `X-Forwarded-*` headers are trusted.
+    pub trusted_proxies: Vec<IpNet>,
+    pub access_log: bool,
+    /// The thumbprint of the ACME account's key, from which the answer to every HTTP-01 challenge follows.
+    pub thumbprint: Option<String>,
+    /// The addresses of the servers, for the route of the web UI.
+    pub servers: Vec<String>,
+    pub routes: Vec<RouteEntry>,
+    /// Certificates, keys and lists of users, by [`secret_label`] or [`certificate_label`].
+    pub values: BTreeMap<String, Value>,
+}
+
+/// A route and its destination.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteEntry {
+    /// Its `port` is set if it forwards to a group.
+    pub route: Route,
+    /// The job and the name of its group. `None` is the web UI.
+    pub group: Option<(JobKey, String)>,
+    /// Whether the job is stopped or the group has a count of 0. Requests then do not wait for a copy.
+    pub is_stopped: bool,
+}
+
+/// A confidential value, which `Debug` does not print.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Value(#[serde(with = "binary")] pub Bytes);
+
+impl fmt::Debug for Value {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("(hidden)")
+    }
+}
+
+/// Returns the label of a secret's value. It also binds the ciphertext in the state to its secret.
+#[must_use]
+pub fn secret_label(namespace: &str, name: &str) -> String {
+    format!("secret {namespace}/{name}")
+}
+
+/// Returns the label of an ordered certificate, whose value is the private key and the chain in PEM.
+#[must_use]
+pub fn certificate_label(host: &str) -> String {
+    format!("certificate {host}")
+}
+
+impl RouteEntry {
+    #[must_use]
+    pub fn job(&self) -> Option<&JobKey> {
+        self.group.as_ref().map(|(job, _)| job)
+    }
+
+    /// Returns the labels of the certificate chain and of its key.
+    #[must_use]
+    pub fn tls_labels(&self) -> Option<[String; 2]> {
+        match &self.route.tls {
+            RouteTls::None => None,
+            RouteTls::Auto => Some([&self.route.host; 2].map(|host| certificate_label(host))),
+            RouteTls::Secrets { certificate, key } => {
+                self.job().map(|job| [certificate, key].map(|name| secret_label(&job.namespace, name)))
+            }
+        }
+    }
+
+    /// Returns the label of the list of users.
+    #[must_use]
+    pub fn users_label(&self) -> Option<String> {
+        Some(secret_label(&self.job()?.namespace, self.route.basic_auth.as_ref()?))
+    }
+}
+
+/// The upper bounds of the latency histogram, in milliseconds. The last bucket has no bound.
+pub const LATENCY_BOUNDS_MS: [u64; 12] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
+
+/// The responses of one route in some period. The latency is the time until the response's header.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Traffic {
+    /// The number of responses by status class, from 1xx to 5xx.
+    pub responses: [u64; 5],
+    /// The number of responses in each bucket of [`LATENCY_BOUNDS_MS`]. The counts are not cumulative.
+    pub latencies: [u64; LATENCY_BOUNDS_MS.len() + 1],
+    pub total_micros: u64,
+}
+
+impl Traffic {
+    pub fn record(&mut self, status: u16, latency: Duration) {
+        self.responses[usize::from(status / 100).clamp(1, 5) - 1] += 1;
+        self.latencies[LATENCY_BOUNDS_MS.partition_point(|bound| Duration::from_millis(*bound) < latency)] +=
+            1;
+        self.total_micros += latency.as_micros() as u64;
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        let sums = self.responses.iter_mut().chain(&mut self.latencies).chain([&mut self.total_micros]);
+        let counts = other.responses.iter().chain(&other.latencies).chain([&other.total_micros]);
+        sums.zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(*count));
+    }
+
+    #[must_use]
+    pub fn requests(&self) -> u64 {
+        self.responses.into_iter().fold(0, u64::saturating_add)
+    }
+
+    #[must_use]
+    pub const fn server_errors(&self) -> u64 {
+        self.responses[4]
+    }
+}
+
+/// The traffic of each route, by [`Route::name`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficByRoute(pub BTreeMap<String, Traffic>);
+
+impl TrafficByRoute {
+    pub fn add(&mut self, other: &Self) {
+        other.0.iter().for_each(|(route, traffic)| self.0.entry(route.clone()).or_default().add(traffic));
+    }
+}

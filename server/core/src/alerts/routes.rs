@@ -1,0 +1,94 @@
+//! The alert conditions of routes and their certificates. A route without a healthy copy is reported as `job_down`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::ingress::{RouteEntry, Traffic, TrafficByRoute};
+use proto::model::{AlertKind, RouteTls};
+use proto::time::Timestamp;
+
+use super::conditions::{Condition, Finding, new_alert, subject_of_job};
+use crate::catalog::ingress;
+use crate::state::State;
+
+/// Fewer failed requests may come from one client that repeats a bad request.
+const MIN_SERVER_ERRORS: u64 = 10;
+/// The first order often fails only because a new DNS record has not spread yet.
+const MIN_FAILED_ORDERS: u32 = 2;
+/// A certificate raises an alert in the last sixth of its lifetime, but at most for this long.
+const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(21 * 24 * 3600);
+
+/// Returns the findings of the routes that are in use. `validity_in_secret` returns the first and the last valid time of
+/// a certificate that comes from a secret.
+pub fn findings(
+    state: &State,
+    recent: &TrafficByRoute,
+    validity_in_secret: impl Fn(&RouteEntry) -> Option<(Timestamp, Timestamp)>,
+    now: Timestamp,
+) -> Vec<Finding> {
+    let mut found = BTreeMap::new();
+    for entry in ingress::routes(state).iter().filter(|entry| !entry.is_stopped) {
+        let route = Evaluation { state, entry, now };
+        let failing = recent.0.get(&entry.route.name()).and_then(|traffic| route.server_errors(traffic));
+        found.extend(failing.into_iter().chain(route.certificate(&validity_in_secret)).map(Finding::from));
+    }
+    found.into_iter().collect()
+}
+
+struct Evaluation<'s> {
+    state: &'s State,
+    entry: &'s RouteEntry,
+    now: Timestamp,
+}
+
+impl Evaluation<'_> {
+    fn server_errors(&self, traffic: &Traffic) -> Option<Condition> {
+        let (name, failed, all) = (self.entry.route.name(), traffic.server_errors(), traffic.requests());
+        // The errors of an outage that the job's own alert reports stay in the figures for a while.
+        let subject = self.entry.job().map(subject_of_job);
+        let is_reported = self.state.alerts.open.values().any(|alert| {
+            Some(&alert.subject) == subject.as_ref() && alert.causes.values().any(|cause| cause.outage)
+        });
+        (failed >= MIN_SERVER_ERRORS && failed > all / 2 && !is_reported).then(|| {
+            let summary =
+                format!("route {name} answered {failed} of its last {all} requests with a 5xx status");
+            self.condition(AlertKind::RouteFailing, format!("route {name}"), summary, "")
+        })
+    }
+
+    fn certificate(
+        &self,
+        in_secret: impl Fn(&RouteEntry) -> Option<(Timestamp, Timestamp)>,
+    ) -> Option<Condition> {
+        let (host, subject) = (&self.entry.route.host, format!("tls {}", self.entry.route.host));
+        let (validity, failure) = match &self.entry.route.tls {
+            RouteTls::None => return None,
+            RouteTls::Secrets { .. } => (in_secret(self.entry), None),
+            RouteTls::Auto => {
+                let record = self.state.ingress.certificates.get(host)?;
+                (record.issued.as_ref().map(|it| (it.valid_from, it.expires_at)), record.failure.as_ref())
+            }
+        };
+        let cause = failure.map(|failure| format!(": {}", failure.message)).unwrap_or_default();
+        if let Some((from, until)) = validity
+            && until.since(self.now) <= (until.since(from) / 6).min(MAX_EXPIRY_WARNING)
+        {
+            let verb = if until <= self.now { "expired" } else { "expires" };
+            let summary =
+                format!("the certificate of {host} {verb} at {until} and has not been renewed{cause}");
+            return Some(self.condition(AlertKind::CertificateExpiring, subject, summary, verb));
+        }
+        let summary = format!("cannot order a certificate for {host}{cause}");
+        (failure?.count >= MIN_FAILED_ORDERS)
+            .then(|| self.condition(AlertKind::CertificateFailing, subject, summary, ""))
+    }
+
+    fn condition(&self, kind: AlertKind, subject: String, summary: String, detail: &str) -> Condition {
+        let (mut alert, job) = (new_alert(kind, subject, self.now, summary), self.entry.job());
+        (alert.namespace, alert.job) = job.map(|job| (job.namespace.clone(), job.name.clone())).unzip();
+        alert.next = "minijob ingress status".to_owned();
+        let record = job.and_then(|job| self.state.jobs.get(job));
+        let job_alerts = record.map(|record| record.current().job.alerts.clone()).unwrap_or_default();
+        Condition { job_alerts, ..Condition::with_causes(alert, [detail]) }
+    }
+}

@@ -1,0 +1,179 @@
+//! One attempt to get a certificate. Each step is committed before the next, so that a new leader continues the order.
+
+use std::time::Duration;
+
+use instant_acme::{
+    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewAccount, NewOrder, Order,
+    OrderStatus, RetryPolicy,
+};
+use pki::tls::site::{self, SiteCertificate};
+use proto::ingress::certificate_label;
+use server_core::format::one_line;
+use server_core::state::ingress::{
+    AcmeAccount, AcmeSettings, CertificateOrder, IngressChange, IssuedCertificate, OrderStep,
+};
+use server_core::state::{Kind, Outcome};
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+use tower::BoxError;
+
+use super::http_client;
+use crate::cluster::Cluster;
+use crate::secrets::SecretStore;
+
+const ACCOUNT_LABEL: &str = "ACME account";
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(180);
+const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(90));
+/// The time for a new route or account to reach all ingress nodes.
+const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
+/// The pause after a failure that could not be stored, and that therefore has no backoff.
+const UNRECORDED_PAUSE: Duration = Duration::from_secs(60);
+
+pub(super) struct Attempt<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) store: &'a SecretStore,
+    /// Held while an account is created, so that parallel orders share one.
+    pub(super) registration: &'a Mutex<()>,
+    pub(super) acme: AcmeSettings,
+    pub(super) host: String,
+}
+
+impl Attempt<'_> {
+    /// Records the certificate or the failure in the state, and returns the host.
+    pub(super) async fn run(self) -> String {
+        let result = timeout(ATTEMPT_TIMEOUT, Box::pin(self.obtain())).await;
+        let Err(error) = result.unwrap_or_else(|_| Err("the CA did not finish the order in time".into()))
+        else {
+            tracing::info!(host = self.host, "obtained a certificate");
+            return self.host;
+        };
+        let message = describe(&error);
+        tracing::warn!(host = self.host, "cannot order a certificate: {message}");
+        let is_account_lost = problem_type(&error) == Some("accountDoesNotExist");
+        let recorded = self.record(OrderStep::Failed { message, is_account_lost }).await;
+        if recorded.is_err() && self.cluster.snapshot().ingress.settings.acme == self.acme {
+            sleep(UNRECORDED_PAUSE).await;
+        }
+        self.host
+    }
+
+    async fn obtain(&self) -> Result<(), BoxError> {
+        let (mut order, key) = self.open_order(&self.account().await?).await?;
+        if matches!(order.state().status, OrderStatus::Pending | OrderStatus::Invalid) {
+            sleep(PROPAGATION_DELAY).await;
+            validate(&mut order).await?;
+        }
+        if order.state().status == OrderStatus::Ready {
+            order.finalize_csr(&site::signing_request(&self.host, &key)?).await?;
+        }
+        let pem = key + &order.poll_certificate(&POLLING).await?;
+        let SiteCertificate { valid_from, expires_at, .. } =
+            SiteCertificate::from_pem(pem.as_bytes(), pem.as_bytes())?;
+        let pem = self.store.seal(self.cluster, &certificate_label(&self.host), pem.as_bytes()).await?;
+        let issued =
+            IssuedCertificate { pem, directory: self.acme.directory().to_owned(), valid_from, expires_at };
+        if issued.renew_at() <= self.cluster.now() {
+            // Storing it would start the next order at once.
+            return Err(format!(
+                "the new certificate already expires at {expires_at}; check the leader's clock"
+            )
+            .into());
+        }
+        self.record(OrderStep::Issued(issued)).await
+    }
+
+    async fn account(&self) -> Result<Account, BoxError> {
+        let builder = Account::builder_with_http(http_client::new(self.acme.ca.as_deref())?);
+        let registration = self.registration.lock().await;
+        let state = self.cluster.snapshot();
+        if let Some(known) = &state.ingress.account {
+            drop(registration);
+            let credentials = self.store.open(&state, ACCOUNT_LABEL, &known.credentials.sealed)?;
+            return Ok(builder.from_credentials(serde_json::from_slice(&credentials)?).await?);
+        }
+        let contact = self.acme.email.as_ref().map(|email| format!("mailto:{email}"));
+        let contact = Vec::from_iter(contact.as_deref());
+        let new =
+            NewAccount { contact: &contact, terms_of_service_agreed: true, only_return_existing: false };
+        let (account, credentials) = builder.create(&new, self.acme.directory().to_owned(), None).await?;
+        let credentials =
+            self.store.seal(self.cluster, ACCOUNT_LABEL, &serde_json::to_vec(&credentials)?).await?;
+        let thumbprint = account.key_thumbprint().to_owned();
+        self.record(OrderStep::Registered(AcmeAccount { thumbprint, credentials })).await?;
+        Ok(account)
+    }
+
+    /// Returns the order of an earlier leader or a new one, with its private key.
+    async fn open_order(&self, account: &Account) -> Result<(Order, String), BoxError> {
+        let (state, label) = (self.cluster.snapshot(), certificate_label(&self.host));
+        if let Some(known) =
+            state.ingress.certificates.get(&self.host).and_then(|record| record.order.as_ref())
+        {
+            let key = String::from_utf8(self.store.open(&state, &label, &known.key.sealed)?.into())?;
+            return Ok((account.order(known.url.clone()).await?, key));
+        }
+        let key = site::generate_key()?;
+        let sealed = self.store.seal(self.cluster, &label, key.as_bytes()).await?;
+        let order = account.new_order(&NewOrder::new(&[Identifier::Dns(self.host.clone())])).await?;
+        self.record(OrderStep::Ordered(CertificateOrder { url: order.url().to_owned(), key: sealed }))
+            .await?;
+        tracing::info!(host = self.host, "ordering a certificate");
+        Ok((order, key))
+    }
+
+    async fn record(&self, step: OrderStep) -> Result<(), BoxError> {
+        let change = IngressChange::Progress { acme: self.acme.clone(), host: self.host.clone(), step };
+        match self.cluster.propose(Kind::ChangeIngress(Box::new(change))).await? {
+            Outcome::Rejected(rejection) => Err(rejection.message.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Asks the CA to send the HTTP-01 challenge, and waits for the result.
+async fn validate(order: &mut Order) -> Result<(), BoxError> {
+    const NO_AUTHORIZATION: &str = "the CA's order has no authorization";
+    let mut authorizations = order.authorizations();
+    let mut authorization = authorizations.next().await.ok_or(NO_AUTHORIZATION)??;
+    if authorization.status == AuthorizationStatus::Pending {
+        let mut challenge =
+            authorization.challenge(ChallengeType::Http01).ok_or("the CA offers no HTTP-01 challenge")?;
+        if challenge.status == ChallengeStatus::Pending {
+            challenge.set_ready().await?;
+        }
+    }
+    if order.poll_ready(&POLLING).await? == OrderStatus::Ready {
+        return Ok(());
+    }
+    let mut authorizations = order.authorizations();
+    let mut authorization = authorizations.next().await.ok_or(NO_AUTHORIZATION)??;
+    let problem =
+        authorization.refresh().await?.challenges.iter().find_map(|challenge| challenge.error.clone());
+    Err(instant_acme::Error::Api(problem.ok_or("the CA has rejected the order without a reason")?).into())
+}
+
+/// Returns the type of an error of the CA, as RFC 8555 names it in section 6.7.
+fn problem_type(error: &BoxError) -> Option<&str> {
+    let instant_acme::Error::Api(problem) = error.downcast_ref()? else { return None };
+    problem.r#type.as_deref()?.rsplit(':').next()
+}
+
+fn describe(error: &BoxError) -> String {
+    let text = match error.downcast_ref() {
+        Some(instant_acme::Error::Api(problem)) => {
+            format!("the CA reports: {}", problem.detail.as_deref().unwrap_or("an error"))
+        }
+        _ => {
+            let causes =
+                std::iter::successors(Some(&**error as &dyn std::error::Error), |error| error.source());
+            causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+        }
+    };
+    let advice = match problem_type(error) {
+        Some("dns" | "connection" | "unauthorized" | "incorrectResponse") => {
+            "; point all DNS records of the host at ingress nodes, and open their port 80"
+        }
+        _ => "",
+    };
+    one_line(&text) + advice
+}

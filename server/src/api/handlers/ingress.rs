@@ -1,0 +1,161 @@
+//! Shows and configures the ingress, and checks the secrets that routes use.
+
+use bytes::Bytes;
+use pki::tls::ExternalTls;
+use pki::tls::site::SiteCertificate;
+use pki::users::Users;
+use proto::api::ingress::{ConfigureIngress, GetIngress, RetryCertificates};
+use proto::error::{Error, Kind as ErrorKind};
+use proto::ids::JobKey;
+use proto::model::route::{is_host_name, parse_network};
+use proto::model::{Job, Route, RouteTls};
+use proto::view::{IngressStatus, WriteResult};
+use server_core::state::ingress::{IngressChange, IngressSettings};
+use server_core::state::secrets::{LATEST, SecretId};
+use server_core::state::{Kind, State};
+
+use super::{Call, Handler, resolve};
+use crate::api::views;
+
+const MAX_TRUSTED_PROXIES: usize = 1024;
+const MAX_SETTING_BYTES: usize = 64 << 10;
+
+/// An empty namespace means all that the caller may access.
+impl Handler for GetIngress {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<IngressStatus, Error> {
+        let is_listed = caller.listed(&self.namespace)?;
+        let is_listed = |job: Option<&JobKey>| job.map_or(!caller.is_scoped(), &is_listed);
+        Ok(views::ingress_status(&cluster.snapshot(), &cluster.traffic().recent(), is_listed))
+    }
+}
+
+/// # Errors
+/// `not_found` for an unknown node, `invalid` for a bad value, or `refused` if a job has the host of the web UI.
+impl Handler for ConfigureIngress {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let state = call.cluster.snapshot();
+        let (before, after) =
+            (IngressSettings::clone(&state.ingress.settings), changed_settings(&state, self)?);
+        call.write(Kind::ChangeIngress(Box::new(IngressChange::Configure { before, after }))).await
+    }
+}
+
+/// The result is unchanged if no order of the job has failed.
+impl Handler for RetryCertificates {
+    async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
+        let key = call.caller.job_key(&self.namespace, &self.name)?;
+        call.write_job(&key, Kind::ChangeIngress(Box::new(IngressChange::Retry(key.clone())))).await
+    }
+}
+
+fn changed_settings(state: &State, request: ConfigureIngress) -> Result<IngressSettings, Error> {
+    let mut settings = IngressSettings::clone(&state.ingress.settings);
+    settings.nodes.retain(|id| state.nodes.get(id).is_some());
+    for name in &request.enable {
+        settings.nodes.insert(resolve::node(state, name)?.identity.id);
+    }
+    for name in &request.disable {
+        settings.nodes.remove(&resolve::node(state, name)?.identity.id);
+    }
+    let acme = &mut settings.acme;
+    set(&mut acme.email, request.email, "an email address", |it| it.parse::<lettre::Address>().is_ok())?;
+    let is_https = |text: &str| reqwest::Url::parse(text).is_ok_and(|url| url.scheme() == "https");
+    set(&mut acme.directory, request.acme_directory, "the HTTPS URL of an ACME directory", is_https)?;
+    set(&mut acme.ca, request.acme_ca, "a CA certificate in PEM", |it| {
+        ExternalTls::config(Some(it)).is_ok()
+    })?;
+    set(&mut settings.ui_host, request.ui_host, "a domain name in lowercase", |it| {
+        is_host_name(it) && it.contains('.')
+    })?;
+    if let Some(proxies) = request.trusted_proxies {
+        if proxies.len() > MAX_TRUSTED_PROXIES {
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                format!("more than {MAX_TRUSTED_PROXIES} trusted proxies"),
+            ));
+        }
+        let parse =
+            |text: &String| parse_network(text).ok_or_else(|| invalid(text, "an address or a network"));
+        settings.trusted_proxies = proxies.iter().map(parse).collect::<Result<_, _>>()?;
+    }
+    settings.access_log = request.access_log.unwrap_or(settings.access_log);
+    settings.localhost = request.localhost.unwrap_or(settings.localhost);
+    if request.localhost == Some(true) && state.authority.is_some() {
+        return Err(Error::new(ErrorKind::Refused, "`localhost` is only for a cluster without TLS"));
+    }
+    Ok(settings)
+}
+
+/// Replaces a setting if the request has a value for it. An empty value restores the default.
+fn set(
+    setting: &mut Option<String>,
+    value: Option<String>,
+    expected: &str,
+    is_valid: impl Fn(&str) -> bool,
+) -> Result<(), Error> {
+    match value {
+        None => {}
+        Some(text) if text.is_empty() => *setting = None,
+        Some(text) if text.len() <= MAX_SETTING_BYTES && is_valid(&text) => *setting = Some(text),
+        Some(text) => return Err(invalid(&text, expected)),
+    }
+    Ok(())
+}
+
+fn invalid(text: &str, expected: &str) -> Error {
+    let shown: String = text.lines().next().unwrap_or_default().chars().take(100).collect();
+    Error::new(ErrorKind::Invalid, format!("`{shown}` is not {expected}"))
+}
+
+/// Checks the routes of jobs that are submitted together, before any of them is stored.
+pub(super) fn check_routes(call: Call<'_>, jobs: &[Job]) -> Result<(), Error> {
+    let state = call.cluster.snapshot();
+    for (index, job) in jobs.iter().enumerate() {
+        state.reject_route_conflict(job, &jobs[..index]).map_or(Ok(()), Err)?;
+        job.routes().try_for_each(|route| check_secrets(call, &state, (&job.key, route), &[]))?;
+    }
+    Ok(())
+}
+
+/// Checks that the routes that use one of these secrets can work with its new value.
+pub(super) fn check_new_values(call: Call<'_>, values: &[(SecretId, Bytes)]) -> Result<(), Error> {
+    let state = call.cluster.snapshot();
+    let is_affected = |(job, route): &(&JobKey, &Route)| {
+        values
+            .iter()
+            .any(|(id, _)| id.namespace == job.namespace && route.secrets().any(|name| *name == id.name))
+    };
+    state
+        .claimed_routes()
+        .filter(is_affected)
+        .try_for_each(|route| check_secrets(call, &state, route, values))
+}
+
+fn check_secrets(
+    call: Call<'_>,
+    state: &State,
+    (job, route): (&JobKey, &Route),
+    new: &[(SecretId, Bytes)],
+) -> Result<(), Error> {
+    let value = |name: &str| {
+        let id = SecretId::new(&job.namespace, name);
+        let version = state.secrets.all.get(&id).and_then(|secret| secret.resolve(LATEST));
+        let new = new.iter().find(|(other, _)| *other == id).map(|(_, value)| Ok(value.clone()));
+        new.unwrap_or_else(|| call.context.secret_store.value(state, &id, version))
+    };
+    let unusable = |secrets: &str, reason: &str| {
+        Error::new(ErrorKind::Invalid, format!("the route {} cannot use {secrets}: {reason}", route.name()))
+    };
+    if let Some(name) = &route.basic_auth {
+        Users::parse(&value(name)?).map_err(|reason| unusable(&format!("secret `{name}`"), &reason))?;
+    }
+    let RouteTls::Secrets { certificate, key } = &route.tls else { return Ok(()) };
+    let reason = match SiteCertificate::from_pem(&value(certificate)?, &value(key)?) {
+        // Only a wildcard covers an arbitrary label.
+        Ok(parsed) if parsed.covers(&route.host.replace('*', "any-name")) => return Ok(()),
+        Ok(_) => format!("the certificate is not valid for {}", route.host),
+        Err(error) => error.to_string(),
+    };
+    let hint = format!("set both in one command: `minijob secret set {certificate}=@FILE {key}=@FILE`");
+    Err(unusable(&format!("the secrets `{certificate}` and `{key}`"), &reason).hint(hint))
+}

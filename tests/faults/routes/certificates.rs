@@ -1,0 +1,56 @@
+//! Certificates from Pebble.
+
+use std::time::Duration;
+
+use faults::cluster::{Cluster, LONG_TIMEOUT};
+use faults::ingress::Pebble;
+use support::wait::until;
+
+/// traefik/traefik#5792 and Dokploy/dokploy#3724
+#[test]
+fn one_order_serves_all_nodes_despite_a_leader_change_and_a_wrong_record() {
+    let mut cluster = Cluster::start_three();
+    cluster.run_ok(&["operator", "settings", "set", "node_timeout=2m"]);
+    let pebble = Pebble::start(&cluster, Duration::from_secs(86_400));
+    pebble.add_record("shop.example.com");
+    let leader = cluster.leader();
+    cluster.submit(&cluster.web_job("shop", "shop.example.com", ""));
+    until(LONG_TIMEOUT, "the order is stored", || {
+        cluster.logs().contains("ordering a certificate").then_some(()).ok_or_else(String::new)
+    });
+    cluster.kill_server(leader);
+    (0..3).for_each(|node| drop(cluster.wait_page(node, &["https://shop.example.com/"])));
+    assert!(!cluster.hosts[leader].logs().contains("obtained a certificate"));
+    assert_eq!((pebble.orders(), pebble.certificates()), (1, 1));
+
+    pebble.add_record("ui.example.com");
+    cluster.deploy(&[cluster.web_job("shop", "shop.example.com, late.example.com", "")]);
+    cluster.run_ok(&["ingress", "enable", "--ui", "ui.example.com"]);
+    cluster.wait_output(
+        &["status", "shop", "--json"],
+        &["cannot order a certificate for late.example.com", "DNS"],
+    );
+    assert!(cluster.wait_page(leader, &["-L", "https://ui.example.com/"]).contains("<form"));
+    assert_eq!(cluster.curl(leader, &["https://ui.example.com/v1/jobs"]), Err("401".to_owned()));
+    pebble.add_record("late.example.com");
+    cluster.run_ok(&["ingress", "retry", "shop"]);
+    cluster.wait_page(1, &["https://late.example.com/"]);
+    assert_eq!((pebble.orders(), pebble.certificates()), (4, 3));
+}
+
+#[test]
+#[ignore = "waits for a renewal and for a second failed order"]
+fn certificate_is_renewed_before_it_expires_and_a_failing_order_raises_an_alert() {
+    let cluster = Cluster::start_for_names(1);
+    let pebble = Pebble::start(&cluster, Duration::from_secs(60));
+    pebble.add_record("shop.example.com");
+    cluster.deploy(&[cluster.web_job("shop", "shop.example.com, wrong.example.com", "")]);
+    cluster.wait_page(0, &["https://shop.example.com/"]);
+    let started = std::time::Instant::now();
+    while started.elapsed() < Duration::from_secs(65) {
+        assert_eq!(cluster.curl(0, &["https://shop.example.com/"]), Ok("0".to_owned()));
+        std::thread::sleep(Duration::from_millis(500));
+    }
+    assert_eq!(pebble.certificates(), 2);
+    cluster.wait_output(&["alert", "list", "--json"], &["certificate_failing", "wrong.example.com"]);
+}
