@@ -64,7 +64,7 @@ pub struct GroupEntry {
     pub service_names: BTreeSet<String>,
     /// The group's `allow_from`, for templates. For a connection, the destination node decides.
     pub allow_from: BTreeSet<String>,
-    /// The allocations that have neither ended nor been lost. Empty for a batch group.
+    /// The allocations that have neither ended nor been lost and replaced. Empty for a batch group.
     pub copies: BTreeMap<AllocId, CopyEntry>,
 }
 

@@ -70,6 +70,19 @@ fn dead_node_is_skipped_without_servers_and_its_connections_are_reset() {
     assert_eq!(other.echo(), Ok(()));
 }
 
+#[test]
+fn copy_that_cannot_move_stays_reachable_while_its_agent_is_down() {
+    let mut cluster = Cluster::start_for_names(2);
+    let caller = deploy_with_caller(&cluster, &[jobs::server("db", "node: n1")]);
+    caller.reach("db:80");
+    cluster.kill_agent(1);
+    cluster.wait_job("db", "its allocation is lost", |status| status["healthy"] == 0);
+    std::thread::sleep(Duration::from_secs(2));
+    for target in ["db:80", "db-0:80"] {
+        assert_eq!(sample(&caller, target, |peer| peer.node == "n1"), Ok(()));
+    }
+}
+
 /// moby/moby#42833
 #[test]
 fn client_that_resolved_once_follows_a_deployment_a_reboot_and_a_failover() {

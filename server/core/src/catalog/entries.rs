@@ -54,18 +54,28 @@ fn container_names(group: &Group) -> BTreeSet<String> {
     names
 }
 
-/// Returns the entry of an allocation, or `None` if it is terminal, lost or in a batch group.
+/// Returns the entry of an allocation, or `None` if it is terminal or in a batch group.
+///
+/// A lost allocation stays until it is replaced, because perhaps only its agent is down. The peer links find out.
 #[must_use]
 pub fn copy_entry(state: &State, alloc: &Alloc) -> Option<CopyEntry> {
-    if alloc.is_terminal() || alloc.lost {
+    let record = state.jobs.get(&alloc.job)?;
+    let holds_slot = || {
+        alloc.is_occupant()
+            && !record.stopped
+            && record.has_slot(&alloc.group, alloc.index)
+            && record.lost_of(&alloc.group, alloc.index) == Some(alloc.id)
+            && !state.is_replaced(alloc)
+    };
+    if alloc.is_terminal() || (alloc.lost && !holds_slot()) {
         return None;
     }
-    let spec = state.jobs.get(&alloc.job)?.spec_of(alloc).filter(|spec| !spec.kind.is_batch())?;
+    let spec = record.spec_of(alloc).filter(|spec| !spec.kind.is_batch())?;
     let is_wanted = alloc.desired == Desired::Run && alloc.state != AllocState::Stopping && !alloc.is_held();
     let is_blue_green = spec.update.canary >= spec.count;
     let has_canary_tags = spec.services.iter().any(|service| !service.canary_tags.is_empty());
     let awaits_promotion = alloc.is_canary() && (is_blue_green || has_canary_tags);
-    let services = spec.services.iter().filter(|_| is_wanted);
+    let services = spec.services.iter().filter(|_| is_wanted && !alloc.lost);
     Some(CopyEntry {
         node: alloc.node,
         slot: alloc.index,

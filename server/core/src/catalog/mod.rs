@@ -19,7 +19,7 @@ use proto::catalog::{CopyEntry, GroupKey, Update};
 use proto::encoding::encode;
 use proto::ids::{AllocId, NodeId};
 
-use crate::state::{JobRecord, State};
+use crate::state::{Alloc, JobRecord, State};
 
 /// Once the catalog has this size, a copy whose row exceeds [`LARGE_ROW_BYTES`] is listed without its services. Each copy
 /// repeats the tags and metadata of its group, so one job could otherwise make the catalog too large to send.
@@ -135,10 +135,19 @@ impl Builder {
             if before.zip(after).is_some_and(|(old, new)| entries::has_same_entry(old, new)) {
                 continue;
             }
-            let Some(alloc) = after.or(before) else { continue };
-            let group = GroupKey { job: alloc.job.as_ref().clone(), group: alloc.group.to_string() };
-            self.put_copy(group, alloc.id, after.and_then(|alloc| copy_entry(state, alloc)));
-            examined += 1;
+            if let Some(alloc) = after.or(before) {
+                self.put_copy(group_of(alloc), alloc.id, after.and_then(|alloc| copy_entry(state, alloc)));
+                examined += 1;
+            }
+        }
+        // The entry of a lost allocation or a canary also depends on the rest of its job.
+        for record in state.jobs.changed_since(&old.jobs).filter_map(|(_, after)| after) {
+            let ids = record.lost.iter().map(|(_, _, id)| id);
+            let ids = ids.chain(record.replacements.values().flat_map(|slots| slots.values()));
+            for alloc in ids.filter_map(|id| state.allocs.get(*id)) {
+                self.put_copy(group_of(alloc), alloc.id, copy_entry(state, alloc));
+                examined += 1;
+            }
         }
         for (group, id, entry) in entries::unknown_copies(state) {
             self.unknown.push(Key::Copy(id, group.clone()));
@@ -181,6 +190,10 @@ impl Builder {
         };
         self.bytes -= old.map_or(0, |old| old.len());
     }
+}
+
+fn group_of(alloc: &Alloc) -> GroupKey {
+    GroupKey { job: alloc.job.as_ref().clone(), group: alloc.group.to_string() }
 }
 
 /// Returns the groups whose addresses have changed, and those of the jobs that have another specification.

@@ -91,16 +91,20 @@ fn copy_is_listed_from_its_placement_until_it_ends_and_its_group_until_the_purge
 }
 
 #[test]
-fn lost_node_is_down_and_has_no_copies() {
+fn copy_on_a_lost_node_stays_until_it_is_replaced() {
     let (mut world, mut builder) = (World::new(1), Builder::default());
     world.put(job("web", 1));
     world.settle_healthy();
     updates(&mut builder, &world);
     world.lose(world.node(0));
     let lost = updates(&mut builder, &world);
+    assert!(matches!(&lost[..], [Update::Node(_, Some(node))] if !node.is_up), "{lost:?}");
+    world.register(1, Vec::new());
+    (0..3).for_each(|_| world.settle_healthy());
+    let replaced = updates(&mut builder, &world);
     assert!(
-        matches!(&lost[..], [Update::Node(_, Some(node)), Update::Copy(_, _, None)] if !node.is_up),
-        "{lost:?}"
+        matches!(&replaced[..], [_, Update::Copy(_, _, None), Update::Copy(_, _, Some(_))]),
+        "{replaced:?}"
     );
     world.apply(Kind::PurgeNode { node: world.node(0) });
     assert_eq!(updates(&mut builder, &world), [Update::Node(world.node(0), None)]);

@@ -39,7 +39,10 @@ pub fn service_names(state: &State, include: impl Fn(&JobKey) -> bool, has_slots
 /// Returns the names of a job's groups, without their slots.
 pub(super) fn of_job<'r>(state: &State, record: &'r JobRecord) -> BTreeMap<&'r str, ServiceName> {
     let mut counts: BTreeMap<&str, (u32, u32)> = BTreeMap::new();
-    for (alloc, entry) in live(state, record).filter_map(|alloc| Some((alloc, copy_entry(state, alloc)?))) {
+    for (alloc, entry) in live(state, record)
+        .filter(|alloc| !alloc.lost)
+        .filter_map(|alloc| Some((alloc, copy_entry(state, alloc)?)))
+    {
         let has_names = state.nodes.get(&alloc.node).is_some_and(|node| provides_names(node));
         let (healthy, copies) = counts.entry(&alloc.group).or_default();
         *healthy += u32::from(entry.is_eligible && alloc.is_passing() && has_names);

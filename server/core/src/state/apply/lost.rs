@@ -123,7 +123,8 @@ impl State {
         is_kept.then_some(replacement)
     }
 
-    fn is_replaced(&self, lost: &Alloc) -> bool {
+    /// Returns whether a lost allocation would be stopped if its node returned now.
+    pub(crate) fn is_replaced(&self, lost: &Alloc) -> bool {
         let Some(record) = self.jobs.get(lost.job.as_ref()) else { return true };
         let done = record.group(&lost.group).is_some_and(|group| group.done.contains(&lost.index));
         // A newer lost allocation may still be running under its fence.
