@@ -72,9 +72,15 @@ pub fn copy_entry(state: &State, alloc: &Alloc) -> Option<CopyEntry> {
     }
     let spec = record.spec_of(alloc).filter(|spec| !spec.kind.is_batch())?;
     let is_wanted = alloc.desired == Desired::Run && alloc.state != AllocState::Stopping && !alloc.is_held();
-    let is_blue_green = spec.update.canary >= spec.count;
+    // Scaling up during a blue/green deployment must not send connections to its canaries.
+    let is_blue_green = || {
+        let own = record.version(alloc.version).and_then(|version| version.spec_version.get(&*alloc.group));
+        let same = record.versions.iter().filter(|version| version.spec_version.get(&*alloc.group) == own);
+        same.filter_map(|version| version.job.groups.get(&*alloc.group))
+            .any(|it| spec.update.canary >= it.count)
+    };
     let has_canary_tags = spec.services.iter().any(|service| !service.canary_tags.is_empty());
-    let awaits_promotion = alloc.is_canary() && (is_blue_green || has_canary_tags);
+    let awaits_promotion = alloc.is_canary() && (is_blue_green() || has_canary_tags);
     let services = spec.services.iter().filter(|_| is_wanted && !alloc.lost);
     Some(CopyEntry {
         node: alloc.node,

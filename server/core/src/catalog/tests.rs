@@ -143,6 +143,9 @@ fn canary_gets_connections_unless_it_is_blue_green_or_has_canary_tags() {
         report(&mut world, id, CheckStatus::Passing);
         assert_eq!(entry(&world, id).is_eligible, is_eligible);
         assert_eq!(entry(&world, id).services[0].tags, [tag.unwrap_or("live")]);
+        world.apply(Kind::ScaleJob { key: key("web").job, group: "web".into(), count: 3 });
+        (0..3).for_each(|_| world.settle_healthy());
+        assert_eq!(entry(&world, id).is_eligible, is_eligible, "after scaling");
         let action = DeploymentAction::Promote;
         world.apply(Kind::ChangeDeployment { key: key("web").job, version: None, action });
         assert!(entry(&world, id).is_eligible);
