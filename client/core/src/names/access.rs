@@ -107,6 +107,7 @@ mod tests {
             ports: [(80, port(20_000, true)), (81, port(20_001, false))].into(),
             containers: vec![[172, 17, 0, 2].into()],
             sources: [].into(),
+            search_domains: [].into(),
             name_servers: vec![],
         }
     }

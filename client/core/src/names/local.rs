@@ -53,6 +53,7 @@ impl Description {
             .filter_map(|(name, port)| Some((name, local_port(spec, (name, port), &attempts, node)?)))
             .collect();
         let settings = spec.group.tasks.values().filter_map(|task| task.container());
+        let search_domains = settings.clone().filter_map(|it| it.dns_search.first());
         let alloc = LocalAlloc {
             group: GroupKey { job: spec.job_key(), group: spec.group_name.clone() },
             slot: spec.index,
@@ -62,6 +63,9 @@ impl Description {
             ports: ports.into_iter().map(|(_, port)| port).collect(),
             containers,
             sources: attempts.values().flat_map(|attempt| attempt.sources.clone()).collect(),
+            search_domains: search_domains
+                .map(|domain| domain.trim_end_matches('.').to_ascii_lowercase())
+                .collect(),
             name_servers: unique(settings.flat_map(|it| &it.dns).filter_map(|server| server.parse().ok())),
         };
         Self { alloc, attempts }

@@ -31,6 +31,8 @@ pub struct LocalAlloc {
     pub sources: BTreeSet<Source>,
     /// The name servers that its containers set. If empty, the host's name servers resolve all other names.
     pub name_servers: Vec<IpAddr>,
+    /// The first `dns_search` of each container that sets one, in lowercase and without a final dot.
+    pub search_domains: BTreeSet<String>,
 }
 
 /// A port in a group's `ports`.

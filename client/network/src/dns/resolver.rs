@@ -18,12 +18,15 @@ use crate::tables::Tables;
 
 /// The number of UDP requests and TCP connections in progress.
 const MAX_REQUESTS: usize = 512;
+const MAX_EARLIER_DOMAINS: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct Resolver {
     tables: Arc<Tables>,
     /// The host's configuration, with the name servers that containers would get from Docker.
     host: watch::Sender<ResolvConf>,
+    /// The host's earlier first search domains, newest first. A container keeps the one that it has started with.
+    earlier_domains: watch::Sender<Vec<String>>,
     requests: Pool,
 }
 
@@ -32,13 +35,14 @@ impl Resolver {
         Self {
             tables,
             host: watch::Sender::new(read_configuration()),
+            earlier_domains: watch::Sender::default(),
             requests: Pool::new("DNS requests", MAX_REQUESTS),
         }
     }
 
     /// Follows the host's configuration, and reports a full pool.
     pub(super) fn refresh(&self) {
-        self.host.send_replace(read_configuration());
+        self.set_configuration(read_configuration());
         let message = self.requests.exhausted().map(|full| {
             format!(
                 "{} sends more DNS requests than the name servers answer, and the excess is dropped; \
@@ -47,6 +51,19 @@ impl Resolver {
             )
         });
         self.tables.set_problem("limit on DNS requests", message);
+    }
+
+    fn set_configuration(&self, host: ResolvConf) {
+        let before = self.host.send_replace(host).search_domain;
+        if let Some(domain) =
+            before.filter(|domain| self.host.borrow().search_domain.as_ref() != Some(domain))
+        {
+            self.earlier_domains.send_modify(|domains| {
+                domains.retain(|other| *other != domain);
+                domains.insert(0, domain);
+                domains.truncate(MAX_EARLIER_DOMAINS);
+            });
+        }
     }
 
     /// Counts a request against the caller's job. Unknown callers share one owner, because they can forge addresses.
@@ -109,8 +126,15 @@ impl Resolver {
         let host = self.host.borrow();
         // Docker copies the host's `ndots` into containers.
         let appends_first = *flow.destination.ip() != BARE_FIRST_NAME_SERVER || host.sets_ndots;
-        let search_domain = host.search_domain.as_deref().filter(|_| appends_first);
-        resolve(&self.tables.catalog.borrow(), caller.map(|it| &it.group), &request.labels(), search_domain)
+        let (earlier, catalog, labels) =
+            (self.earlier_domains.borrow(), self.tables.catalog.borrow(), request.labels());
+        let earlier = earlier.iter().filter(|_| matches!(flow.origin, Origin::Container(_)));
+        let domains =
+            host.search_domain.iter().chain(earlier).chain(caller.iter().flat_map(|it| &it.search_domains));
+        let domains = [None].into_iter().chain(domains.filter(|_| appends_first).map(|it| Some(it.as_str())));
+        let mut results =
+            domains.map(|domain| resolve(&catalog, caller.map(|it| &it.group), &labels, domain));
+        results.find(|result| *result != Resolution::Foreign).unwrap_or(Resolution::Foreign)
     }
 
     fn upstreams(&self, flow: Flow) -> Vec<SocketAddr> {
@@ -176,6 +200,7 @@ mod tests {
             ports: Default::default(),
             containers: Vec::new(),
             sources: [Source::Address(CONTAINER)].into(),
+            search_domains: ["own.example".to_owned()].into(),
             name_servers: name_servers.iter().map(|server| server.parse().unwrap()).collect(),
         };
         resolver.tables.allocs.send_modify(|allocs| drop(allocs.insert(AllocId(id), alloc)));
@@ -209,6 +234,22 @@ mod tests {
         start_container(&resolver, 1, &["127.0.0.1", "::ffff:127.0.0.1", "0.0.0.0", "192.0.2.1"]);
         assert_eq!(resolver.upstreams(FLOW), ["192.0.2.1:53".parse().unwrap()]);
         assert_eq!(ask(&resolver, "corp.example.", RecordType::AXFR).await, ResponseCode::Refused);
+    }
+
+    #[test]
+    fn bare_name_wins_in_the_own_and_the_earlier_search_domain_of_a_container() {
+        let resolver = resolver();
+        start_container(&resolver, 1, &[]);
+        for domain in ["old.example", "new.example"] {
+            let search_domain = Some(domain.to_owned());
+            resolver.set_configuration(ResolvConf { search_domain, sets_ndots: true, servers: Vec::new() });
+        }
+        let is_service = |domain| {
+            let request = Request::parse(&query(&format!("db.{domain}.example."), RecordType::A)).unwrap();
+            resolver.with_caller(FLOW, |caller| resolver.resolve(FLOW, caller, &request))
+                != Resolution::Foreign
+        };
+        assert_eq!(["own", "old", "new", "other"].map(is_service), [true, true, true, false]);
     }
 
     #[test]

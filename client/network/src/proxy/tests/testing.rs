@@ -87,6 +87,7 @@ fn alloc(addresses: Vec<SocketAddr>) -> LocalAlloc {
         ports: [(PORT, LocalPort { addresses, is_published: false })].into(),
         containers: vec![],
         sources: [].into(),
+        search_domains: [].into(),
         name_servers: vec![],
     }
 }
