@@ -47,22 +47,15 @@ pub(super) async fn start(
         binary: executor::binary_id(),
         ingress: None,
     };
+    let (link, conditions) = (node.link.subscribe(), tasks.conditions.clone());
     let inputs = Inputs {
         catalog: tasks.catalog.clone(),
         allocs: tasks.local_allocs.clone(),
         traffic: tasks.traffic.clone(),
         credentials: membership.map(|membership| membership.credentials().clone()),
+        has_session: Arc::new(move || link.borrow().server.is_some()),
     };
-    let (link, conditions) = (node.link.subscribe(), tasks.conditions.clone());
-    let supervise = move |settings| {
-        let link = link.clone();
-        Supervisor::new(
-            settings,
-            inputs.clone(),
-            conditions.clone(),
-            Box::new(move || link.borrow().server.is_some()),
-        )
-    };
+    let supervise = move |settings| Supervisor::new(settings, inputs.clone(), conditions.clone());
     if config.ingress.is_some() {
         let (settings, (starting, started)) =
             (Settings { ingress: config.ingress, ..settings.clone() }, oneshot::channel());

@@ -42,7 +42,7 @@ const MAX_PINGS_BEFORE_SYNC: u32 = 3;
 const EVENT_QUEUE: usize = 64;
 
 /// The origins of everything that a network process receives.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Inputs {
     pub catalog: SharedCatalog,
     pub allocs: LocalAllocs,
@@ -50,6 +50,8 @@ pub struct Inputs {
     pub traffic: UnreportedTraffic,
     /// `None` in a cluster without TLS.
     pub credentials: Option<Credentials>,
+    /// Returns whether the agent has a session with the servers.
+    pub has_session: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// What a link has learned about its process.
@@ -204,7 +206,8 @@ impl<'s> Sender<'s> {
 
     async fn send_credentials(&mut self, inputs: &Inputs) -> io::Result<()> {
         let current = inputs.credentials.as_ref().and_then(|it| Some((it.identity()?, it.trust_pem())));
-        if current == self.credentials {
+        // New servers that await a restore issue a certificate that no other node accepts, but they grant no session.
+        if current == self.credentials || (self.credentials.is_some() && !(inputs.has_session)()) {
             return Ok(());
         }
         self.credentials = current;

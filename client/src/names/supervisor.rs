@@ -49,8 +49,6 @@ pub struct Supervisor {
     settings: Settings,
     inputs: Inputs,
     conditions: Conditions,
-    /// Returns whether the agent has a session with the servers.
-    has_session: Box<dyn Fn() -> bool + Send + Sync>,
     status: watch::Sender<Option<Status>>,
     links: JoinSet<()>,
     /// The processes that accept connections or are about to.
@@ -60,14 +58,9 @@ pub struct Supervisor {
 
 impl Supervisor {
     #[must_use]
-    pub fn new(
-        settings: Settings,
-        inputs: Inputs,
-        conditions: Conditions,
-        has_session: Box<dyn Fn() -> bool + Send + Sync>,
-    ) -> Self {
+    pub fn new(settings: Settings, inputs: Inputs, conditions: Conditions) -> Self {
         let (status, links, processes, problems) = Default::default();
-        Self { settings, inputs, conditions, has_session, status, links, processes, problems }
+        Self { settings, inputs, conditions, status, links, processes, problems }
     }
 
     /// Subscribes to the status, which is `None` until the first start has succeeded or failed.
@@ -162,7 +155,7 @@ impl Supervisor {
             let mut current: BTreeMap<String, String> =
                 self.processes.iter().flat_map(|process| process.problems.borrow().clone()).collect();
             // Without a session, the catalog may list dead nodes as alive, or this node may be the one that is cut off.
-            current.retain(|name, _| (self.has_session)() || !name.starts_with(UNREACHABLE_PREFIX));
+            current.retain(|name, _| (self.inputs.has_session)() || !name.starts_with(UNREACHABLE_PREFIX));
             self.problems.retain(|name, _| current.contains_key(name));
             for (name, message) in current {
                 let problem = Problem::new(message).affecting(self.affected());

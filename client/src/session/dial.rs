@@ -97,6 +97,15 @@ impl Dialer {
         Some(membership.replace_key(host_and_port(server)).await)
     }
 
+    /// Connects repeatedly for a while, and so enrolls again if the server has changed its CA. New servers adopt the
+    /// CA of a backup a moment after its restore, and a session that began in between would never notice.
+    pub(super) async fn follow_restored_ca(self, server: String) {
+        for seconds in [1, 1, 2, 4, 8, 16, 32].into_iter().filter(|_| self.uses_tls()) {
+            tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+            self.dial(&server).await.ok();
+        }
+    }
+
     /// Returns the reason if the server closes connections because it rejects the agent's certificate.
     pub(super) async fn certificate_rejection(&self, server: &str) -> Option<String> {
         let connector = self.membership.as_ref()?.credentials().connector(ExpectedServer::default());

@@ -168,3 +168,27 @@ fn idle_connection_outlives_the_timeout_of_a_stateful_firewall() {
     std::thread::sleep(Duration::from_secs(70));
     assert_eq!(open.echo(), Ok(()));
 }
+
+#[test]
+#[ignore = "replaces the server"]
+fn names_work_while_a_backup_is_restored_onto_a_new_server() {
+    let (mut cluster, caller) = start_pair(|_| {});
+    let (backup, load) = (cluster.file("backup"), caller.load("web:80", 50, 0));
+    cluster.run_ok(&["operator", "snapshot", "save", &backup]);
+    // Like a worker, this node gets no certificate from the new server.
+    cluster.kill_agent(1);
+    cluster.kill_server(0);
+    std::fs::remove_dir_all(cluster.hosts[0].server_dir()).expect("remove the data directory");
+    cluster.credentials.clear_cache();
+    cluster.start_server(0);
+    let wait_for_enrollments = |count| {
+        until(LONG_TIMEOUT, "the agent enrolls", || {
+            let logs = cluster.hosts[0].logs();
+            if logs.matches("client::enrollment: enrolled").count() == count { Ok(()) } else { Err(logs) }
+        });
+        load.wait_answer("the copy", cluster.now() + 3_000_000, |_| true);
+    };
+    wait_for_enrollments(2);
+    cluster.run_ok(&["operator", "snapshot", "restore", "--yes", &backup]);
+    assert_no_failure(&load.finish());
+}

@@ -42,7 +42,7 @@ pub struct Flags {
     /// File that contains the agent's token [default: use --token, else the token of a local server]
     #[arg(long, env = "MINIJOB_TOKEN_FILE", value_name = "FILE", hide_env_values = true)]
     pub token_file: Option<PathBuf>,
-    /// Token from `minijob join-token create`, for enrollment; it overrides --join-token-file
+    /// Token from `minijob join-token create`, for enrollment; it overrides `join_token_file` in agent.yml
     #[arg(long, env = "MINIJOB_JOIN_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     pub join_token: Option<pki::JoinToken>,
     /// File that contains a join token; it is read whenever the agent must enroll

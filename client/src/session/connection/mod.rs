@@ -275,6 +275,11 @@ async fn register(
                 Some(registered.previous_cluster_epoch).filter(|number| *number != 0).map(ClusterEpoch);
             context.manager.handshake(server_position, previous).await.map_err(|_| Disconnect::Stopped)??;
             let timing = Timing::new(registered.heartbeat_ms, registered.node_timeout_ms);
+            if registration.position.is_some_and(|known| known.cluster_epoch != server_position.cluster_epoch)
+            {
+                let follow = context.dialer.clone().follow_restored_ca(server.to_owned());
+                context.ops.tasks.tracker.spawn(context.cancel.clone().run_until_cancelled_owned(follow));
+            }
             if !registered.replaced_nodes.is_empty() {
                 context.replaced.send_replace(registered.replaced_nodes);
             }
