@@ -62,11 +62,11 @@ impl TaskVariables<'_> {
             put(format!("META_{}", variable_name(name)), value.clone());
         }
         for (name, port) in &spec.ports {
-            let task_port = self.task_port(name, *port);
+            let (task_port, address) = (self.task_port(name, *port), self.host_address(name, *port));
             let name = variable_name(name);
             put(format!("PORT_{name}"), task_port.to_string());
             put(format!("HOST_PORT_{name}"), port.to_string());
-            put(format!("ADDR_{name}"), self.host_address(*port));
+            put(format!("ADDR_{name}"), address);
         }
         put("JOB".into(), spec.job.clone());
         put("NAMESPACE".into(), spec.namespace.clone());
@@ -109,7 +109,7 @@ impl TaskVariables<'_> {
             ("node", "name") => Some(self.node.name.clone()),
             ("node", "address") => Some(self.node.address.clone()),
             ("port", port) => Some(self.task_port(port, *spec.ports.get(port)?).to_string()),
-            ("addr", port) => spec.ports.get(port).map(|port| self.host_address(*port)),
+            ("addr", port) => spec.ports.get(port).map(|number| self.host_address(port, *number)),
             ("meta", key) => spec.meta.get(key).cloned(),
             ("attr", key) => self.node.attributes.get(key).cloned(),
             ("env", key) => env.get(key).cloned(),
@@ -150,8 +150,14 @@ impl TaskVariables<'_> {
         if has_network { self.spec.group.listen_port(name, host_port) } else { host_port }
     }
 
-    /// Formats the node's address as `ip:port`, with brackets around an IPv6 address.
-    fn host_address(&self, port: u16) -> String {
+    /// Formats the node's address, or the `address` of a process's port, as `ip:port`, with brackets around an IPv6 address.
+    fn host_address(&self, name: &str, port: u16) -> String {
+        let group = &self.spec.group;
+        if let Some(loopback) =
+            group.ports.get(name).and_then(|it| it.address).filter(|_| group.publisher(name).is_none())
+        {
+            return std::net::SocketAddr::new(loopback, port).to_string();
+        }
         let address = &self.node.address;
         if address.contains(':') && !address.starts_with('[') {
             format!("[{address}]:{port}")

@@ -20,7 +20,7 @@ keys!(PORT_KEYS: Level::Port => Port {
         "The port under the service's name, and inside a container (default: the same as on the node)";
     protocol: keyword(&Protocol::WORDS), "The protocol to forward to the container (default: `tcp`)";
     address: Syntax::scalar(Text, address, |address| format!("\"{address}\"")).optional(),
-        "The node address on which to publish the container's port (default: `all`)";
+        "The node address on which to publish the container's port, or `127.0.0.1` for a process that listens only there (default: `all`)";
 });
 
 /// Decodes `ports`. An invalid port keeps its name, so that references to it cause no follow-up errors.

@@ -211,6 +211,8 @@ fn check_listeners(report: &mut Report, at: Path<'_>, group: &Group) {
         }
         let listener = group.listener(name).and_then(|task| group.tasks.get(task)?.container());
         let has_name = !group.kind.is_batch() && listener.is_none_or(|it| it.network != Network::None);
+        // A process that listens on loopback is still reachable by its name and its routes.
+        let has_unusable_address = port.address.is_some_and(|address| !has_name || !address.is_loopback());
         match listener {
             Some(container) if container.network.publishes() => {}
             None if only_containers && has_own_network => {
@@ -219,12 +221,12 @@ fn check_listeners(report: &mut Report, at: Path<'_>, group: &Group) {
                     .add(at, message)
                     .hint(format!("add `docker: {{ports: [{name}]}}` to the task that listens on it"));
             }
-            _ if port.address.is_some() || (port.to.is_some() && !has_name) => {
-                let key = if port.address.is_some() { "address" } else { "to" };
+            _ if has_unusable_address || (port.to.is_some() && !has_name) => {
+                let key = if has_unusable_address { "address" } else { "to" };
                 let message = format!(
                     "port `{name}` sets `{key}`, but no container on a private network listens on it"
                 );
-                let hint = "processes and containers with `network: host` listen directly on the node's port: write `{}` or `{static: N}`";
+                let hint = "processes and containers with `network: host` listen directly on the node's port: write `{}`, `{static: N}` or, for a service, `{address: 127.0.0.1}`";
                 report.add(at, message).hint(hint);
             }
             _ => {}
