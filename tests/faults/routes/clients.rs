@@ -1,7 +1,9 @@
-//! Chromium, h2load, gRPC and a long upload.
+//! Chromium, h2load, gRPC, a long upload, and `minijob dev`.
 
+use faults::cluster::{Cluster, LONG_TIMEOUT};
 use faults::ingress::WILDCARD_TLS;
 use faults::services::jobs::SMALL;
+use support::wait::until;
 
 use super::{received, start_pair};
 
@@ -41,4 +43,27 @@ fn browser_load_generator_grpc_and_a_long_upload_work_over_https() {
     std::fs::write(cluster.file("upload"), vec![0; 70 << 20]).expect("writable");
     let upload = ["--limit-rate", "1M", "-T", &cluster.file("upload"), "https://shop.example.com/echo"];
     assert_eq!(received(&cluster, &upload)["size"], 70 << 20);
+}
+
+#[test]
+fn dev_serves_the_example_under_localhost_without_root() {
+    let mut cluster = Cluster::new(1, 0);
+    cluster.hosts[0].install("dev");
+    let (host, example) = (&cluster.hosts[0], cluster.file("routes.yml"));
+    std::fs::write(&example, include_str!("../../../examples/routes.yml")).expect("writable");
+    let (binary, log) = (host.dir().join("minijob").display().to_string(), cluster.file("dev.log"));
+    let as_nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups env -i PATH=/usr/bin";
+    let pid = host.netns.sh(&format!("cd /; {as_nobody} {binary} dev {example} >{log} 2>&1 & echo $!"));
+    until(LONG_TIMEOUT, "dev prints the URL", || {
+        let output = std::fs::read_to_string(&log).unwrap_or_default();
+        if output.contains("shop: http://shop.localhost:4680\n") { Ok(()) } else { Err(output) }
+    });
+    assert!(
+        host.netns.sh("curl -fsS --noproxy '*' http://shop.localhost:4680").starts_with("hello from copy")
+    );
+    host.netns.sh(&format!("kill {pid}"));
+    until(LONG_TIMEOUT, "no process is left", || match host.netns.pids() {
+        pids if pids.is_empty() => Ok(()),
+        pids => Err(format!("{pids:?}")),
+    });
 }

@@ -54,6 +54,7 @@ pub async fn submit(
     let mut submitted: Vec<Submitted> = Vec::new();
     let keys: Vec<JobKey> = jobs.iter().map(|job| job.key.clone()).collect();
     // A missing secret or permission, or any other rejection, must be found before the first job changes.
+    check_routes_apart(jobs)?;
     for job in jobs.iter().skip(1) {
         fetch_plan(servers, job, images)
             .await
@@ -101,6 +102,23 @@ pub async fn submit(
         submitted.push(submission);
     }
     Ok(submitted)
+}
+
+/// Finds the conflicts between the routes of these jobs. The servers see only one job at a time.
+fn check_routes_apart(jobs: &[Job]) -> Result<(), Error> {
+    let all: Vec<_> = jobs.iter().flat_map(|job| job.routes().map(|route| (&job.key, route))).collect();
+    for (index, (job, route)) in all.iter().enumerate() {
+        let mut sharing = all[..index].iter().filter(|(_, taken)| taken.shares_host(route));
+        if let Some((other, _)) =
+            sharing.find(|(other, taken)| other.namespace != job.namespace || taken.name() == route.name())
+        {
+            let message =
+                format!("the route {} of job `{job}` conflicts with one of job `{other}`", route.name());
+            return Err(Error::new(Kind::Invalid, message)
+                .hint("a host belongs to one namespace, and its path to one job"));
+        }
+    }
+    Ok(())
 }
 
 /// Resubmits a job whose name exists, provided that the definitions match. Requires the compared version, so

@@ -51,12 +51,12 @@ impl<T: AsRef<Route>> Table<T> {
         if routes.len() == 1 && found.as_ref().path == "/" {
             return Ok(found);
         }
-        let longer =
+        let others =
             routes.iter().map(AsRef::as_ref).filter(|it| !is_below(found.as_ref().prefix(), it.prefix()));
-        let protected = longer.filter(|route| route.basic_auth.is_some() || !route.allow_ips.is_empty());
+        let protected = others.filter(|route| route.basic_auth.is_some() || !route.allow_ips.is_empty());
         let protected: Vec<String> = protected.filter_map(|route| simplify(route.prefix())).collect();
         let is_safe = |reading: &String| {
-            simplify(reading).is_some_and(|path| !protected.iter().any(|prefix| is_below(&path, prefix)))
+            simplify(reading).is_some_and(|path| !protected.iter().any(|prefix| may_mean(&path, prefix)))
         };
         if decodings(path).iter().all(is_safe) { Ok(found) } else { Err(NoMatch::AmbiguousPath) }
     }
@@ -80,6 +80,11 @@ pub fn forwarded_target(route: &Route, target: &str) -> String {
 
 fn is_below(path: &str, prefix: &str) -> bool {
     path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Rails and other frameworks serve `/admin.json` like `/admin`.
+fn may_mean(path: &str, prefix: &str) -> bool {
+    path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '.']))
 }
 
 /// Returns the path after up to two rounds of percent-decoding, with and without its parameters.
@@ -144,7 +149,7 @@ mod tests {
     fn no_spelling_gets_around_a_rule() {
         let tricks = "//admin /%61dmin /%2561dmin /ADMIN/x /admin;x/y /;x/admin /;%2fx/admin /admin%2fx /admin\\x /admin%20 \
                       /admin. /admin%00x /admin%3f /./admin /x/../admin /x/%2e%2e/admin /x/..;/admin /admin/public/.. \
-                      /admin/public/..%5cx //admin/PUBLIC /admin%a0";
+                      /admin/public/..%5cx //admin/PUBLIC /admin%a0 /admin.json";
         for path in tricks.split(' ') {
             assert_eq!(find(&["/", "/admin!", "/admin/public"], path), Err(NoMatch::AmbiguousPath), "{path}");
             assert_eq!(find(&["/!"], path).as_deref(), Ok("/"), "{path}");

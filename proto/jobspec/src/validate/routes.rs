@@ -55,7 +55,6 @@ fn check_route(report: &mut Report, at: Path<'_>, route: &Route) {
     }
     report.entries(at.key("allow_ips"), route.allow_ips.len(), NETWORKS_PER_ROUTE);
     if route.basic_auth.as_ref().is_some_and(|name| !proto::names::is_name(name)) {
-        // The value may be a password, so the message does not repeat it.
         let hint =
             "store the lines `USER:PASSWORD` with `minijob secret set users`, and write `basic_auth: users`";
         report.add(at.key("basic_auth"), "`basic_auth` must be the name of a secret").hint(hint);
