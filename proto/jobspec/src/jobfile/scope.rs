@@ -86,8 +86,8 @@ fn nearest_ignore_case<'w>(text: &str, words: impl Iterator<Item = &'w str>) -> 
     lower.iter().find(|(lower, _)| *lower == near).map(|(_, word)| *word)
 }
 
-const BUILT_IN_NAMES: [&str; 6] =
-    ["job.name", "group.name", "alloc.id", "alloc.index", "node.name", "node.address"];
+const BUILT_IN_NAMES: [&str; 7] =
+    ["job.name", "group.name", "alloc.id", "alloc.index", "alloc.number", "node.name", "node.address"];
 
 impl Scope<'_> {
     /// Reports an error for every `${...}` in `text` that cannot be resolved.

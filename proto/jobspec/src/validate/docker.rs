@@ -15,6 +15,9 @@ use crate::yaml::{did_you_mean, nearest, quote};
 pub const ALL_CAPABILITIES: &str = "all";
 /// Minimum size of `/dev/shm` in bytes: one page.
 pub const MIN_SHM_BYTES: u64 = 4096;
+/// The placeholders that the agent replaces in `hostname`.
+const HOSTNAME_PLACEHOLDERS: [&str; 5] =
+    ["${node.name}", "${attr.hostname}", "${alloc.id}", "${alloc.index}", "${alloc.number}"];
 
 /// Checks one value of a setting from [`Container::lists`] or [`Container::strings`], selected by `key`.
 ///
@@ -26,7 +29,11 @@ pub fn check_value(key: &str, text: &str) -> Result<(), &'static str> {
     }
     let (is_valid, expected) = match key {
         "ports" => (proto::names::is_name(text), "the name of a port of the group"),
-        "aliases" | "hostname" | "domainname" | "dns_search" => {
+        "hostname" => (
+            is_host(&HOSTNAME_PLACEHOLDERS.iter().fold(text.to_owned(), |text, it| text.replace(it, "0"))),
+            "a name of letters, digits, `-`, `_` and `.`",
+        ),
+        "aliases" | "domainname" | "dns_search" => {
             (is_host(text), "a name of letters, digits, `-`, `_` and `.`")
         }
         "extra_hosts" => (is_host_entry(text), "`NAME:ADDRESS`, such as `db:10.0.0.7`"),
@@ -252,6 +259,7 @@ mod tests {
     fn setting_values_are_validated() {
         for (key, good, bad) in [
             ("aliases", "my_db.local", "a b"),
+            ("hostname", "db${alloc.number}.${node.name}", "${env.HOME}"),
             ("extra_hosts", "db:10.0.0.7", "db"),
             ("extra_hosts", "six:[::1]", "a:b"),
             ("extra_hosts", "me:host-gateway", ":10.0.0.7"),

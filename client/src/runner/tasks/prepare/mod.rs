@@ -260,12 +260,12 @@ fn build_start_spec(
         Program::Container(settings) => {
             binds.extend(container::binds(&dirs, &container::split_files(&task.files).1));
             binds.extend(super::artifacts::binds(task, &dirs));
-            drivers::Program::Container(Box::new(container::container(
-                spec,
-                task_name,
-                settings,
-                label.clone(),
-            )))
+            let mut container = container::container(spec, task_name, settings, label.clone());
+            let of_sandbox = container.sandbox.as_mut().and_then(|it| it.settings.hostname.as_mut());
+            for hostname in container.settings.hostname.iter_mut().chain(of_sandbox) {
+                *hostname = fill("docker.hostname", hostname)?;
+            }
+            drivers::Program::Container(Box::new(container))
         }
     };
     Ok(StartSpec {
