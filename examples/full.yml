@@ -183,6 +183,7 @@ networks:
   front:
     name: full_front
     external: false
+    cluster: false
     internal: false
     ipv6: false
     driver: bridge

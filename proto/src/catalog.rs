@@ -53,13 +53,17 @@ impl GroupKey {
 pub struct GroupEntry {
     /// The virtual address. A batch group has none.
     pub address: Option<Ipv4Addr>,
-    /// The virtual address of each slot, by index, including the slots that a scale-down has removed. A system group has none.
+    /// The virtual address of each slot, by index, including the slots that a scale-down has removed. A system group has
+    /// them only on a cluster network.
     pub slots: Vec<Ipv4Addr>,
     /// The names under which Docker resolves the group's containers. For the other groups of the job, they are aliases
     /// of this group, and never refer to another job.
     pub container_names: BTreeSet<String>,
     /// The named Docker networks of a private group. See [`Catalog::separates`].
     pub networks: BTreeSet<String>,
+    /// The group's cluster networks, each with the group's names on that network in lowercase.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub cluster_networks: BTreeMap<String, BTreeSet<String>>,
     /// The registered names of the group's `services`. Only templates read them.
     pub service_names: BTreeSet<String>,
     /// The group's `allow_from`, for templates. For a connection, the destination node decides.
@@ -190,13 +194,18 @@ impl Catalog {
     }
 
     /// Returns whether two private groups of one job have named networks, but none in common. As under Compose, they can
-    /// neither resolve nor reach each other.
+    /// neither resolve nor reach each other. The same applies to any two groups of a namespace on cluster networks.
     #[must_use]
     pub fn separates(&self, caller: &GroupKey, address: Ipv4Addr) -> bool {
-        let networks = |key| self.groups.get(key).map(|entry| &entry.networks).filter(|it| !it.is_empty());
-        let target = self.target(address).filter(|target| target.group.job == caller.job);
-        let both = target.and_then(|target| networks(&target.group).zip(networks(caller)));
-        both.is_some_and(|(one, other)| one.is_disjoint(other))
+        let Some(Target { group: target, .. }) = self.target(address) else { return false };
+        let Some((one, other)) = self.groups.get(caller).zip(self.groups.get(target)) else { return false };
+        if !one.cluster_networks.is_empty() && !other.cluster_networks.is_empty() {
+            let is_common = |network| other.cluster_networks.contains_key(network);
+            return target.job.namespace == caller.job.namespace
+                && !one.cluster_networks.keys().any(is_common);
+        }
+        let have_networks = !one.networks.is_empty() && !other.networks.is_empty();
+        target.job == caller.job && have_networks && one.networks.is_disjoint(&other.networks)
     }
 
     pub fn apply(&mut self, change: Change) {

@@ -134,7 +134,8 @@ impl NamedNetwork {
     /// Returns the keys that need `allow_root`. The node routes a subnet to the network's containers, so only
     /// the ranges that Docker itself assigns are harmless.
     pub fn root_settings(&self) -> impl Iterator<Item = &'static str> + use<> {
-        let Self { name: _, external: _, internal: _, ipv6: _, driver, options, subnets, labels } = self;
+        let Self { name: _, external: _, cluster: _, internal: _, ipv6: _, driver, options, subnets, labels } =
+            self;
         let pools = [(Ipv4Addr::new(172, 16, 0, 0), 12), (Ipv4Addr::new(192, 168, 0, 0), 16)];
         let is_in_pool = |subnet: &Subnet| {
             pools.into_iter().any(|(pool, bits)| {

@@ -16,6 +16,10 @@ pub struct NamedNetwork {
     /// Whether the network must already exist. The agent never creates, changes or removes such a network.
     #[serde(default, skip_serializing_if = "is_default")]
     pub external: bool,
+    /// Whether the names on the network are service names. They then resolve on all nodes, for the groups of the
+    /// namespace that join a cluster network of this name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cluster: bool,
     /// Whether the network has no route to the outside.
     #[serde(default, skip_serializing_if = "is_default")]
     pub internal: bool,

@@ -103,6 +103,7 @@ fn network(project: &mut Project<'_>, key: &str, node: &Node) -> NamedNetwork {
     NamedNetwork {
         name,
         external,
+        cluster: false,
         internal: internal == Some(true),
         ipv6: ipv6 == Some(true),
         driver: driver.filter(|driver| *driver != "overlay").map(str::to_owned),

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod balance;
+mod cluster_network;
 pub mod local;
 pub mod lookup;
 pub mod resolve;

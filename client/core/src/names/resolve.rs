@@ -5,14 +5,18 @@ use core::net::Ipv4Addr;
 use proto::catalog::{Catalog, DOMAIN, GroupEntry, GroupKey};
 use proto::ids::JobKey;
 
+use super::cluster_network;
+
 /// The name server of containers. The node's rules redirect it to the network process.
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 53);
 /// Replaces [`NAME_SERVER`] in containers that look up a bare name before they append a search domain.
 pub const BARE_FIRST_NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 53, 54);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Resolution {
     Address(Ipv4Addr),
+    /// The addresses of a name on a cluster network. There is at least one.
+    Addresses(Vec<Ipv4Addr>),
     /// The name belongs to the caller's job, but has no virtual address or is on another Docker network.
     NoSuchName,
     /// The host's name servers resolve the name.
@@ -42,8 +46,8 @@ pub fn resolve(
         Some(short) if as_written == Resolution::Foreign => resolve_exactly(catalog, caller, short),
         _ => as_written,
     };
-    match (found, caller) {
-        (Resolution::Address(address), Some(caller)) if catalog.separates(caller, address) => {
+    match (&found, caller) {
+        (Resolution::Address(address), Some(caller)) if catalog.separates(caller, *address) => {
             Resolution::NoSuchName
         }
         _ => found,
@@ -51,6 +55,9 @@ pub fn resolve(
 }
 
 fn resolve_exactly(catalog: &Catalog, caller: Option<&GroupKey>, labels: &[&str]) -> Resolution {
+    if let Some(addresses) = caller.and_then(|caller| cluster_network::resolve(catalog, caller, labels)) {
+        return if addresses.is_empty() { Resolution::NoSuchName } else { Resolution::Addresses(addresses) };
+    }
     let found = match *labels {
         [name] => return resolve_bare(catalog, caller, name),
         [name, namespace, DOMAIN] => find_job(catalog, namespace, name),

@@ -4,10 +4,14 @@ use std::net::Ipv4Addr;
 
 use hickory_proto::op::{Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
-use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
+use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder};
+
+use crate::callers::Protocol;
 
 /// Short, because a bare name gets another address when the caller's job gains a group with that name.
 const TTL_SECONDS: u32 = 5;
+/// The size of a UDP response that every resolver accepts (RFC 1035).
+const UDP_BYTES: u16 = 512;
 
 /// A request with exactly one question.
 #[derive(Debug)]
@@ -43,12 +47,27 @@ impl Request {
     /// Returns the response for a name that exists. It is empty unless the question asks for an IPv4 address.
     #[must_use]
     pub fn answer(&self, address: Ipv4Addr) -> Option<Vec<u8>> {
+        self.answer_all(&[address], Protocol::Udp)
+    }
+
+    /// Like [`Self::answer`]. If the addresses do not fit, the response is marked as truncated, and the caller's
+    /// resolver asks again over TCP.
+    pub(super) fn answer_all(&self, addresses: &[Ipv4Addr], protocol: Protocol) -> Option<Vec<u8>> {
         let mut response = self.response(ResponseCode::NoError);
         if (self.question.query_type, self.question.query_class) == (RecordType::A, DNSClass::IN) {
-            let name = self.question.name.clone();
-            response.add_answer(Record::from_rdata(name, TTL_SECONDS, RData::A(address.into())));
+            for &address in addresses {
+                let name = self.question.name.clone();
+                response.add_answer(Record::from_rdata(name, TTL_SECONDS, RData::A(address.into())));
+            }
         }
-        response.to_vec().ok()
+        let mut bytes = Vec::new();
+        let mut encoder = BinEncoder::new(&mut bytes);
+        encoder.set_max_size(if matches!(protocol, Protocol::Udp) { UDP_BYTES } else { u16::MAX });
+        response.emit(&mut encoder).ok()?;
+        // The buffer may end with a part of the record that did not fit.
+        let length = encoder.offset();
+        bytes.truncate(length);
+        Some(bytes)
     }
 
     #[must_use]
@@ -96,6 +115,18 @@ pub(super) mod tests {
             assert_eq!((metadata.id, metadata.response_code), (7, ResponseCode::NoError));
             assert_eq!(answers.len(), records);
             assert!(Request::parse(&bytes).is_none(), "a response is never answered");
+        }
+    }
+
+    #[test]
+    fn long_answer_is_complete_only_over_tcp() {
+        let addresses: Vec<Ipv4Addr> = (0..100).map(Ipv4Addr::from_bits).collect();
+        let request = Request::parse(&query("tasks.db.", RecordType::A)).unwrap();
+        for (protocol, records, is_truncated) in [(Protocol::Udp, 30, true), (Protocol::Tcp, 100, false)] {
+            let bytes = request.answer_all(&addresses, protocol).unwrap();
+            let Message { metadata, answers, .. } = Message::from_vec(&bytes).unwrap();
+            assert_eq!((answers.len(), metadata.truncation), (records, is_truncated));
+            assert_eq!(bytes.len(), 26 + 16 * records);
         }
     }
 

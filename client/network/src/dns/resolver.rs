@@ -83,10 +83,14 @@ impl Resolver {
         };
         match resolution {
             // While the range overlaps a route, a virtual address would lead to some other machine.
-            Resolution::Address(address) if !self.tables.problems.borrow().contains_key(RANGE_PROBLEM) => {
-                request.answer(address)
+            Resolution::Address(_) | Resolution::Addresses(_)
+                if self.tables.problems.borrow().contains_key(RANGE_PROBLEM) =>
+            {
+                request.error(ResponseCode::ServFail)
             }
-            Resolution::Address(_) | Resolution::NeedsCaller => request.error(ResponseCode::ServFail),
+            Resolution::Address(address) => request.answer(address),
+            Resolution::Addresses(addresses) => request.answer_all(&addresses, protocol),
+            Resolution::NeedsCaller => request.error(ResponseCode::ServFail),
             Resolution::NoSuchName => request.error(ResponseCode::NXDomain),
             Resolution::Foreign => forward(protocol, &self.upstreams(flow), bytes)
                 .await
@@ -105,7 +109,7 @@ impl Resolver {
                 Resolution::NeedsCaller => false,
                 // A container may have its own name servers.
                 Resolution::Foreign => is_known || matches!(flow.origin, Origin::Host(_)),
-                Resolution::Address(_) | Resolution::NoSuchName => true,
+                Resolution::Address(_) | Resolution::Addresses(_) | Resolution::NoSuchName => true,
             };
             if is_final {
                 return resolution;

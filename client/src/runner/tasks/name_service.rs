@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use proto::model::NodeIdentity;
 
 use super::node_settings::NodeSettings;
-use crate::drivers::{Program, StartSpec};
+use crate::drivers::{Container, Program, StartSpec};
 
 /// Does nothing on a node without service names. Blocks on the disk.
 pub(super) fn apply(start: &mut StartSpec, node: &NodeSettings) {
@@ -15,10 +15,19 @@ pub(super) fn apply(start: &mut StartSpec, node: &NodeSettings) {
     }
     match &mut start.program {
         Program::Container(container) => {
-            container.has_names = true;
-            container.sandbox.iter_mut().for_each(|sandbox| sandbox.has_names = true);
+            use_names(container);
+            container.sandbox.as_deref_mut().into_iter().for_each(use_names);
         }
         Program::Command(_) => start.isolation.masked = lookup_daemons(Path::new("/")),
+    }
+}
+
+/// Removes the aliases on cluster networks, because Docker would answer them with only the containers of this node.
+/// An internal network keeps them, because its containers may have no route to the network process.
+fn use_names(container: &mut Container) {
+    container.has_names = true;
+    for attachment in container.networks.iter_mut().filter(|it| it.network.cluster && !it.network.internal) {
+        attachment.endpoint.aliases.clear();
     }
 }
 

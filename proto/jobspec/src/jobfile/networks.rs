@@ -16,6 +16,7 @@ use crate::yaml::{Node, Reader, Value, pairs};
 keys!(NETWORK_KEYS: Level::Network => NamedNetwork {
     name: text().always_printed(), "The name in Docker (default: the network's key)";
     external: boolean(), "Require an existing network, and never create, change or remove it";
+    cluster: boolean(), "Resolve the names on the network across nodes, through service names";
     internal: boolean(), "Give the network no route to the outside";
     ipv6: boolean(), "Also give containers an IPv6 address";
     driver: text().optional(), "The network driver (default: `bridge`)";

@@ -1,6 +1,6 @@
 //! Derives the entries of the catalog from the state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proto::catalog::{CopyEntry, GroupEntry, GroupKey, NodeEntry, ServiceEntry};
 use proto::ids::{AllocId, NodeId};
@@ -29,6 +29,7 @@ pub(super) fn group_entry(state: &State, key: &GroupKey) -> Option<GroupEntry> {
         slots: addresses.map(|(_, slots)| slots.to_vec()).unwrap_or_default(),
         container_names: spec.map(|spec| container_names(spec)).unwrap_or_default(),
         networks: spec.map(|spec| private_networks(spec)).unwrap_or_default(),
+        cluster_networks: spec.map(|spec| cluster_networks(spec)).unwrap_or_default(),
         service_names: spec.into_iter().flat_map(|spec| spec.service_names(&key.job, &key.group)).collect(),
         allow_from: spec.map(|spec| spec.access.allow_from.clone()).unwrap_or_default(),
         ..GroupEntry::default()
@@ -38,6 +39,19 @@ pub(super) fn group_entry(state: &State, key: &GroupKey) -> Option<GroupEntry> {
 fn private_networks(group: &Group) -> BTreeSet<String> {
     let joined = group.networks.iter().filter(|(name, _)| group.access.private && group.joins(name));
     joined.map(|(_, network)| network.name.clone()).collect()
+}
+
+fn cluster_networks(group: &Group) -> BTreeMap<String, BTreeSet<String>> {
+    let mut networks = BTreeMap::<_, BTreeSet<_>>::new();
+    for (task, container) in group.tasks.iter().filter_map(|(name, task)| Some((name, task.container()?))) {
+        for (key, endpoint) in &container.networks {
+            let Some(network) = group.networks.get(key).filter(|network| network.cluster) else { continue };
+            let names =
+                endpoint.aliases.iter().chain(&container.aliases).chain([task]).chain(&container.hostname);
+            networks.entry(network.name.clone()).or_default().extend(names.map(|it| it.to_ascii_lowercase()));
+        }
+    }
+    networks
 }
 
 fn container_names(group: &Group) -> BTreeSet<String> {

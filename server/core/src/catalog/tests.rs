@@ -2,13 +2,13 @@ use proto::catalog::ServiceEntry;
 use proto::encoding::decode;
 use proto::ids::{ClusterEpoch, JobKey, JobVersion};
 use proto::model::{
-    AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, Container, Group, Job, Order, Port,
-    Program, Service,
+    AllocOrigin, AllocState, AllocStatus, CheckResult, CheckStatus, Container, Endpoint, Group, Job, JobType,
+    NamedNetwork, Order, Port, Program, Service,
 };
 
 use super::*;
 use crate::state::{DeploymentAction, Kind, Revocation};
-use crate::testing::{CLUSTER_EPOCH, World, batch, job};
+use crate::testing::{CLUSTER_EPOCH, World, batch, job, node_identity, system};
 
 /// Returns a job with one service on a dynamic port.
 fn service(name: &str, count: u32, change: impl Fn(&mut Group)) -> Job {
@@ -167,6 +167,31 @@ fn containers_have_names_only_on_a_network_with_siblings() {
     };
     assert_eq!(names(&["web"]), [""; 0]);
     assert_eq!(names(&["web", "db"]), ["alias", "db", "web"]);
+}
+
+#[test]
+fn system_group_on_a_cluster_network_has_names_and_slot_addresses() {
+    let entry = |cluster| {
+        let mut world = World::new(0);
+        for mut identity in [0, 1].map(node_identity) {
+            identity.attributes.insert("driver.docker".into(), "true".into());
+            world.apply(Kind::RegisterNode { identity, reported: vec![], seen: None });
+        }
+        let mut job = system("web", JobType::System);
+        let group = job.groups.get_mut("web").unwrap();
+        let endpoint = Endpoint { aliases: vec!["WWW".into()], ..Endpoint::default() };
+        let container = Container { networks: [("net".into(), endpoint)].into(), ..Container::new("image") };
+        group.tasks.get_mut("web").unwrap().program = Program::Container(container.into());
+        group
+            .networks
+            .insert("net".into(), NamedNetwork { name: "proxy".into(), cluster, ..Default::default() });
+        world.put(job);
+        world.settle();
+        entries::group_entry(&world.state, &key("web")).unwrap()
+    };
+    assert_eq!(Vec::from_iter(&entry(true).cluster_networks["proxy"]), ["web", "www"]);
+    assert!(entry(false).cluster_networks.is_empty());
+    assert_eq!([entry(true).slots.len(), entry(false).slots.len()], [2, 0]);
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn is_destination(group: &Group) -> bool {
 fn slots(state: &State, record: &JobRecord, group: &str) -> Vec<SlotName> {
     let (key, job) = (group_key(record, group), &record.current().job);
     let addresses = state.addresses.of_group(&key).map(|(_, slots)| slots).unwrap_or_default();
-    let count = job.groups.get(group).map_or(0, |spec| spec.count);
+    let count = job.groups.get(group).filter(|spec| !spec.kind.is_per_node()).map_or(0, |spec| spec.count);
     let slot = |(index, address): (u32, &std::net::Ipv4Addr)| {
         let label = format!("{group}-{index}");
         let owner = match group == job.key.name {

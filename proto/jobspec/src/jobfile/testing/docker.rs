@@ -18,8 +18,18 @@ pub(super) fn with_docker_settings(mut job: Job, bits: u8, text: &str) -> Job {
     };
     let subnets = vec![subnet, Subnet { subnet: "fd00::/64".into(), ..Subnet::default() }];
     let (name, driver) = ("shop_back".to_owned(), bit(2).then(|| "plugin".to_owned()));
-    let (internal, ipv6, external) = (bit(3), bit(4), false);
-    let own = NamedNetwork { name, external, internal, ipv6, driver, options: map(), subnets, labels: map() };
+    let (internal, ipv6, cluster, external) = (bit(3), bit(4), bit(1), false);
+    let own = NamedNetwork {
+        name,
+        external,
+        cluster,
+        internal,
+        ipv6,
+        driver,
+        options: map(),
+        subnets,
+        labels: map(),
+    };
     let proxy = NamedNetwork { name: "proxy".into(), external: true, ..NamedNetwork::default() };
     let docker = DockerVolumeOptions { external, driver: own.driver.clone(), options: map(), labels: map() };
     let mut may_be_unique = bit(5);

@@ -6,7 +6,7 @@ use ipnet::Ipv4Net;
 use proto::catalog::GroupKey;
 use proto::error::Kind as ErrorKind;
 use proto::ids::ClusterEpoch;
-use proto::model::{Job, NodeIdentity};
+use proto::model::{Job, JobType, NodeIdentity};
 
 use crate::state::addresses::{capacity, is_usable, needed};
 use crate::state::{Rejection, State};
@@ -33,6 +33,17 @@ impl State {
     pub(super) fn assign_addresses(&mut self, job: &Job) {
         self.addresses.removed_jobs.remove(&job.key);
         needs(job).for_each(|(group, count)| self.addresses.grow(self.settings.service_range, &group, count));
+    }
+
+    /// Gives an address to a slot of a system group on a cluster network, so that `tasks.NAME` can list its copy. The
+    /// slot gets none if the range is exhausted.
+    pub(super) fn assign_system_slot_address(&mut self, job: &Job, name: &str, index: u32) {
+        let Some(group) = job.groups.get(name).filter(|group| group.kind == JobType::System) else { return };
+        if group.networks.values().any(|network| network.cluster) {
+            let (key, slots) =
+                (GroupKey { job: job.key.clone(), group: name.to_owned() }, index as usize + 1);
+            self.addresses.grow(self.settings.service_range, &key, 1 + slots);
+        }
     }
 
     /// Changes the range, and returns the number of addresses that were replaced because they are outside it.

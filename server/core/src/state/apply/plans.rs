@@ -269,6 +269,7 @@ impl State {
         let text = format!("{} was placed on {}", alloc.name(), identity.name);
         let draft = EventDraft::info(EventKind::AllocPlaced, subject_of(&alloc), text);
         self.inherit_exits(&alloc);
+        self.assign_system_slot_address(&version.job, &item.group, index);
         self.allocs.insert(id, alloc);
         changes.nodes.alloc(range.node, id);
         self.record(changes, draft);
