@@ -26,7 +26,8 @@ const KINDS: [Kind; 2] = [
 ];
 
 /// Returns the mounts for a service's configs and secrets. As in Compose, a `file` is bind-mounted, unless
-/// `embeds` is set. External secrets are added to `secrets` instead.
+/// `embeds` is set or the file is a stack. External secrets, and the external configs of a stack, are added to
+/// `secrets` instead.
 pub(super) fn mounts(
     project: &mut Project<'_>,
     service: &Node,
@@ -74,14 +75,20 @@ fn file(
     let target = project.optional_text(item, "target").unwrap_or(&name);
     let to =
         if target.starts_with('/') { target.to_owned() } else { format!("{}{target}", kind.default_dir) };
-    if kind.key == "secrets" && definition.get("external").is_some_and(|node| node.text() != Some("false")) {
+    let is_stack = project.is_stack();
+    if let Some((key, _)) = definition.entry("template_driver").filter(|_| is_stack) {
+        let hint = "write the values into the file, or use `templates` in a job file";
+        project.error(key.at, "`template_driver` is not supported", hint);
+    }
+    let is_external = definition.get("external").is_some_and(|node| node.text() != Some("false"));
+    if is_external && (kind.key == "secrets" || is_stack) {
         secrets.retain(|other| other.file.as_ref() != Some(&to));
         secrets.push(external_secret(project, item, definition, &name, to));
         return None;
     }
     let mount =
         |source| ResolvedMount { at: item.at, to: to.clone(), read_only: true, options: Vec::new(), source };
-    if let Some(file) = definition.get("file") {
+    if let Some(file) = definition.get("file").filter(|_| !is_stack) {
         let path = project.text(file, "file")?;
         if !embeds || has_other_writer(project, file.at, path, true) {
             return bind(project, file.at, path, false).map(mount);

@@ -99,7 +99,11 @@ pub(super) fn read_task_settings(project: &mut Project<'_>, node: &Node, task: &
 fn command_words(project: &mut Project<'_>, node: &Node, key: &str) -> Vec<String> {
     let Some(text) = node.text() else { return project.texts(node, key) };
     let hint = "write a list: `[sh, -c, \"...\"]`";
-    let Some((words, operator)) = split_words(text) else {
+    let split = match project.is_stack() {
+        true => split_stack_words(text).map(|words| (words, None)),
+        false => split_words(text),
+    };
+    let Some((words, operator)) = split else {
         project.error(node.at, format!("`{key}` has an unclosed quote or an unquoted parenthesis"), hint);
         return Vec::new();
     };
@@ -108,6 +112,27 @@ fn command_words(project: &mut Project<'_>, node: &Node, key: &str) -> Vec<Strin
             .inform(node.at, format!("`{key}` ends at `{operator}`, as in Compose; to use a shell, {hint}"));
     }
     words
+}
+
+/// Splits a command as `docker stack deploy` does. `#` starts a comment, and shell operators are plain text. Unlike in
+/// a shell, a backslash between double quotes escapes every character.
+fn split_stack_words(text: &str) -> Option<Vec<String>> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut chars = text.chars();
+    while let Some(c) = chars.next() {
+        match c {
+            '\\' if quote != Some('\'') => word.get_or_insert_default().push(chars.next()?),
+            '"' | '\'' if quote.is_none_or(|open| open == c) => {
+                quote = quote.xor(Some(c));
+                word.get_or_insert_default();
+            }
+            ' ' | '\t' | '\r' | '\n' if quote.is_none() => words.extend(word.take()),
+            '#' if word.is_none() => _ = chars.find(|c| *c == '\n'),
+            _ => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    quote.is_none().then_some(words)
 }
 
 /// Splits a command as Compose does. There are no comments, `\n` and `\t` are escapes, and an unquoted shell

@@ -17,7 +17,7 @@ pub(super) fn for_project(project: &mut Project<'_>, env: &Environment) -> Envir
     let is_true = |text: String| matches!(text.to_lowercase().as_str(), "1" | "t" | "true");
     let has_default =
         options.env_files.is_empty() && !env.get("COMPOSE_DISABLE_ENV_FILE").is_some_and(is_true);
-    if has_default {
+    if has_default && !project.is_stack() {
         // For standard input, Compose reads the file in the working directory.
         let path = project.given.base.map_or_else(|| ".env".into(), |base| base.join(".env"));
         return read(project, &[(Project::start(), path)], env, false);

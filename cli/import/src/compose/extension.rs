@@ -10,7 +10,8 @@ use super::value::{Node, Span};
 /// The settings in the `x-minijob` of a service.
 pub(super) struct ServiceExtension {
     pub is_ephemeral: bool,
-    /// As under Compose, a service is private to its project unless it says otherwise.
+    /// As under Compose, a service is private to its project unless it says otherwise. In a stack, the
+    /// networks decide instead.
     pub access: Access,
     /// The position of `private` or `allow_from`, if the service sets one.
     pub access_at: Option<Span>,
@@ -22,8 +23,11 @@ pub(super) fn of_service(project: &mut Project<'_>, service: &Node) -> ServiceEx
         project.check_keys(extension, "`x-minijob`", &["ephemeral", "private", "allow_from"]);
     }
     let get = |key| extension?.get(key);
+    let is_stack = project.is_stack();
     let mut flag = |key| get(key).and_then(|node| project.flag(node, key));
-    let (is_ephemeral, private) = (flag("ephemeral") == Some(true), flag("private") != Some(false));
+    // Swarm removes anonymous volumes with their task.
+    let is_ephemeral = flag("ephemeral").unwrap_or(is_stack);
+    let private = flag("private").unwrap_or(!is_stack);
     let allow_from = get("allow_from").map(|node| namespaces(project, node)).unwrap_or_default();
     ServiceExtension {
         is_ephemeral,
@@ -41,7 +45,7 @@ fn namespaces(project: &mut Project<'_>, node: &Node) -> Vec<String> {
     namespaces
 }
 
-/// Returns whether a top-level volume is declared as shared.
+/// Returns whether a top-level volume or a bind mount is declared as shared.
 pub(super) fn is_shared(project: &mut Project<'_>, volume: &Node) -> bool {
     let Some(extension) = volume.get("x-minijob") else { return false };
     project.check_keys(extension, "`x-minijob`", &["shared"]);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobspec::yaml::quote;
 use proto::model;
 use proto::model::{
-    Access, Container, Dependency, Group, JobType, Network, Placement, Port, Program, Protocol, Task,
+    Access, Container, Dependency, Group, JobType, Network, Placement, Port, Program, Protocol, Route, Task,
 };
 
 use super::job::{Services, unique_name};
@@ -78,6 +78,7 @@ pub(super) fn group(
         let ports = ports(project, &mut group, &name, &mut service, is_alone);
         let service_ports = ServicePorts { at: service.at, name: &service.name, task: &name, ports: &ports };
         add_services(project, &mut group, service_ports, &service.task);
+        add_routes(&mut group, std::mem::take(&mut service.routes), &ports);
         updates.extend(service.update);
         drop_unused_host_names(&mut service);
         merge_placement(&mut group.placement, std::mem::take(&mut service.placement));
@@ -106,6 +107,15 @@ pub(super) fn group(
     group
 }
 
+/// Adds routes, given with their container ports. `ports` has the names of the service's container ports.
+fn add_routes(group: &mut Group, routes: Vec<(u16, Route)>, ports: &[(String, u16)]) {
+    for (target, route) in routes {
+        let is_tcp = |name| group.ports.get(name).is_some_and(|port: &Port| port.protocol != Protocol::Udp);
+        let port = ports.iter().find(|(name, number)| *number == target && is_tcp(name));
+        group.routes.push(Route { port: port.map(|(name, _)| name.clone()), ..route });
+    }
+}
+
 /// Removes the host names that a container cannot have in its network mode.
 fn drop_unused_host_names(service: &mut Service) {
     let Program::Container(container) = &mut service.task.program else { return };
@@ -124,14 +134,15 @@ fn ports(
     is_alone: bool,
 ) -> Vec<(String, u16)> {
     let mut named = Vec::new();
-    let is_registered = project.options.traefik_consul || uses_registrator(&service.task);
+    let is_registered =
+        project.options.traefik_consul || uses_registrator(&service.task) || !service.routes.is_empty();
     let Program::Container(container) = &mut service.task.program else { return named };
     let mut published = std::mem::take(&mut service.ports);
     if project.options.traefik_consul {
         published.extend(traefik_ports(service.at, container, &published));
     }
     let is_host = container.network == Network::Host;
-    // Docker also discards the ports in these modes. A registration needs a port of the group.
+    // Docker also discards the ports in these modes. A registration or a route needs a port of the group.
     if !(container.network.publishes() || (is_host && is_registered)) {
         return named;
     }
@@ -167,9 +178,7 @@ fn traefik_ports(at: Span, container: &Container, published: &[PublishedPort]) -
         .filter(|(key, _)| key.ends_with(".loadbalancer.server.port") && is_traefik_label(key));
     let targets: BTreeSet<u16> = named.filter_map(|(_, port)| port.trim().parse().ok()).collect();
     let is_new = |target: &u16| published.iter().all(|port| port.target != *target);
-    let port =
-        |target| PublishedPort { at, name: None, target, host: None, address: None, protocol: Protocol::Tcp };
-    targets.into_iter().filter(is_new).map(port).collect()
+    targets.into_iter().filter(is_new).map(|target| PublishedPort::dynamic(at, target)).collect()
 }
 
 /// Merges a service's placement into the group's.

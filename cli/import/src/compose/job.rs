@@ -14,7 +14,7 @@ use super::group::{self, Members};
 use super::project::Project;
 use super::service::{Service, ServiceContext, service};
 use super::value::{Node, Span};
-use super::{keys, permissions, references, volumes};
+use super::{keys, permissions, references, traefik, volumes};
 
 /// The enabled services, keyed by task name.
 pub(super) type Services = BTreeMap<String, Service>;
@@ -46,6 +46,12 @@ pub(super) fn job(
         services.insert(task, service(project, service_name, node, &context));
     }
     references::resolve(project, &mut services, root);
+    let has_routes =
+        project.options.traefik_routes || (project.is_stack() && !project.options.traefik_consul);
+    // A service of an inactive profile has no copy that could answer a route.
+    if has_routes && project.forced_service.is_none() {
+        traefik::add_routes(project, &mut services, root);
+    }
     check_cycles(project, &services);
     mark_steps(project, &mut services);
     note_remote(project, &services);
@@ -204,15 +210,18 @@ fn check_awaited_groups(project: &mut Project<'_>, partitions: &BTreeMap<String,
 /// Notes the services that may run on another node than the rest of the project.
 fn note_remote(project: &mut Project<'_>, services: &Services) {
     let is_remote = |service: &&Service| project.options.spread || service.replicas.is_none();
-    if let Some(service) = services.values().find(is_remote).filter(|_| services.len() > 1) {
+    if let Some(service) =
+        services.values().find(is_remote).filter(|_| services.len() > 1 && !project.is_stack())
+    {
         let text = "with `--spread` or `mode: global`, services on different nodes reach each other by name only over TCP, and do not share volumes";
         project.note(service.at, text);
     }
     let is_internal = |it: &&Service| !it.networks.is_empty() && it.networks.values().all(|net| net.internal);
     if project.options.spread {
         for service in services.values().filter(is_internal) {
+            let remedy = if project.is_stack() { "`internal`" } else { "`internal` or `--spread`" };
             let text = format!(
-                "{} has only internal networks, so it cannot connect to services on other nodes; remove `internal` or `--spread`",
+                "{} has only internal networks, so it cannot connect to services on other nodes; remove {remedy}",
                 quote(&service.name)
             );
             project.note(service.at, text);

@@ -149,12 +149,7 @@ const TOP: [(&str, Support); 9] = [
 
 /// The keys of `deploy`.
 const DEPLOY: [(&str, Support); 9] = [
-    (
-        "endpoint_mode",
-        Ignored(
-            "minijob gives every service a virtual IP, and Docker resolves the containers on the same node",
-        ),
-    ),
+    ("endpoint_mode", Ignored("minijob gives every service a virtual IP")),
     ("labels", Supported),
     ("mode", Supported),
     ("placement", Supported),

@@ -67,6 +67,10 @@ pub(super) fn name_project(
     env: &Environment,
 ) -> Environment {
     const VARIABLE: &str = "COMPOSE_PROJECT_NAME";
+    if let Some(stack) = &project.options.stack {
+        project.name.clone_from(stack);
+        return env.clone();
+    }
     let name_in = |text: &str| {
         let read = yaml::read_tagged(file, text, &TAGS, |_, root| {
             Some(from_yaml(root?, 0, &mut |_, _, _| {}).get("name")?.text()?.to_owned())
@@ -228,7 +232,7 @@ fn upgrade_v1(project: &mut Project<'_>, root: &mut Node) {
     root.value = Value::Map(vec![(key, Node::new(root.at, services))]);
 }
 
-fn root_entries<'n>(root: &'n mut Node, section: &str) -> Option<&'n mut Vec<(Key, Node)>> {
+pub(super) fn root_entries<'n>(root: &'n mut Node, section: &str) -> Option<&'n mut Vec<(Key, Node)>> {
     let Value::Map(sections) = &mut root.value else { return None };
     let (_, node) = sections.iter_mut().find(|(key, _)| key.text == section)?;
     match &mut node.value {
@@ -257,8 +261,9 @@ impl Interpolator<'_> {
                 project.variables.extend(names.used);
                 for name in names.unset {
                     if self.unset.insert(name.clone()) {
+                        let file = if project.is_stack() { "`--env-file`" } else { "in `.env`" };
                         let text = format!(
-                            "`{name}` is not set and defaults to an empty string: set it with `--var {name}=...` or in `.env`"
+                            "`{name}` is not set and defaults to an empty string: set it with `--var {name}=...` or {file}"
                         );
                         project.inform(node.at, text);
                     }

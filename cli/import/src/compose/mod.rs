@@ -29,8 +29,10 @@ mod registration;
 mod restart;
 mod scalars;
 mod service;
+mod stack;
 mod standby;
 mod storage;
+mod traefik;
 mod update;
 mod value;
 mod variables;
@@ -63,6 +65,10 @@ pub struct Options {
     pub profiles: Vec<String>,
     /// Overrides the project name in the file.
     pub project: Option<String>,
+    /// Reads the file as `docker stack deploy` does, as the stack of this name. It implies `spread`.
+    pub stack: Option<String>,
+    /// Whether the Traefik labels of containers become routes. The `deploy.labels` of a stack do so anyway.
+    pub traefik_routes: bool,
     /// Whether the services may run on different nodes.
     pub spread: bool,
     /// Whether small files are copied into the job instead of being bind-mounted.
@@ -151,13 +157,20 @@ pub(super) fn marker(root: &Node) -> Option<(Mark, &'static str)> {
 /// A setting is an error if Compose would reject it, or if ignoring it would change how the project works.
 #[must_use]
 pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) -> (Converted, ProjectInfo) {
-    let mut project = Project::new(given, options);
+    let of_stack = |_| Options { spread: true, skip_default_override: true, ..options.clone() };
+    let of_stack = options.stack.as_ref().map(of_stack);
+    let mut project = Project::new(given, of_stack.as_ref().unwrap_or(options));
     let env = Environment::default()
         .with_fallback(given.variables.clone())
         .with_fallback(options.environment.clone());
     let env = dotenv::for_project(&mut project, &env);
     let env = load::name_project(&mut project, file, text, &env);
-    let root = load::load(&mut project, file, text, &env);
+    let mut root = load::load(&mut project, file, text, &env);
+    match &mut root {
+        Some(root) if project.is_stack() => stack::prepare(&mut project, root),
+        Some(root) => stack::suggest(&mut project, root),
+        None => {}
+    }
     if root.is_none() && !project.has_errors() {
         project.error(
             Project::start(),

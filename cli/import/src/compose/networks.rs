@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use jobspec::yaml::{did_you_mean, nearest, quote};
-use proto::model::{Container, Endpoint, NamedNetwork, Subnet};
+use proto::model::{Container, Endpoint, NamedNetwork, Network, Subnet};
 
 use super::job::unique_name;
 use super::project::Project;
@@ -36,9 +36,15 @@ pub(super) fn join(
             let hint = near.map_or_else(declare, did_you_mean);
             project.missing(key.at, format!("network {} is not declared", quote(&key.text)), hint);
         }
+        let network = network(project, &key.text, definition.unwrap_or(&none));
+        // A stack has no `network_mode`, and joins Docker's predefined networks as external ones.
+        if project.is_stack() && requested.len() <= 1 && matches!(network.name.as_str(), "host" | "bridge") {
+            container.network = if network.name == "host" { Network::Host } else { Network::Bridge };
+            continue;
+        }
         let name = unique_name(&key.text, |name| networks.contains_key(name));
         container.networks.insert(name.clone(), endpoint(project, settings));
-        networks.insert(name, network(project, &key.text, definition.unwrap_or(&none)));
+        networks.insert(name, network);
     }
     networks
 }
@@ -61,6 +67,10 @@ fn endpoint(project: &mut Project<'_>, node: &Node) -> Endpoint {
 
 fn address<T: FromStr>(project: &mut Project<'_>, node: &Node, key: &str) -> Option<T> {
     let node = node.get(key)?;
+    if project.is_stack() {
+        project.inform(node.at, format!("`{key}` is ignored, as in Swarm"));
+        return None;
+    }
     let text = project.text(node, key).filter(|text| !text.is_empty())?;
     text.parse().ok().or_else(|| project.expected(node, key, "an IP address", ""))
 }
@@ -80,6 +90,9 @@ fn network(project: &mut Project<'_>, key: &str, node: &Node) -> NamedNetwork {
     ];
     project.check_keys(node, "a network", &KEYS);
     let (name, external) = project.docker_name(key, node);
+    if project.is_stack() && matches!(project.optional_text(node, "driver"), None | Some("" | "overlay")) {
+        return overlay(project, name, node);
+    }
     if external {
         let text = format!("the external network {} must exist on the node", quote(&name));
         project.needs(node.at, format!("the network {name}"), text);
@@ -111,6 +124,24 @@ fn network(project: &mut Project<'_>, key: &str, node: &Node) -> NamedNetwork {
         subnets: node.get("ipam").map(|ipam| subnets(project, ipam)).unwrap_or_default(),
         labels: project.object_labels("network", key, node),
     }
+}
+
+/// Converts an overlay network of a stack. Each stack that joins it may be the first on a node, so the agent also
+/// creates an external one, and its definition has as few settings as possible.
+fn overlay(project: &mut Project<'_>, name: String, node: &Node) -> NamedNetwork {
+    note_ignored(project, node, &["ipam", "enable_ipv4", "enable_ipv6", "labels"]);
+    if let Some((key, _)) = node.entry("driver_opts") {
+        project.note(
+            key.at,
+            "`driver_opts` of an overlay network is ignored: connections between nodes always use TLS",
+        );
+    }
+    let internal = node.get("internal").filter(|node| project.flag(node, "internal") == Some(true));
+    if let Some(node) = internal {
+        let text = "on an `internal` network, a name refers to the replicas on the caller's node if there are any, and other stacks must repeat this definition instead of `external`";
+        project.note(node.at, text);
+    }
+    NamedNetwork { name, cluster: true, internal: internal.is_some(), ..NamedNetwork::default() }
 }
 
 fn subnets(project: &mut Project<'_>, ipam: &Node) -> Vec<Subnet> {
@@ -161,6 +192,10 @@ impl Project<'_> {
         let mut node = node.clone();
         super::merge::normalize(&mut node);
         let mut labels = self.string_map(&node, "labels");
+        if self.is_stack() {
+            labels.insert(super::stack::STACK_LABEL.to_owned(), self.name.clone());
+            return labels;
+        }
         labels.insert("com.docker.compose.project".to_owned(), self.name.clone());
         labels.insert(format!("com.docker.compose.{kind}"), key.to_owned());
         labels

@@ -71,10 +71,30 @@ fn constraint(project: &mut Project<'_>, node: &Node) -> Option<String> {
         return project.expected(node, "constraints", EXPECTED, "");
     };
     let (name, value) = (name.trim(), value.trim());
+    if project.is_stack() && (name == "node.id" || (name == "node.ip" && value.contains('/'))) {
+        let message = format!(
+            "{} cannot be translated: nodes have no Swarm IDs, and addresses must match exactly",
+            quote(raw)
+        );
+        project.error(node.at, message, "use `node.hostname` or `node.labels.NAME`");
+    }
+    if name == "node.role" && project.is_stack() {
+        let text = "a node matches both values of `node.role` unless its agent has `--meta swarm_role=manager` or `--meta swarm_role=worker`";
+        project.note(node.at, text);
+        let wants_manager = value.eq_ignore_ascii_case("manager") == (operator == "==");
+        let excluded = if wants_manager { "worker" } else { "manager" };
+        return Some(format!("meta.swarm_role != \"{excluded}\""));
+    }
     if name == "node.role" {
         let text = format!("{} is ignored: nodes have no roles, so any node can run the service", quote(raw));
         project.note(node.at, text);
         return None;
+    }
+    if project.is_stack() && value.contains(char::is_uppercase) {
+        project.note(
+            node.at,
+            format!("unlike in Swarm, the comparison with {} is case-sensitive", quote(value)),
+        );
     }
     match node_attribute(project, node, name) {
         Some(attribute) => Some(format!("{attribute} {operator} {}", string_literal(value))),
@@ -139,7 +159,7 @@ mod tests {
         let needs: Vec<_> = converted(text).notes.into_iter().filter_map(|note| note.needs).collect();
         assert_eq!(needs, ["nodes with `meta` zone"]);
         let text = "services: {web: {image: nginx, deploy: {placement: {constraints: [colour == red, x]}}}}";
-        assert!(converted(text).notes[0].text.contains("unknown node attribute `colour`"));
+        assert!(converted(text).notes[1].text.contains("unknown node attribute `colour`"));
         assert!(error_text(text).contains("expected a condition"));
     }
 }

@@ -22,6 +22,13 @@ pub(super) struct PublishedPort {
     pub protocol: Protocol,
 }
 
+impl PublishedPort {
+    /// Returns a TCP port whose number on the node the agent chooses.
+    pub const fn dynamic(at: Span, target: u16) -> Self {
+        Self { at, name: None, target, host: None, address: None, protocol: Protocol::Tcp }
+    }
+}
+
 const SHORT_SYNTAX: &str = "`HOST:CONTAINER`, as in `8080:80`";
 
 /// Reads `ports`, expanding ranges and merging duplicates.

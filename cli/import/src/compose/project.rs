@@ -82,6 +82,11 @@ impl<'g> Project<'g> {
         Project { options, forced_service: Some(service), ..copy }
     }
 
+    /// Returns whether the file has the meaning that `docker stack deploy` gives it.
+    pub const fn is_stack(&self) -> bool {
+        self.options.stack.is_some()
+    }
+
     pub fn first_error(&self) -> Option<String> {
         self.errors.first().map(|(_, message, _)| message.clone())
     }

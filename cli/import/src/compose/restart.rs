@@ -9,11 +9,22 @@ use proto::model::{Backoff, Interval, OnExhausted, Restart, RestartOn};
 use super::project::Project;
 use super::value::Node;
 
-/// Returns the restart policy of a service. As in Compose, the default is no restart.
+const SWARM_DELAY: Duration = Duration::from_secs(5);
+
+/// Returns the restart policy of a service. The default is no restart in Compose, and a restart after every exit in Swarm.
 pub(super) fn restart(project: &mut Project<'_>, service: &Node) -> Restart {
     if let Some(policy) = service.get("deploy").and_then(|deploy| deploy.get("restart_policy")) {
         return from_restart_policy(project, policy);
     }
+    match from_restart(project, service) {
+        restart if !project.is_stack() => restart,
+        // `docker stack deploy` says that it ignores `restart`, but it applies every value other than `no`.
+        Restart { on: RestartOn::Never, .. } => with_delay(unlimited(RestartOn::Any), SWARM_DELAY),
+        restart => with_delay(restart, SWARM_DELAY),
+    }
+}
+
+fn from_restart(project: &mut Project<'_>, service: &Node) -> Restart {
     let Some(node) = service.get("restart") else { return never() };
     let text = project.text(node, "restart").unwrap_or("no");
     let (word, attempts) = text.split_once(':').map_or((text, None), |(word, number)| (word, Some(number)));
@@ -45,6 +56,10 @@ const fn limited(attempts: u32, on: RestartOn) -> Restart {
     Restart { attempts: Some(attempts), interval, on, on_exhausted: OnExhausted::Fail, ..Restart::SERVICE }
 }
 
+const fn with_delay(restart: Restart, delay: Duration) -> Restart {
+    Restart { delay, max_delay: delay, backoff: Backoff::Constant, ..restart }
+}
+
 fn from_restart_policy(project: &mut Project<'_>, policy: &Node) -> Restart {
     project.check_keys(policy, "`restart_policy`", &["condition", "delay", "max_attempts", "window"]);
     let on = match project.optional_text(policy, "condition") {
@@ -64,9 +79,10 @@ fn from_restart_policy(project: &mut Project<'_>, policy: &Node) -> Restart {
         None | Some(0) => unlimited(on),
         Some(attempts) => limited(attempts, on),
     };
+    let default_delay = project.is_stack().then_some(SWARM_DELAY);
     let mut time = |key| policy.get(key).and_then(|node| project.duration(node, key));
-    if let Some(delay) = time("delay").map(|delay| delay.max(MIN_DELAY)) {
-        (restart.delay, restart.max_delay, restart.backoff) = (delay, delay, Backoff::Constant);
+    if let Some(delay) = time("delay").or(default_delay) {
+        restart = with_delay(restart, delay.max(MIN_DELAY));
     }
     let window = time("window").filter(|window| *window >= Duration::from_secs(1));
     if let Some(window) = window.filter(|_| restart.attempts.is_some()) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jobspec::validate::{Step, docker};
 use jobspec::yaml::quote;
 use proto::model::{
-    Condition, Container, ImageName, NamedNetwork, Placement, Program, Restart, Task, Update,
+    Condition, Container, ImageName, NamedNetwork, Placement, Program, Restart, Route, Task, Update,
 };
 
 use super::environment::Environment;
@@ -14,7 +14,7 @@ use super::ports::{PublishedPort, ports};
 use super::project::Project;
 use super::value::{Node, Span, Value};
 use super::volumes::{MountContext, ResolvedMount, volumes};
-use super::{build, configs, container, deploy, keys, networks, restart, update, variables};
+use super::{build, configs, container, deploy, keys, networks, restart, stack, update, variables};
 
 /// A converted service that has not been assigned to a group yet.
 pub(super) struct Service {
@@ -24,6 +24,8 @@ pub(super) struct Service {
     pub task: Task,
     pub restart: Restart,
     pub ports: Vec<PublishedPort>,
+    /// Each route with the container port that it forwards to.
+    pub routes: Vec<(u16, Route)>,
     pub volumes: Vec<ResolvedMount>,
     /// The definitions of the networks that the container joins.
     pub networks: BTreeMap<String, NamedNetwork>,
@@ -84,7 +86,6 @@ pub(super) fn service(
         set_names(project, name, node, container);
         networks = networks::join(project, node, context.root, container);
         container.ephemeral = extension.is_ephemeral;
-        check(project, node, container);
         if let Some(runtime) = container.runtime.as_ref().filter(|it| *it != "runc") {
             let at = node.get("runtime").map_or(node.at, |node| node.at);
             project.needs_installed(at, &format!("the Docker runtime {}", quote(runtime)));
@@ -95,19 +96,21 @@ pub(super) fn service(
     let deploy_settings = deploy::deploy(project, node, &mut task);
     // A global service also runs on nodes that do not have the project's directory.
     let is_global = deploy_settings.replicas.is_none();
-    let embeds = project.options.embed_files || (is_global && project.options.project_directory.is_none());
+    let lacks_directory = is_global && project.options.project_directory.is_none() && !project.is_stack();
+    let embeds = project.options.embed_files || lacks_directory;
     let mounts = MountContext { declared: context.root.get("volumes"), embeds };
     let mut volumes = node.get("volumes").map(|node| volumes(project, node, mounts)).unwrap_or_default();
     for mount in configs::mounts(project, node, context, embeds, &mut task.secrets) {
         volumes.retain(|other| other.to != mount.to);
         volumes.push(mount);
     }
-    Service {
+    let mut service = Service {
         name: name.to_owned(),
         at: node.at,
         restart: restart::restart(project, node),
         task,
         ports,
+        routes: Vec::new(),
         volumes,
         networks,
         placement: deploy_settings.placement,
@@ -119,7 +122,14 @@ pub(super) fn service(
         links,
         volumes_from: volumes_from(project, node),
         extension,
+    };
+    if project.is_stack() {
+        stack::adapt(project, node, &mut service);
     }
+    if let Some(container) = service.task.container() {
+        check(project, node, container);
+    }
+    service
 }
 
 /// Returns the name of the service's image, and records its build if building is enabled.
@@ -190,6 +200,9 @@ fn check(project: &mut Project<'_>, node: &Node, container: &Container) {
 
 /// Sets the container's name, the labels by which other tools recognize it, and its network aliases.
 fn set_names(project: &mut Project<'_>, name: &str, node: &Node, container: &mut Container) {
+    if project.is_stack() {
+        return stack::set_names(&project.name, name, container);
+    }
     container.name =
         project.optional_text(node, "container_name").filter(|it| !it.is_empty()).map(str::to_owned);
     // With these labels, Compose would treat the container as its own.

@@ -336,7 +336,8 @@ fn unsupported_keys_produce_notes_or_errors() {
     let notes = texts(&converted(text).notes);
     assert!(
         notes[0].starts_with("line 4: `annotations` is ignored")
-            && notes[2].starts_with("line 7: `rollback_config`"),
+            && notes[2].starts_with("line 7: this looks like a Swarm stack")
+            && notes[3].starts_with("line 7: `rollback_config`"),
         "{notes:?}"
     );
     let message = error_text("services:\n  web:\n    image: x\n    models: [a]\n    imagee: y\n");

@@ -21,11 +21,19 @@ fn defaults() -> Update {
     }
 }
 
+/// Returns the policy of a service without `update_config`. Swarm monitors a task for 5 seconds, and pauses a failed update.
+fn defaults_of(project: &Project<'_>) -> Update {
+    match project.is_stack() {
+        true => Update { min_healthy_time: Duration::from_secs(5), auto_revert: Some(false), ..defaults() },
+        false => defaults(),
+    }
+}
+
 /// Reads `update_config`, and returns it with its position.
 pub(super) fn update_config(project: &mut Project<'_>, deploy: &Node) -> Option<(Update, Span)> {
     let (at, config) = (deploy.entry("update_config")?.0.at, deploy.get("update_config")?);
     keys::check_update_config(project, config);
-    let mut update = defaults();
+    let mut update = defaults_of(project);
     let max = jobspec::validate::ALLOCATIONS_PER_GROUP;
     if let Some(number) =
         config.get("parallelism").and_then(|node| project.integer(node, "parallelism", 0, max.into()))
@@ -42,8 +50,8 @@ pub(super) fn update_config(project: &mut Project<'_>, deploy: &Node) -> Option<
         _ => project.expected(node, "order", "`start-first` or `stop-first`", ""),
     });
     update.order = order.or(update.order);
-    update.auto_revert =
-        config.get("failure_action").and_then(|node| match project.text(node, "failure_action")? {
+    update.auto_revert = config.get("failure_action").map_or(update.auto_revert, |node| {
+        match project.text(node, "failure_action")? {
             "rollback" => Some(true),
             "pause" => Some(false),
             "continue" => {
@@ -54,13 +62,14 @@ pub(super) fn update_config(project: &mut Project<'_>, deploy: &Node) -> Option<
                 None
             }
             _ => project.expected(node, "failure_action", "`rollback`, `pause` or `continue`", ""),
-        });
+        }
+    });
     Some((update, at))
 }
 
 /// Sets the policy of a complete group. `configs` holds the `update_config` of each service that has one.
 pub(super) fn apply(project: &mut Project<'_>, group: &mut Group, configs: Vec<(Update, Span)>) {
-    let mut update = defaults();
+    let mut update = defaults_of(project);
     let containers = || group.tasks.values().filter_map(|task| task.container());
     let is_unique = group.reserved_ports().next().is_some() || group.single_copy_reason().is_some();
     for (config, at) in configs {

@@ -80,6 +80,18 @@ impl Node {
         }
     }
 
+    /// Returns the first value in the tree whose text or key matches.
+    pub fn find_text(&self, matches: &impl Fn(&str) -> bool) -> Option<&Self> {
+        match &self.value {
+            Value::Null => None,
+            Value::Text(text) => matches(text).then_some(self),
+            Value::List(items) => items.iter().find_map(|item| item.find_text(matches)),
+            Value::Map(entries) => entries.iter().find_map(|(key, node)| {
+                matches(&key.text).then_some(node).or_else(|| node.find_text(matches))
+            }),
+        }
+    }
+
     /// Estimates the memory that the tree uses.
     pub fn bytes(&self) -> usize {
         size_of::<Self>()

@@ -81,6 +81,7 @@ fn read_env_file(
     let Some(name) = project.text(node, key).map(str::to_owned) else { return BTreeMap::new() };
     let is_required = item.get("required").and_then(|node| project.flag(node, "required")).unwrap_or(true);
     let parse = match item.get("format") {
+        None if project.is_stack() => environment::parse_raw_env_file,
         None => environment::parse_env_file,
         Some(format) if format.text() == Some("raw") => environment::parse_raw_env_file,
         Some(format) => return project.expected(format, "format", "`raw`", "").unwrap_or_default(),

@@ -287,7 +287,11 @@ fn resolve(
         Kind::Bind => {
             options.retain(|option| option != "nocopy");
             let embedded = context.embeds.then(|| embed(project, node.at, &source, &to, read_only)).flatten();
-            embedded.or_else(|| bind(project, node.at, &source, create))?
+            let mut source = embedded.or_else(|| bind(project, node.at, &source, create))?;
+            if let Source::Volume { volume, .. } = &mut source {
+                volume.shared |= project.is_stack() && extension::is_shared(project, node);
+            }
+            source
         }
     };
     Some(ResolvedMount { at: node.at, to, read_only, options, source })
@@ -315,7 +319,10 @@ fn resolve_named(
     project.check_keys(definition, "a volume", &["name", "driver", "driver_opts", "external", "labels"]);
     let (full, external) = project.docker_name(name, definition);
     if !docker::is_volume_name(&full) {
-        let hint = "use only letters, digits, `_`, `-` and `.`";
+        let hint = match project.is_stack() && full.contains("{{") {
+            true => super::stack::TEMPLATE_MOUNT_HINT,
+            false => "use only letters, digits, `_`, `-` and `.`",
+        };
         project.error(key.at, format!("{} is not a valid volume name", quote(&full)), hint);
         return None;
     }
@@ -341,7 +348,8 @@ fn resolve_named(
         .options
         .get("type")
         .is_some_and(|kind| matches!(kind.as_str(), "nfs" | "nfs4" | "cifs"));
-    volume.shared = extension::is_shared(project, definition) || (read_only && is_share);
+    volume.shared =
+        extension::is_shared(project, definition) || (is_share && (read_only || project.is_stack()));
     let device = host_path(&volume).map(str::to_owned);
     if let Some(device) = &device {
         let path = node_path(project, key.at, device)?;
