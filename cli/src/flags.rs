@@ -42,7 +42,7 @@ struct Rule(Commands, Mode, &'static str, &'static str);
 
 const CONNECTION: &str = "--addr --context --token --ca-file";
 const FILE_OPTIONS: &str = "--var --var-file --format --file --profile --project-name --project-directory \
-                            --embed-files --spread --traefik-consul";
+                            --embed-files --spread --stack --traefik-routes --traefik-consul";
 const IS_LOCAL: &str = "has no effect, because this command does not contact a cluster";
 const NEEDS_FILES: &str = "applies only to files, but none is given";
 const ONLY_PRINTS: &str = "has no effect with `--generate`, which only prints a job file";
@@ -87,6 +87,9 @@ const RULES: &[Rule] = &[
         "--json --detach --timeout --wait --exit-code --message --check-version --log-level", ONLY_PRINTS),
     Rule(Only("run"), Without("--wait"), "--exit-code", "requires `--wait`"),
     Rule(Only("supervise"), Always, "--node --spread", "has no effect, because all tasks run on this host"),
+    Rule(Only("supervise"), Always, "--stack --traefik-routes", "needs a cluster; use `minijob dev` or `minijob run`"),
+    Rule(Only("run"), With("--take-over"), "--stack",
+        "cannot be used with `--take-over`; remove the running stack with `docker stack rm` first"),
     Rule(Only("convert"), With("--alerts"), "--node --namespace", "has no effect with `--alerts`"),
     Rule(Only("status"), Without("target"), "--all", "applies only to one job: `minijob status --all JOB`"),
 

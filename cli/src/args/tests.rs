@@ -18,12 +18,12 @@ run f                           | JOB FILES SUBMIT --prune --pull --take-over --
 run f --wait                    | JOB FILES --timeout --check-version --message --exit-code --prune --pull --build --docker-socket --replace
 run f --detach                  | JOB FILES --check-version --message --prune --pull --build --docker-socket --replace
 run f --build                   | JOB FILES SUBMIT --prune --pull --take-over --push --docker-socket --replace
-run f --take-over               | JOB FILES --timeout --message --build --docker-socket --replace
+run f --take-over               | JOB FORMATS --node --spread --traefik-routes --timeout --message --build --docker-socket --replace
 run -- c                        | JOB COMMAND SUBMIT --node --generate --replace
 run --generate -- c             | COMMAND --namespace --node
 validate f                      | --json FILES --explain
 convert f                       | --json FILES --check --alerts
-convert f --alerts              | --json FORMATS --spread
+convert f --alerts              | --json FORMATS --spread --stack --traefik-routes
 plan f                          | JOB FILES --stale --exit-code --lose --lose-domain --pull --docker-socket --replace --prune
 plan f --lose n                 | JOB FILES --stale --lose-domain
 plan --lose n                   | READ --lose-domain --file
@@ -160,7 +160,7 @@ const SETS: &[(&str, &str)] = &[
         "--var --var-file --format --file --env-file --profile --project-name --project-directory \
          --embed-files --traefik-consul",
     ),
-    ("FILES", "FORMATS --namespace --node --spread"),
+    ("FILES", "FORMATS --namespace --node --spread --stack --traefik-routes"),
     (
         "COMMAND",
         "--name --batch --env --env-file --workdir --user --restart --restart-delay --stop-timeout --port --count",

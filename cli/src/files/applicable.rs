@@ -5,7 +5,7 @@ use proto::model::Job;
 use super::{CheckedFile, FileError, ReadOptions};
 
 const COMPOSE_FLAGS: &str = "--env-file --profile --project-name --project-directory --embed-files --spread \
-                             --traefik-consul --build --take-over";
+                             --stack --traefik-routes --traefik-consul --build --take-over";
 
 /// Returns an entry with the error for the first such flag. `overrides` is the number of files that `-f` merges
 /// over the first one.

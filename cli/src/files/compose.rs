@@ -36,6 +36,12 @@ pub struct ComposeArgs {
     /// Let the services run on different nodes, where they share no volumes or Docker networks
     #[arg(long)]
     pub spread: bool,
+    /// Read the file as `docker stack deploy` does, and give the stack this name
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["project_name", "spread"])]
+    pub stack: Option<String>,
+    /// Turn the Traefik labels of containers into routes of minijob's ingress
+    #[arg(long, conflicts_with = "traefik_consul")]
+    pub traefik_routes: bool,
     /// Publish the ports that Traefik labels name, and register them for Traefik's Consul provider
     #[arg(long)]
     pub traefik_consul: bool,
@@ -87,6 +93,8 @@ impl ComposeArgs {
             skip_default_override: !self.files.is_empty(),
             profiles: self.profile.clone(),
             project: self.project_name.clone(),
+            stack: self.stack.clone(),
+            traefik_routes: self.traefik_routes,
             spread: self.spread,
             embed_files: self.embed_files,
             project_directory: self.project_directory.as_deref().map(absolute),

@@ -295,7 +295,7 @@ fn check_one(path: &Path, context: ReadContext<'_>) -> CheckedFile {
         }
     };
     let mut file = read(context.import_options);
-    if file.project.is_some() && context.options.compose.has_node {
+    if file.project.is_some() && context.options.compose.has_node && context.options.compose.stack.is_none() {
         let mut options = context.import_options.clone();
         options.compose.embed_files = true;
         file.embedded = Some(Box::new(read(&options)));

@@ -17,7 +17,7 @@ services:
 ";
 
 /// A value for each flag that `validate` shares with the other commands that read files.
-const SAMPLES: [&[&str]; 13] = [
+const SAMPLES: [&[&str]; 15] = [
     &["--namespace", "prod"],
     &["--node", "n1"],
     &["--var", "TAG=b"],
@@ -30,6 +30,8 @@ const SAMPLES: [&[&str]; 13] = [
     &["--project-directory", "/srv/other"],
     &["--embed-files"],
     &["--spread"],
+    &["--stack", "shop"],
+    &["--traefik-routes"],
     &["--traefik-consul"],
 ];
 

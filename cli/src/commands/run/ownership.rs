@@ -117,7 +117,7 @@ fn refusal(existing: &Existing, new: &Origin) -> Error {
     let mut details = vec![format!("it has the services {}", groups.join(", "))];
     details.extend(source(&existing.origin).map(|source| format!("it was submitted from {source}")));
     details.extend(existing.bound_node.iter().map(|node| format!("its volumes are on {node}")));
-    let rename = if new.is_converted { "`--project-name NAME`" } else { "another name" };
+    let rename = if new.is_converted { "`--project-name NAME` or another `--stack`" } else { "another name" };
     let hint = format!(
         "run this one as a separate job with {rename}, or on another node with `--namespace NAME`; to update the existing job and use its data, pass `--replace`"
     );

@@ -118,6 +118,10 @@ pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<
 /// depends only on the arguments.
 fn place(file: &mut CheckedFile, context: &Context<'_>) -> Result<(), Error> {
     let Ok([job]) = file.result.as_deref() else { return Ok(()) };
+    // As in Swarm, only the constraints of a stack select its nodes, and the submitting host does not matter.
+    if context.reading.compose.stack.is_some() {
+        return Ok(());
+    }
     let chosen = chosen_node(job, context);
     let is_candidate = |node: &&NodeView| match &chosen {
         Some(chosen) => *chosen == node.name || *chosen == node.id.to_string(),

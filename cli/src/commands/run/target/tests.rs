@@ -188,3 +188,12 @@ fn services_of_other_profiles_are_kept_while_they_run() {
     project.existing().running.remove("s1");
     check(&project.run(N1, "", &services), "-", "");
 }
+
+#[test]
+fn stack_is_neither_pinned_nor_copied_on_any_host() {
+    for host in [LAPTOP, N1] {
+        let services = ["volumes: ['data:/data'], networks: [edge]", "volumes: ['./certs:/certs:ro']"];
+        let result = Project::new().run(host, "--stack shop", &services);
+        assert!(result.starts_with("- -: ") && !result.contains("is copied"), "{result}");
+    }
+}
