@@ -7,6 +7,7 @@ mod diagnostics;
 mod health;
 mod outages;
 mod resolution;
+mod swarm;
 mod updates;
 
 use faults::cluster::Cluster;
