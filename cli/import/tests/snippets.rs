@@ -79,6 +79,14 @@ fn every_example_is_a_valid_job_file() {
     must_be_empty(&errors, "examples parse");
 }
 
+/// Returns the options for a file of another tool. The Swarm guide and its example contain stacks.
+fn options_for(name: &str) -> import::Options {
+    let mut options = import::Options::default();
+    let is_stack = name.starts_with("examples/swarm/") || name.contains("docker-swarm.md");
+    options.compose.stack = is_stack.then(|| "shop".to_owned());
+    options
+}
+
 /// Examples in other tools' formats have the extension `.yaml`.
 #[test]
 fn every_example_of_another_tool_converts() {
@@ -89,7 +97,7 @@ fn every_example_of_another_tool_converts() {
         let base = root().join(&example.path).parent().map(Path::to_owned);
         let given = Inputs { base: base.as_deref(), files: Some(&Disk), ..Inputs::default() };
         let name = example.path.display().to_string();
-        let read = import::read(&name, &example.text, &given, &Default::default());
+        let read = import::read(&name, &example.text, &given, &options_for(&name));
         assert_ne!(read.format, import::Format::Job, "{name}");
         if let Err(found) = read.jobs {
             errors.push(found.to_string());
@@ -112,10 +120,11 @@ fn every_yaml_snippet_in_docs_is_a_valid_job() {
             let variables = [("replicas".to_owned(), "3".to_owned())].into();
             let given =
                 Inputs { base: Some(Path::new("/srv/shop")), variables: &variables, files: Some(&AnyFile) };
-            let is_compose =
-                ["docker-compose.md", "one-off-tasks.md"].iter().any(|it| document.path.ends_with(it));
+            let is_compose = ["docker-compose.md", "docker-swarm.md", "one-off-tasks.md"]
+                .iter()
+                .any(|it| document.path.ends_with(it));
             let jobs = match is_compose {
-                true => import::read(&name, &snippet, &given, &Default::default()).jobs,
+                true => import::read(&name, &snippet, &given, &options_for(&name)).jobs,
                 false => jobspec::jobfile::read(&name, &snippet, &given).jobs,
             };
             if let Err(found) = jobs {
