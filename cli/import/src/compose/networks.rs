@@ -136,6 +136,10 @@ fn overlay(project: &mut Project<'_>, name: String, node: &Node) -> NamedNetwork
             "`driver_opts` of an overlay network is ignored: connections between nodes always use TLS",
         );
     }
+    if let Some(node) = node.get("attachable").filter(|node| project.flag(node, "attachable") == Some(true)) {
+        let text = "`attachable` is ignored: a container from `docker run` resolves no services; use `minijob exec --new`";
+        project.note(node.at, text);
+    }
     let internal = node.get("internal").filter(|node| project.flag(node, "internal") == Some(true));
     if let Some(node) = internal {
         let text = "on an `internal` network, a name refers to the replicas on the caller's node if there are any, and other stacks must repeat this definition instead of `external`";

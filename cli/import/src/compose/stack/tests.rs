@@ -139,6 +139,8 @@ fn each_difference_has_a_note() {
         let notes = convert(keys, "").notes;
         assert!(notes.iter().any(|it| it.differs && it.text.contains(expected)), "{keys}: {notes:?}");
     }
+    let notes = convert("", "networks: {default: {attachable: true}}").notes;
+    assert!(notes.iter().any(|it| it.differs && it.text.contains("`docker run`")), "{notes:?}");
     let notes = convert("ports: [{target: 80, published: 81, mode: host}]", "").notes;
     assert!(notes.iter().all(|it| !it.differs), "{notes:?}");
 }
