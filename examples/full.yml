@@ -23,6 +23,12 @@ groups:
       # The process listens on a dynamic port, and other tasks reach it as `api:80`.
       http: {to: 80}
       admin: {static: 8099}
+    routes:
+      - api.example.com
+      - {host: example.com, path: /api, port: http, strip_prefix: true, allow_ips: [10.0.0.0/8], tls: auto}
+      - {host: old.example.com, redirect: "https://api.example.com"}
+      # With secrets:
+      # - {host: "*.example.org", basic_auth: users, tls: {certificate: site-cert, key: site-key}}
     # Jobs of other namespaces may connect by name only if they are listed here.
     allow_from: []
     private: false

@@ -33,6 +33,8 @@ pub struct Config {
 pub struct RouteEntry {
     /// Its `port` is set if it forwards to a group.
     pub route: Route,
+    /// The ports that the same route had in earlier versions, newest first, for the copies that lack its `port`.
+    pub earlier_ports: Vec<String>,
     /// The job and the name of its group. `None` is the web UI.
     pub group: Option<(JobKey, String)>,
     /// Whether the job is stopped or the group has a count of 0. Requests then do not wait for a copy.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use proto::ids::{JobKey, NodeId};
 use proto::model::SecretRef;
 use proto::model::access::{Role, Scope};
+use server_core::state::ingress::{IngressChange, IngressSettings};
 use server_core::state::secrets::{DataKey, SealedValue};
 use server_core::state::{AgentCredential, Certification, EnrollmentChange, Kind, TokenSpec};
 
@@ -30,6 +31,7 @@ pub(crate) fn add(history: &mut History) {
     let (join, hash) = ("abc".to_owned(), [3; 32]);
     let credential = AgentCredential::JoinToken { id: join.clone(), hash };
     let agent = Certification { node: NodeId(99), name: "w9".into(), key: [4; 32], credential };
+    let ingress = IngressSettings { ui_host: Some("ui.example.com".into()), ..<_>::default() };
     let commands = [
         create_token("ci", 1),
         create_token("old", 2),
@@ -43,6 +45,7 @@ pub(crate) fn add(history: &mut History) {
         Kind::RemoveSecret { id: id("unused") },
         Kind::PutJob { job: Box::new(user), expected: None, message: String::new() },
         set_secret("db", 3),
+        Kind::ChangeIngress(Box::new(IngressChange::Configure { before: <_>::default(), after: ingress })),
     ];
     for (request, kind) in (100..).zip(commands) {
         history.apply(request, kind);

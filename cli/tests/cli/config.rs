@@ -41,6 +41,8 @@ servers: [10.0.0.1:4650, 10.0.0.2:4650]  # agent.yml:3
 # networks: not set                      # default
 names: true                              # default
 names_port: 4652                         # default
+ingress_http: \"[::]:80\"                  # default
+ingress_https: \"[::]:443\"                # default
 http: 127.0.0.1:4651                     # --http-addr
 meta: {note: \"a: b\", rack: r1}           # agent.yml:4
 # failure_domain: not set                # default

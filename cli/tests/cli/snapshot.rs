@@ -25,7 +25,10 @@ fn inspect_shows_cluster_id_and_contents() {
     let output = sandbox.run(&["operator", "snapshot", "inspect", FILE]);
     assert_eq!(output.code, Some(0), "{output:#?}");
     let lines: Vec<&str> = output.stdout.lines().collect();
-    assert_eq!(lines[0], format!("file        a.snapshot, {}B, verified", bytes.len()));
+    assert_eq!(
+        lines[0],
+        format!("file        a.snapshot, {}, verified", proto::text::size(bytes.len() as u64))
+    );
     assert_eq!(lines[1], format!("cluster     {}", ClusterEpoch(5)));
     assert!(lines[2].starts_with("taken       2023-11-14T22:13:20.125Z ("), "{output:#?}");
     assert_eq!(lines[3..5], ["revision    7", "content     0 jobs, 0 nodes, 0 allocations"]);

@@ -57,6 +57,7 @@ pub fn job(name: &str, health: Health, revision: u64, allocs: Vec<AllocView>) ->
         parameters: BTreeMap::new(),
         colocation: None,
         volume_note: None,
+        routes: Vec::new(),
         uid: None,
         warnings: Vec::new(),
         groups: BTreeMap::from([(name.to_owned(), group)]),

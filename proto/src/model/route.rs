@@ -74,6 +74,11 @@ impl Route {
         self.path.trim_end_matches('/')
     }
 
+    #[must_use]
+    pub const fn has_access_rules(&self) -> bool {
+        self.basic_auth.is_some() || !self.allow_ips.is_empty()
+    }
+
     /// Returns whether some host name matches both routes.
     #[must_use]
     pub fn shares_host(&self, other: &Self) -> bool {

@@ -42,6 +42,7 @@ fn one_order_serves_all_nodes_despite_a_leader_change_and_a_wrong_record() {
 #[ignore = "waits for a renewal and for a second failed order"]
 fn certificate_is_renewed_before_it_expires_and_a_failing_order_raises_an_alert() {
     let cluster = Cluster::start_for_names(1);
+    super::enable_alerts(&cluster);
     let pebble = Pebble::start(&cluster, Duration::from_secs(60));
     pebble.add_record("shop.example.com");
     cluster.deploy(&[cluster.web_job("shop", "shop.example.com, wrong.example.com", "")]);

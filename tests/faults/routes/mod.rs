@@ -23,6 +23,11 @@ fn start_pair(prepare: impl FnOnce(&mut Cluster)) -> Cluster {
     cluster
 }
 
+/// Adds a channel, without which the servers open no alert.
+fn enable_alerts(cluster: &Cluster) {
+    cluster.run_ok(&["alert", "add", "command", "/bin/true"]);
+}
+
 /// Returns the path, the size of the body and the headers that the application has received.
 #[track_caller]
 fn received(cluster: &Cluster, args: &[&str]) -> Value {

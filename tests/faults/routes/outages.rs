@@ -77,6 +77,42 @@ fn no_request_fails_during_a_stop_first_deployment_and_an_upgrade() {
 }
 
 #[test]
+fn old_copy_serves_while_a_version_with_a_renamed_port_fails() {
+    let cluster = start_pair(|_| {});
+    let job = |version| {
+        cluster.web_job("shop", "{host: shop.example.com, tls: none}", &jobs::version(version, "canary: 1"))
+    };
+    cluster.deploy(&[job(1)]);
+    // The second route shows when the ingress has the new version.
+    let broken = job(2).replace("http", "web").replace("backend.py", "missing.py");
+    let broken = broken.replace(
+        "routes: [",
+        "routes: [{host: www.example.com, tls: none, redirect: 'http://shop.example.com'}, ",
+    );
+    std::fs::write(cluster.file("broken.yml"), broken).expect("writable");
+    cluster.run_ok(&["run", "--detach", &cluster.file("broken.yml")]);
+    assert_eq!(cluster.wait_page(0, &["-L", "-m", "5", "http://www.example.com/"]), "1");
+}
+
+#[test]
+fn purged_ingress_node_stops_serving() {
+    let mut cluster = start_pair(|_| {});
+    cluster.run_ok(&["ingress", "enable", "n1"]);
+    cluster.run_ok(&["operator", "settings", "set", "node_timeout=10s"]);
+    cluster.kill_agent(1);
+    until(LONG_TIMEOUT, "n1 is purged", || {
+        let output = cluster.run(&["node", "purge", "n1"]);
+        if output.code == 0 { Ok(()) } else { Err(output.stderr) }
+    });
+    assert_eq!(cluster.hosts[1].ingress_pids().len(), 1);
+    cluster.start_agent(1);
+    until(LONG_TIMEOUT, "the ingress process exits", || match cluster.hosts[1].ingress_pids()[..] {
+        [] => Ok(()),
+        ref all => Err(format!("{all:?}")),
+    });
+}
+
+#[test]
 #[ignore = "waits until requests are no longer held"]
 fn dead_node_is_skipped_and_a_long_outage_is_answered_at_once() {
     let mut cluster = start_pair(|_| {});

@@ -21,6 +21,8 @@ fn routes_apply_their_rules_and_a_wrong_one_changes_nothing() {
         "host: shop.example.com, path: /api, strip_prefix: true",
         "host: shop.example.com, path: /admin, basic_auth: users",
         "host: shop.example.com, path: /office, allow_ips: [192.0.2.0/24]",
+        "host: shop.example.com, path: /api/admin, basic_auth: users",
+        "host: shop.example.com, path: /api/office, allow_ips: [192.0.2.0/24]",
         "host: '*.example.com', redirect: 'https://shop.example.com'",
     ];
     let routes = routes.map(|route| format!("{{{route}, {WILDCARD_TLS}}}"));
@@ -55,10 +57,20 @@ fn check_wrong_routes(cluster: &Cluster) {
         (&format!("{{host: example.org, {WILDCARD_TLS}}}"), "", "not valid for example.org"),
         ("{host: example.org, basic_auth: site-key}", "", "line 1 is not `USER:PASSWORD`"),
         ("{host: example.org, basic_auth: missing}", "", "minijob secret set missing"),
+        (
+            "{host: example.org, path: /a, strip_prefix: true}, {host: example.org, path: /b, basic_auth: users}",
+            "",
+            "`/a/b` would reach `/b` without its access rules",
+        ),
     ] {
         let output = cluster.user().submit(&cluster.web_job("wrong", route, more));
         assert!(output.code != 0 && output.stderr.contains(message), "{route}: {output:?}");
     }
+    let token = cluster.run_ok(&["token", "create", "ci", "--role", "deployer", "--scope", "default/wrong"]);
+    let job = cluster.web_job("wrong", "{host: shop.example.com, path: /login, tls: none}", "");
+    std::fs::write(cluster.file("wrong.yml"), job).expect("writable");
+    let output = cluster.run(&["--token", token.trim(), "run", &cluster.file("wrong.yml")]);
+    assert!(output.stderr.contains("a job outside the token's scope has that host"), "{output:?}");
     let output = cluster.run(&["secret", "set", &format!("site-key=@{}", cluster.file("users"))]);
     assert!(output.stderr.contains("expected a private key"), "{output:?}");
     assert!(cluster.run(&["secret", "rm", "users"]).stderr.contains("in use by job `shop`"));
@@ -79,6 +91,12 @@ fn check_refusals(cluster: &Cluster) {
         assert_eq!(cluster.curl(0, &args), Err(expected.to_owned()), "{url}");
     }
     assert_eq!(received(cluster, &["https://ann:secret@shop.example.com/admin"])["path"], "/admin");
+    std::fs::write(cluster.file("upload"), vec![0; 20 << 20]).expect("writable");
+    for version in ["--http1.1", "--http2"].repeat(3) {
+        let args =
+            [version, "-H", "Expect:", "-T", &cluster.file("upload"), "https://shop.example.com/admin"];
+        assert_eq!(cluster.curl(0, &args), Err("401".to_owned()), "{version}");
+    }
 }
 
 /// moby/moby#25526 and cloudflare/pingora#892
@@ -87,6 +105,7 @@ fn check_headers(cluster: &Cluster) {
         let forged = [
             "X-Forwarded-For: 1.1.1.1",
             "X_Forwarded_Host: evil",
+            "X.Forwarded.For: evil",
             "Forwarded: for=x",
             "Connection: x-real-ip",
         ];
@@ -118,11 +137,12 @@ fn check_trusted_proxy(cluster: &Cluster) {
 }
 
 fn check_reports(cluster: &Cluster) {
+    super::enable_alerts(cluster);
     cluster.curl(0, &["https://shop.example.com/api/{fail,fail,fail,fail}#[1-5]"]).expect_err("all fail");
     cluster.wait_output(&["ingress", "status"], &["22 requests, 0 4xx, 20 5xx"]);
     let metric = r#"minijob_server_route_requests_total{route="shop.example.com/api",class="5xx"}"#;
     assert_eq!(cluster.user().metric(metric), Ok(20.0));
-    cluster.wait_output(&["alert", "list", "--json"], &["route_failing", "20 of its last 22"]);
+    cluster.wait_output(&["alert", "list", "--json"], &["route_failing", "shop.example.com/api answered"]);
     let log =
         std::fs::read_to_string(cluster.hosts[0].dir().join("agent/ingress/access.log")).expect("readable");
     assert_eq!(log.matches(r#""path":"/api/fail","status":500"#).count(), 20, "{log}");
@@ -155,4 +175,24 @@ fn routed_container_port_is_checked_and_not_published() {
     assert_eq!(published().trim(), "");
     cluster.deploy(&[job("address: 0.0.0.0")]);
     assert!(published().contains("->8080"), "{}", published());
+}
+
+#[test]
+#[ignore = "starts another Docker daemon"]
+fn traefik_labels_of_a_stack_become_a_working_route() {
+    let cluster = start_pair(|cluster| cluster.start_docker(&[1]));
+    let labels = [
+        "traefik.http.routers.web.rule=Host(`shop.example.com`) && PathPrefix(`/shop`)",
+        "traefik.http.routers.web.entrypoints=web",
+        "traefik.http.routers.web.middlewares=strip",
+        "traefik.http.middlewares.strip.stripprefix.prefixes=/shop",
+        "traefik.http.services.web.loadbalancer.server.port=8080",
+    ];
+    let command = ["sh", "-c", "cd /; printf hello >index.html; exec busybox httpd -f -p 8080"];
+    let stack =
+        json!({"services": {"web": {"image": IMAGE, "command": command, "deploy": {"labels": labels}}}});
+    std::fs::write(cluster.file("stack.yml"), stack.to_string()).expect("writable");
+    let output = cluster.run_ok(&["run", "--stack", "shop", &cluster.file("stack.yml")]);
+    assert!(output.contains("http://shop.example.com/shop"), "{output}");
+    assert_eq!(cluster.curl(0, &["http://shop.example.com/shop/"]), Ok("hello".to_owned()));
 }

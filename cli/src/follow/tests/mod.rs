@@ -43,6 +43,7 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
             runs: None,
         },
         recent_runs: Vec::new(),
+        routes: Vec::new(),
         created_at: Timestamp(0),
         submitted_at: Timestamp(0),
         revision: Revision(10),

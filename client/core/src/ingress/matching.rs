@@ -53,7 +53,7 @@ impl<T: AsRef<Route>> Table<T> {
         }
         let others =
             routes.iter().map(AsRef::as_ref).filter(|it| !is_below(found.as_ref().prefix(), it.prefix()));
-        let protected = others.filter(|route| route.basic_auth.is_some() || !route.allow_ips.is_empty());
+        let protected = others.filter(|route| route.has_access_rules());
         let protected: Vec<String> = protected.filter_map(|route| simplify(route.prefix())).collect();
         let is_safe = |reading: &String| {
             simplify(reading).is_some_and(|path| !protected.iter().any(|prefix| may_mean(&path, prefix)))

@@ -23,15 +23,15 @@ pub struct Connect {
 pub enum PortRef {
     /// The port under the service's name.
     Number(u16),
-    /// A key of the group's `ports`. Its number may differ between copies.
-    Name(String),
+    /// The first of these keys that the copy has in its `ports`. Names and numbers may differ between versions.
+    Names(Vec<String>),
 }
 
 impl fmt::Display for PortRef {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Number(number) => number.fmt(out),
-            Self::Name(name) => name.escape_debug().fmt(out),
+            Self::Names(names) => names.join(" or ").escape_debug().fmt(out),
         }
     }
 }
@@ -63,7 +63,7 @@ pub fn admit(alloc: Option<&LocalAlloc>, request: &Connect) -> Result<Vec<Socket
     let (caller, job) = (&request.caller, &alloc.group.job);
     let number = match &request.port {
         PortRef::Number(number) => Some(*number),
-        PortRef::Name(name) => alloc.port_numbers.get(name).copied(),
+        PortRef::Names(names) => names.iter().find_map(|name| alloc.port_numbers.get(name)).copied(),
     };
     let declared = number.and_then(|number| alloc.ports.get(&number));
     let is_open = !alloc.access.private || declared.is_some_and(|port| port.is_published);

@@ -190,7 +190,7 @@ impl Backends {
             let sender = self.connect_to_server().await?;
             return Ok(Connection { sender, alloc: None, port });
         };
-        let upstream = self.proxy.connect_route(target, port.clone().unwrap_or_default(), turn).await?;
+        let upstream = self.proxy.connect_route(target, &route.ports, turn).await?;
         Ok(Connection {
             alloc: Some(upstream.alloc),
             port,

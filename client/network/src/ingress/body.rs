@@ -1,5 +1,6 @@
 //! The bodies of forwarded requests and responses. Both are streamed.
 
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,19 +10,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use pool::Permit;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Sleep, sleep, timeout};
 
 use super::backends::Lease;
 use super::connection::Peer;
 
 /// An upload may take any time, but must not pause for longer than this.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for which the rest of a refused upload is read and discarded, as with `lingering_close` in nginx.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The body of a request. The default is empty.
 #[derive(Debug, Default)]
 pub(super) struct Upload {
     body: Option<Incoming>,
-    may_pause: bool,
+    /// For gRPC, whose streams can be silent for hours.
+    pub(super) may_pause: bool,
     pause: Option<Pin<Box<Sleep>>>,
 }
 
@@ -44,9 +48,19 @@ pub(super) struct Exchange {
 }
 
 impl Upload {
-    /// `may_pause` is for gRPC, whose streams can be silent for hours.
-    pub(super) fn new(body: Incoming, may_pause: bool) -> Self {
-        Self { body: Some(body).filter(|body| !body.is_end_stream()), may_pause, pause: None }
+    pub(super) fn new(body: Incoming) -> Self {
+        Self { body: Some(body).filter(|body| !body.is_end_stream()), may_pause: false, pause: None }
+    }
+}
+
+/// A client whose upload is reset reports that as an error, and never shows the 401 or 413 that it has received.
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Some(mut body) = self.body.take().filter(|body| !body.is_end_stream() && !self.may_pause) {
+            tokio::spawn(timeout(LINGER_TIMEOUT, async move {
+                while let Some(Ok(_)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {}
+            }));
+        }
     }
 }
 

@@ -155,10 +155,10 @@ fn add_origin(headers: &mut HeaderMap, origin: &Origin, route: &Route) -> Option
     Some(())
 }
 
-/// Returns whether an application could take a client's header for one of a proxy. CGI reads `_` and `-` alike.
+/// Returns whether an application could take a client's header for one of a proxy. PHP reads `_` and `.` like `-`.
 fn is_forged(name: &str, is_from_trusted_proxy: bool) -> bool {
-    if name.contains('_') {
-        return is_forged(&name.replace('_', "-"), false);
+    if name.contains(['_', '.']) {
+        return is_forged(&name.replace(['_', '.'], "-"), false);
     }
     let names_origin = name.starts_with("x-forwarded-") || ["forwarded", "x-real-ip"].contains(&name);
     // Some frameworks replace the path with the first two, and CGI turns the last into `HTTP_PROXY`.

@@ -41,7 +41,7 @@ impl Ingress {
         let entry = routes.config.access_log.then(|| Entry::new(&head, &peer, origin.as_ref()));
         let is_head = head.method == Method::HEAD;
         let answer = match origin {
-            Some(origin) => self.dispatch(&routes, head, body, &origin, peer).await,
+            Some(origin) => self.dispatch(&routes, head, Upload::new(body), &origin, peer).await,
             None => Err(StatusCode::BAD_REQUEST),
         };
         let mut response = answer.unwrap_or_else(error_page);
@@ -58,7 +58,7 @@ impl Ingress {
         &self,
         routes: &Routes,
         head: Parts,
-        body: Incoming,
+        body: Upload,
         origin: &Origin,
         peer: Arc<Peer>,
     ) -> Answer {
@@ -87,7 +87,7 @@ impl Ingress {
         &self,
         route: &ActiveRoute,
         mut head: Parts,
-        body: Incoming,
+        mut body: Upload,
         origin: &Origin,
         peer: Arc<Peer>,
     ) -> Answer {
@@ -118,7 +118,7 @@ impl Ingress {
             None => return Err(StatusCode::NOT_FOUND),
         };
         let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| protocol == Protocol::WebSocket);
-        let body = Upload::new(body, protocol == Protocol::Http2);
+        body.may_pause = protocol == Protocol::Http2;
         let request =
             headers::forwarded(head, body, origin, &route.spec, protocol).ok_or(StatusCode::BAD_REQUEST)?;
         let (mut response, lease) = self.backends.send(route, request).await?;

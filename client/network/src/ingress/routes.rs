@@ -23,6 +23,8 @@ pub(super) struct ActiveRoute(Arc<RouteState>);
 
 pub(super) struct RouteState {
     pub(super) spec: Route,
+    /// The name of the port, and then its earlier names.
+    pub(super) ports: Vec<String>,
     pub(super) is_stopped: bool,
     /// `None` is the web UI.
     pub(super) target: Option<Target>,
@@ -47,6 +49,7 @@ impl Routes {
             });
             let state = RouteState {
                 spec: entry.route.clone(),
+                ports: entry.route.port.iter().chain(&entry.earlier_ports).cloned().collect(),
                 is_stopped: entry.is_stopped,
                 target: entry
                     .group

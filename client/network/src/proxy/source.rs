@@ -75,10 +75,10 @@ impl Proxy {
     pub(crate) async fn connect_route(
         &self,
         target: &Target,
-        port: String,
+        ports: &[String],
         turn: usize,
     ) -> io::Result<Upstream> {
-        self.try_copies(&target.group.job, target, PortRef::Name(port), turn).await
+        self.try_copies(&target.group.job, target, PortRef::Names(ports.to_vec()), turn).await
     }
 
     async fn try_copies(

@@ -293,6 +293,10 @@ async fn register(
             if let Some(Ok(stops)) = refused.stops.map(assignments::complete_from_wire) {
                 context.manager.apply(stops, None).await.map_err(|_| Disconnect::Stopped)?;
             }
+            if refused.must_enroll {
+                // A purged node must not keep the keys of the routes.
+                context.ops.tasks.catalog.apply(vec![proto::catalog::Change::Ingress(None)]);
+            }
             let enrolled = if refused.must_enroll { context.dialer.reenroll(server).await } else { None };
             Err(match enrolled {
                 Some(Ok(())) => Disconnect::NodeChanged,

@@ -21,6 +21,7 @@ pub(super) fn check(report: &mut Report, groups: Path<'_>, job: &Job) {
         report.list(at.key("routes"), &group.routes, ROUTES_PER_GROUP, |report, at, route| {
             check_route(report, at, route);
             check_destination(report, at, route, group);
+            check_stripped_path(report, at, route, group);
             if !names.insert(route.name()) {
                 let hint = "give one of them another `host` or `path`";
                 report.add(at, format!("the job has two routes for {}", route.name())).hint(hint);
@@ -39,7 +40,12 @@ pub(super) fn check(report: &mut Report, groups: Path<'_>, job: &Job) {
 fn check_route(report: &mut Report, at: Path<'_>, route: &Route) {
     let domain = route.host.strip_prefix("*.");
     if !is_host_name(domain.unwrap_or(&route.host)) {
-        let hint = "omit the scheme and the port, and write a path as `{host: shop.example.com, path: /api}`";
+        let hint = match route.host.contains([':', '/']) {
+            true => {
+                "omit the scheme and the port, and write a path as `{host: shop.example.com, path: /api}`"
+            }
+            false => "an IP address cannot have a route; write an international name in its `xn--` form",
+        };
         report.expected(at.key("host"), &route.host, "a domain name such as `shop.example.com`").hint(hint);
     } else if route.tls == RouteTls::Auto && (domain.is_some() || !route.host.contains('.')) {
         let hint = "write `tls: {certificate: SECRET, key: SECRET}`, or `tls: none` for plain HTTP";
@@ -62,6 +68,28 @@ fn check_route(report: &mut Report, at: Path<'_>, route: &Route) {
     if let RouteTls::Secrets { certificate, key } = &route.tls {
         report.name(at.key("tls").key("certificate"), certificate, "secret");
         report.name(at.key("tls").key("key"), key, "secret");
+    }
+}
+
+/// If `/api` is stripped, the application receives `/api/admin` as `/admin`, without the rules of that route.
+fn check_stripped_path(report: &mut Report, at: Path<'_>, route: &Route, group: &Group) {
+    if !route.strip_prefix || route.has_access_rules() || route.redirect.is_some() {
+        return;
+    }
+    let siblings = || group.routes.iter().take(ROUTES_PER_GROUP).filter(|other| other.host == route.host);
+    for other in
+        siblings().filter(|it| it.has_access_rules() && group.route_port(it) == group.route_port(route))
+    {
+        let path = format!("{}{}", route.prefix(), other.prefix());
+        let is_below = other.path.starts_with(&format!("{}/", route.prefix()));
+        if !other.strip_prefix && !is_below && !siblings().any(|it| it.path == path && it.has_access_rules())
+        {
+            let message =
+                format!("a request for `{path}` would reach `{}` without its access rules", other.path);
+            let hint =
+                format!("give `{path}` a route with the same rules, or forward this route to another port");
+            report.add(at.key("strip_prefix"), message).hint(hint).at_key();
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use proto::model::{Liveness, Route, RouteTls};
 use proto::time::Timestamp;
 
 use crate::state::secrets::LATEST;
-use crate::state::{NodeRecord, State};
+use crate::state::{JobRecord, NodeRecord, State};
 
 /// A backup of `minijob dev` must not turn off HTTPS in the cluster that restores it.
 fn is_localhost(state: &State) -> bool {
@@ -34,12 +34,19 @@ pub fn ports(node: &NodeRecord) -> Vec<u16> {
 #[must_use]
 pub fn routes(state: &State) -> Vec<RouteEntry> {
     let ui = state.ingress.settings.ui_host.iter();
-    let mut all: Vec<_> =
-        ui.map(|host| RouteEntry { route: Route::new(host), group: None, is_stopped: false }).collect();
+    let mut all: Vec<_> = ui
+        .map(|host| RouteEntry {
+            route: Route::new(host),
+            earlier_ports: Vec::new(),
+            group: None,
+            is_stopped: false,
+        })
+        .collect();
     for record in state.routed_jobs.iter().filter_map(|key| state.jobs.get(key)) {
         for (name, group) in &record.current().job.groups {
             all.extend(group.routes.iter().map(|route| RouteEntry {
                 route: Route { port: group.route_port(route).map(str::to_owned), ..route.clone() },
+                earlier_ports: earlier_ports(record, name, route),
                 group: Some((record.key.as_ref().clone(), name.clone())),
                 is_stopped: record.stopped || (group.count == 0 && route.redirect.is_none()),
             }));
@@ -50,6 +57,19 @@ pub fn routes(state: &State) -> Vec<RouteEntry> {
     }
     all.sort_by(|one, other| (&one.route.host, &one.route.path).cmp(&(&other.route.host, &other.route.path)));
     all
+}
+
+/// Only a route with the same rules counts, because the old port would otherwise lose its protection.
+fn earlier_ports(record: &JobRecord, group: &str, route: &Route) -> Vec<String> {
+    let is_same = |old: &&Route| {
+        old.host == route.host
+            && **old == Route { port: old.port.clone(), tls: old.tls.clone(), ..route.clone() }
+    };
+    let groups = record.versions.iter().rev().filter_map(|version| version.job.groups.get(group));
+    let mut ports: Vec<&str> =
+        groups.filter_map(|it| it.route_port(it.routes.iter().find(is_same)?)).collect();
+    ports.dedup();
+    ports.into_iter().skip(1).map(str::to_owned).collect()
 }
 
 /// Turns `shop.example.com` into `shop.localhost`, or into `shop.example.com.localhost` if that is ambiguous.

@@ -237,7 +237,7 @@ fn large_services_are_omitted_from_a_large_catalog() {
         Some(CopyEntry { node: NodeId(1), slot: 0, is_eligible: true, services: vec![service] })
     };
     (0..40).for_each(|id| builder.put_copy(key("web"), AllocId(id), large(1 << 20)));
-    assert_eq!((builder.bytes >> 20, builder.rows.0.len()), (32, 40));
+    assert_eq!((builder.bytes >> 20, builder.rows.common.len()), (32, 40));
     let before = builder.bytes;
     builder.put_copy(key("web"), AllocId(40), large(500));
     assert!(builder.bytes > before + 500);

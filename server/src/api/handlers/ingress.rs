@@ -58,8 +58,13 @@ fn changed_settings(state: &State, request: ConfigureIngress) -> Result<IngressS
         settings.nodes.remove(&resolve::node(state, name)?.identity.id);
     }
     let acme = &mut settings.acme;
-    set(&mut acme.email, request.email, "an email address", |it| it.parse::<lettre::Address>().is_ok())?;
-    let is_https = |text: &str| reqwest::Url::parse(text).is_ok_and(|url| url.scheme() == "https");
+    // The CA checks the rest.
+    let is_email = |text: &str| {
+        !text.contains([' ', ',', '<'])
+            && text.split_once('@').is_some_and(|(user, host)| !user.is_empty() && host.contains('.'))
+    };
+    set(&mut acme.email, request.email, "an email address", is_email)?;
+    let is_https = |text: &str| text.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
     set(&mut acme.directory, request.acme_directory, "the HTTPS URL of an ACME directory", is_https)?;
     set(&mut acme.ca, request.acme_ca, "a CA certificate in PEM", |it| {
         ExternalTls::config(Some(it)).is_ok()
@@ -111,10 +116,27 @@ fn invalid(text: &str, expected: &str) -> Error {
 pub(super) fn check_routes(call: Call<'_>, jobs: &[Job]) -> Result<(), Error> {
     let state = call.cluster.snapshot();
     for (index, job) in jobs.iter().enumerate() {
+        job.routes().try_for_each(|route| check_scope(call, &state, &job.key, route))?;
         state.reject_route_conflict(job, &jobs[..index]).map_or(Ok(()), Err)?;
         job.routes().try_for_each(|route| check_secrets(call, &state, (&job.key, route), &[]))?;
     }
     Ok(())
+}
+
+/// A new route takes requests and cookies from the other jobs of its host, so the caller's scope must include them.
+fn check_scope(call: Call<'_>, state: &State, job: &JobKey, route: &Route) -> Result<(), Error> {
+    let shared = || {
+        state.claimed_routes().filter(|(other, it)| other.namespace == job.namespace && it.shares_host(route))
+    };
+    if shared().all(|(other, _)| call.caller.can_see(other))
+        || shared().any(|(other, it)| other == job && it.name() == route.name())
+    {
+        return Ok(());
+    }
+    let message =
+        format!("cannot add the route {}: a job outside the token's scope has that host", route.name());
+    Err(Error::new(ErrorKind::Forbidden, message)
+        .hint("add the route once with a token for the whole namespace"))
 }
 
 /// Checks that the routes that use one of these secrets can work with its new value.

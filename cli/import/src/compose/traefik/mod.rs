@@ -149,7 +149,7 @@ fn routes(
         if let Some(path) = prefix.map(|it| it.trim_end_matches('/')).filter(|path| !path.is_empty()) {
             path.clone_into(&mut route.path);
             let text = format!(
-                "the prefix matches whole segments, so the route and its middlewares apply to `{path}` and `{path}/a`, but not to `{path}.php`"
+                "the prefix matches whole segments, so the route and its middlewares apply to `{path}` and `{path}/a`, but not to `{path}-old`"
             );
             project.note(router.at, text);
         }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::limits::{MAX_UNIDENTIFIED, Unidentified};
+use super::limits::{ConnectionSet, MAX_UNIDENTIFIED};
 use crate::tunnel::{self, Request};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -212,7 +212,7 @@ async fn direct_connection_to_the_proxy_port_is_rejected() {
 
 #[tokio::test]
 async fn too_many_unidentified_connections_evict_the_oldest_connection_of_the_busiest_address() {
-    let unidentified = Unidentified::default();
+    let unidentified = ConnectionSet::new(MAX_UNIDENTIFIED);
     let quiet = unidentified.enter([10, 0, 0, 1].into());
     let mut flood: Vec<_> = (0..MAX_UNIDENTIFIED).map(|_| unidentified.enter([10, 0, 0, 2].into())).collect();
     for (ticket, is_evicted) in [(quiet, false), (flood.remove(0), true), (flood.remove(0), false)] {

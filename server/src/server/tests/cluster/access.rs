@@ -139,6 +139,7 @@ impl Samples {
         let mut all = Self::default();
         api::alerts::register(&mut all);
         api::cluster::register(&mut all);
+        api::ingress::register(&mut all);
         api::jobs::register(&mut all);
         api::nodes::register(&mut all);
         api::secrets::register(&mut all);
