@@ -62,6 +62,8 @@ const RULES: &[Rule] = &[
                  operator member list, operator snapshot save"),
         Always, "--stale", "applies only to commands that read from a cluster and change nothing"),
     Rule(Only("logs"), Always, "--stale", "has no effect, because only the leader can read logs"),
+    Rule(Only("logs"), Without("--grep"), "--ignore-case", "requires `--grep`"),
+    Rule(Only("why"), With("--at"), "--stale", "cannot be used with `--at`, because only the leader can read the history"),
     Rule(Only("schema, audit, whoami, node *, join-token *, token *, operator *, server *, agent, registrator, up, \
                down, context *, completion, man, version, volume rm, alert, alert list, alert history, \
                alert status, alert export, alert add *, alert apply, alert remove, alert test, alert ack"),

@@ -41,7 +41,7 @@ const TIPS: &[(&[&str], &str)] = &[
     (&["rm", "delete", "remove"], "remove a job with `minijob stop --purge JOB`"),
     (&["kill"], "use `minijob stop JOB`, or `minijob signal` to send a signal"),
     (&["inspect", "describe", "get"], "use `minijob status JOB`, `minijob why JOB` or `minijob export JOB`"),
-    (&["top", "stats"], "`minijob alloc status ALLOC` shows CPU and memory usage"),
+    (&["stats"], "`minijob top` shows CPU and memory usage"),
     (&["backup", "snapshot"], "back up the cluster with `minijob operator snapshot save FILE`"),
     (&["init"], "`minijob run --generate -- COMMAND` prints a job file"),
     (&["compose", "stack"], "`minijob run docker-compose.yml` runs a compose file"),

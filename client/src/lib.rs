@@ -16,6 +16,7 @@ pub mod config;
 pub mod discovery;
 pub mod drivers;
 pub mod enrollment;
+pub mod history;
 pub mod logs;
 pub mod names;
 pub mod node;

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::agent::{Observer, Status};
 use crate::discovery as registries;
+use crate::history::History;
 
 /// Maximum number of concurrent probe connections.
 const MAX_PROBE_CONNECTIONS: usize = 128;
@@ -109,7 +110,7 @@ async fn handle_request<B>(request: &Request<B>, agent: &Observer, bearer: Optio
     }
     match agent.status().await {
         Ok(status) if metrics => {
-            let mut response = text_response(StatusCode::OK, &render(&status));
+            let mut response = text_response(StatusCode::OK, &render(&status, agent.history()));
             let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
             response
                 .headers_mut()
@@ -144,8 +145,10 @@ fn text_response(code: StatusCode, body: &str) -> TextResponse {
 }
 
 /// Renders the agent's metrics in the OpenMetrics text format.
-fn render(status: &Status) -> String {
-    let mut registry = Registry::with_prefix("minijob_agent");
+fn render(status: &Status, history: History) -> String {
+    let mut all = Registry::default();
+    all.register_collector(Box::new(history));
+    let registry = all.sub_registry_with_prefix("minijob_agent");
     let mut set = |name: &str, help: &str, value: u64| {
         let gauge = U64Gauge::default();
         gauge.set(value);
@@ -176,7 +179,7 @@ fn render(status: &Status) -> String {
     }
     registry.register("allocations", "Allocations on this node, by state", allocs);
     let mut out = String::new();
-    if let Err(error) = text::encode(&mut out, &registry) {
+    if let Err(error) = text::encode(&mut out, &all) {
         tracing::error!(%error, "cannot encode metrics");
     }
     out

@@ -13,6 +13,9 @@ pub const SERVICES: &str = "/ui/services";
 pub const NODES: &str = "/ui/nodes";
 pub const ALERTS: &str = "/ui/alerts";
 pub const CLUSTER: &str = "/ui/cluster";
+pub const LOGS: &str = "/ui/logs";
+pub const ROUTE: &str = "/ui/route";
+pub const FIND: &str = "/ui/find";
 
 /// Returns the path of a job's page. Its other pages, such as `/logs`, are below it.
 #[must_use]

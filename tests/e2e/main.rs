@@ -5,6 +5,7 @@ mod cluster;
 mod deployments;
 mod discovery;
 mod docker;
+mod history;
 mod jobs;
 mod logs;
 mod recovery;

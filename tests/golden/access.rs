@@ -36,6 +36,7 @@ pub(crate) fn add(history: &mut History) {
         create_token("ci", 1),
         create_token("old", 2),
         Kind::RevokeToken { name: "old".into() },
+        Kind::LogOut { hash: [1; 32], session: 1 << 50 },
         Kind::RotateToken { hash: [3; 32], spec: spec("ci"), grace: ttl / 2 },
         Kind::Enrollment(EnrollmentChange::CreateToken { id: join, hash, node: None, uses: Some(2), ttl }),
         Kind::Enrollment(EnrollmentChange::Certify(agent)),

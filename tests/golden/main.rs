@@ -471,7 +471,7 @@ fn v1_log_and_snapshot_decode_to_the_same_state() {
         );
         replayed.apply(command);
     }
-    assert_eq!(kinds.len(), 50, "a kind of command is missing: {kinds:?}");
+    assert_eq!(kinds.len(), 51, "a kind of command is missing: {kinds:?}");
     let restored = read_snapshot(&mut snapshot.as_slice()).expect("an old snapshot can be read");
     assert_eq!(restored.check(), vec![]);
     assert_eq!(

@@ -22,6 +22,7 @@ use std::fmt;
 pub use format::{Format, looks_like};
 use jobspec::jobfile;
 use jobspec::yaml::{Diagnostics, ERRORS_PER_FILE, Inputs};
+use proto::error::{Error, Kind};
 use proto::model::Job;
 use serde::Serialize;
 
@@ -149,6 +150,32 @@ pub fn read(file: &str, text: &str, given: &Inputs<'_>, options: &Options) -> Im
             Imported { variables: info.variables.clone(), notes, project: Some(info), ..with_jobs(jobs) }
         }
     }
+}
+
+/// Converts a Compose file that a user has pasted into the web UI, without other files or variables. Returns the job file
+/// and the notes, or `None` if the text has another format.
+///
+/// # Errors
+/// `invalid` with the errors in the file.
+pub fn convert_pasted(text: &str) -> Result<Option<(String, Vec<String>)>, Error> {
+    const FILE: &str = "compose.yml";
+    if format::detect("pasted", text) != Ok(Format::Compose) {
+        return Ok(None);
+    }
+    let (converted, project) = compose::convert(FILE, text, &Inputs::default(), &compose::Options::default());
+    let hint = "the editor has no other files and no variables; `minijob run compose.yml` has both";
+    let jobs = converted.jobs.map_err(|errors| Error::from(errors).hint(hint))?;
+    if project.has_derived_name {
+        return Err(Error::new(Kind::Invalid, "the Compose file has no name")
+            .hint("add a first line such as `name: shop`"));
+    }
+    if let Some(local) = project.local_paths.first() {
+        let message =
+            format!("service `{}` mounts {}, which exists on only one node", local.group, local.written);
+        return Err(Error::new(Kind::Invalid, message)
+            .hint("use a named volume, or `minijob run --node NODE compose.yml`"));
+    }
+    Ok(jobs.first().map(|job| (jobfile::explain(job), converted.notes.iter().map(Note::to_string).collect())))
 }
 
 #[cfg(test)]

@@ -36,7 +36,8 @@ status                          | JOB --stale --failing
 status j                        | JOB --stale --all
 ui                              | CLUSTER --print
 ui j                            | JOB --print
-logs j                          | JOB --follow --tail --since --stderr --timestamps --all --run
+logs j                          | JOB --follow --tail --since --stderr --timestamps --all --run --until --grep --node
+logs j --grep x                 | JOB --follow --tail --since --stderr --timestamps --all --run --until --ignore-case --node
 exec j -- c                     | JOB --interactive --tty --user --new
 exec j --new                    | JOB --interactive --tty --user --writable --entrypoint --node --yes
 signal j --signal HUP           | JOB
@@ -70,7 +71,8 @@ dispatch j                      | JOB --wait --idempotency-key
 export j                        | JOB --stale --version
 events                          | JOB --stale --follow --severity --kind --since --limit
 audit                           | READ --follow --actor --since --after --limit
-why j                           | JOB --stale
+why j                           | JOB --stale --at
+top                             | JOB --since --until --node --once
 uptime                          | JOB --stale
 alert                           | READ
 alert list                      | READ

@@ -81,7 +81,7 @@ async fn create(args: &Create, servers: &Servers, out: &mut Out, stderr: Stderr)
     let request =
         CreateJoinToken { ttl: args.ttl.map(show_duration), uses: args.uses, node: args.node.clone() };
     let created = servers.fetch(&request).await?;
-    let NewJoinToken { view, token, servers } = &created.view;
+    let NewJoinToken { view, token, command, .. } = &created.view;
     if out.json {
         return out.write_raw_json(&created.raw);
     }
@@ -92,7 +92,7 @@ async fn create(args: &Create, servers: &Servers, out: &mut Out, stderr: Stderr)
         "join token {} expires at {}; run this command on the new host:",
         view.id, view.expires_at
     ));
-    out.verbatim(&format!("sudo minijob up --join {} --join-token {token}", servers.join(",")))
+    out.verbatim(command)
 }
 
 async fn list(servers: &Servers, out: &mut Out) -> Result<(), Failure> {

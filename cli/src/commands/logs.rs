@@ -16,7 +16,7 @@ use crate::commands::since::Since;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::merge::{Merger, Source};
-use crate::output::{Out, Stderr};
+use crate::output::{Out, Stderr, local_time};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
@@ -28,10 +28,15 @@ Examples:
   minijob logs web --since 10m        Show the last ten minutes
   minijob logs shop shipper --stderr  Show the standard error of one task
   minijob logs backup --run 17        Show one run of a scheduled job
+  minijob logs --grep 'fatal|panic'   Search all jobs
+  minijob logs web --since 03:00 --until 03:20
 
 Stored logs are sorted by time, and followed logs are printed as they arrive.
 For each active slot, the newest allocation is shown, along with the one it
 replaced within the same job version. --follow continues across replacements.
+
+A search, which is any use of --grep, --until or --node, also covers ended
+allocations, and its --tail counts the matches of all tasks together.
 
 Exits with code 1 if some logs could not be read. --json prints one JSON
 document per line.";
@@ -39,9 +44,9 @@ document per line.";
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Job, service (shop/api) or allocation (web.0, shop.api.0 or ID prefix)
-    #[arg(value_name = "JOB[/SERVICE] or ALLOC")]
-    pub target: String,
+    /// Job, service (shop/api) or allocation (web.0, shop.api.0 or ID prefix) [default: search all jobs]
+    #[arg(value_name = "JOB[/SERVICE] or ALLOC", required_unless_present_any = ["grep", "since", "until", "node"])]
+    pub target: Option<String>,
     /// Only show this task
     pub task: Option<String>,
     /// Follow new output
@@ -50,9 +55,21 @@ pub struct Args {
     /// Start with the last N lines of each task [default: all]
     #[arg(short = 'n', long, value_name = "N")]
     pub tail: Option<u32>,
-    /// Show logs since a duration ago (10m) or a timestamp (2026-11-21T09:30:00Z)
+    /// Show logs since a duration ago (10m) or a time (03:10, 2026-11-21T09:30:00Z)
     #[arg(long, value_name = "TIME", value_parser = Since::parse)]
     pub since: Option<Since>,
+    /// Show logs until a duration ago or a time
+    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
+    pub until: Option<Since>,
+    /// Only show the lines that contain this regular expression
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
+    pub grep: Option<String>,
+    /// Ignore case in the pattern
+    #[arg(short, long)]
+    pub ignore_case: bool,
+    /// Only search this node
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
     /// Only show standard error
     #[arg(long)]
     pub stderr: bool,
@@ -86,9 +103,10 @@ struct JsonLine<'a> {
 /// Fails if the server rejects the request or, without `--follow`, if the connection is lost.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
+    let Some(subject) = &args.target else { return search_namespace(args, global, &mut out) };
     let (read, found) = runtime::single_threaded(async {
         let servers = Servers::new(global)?;
-        let (mut found, service) = target::find_with_service(&servers, global, &args.target).await?;
+        let (mut found, service) = target::find_with_service(&servers, global, subject).await?;
         if let (Target::Job(job), Some(service)) = (&mut found, &service) {
             job.view.allocs.retain(|alloc| alloc.group == service.group);
         }
@@ -111,14 +129,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             namespace: namespace.clone(),
             name: target,
             task: args.task.clone().or(service.and_then(|service| service.task)).unwrap_or_default(),
-            follow: args.follow,
-            tail: args.tail,
-            stdout: false,
-            stderr: args.stderr,
-            since: args.since.map(|since| since.age(now())),
-            all: args.all,
-            run: args.run,
-            timestamps: args.timestamps || out.json,
+            ..args.filters(&out)
         };
         let merged = sources > 1 && (args.task.is_none() || matches!(found, Target::Job(_)));
         let merger = Merger::new(job, merged, out.paint);
@@ -126,16 +137,46 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         Ok((read, found))
     })?;
     if read == ReadOutcome::Empty && !args.follow {
-        Stderr::new(global).notice(&empty_notice(args, &found));
+        Stderr::new(global).notice(&empty_notice(args, subject, &found));
     }
-    Ok(match read {
-        ReadOutcome::Complete | ReadOutcome::Empty => Exit::SUCCESS,
-        ReadOutcome::Partial => Exit::FAILED,
-    })
+    Ok(read.exit())
+}
+
+fn search_namespace(args: &Args, global: &Global, out: &mut Out) -> Result<Exit, Failure> {
+    let namespace = global.namespace().unwrap_or_default().to_owned();
+    let request = Logs { namespace, name: Logs::ALL_JOBS.to_owned(), ..args.filters(out) };
+    let (merger, stderr) = (Merger::new("", true, out.paint), Stderr::new(global));
+    let read = runtime::single_threaded(async {
+        stream(&Servers::new(global)?, request, merger, out, stderr).await
+    })?;
+    if read == ReadOutcome::Empty {
+        stderr.notice("no job has logs that match the filters");
+    }
+    Ok(read.exit())
+}
+
+impl Args {
+    /// Returns a request without a target.
+    fn filters(&self, out: &Out) -> Logs {
+        let flags = if self.ignore_case { "(?i)" } else { "" };
+        Logs {
+            follow: self.follow,
+            tail: self.tail,
+            stderr: self.stderr,
+            since: self.since.map(|since| since.age(now())),
+            until: self.until.map(|until| until.age(now())),
+            grep: self.grep.as_ref().map(|pattern| format!("{flags}{pattern}")),
+            node: self.node.clone().unwrap_or_default(),
+            all: self.all,
+            run: self.run,
+            timestamps: self.timestamps || out.json,
+            ..Logs::default()
+        }
+    }
 }
 
 /// Explains why there are no logs.
-fn empty_notice(args: &Args, found: &Target) -> String {
+fn empty_notice(args: &Args, subject: &str, found: &Target) -> String {
     let allocs = match found {
         Target::Job(job) => job.view.allocs.as_slice(),
         Target::Alloc(alloc) => std::slice::from_ref(&alloc.view),
@@ -145,10 +186,9 @@ fn empty_notice(args: &Args, found: &Target) -> String {
         Some(end) => !matches!(end.reason, ExitReason::StartFailed { .. }),
         None => task.started_at.is_some(),
     };
-    let subject = &args.target;
     let explained = match found {
         Target::Job(job) => JobKey::new(&job.view.summary.namespace, &job.view.summary.name).to_string(),
-        Target::Alloc(_) => subject.clone(),
+        Target::Alloc(_) => subject.to_owned(),
     };
     if matches!(found, Target::Job(job) if job.view.summary.runs.is_some()) {
         return format!("{subject} has no matching logs; `minijob runs {explained}` lists its runs");
@@ -161,7 +201,7 @@ fn empty_notice(args: &Args, found: &Target) -> String {
         };
     }
     let is_filtered = args.task.is_some() || args.tail.is_some() || args.since.is_some() || args.stderr;
-    if is_filtered {
+    if is_filtered || args.grep.is_some() || args.until.is_some() || args.node.is_some() {
         format!("{subject} has no logs that match the filters")
     } else {
         format!("{subject} has no logs")
@@ -190,6 +230,12 @@ pub enum ReadOutcome {
     Complete,
     /// Some logs could not be read, and a notice was printed.
     Partial,
+}
+
+impl ReadOutcome {
+    fn exit(self) -> Exit {
+        if self == Self::Partial { Exit::FAILED } else { Exit::SUCCESS }
+    }
 }
 
 /// Prints logs until the server ends the stream. When following, reconnects after a lost connection and
@@ -265,9 +311,12 @@ async fn stream_once(
         if sink.out.json {
             write_json_lines(&chunk, sink.merger, sink.out)?;
         } else {
-            let time = request
-                .timestamps
-                .then(|| chunk.at_ms.map_or_else(|| "-".to_owned(), |at| format_local(Timestamp(at))));
+            let time = request.timestamps.then(|| {
+                chunk.at_ms.map_or_else(
+                    || "-".to_owned(),
+                    |at| local_time(Timestamp(at), "%Y-%m-%dT%H:%M:%S.%3f%:z"),
+                )
+            });
             let bytes = sink.merger.push(source_of(&chunk), time.as_deref(), &chunk.data);
             sink.out.bytes(&bytes)?;
         }
@@ -275,15 +324,13 @@ async fn stream_once(
     Ok(())
 }
 
-/// Formats a timestamp in the local time zone: `2026-11-21T09:30:00.250+01:00`.
-fn format_local(at: Timestamp) -> String {
-    let zoned = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    let zoned = zoned.map(|at| at.to_zoned(jiff::tz::TimeZone::system()));
-    zoned.map_or_else(|| at.to_string(), |zoned| zoned.strftime("%Y-%m-%dT%H:%M:%S.%3f%:z").to_string())
-}
-
 fn source_of(chunk: &v1::LogChunk) -> Source {
-    Source { group: chunk.group.clone(), index: chunk.index, task: chunk.task.clone() }
+    Source {
+        job: chunk.job.clone(),
+        group: chunk.group.clone(),
+        index: chunk.index,
+        task: chunk.task.clone(),
+    }
 }
 
 fn write_json_lines(chunk: &v1::LogChunk, merger: &Merger, out: &mut Out) -> Result<(), Failure> {

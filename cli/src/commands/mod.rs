@@ -42,6 +42,7 @@ mod status;
 mod stop;
 mod supervise;
 pub mod token;
+mod top;
 mod ui;
 mod up;
 mod uptime;
@@ -118,7 +119,7 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
     ("Job files", &["validate", "plan", "convert", "export", "schema"]),
-    ("Debugging", &["ui", "logs", "why", "events", "audit", "alloc", "exec", "signal", "uptime"]),
+    ("Debugging", &["ui", "logs", "why", "top", "events", "audit", "alloc", "exec", "signal", "uptime"]),
     (
         "Cluster",
         &["node", "rebalance", "join-token", "alert", "volume", "operator", "token", "whoami", "context"],
@@ -188,6 +189,8 @@ pub enum Command {
     Supervise(supervise::Args),
     /// Explain the state of a job, an allocation or a node
     Why(why::Args),
+    /// Show the CPU and memory usage of tasks
+    Top(top::Args),
     /// Show the uptime of jobs
     Uptime(uptime::Args),
     /// Manage alerts and notification channels
@@ -271,6 +274,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Audit(args) => audit::main(&args, &in_context()?),
         Command::Supervise(args) => supervise::main(&args, global),
         Command::Why(args) => why::main(&args, &in_context()?),
+        Command::Top(args) => top::main(&args, &in_context()?),
         Command::Uptime(args) => uptime::main(&args, &in_context()?),
         Command::Rebalance(args) => rebalance::main(&args, &in_context()?),
         Command::Alert(args) => alert::main(&args, &in_context()?),

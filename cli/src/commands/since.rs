@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use jiff::Zoned;
+use jiff::civil::{DateTime, Time};
 use proto::api::DurationParam;
 use proto::time::Timestamp;
 use proto::units::parse_duration;
@@ -27,10 +29,17 @@ impl Since {
         if let Ok(ago) = parse_duration(text) {
             return Ok(Self::Ago(ago));
         }
-        let at = text.parse().map(Self::At);
-        at.map_err(|_| {
-            "expected a duration like 30s, 10m or 2h, or a time like 2026-11-21T09:30:00Z".to_owned()
+        let at = text.parse().ok().or_else(|| local_time(text, &Zoned::now()));
+        at.map(Self::At).ok_or_else(|| {
+            "expected a duration like 30s, 10m or 2h, or a time like 03:10, '2026-11-21 03:10' or 2026-11-21T09:30:00Z".to_owned()
         })
+    }
+
+    pub fn time(self, now: Timestamp) -> Timestamp {
+        match self {
+            Self::Ago(ago) => Timestamp(now.0.saturating_sub(proto::time::millis(ago))),
+            Self::At(at) => at,
+        }
     }
 
     /// Returns the age, up to the longest duration that a request may have. Requests carry an age instead of a
@@ -41,5 +50,34 @@ impl Since {
             Self::At(at) => now.since(at),
         };
         DurationParam(ago.min(MAX_AGE))
+    }
+}
+
+/// Parses a time in the zone of `now`. Without a date, it is the latest such time, or one within the next hour, so that
+/// a range around the present works.
+fn local_time(text: &str, now: &Zoned) -> Option<Timestamp> {
+    let time_of_day = || {
+        let time = ["%H:%M", "%H:%M:%S"].into_iter().find_map(|format| Time::strptime(format, text).ok())?;
+        let latest = now.datetime().checked_add(Duration::from_secs(3600)).ok()?;
+        Some(
+            if time <= latest.time() { latest.date() } else { latest.date().yesterday().ok()? }
+                .to_datetime(time),
+        )
+    };
+    let zoned = text.parse::<DateTime>().ok().or_else(time_of_day)?.to_zoned(now.time_zone().clone()).ok()?;
+    Some(Timestamp(zoned.timestamp().as_millisecond().try_into().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn time_of_day_is_the_latest_one_in_the_local_zone() {
+        let now = "2026-11-21T09:00+01:00[Europe/Berlin]".parse().expect("valid");
+        for (text, utc) in
+            [("3:10", "21T02:10:00"), ("23:00:05", "20T22:00:05"), ("2026-11-02 03:10", "02T02:10:00")]
+        {
+            assert_eq!(super::local_time(text, &now), format!("2026-11-{utc}Z").parse().ok(), "{text}");
+        }
+        assert_eq!(["25:00", "0310", "night"].map(|text| super::local_time(text, &now)), [None; 3]);
     }
 }

@@ -5,19 +5,22 @@ use proto::error::Error;
 use proto::time::{Timestamp, now};
 use proto::view::{Explanation, ExplanationLine};
 
+use super::since::Since;
 use super::target;
 use crate::api_client::Servers;
 use crate::api_client::read::Document;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{ATTEMPT_TAIL_LINES, Out, Tone, ago, last_lines, until, wrap_after};
+use crate::output::{ATTEMPT_TAIL_LINES, Out, Tone, ago, last_lines, local_time, until, wrap_after};
 use crate::runtime;
 
 const EXAMPLES: &str = "\
 Examples:
   minijob why web        Explain why a job is waiting, restarted or stopped
   minijob why web.api.0  Explain an allocation's placement and last exit
-  minijob why n2         Explain what happened to a node and its allocations";
+  minijob why n2         Explain what happened to a node and its allocations
+  minijob why web --at 03:10
+                         Show the events and the usage around a past time";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -25,47 +28,57 @@ pub struct Args {
     /// Job, allocation (web.0, shop.api.0 or ID prefix) or node
     #[arg(value_name = "JOB, ALLOC or NODE")]
     pub target: String,
+    /// Explain the half hour around a past time (03:10, '2026-11-21 03:10') or a duration ago (6h)
+    #[arg(long, value_name = "TIME", value_parser = Since::parse)]
+    pub at: Option<Since>,
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let mut out = Out::new(global);
+    let at = args.at.map(|at| at.time(now()));
     let explanation = runtime::single_threaded(async {
         let (servers, (namespace, name)) = (Servers::new(global)?, global.qualify(&args.target));
-        let error = match explain(&servers, namespace, name).await {
+        let error = match explain(&servers, namespace, name, at).await {
             Ok(explanation) => return Ok(explanation),
             Err(error) => error,
         };
         let (key, _) = target::as_service(&servers, global, &args.target, &error).await.ok_or(error)?;
-        Ok(explain(&servers, &key.namespace, &key.name).await?)
+        Ok(explain(&servers, &key.namespace, &key.name, at).await?)
     })?;
-    if out.json { out.write_raw_json(&explanation.raw) } else { show(&mut out, &explanation.view, now()) }?;
+    if out.json { out.write_raw_json(&explanation.raw) } else { show(&mut out, &explanation.view, at) }?;
     Ok(Exit::SUCCESS)
 }
 
-async fn explain(servers: &Servers, namespace: &str, target: &str) -> Result<Document<Explanation>, Error> {
-    servers.fetch(&Why { target: target.to_owned(), namespace: namespace.to_owned() }).await
+async fn explain(
+    servers: &Servers,
+    namespace: &str,
+    target: &str,
+    at: Option<Timestamp>,
+) -> Result<Document<Explanation>, Error> {
+    servers.fetch(&Why { target: target.to_owned(), namespace: namespace.to_owned(), at }).await
 }
 
-fn show(out: &mut Out, explanation: &Explanation, now: Timestamp) -> Result<(), Failure> {
+fn show(out: &mut Out, explanation: &Explanation, at: Option<Timestamp>) -> Result<(), Failure> {
     out.toned(Tone::Strong, &explanation.headline)?;
-    let parts = [
-        ("history", &explanation.past),
-        ("current state", &explanation.present),
-        ("next", &explanation.next),
-    ];
-    for (heading, sentences) in parts {
+    let past = at.map_or("history".to_owned(), |at| local_time(at, "events around %Y-%m-%d %H:%M %Z"));
+    let present = if at.is_some() { "usage in that half hour" } else { "current state" };
+    for (heading, sentences) in
+        [(&*past, &explanation.past), (present, &explanation.present), ("next", &explanation.next)]
+    {
         if sentences.is_empty() {
             continue;
         }
         out.toned(Tone::Dim, heading)?;
-        sentences.iter().try_for_each(|sentence| print_entry(out, sentence, now))?;
+        sentences.iter().try_for_each(|sentence| print_entry(out, sentence, at.is_some()))?;
     }
     Ok(())
 }
 
-fn print_entry(out: &mut Out, sentence: &ExplanationLine, now: Timestamp) -> Result<(), Failure> {
+fn print_entry(out: &mut Out, sentence: &ExplanationLine, is_past: bool) -> Result<(), Failure> {
+    let now = now();
     let when = match sentence.at {
         None => String::new(),
+        Some(at) if is_past => local_time(at, "%H:%M:%S"),
         Some(at) if at > now => until(now, at),
         Some(at) => ago(now, at),
     };

@@ -79,6 +79,7 @@ pub async fn start(options: Options) -> Result<RunningServer, Error> {
     let token_file = data_dir.join(server::identity::TOKEN_FILE);
     let mut config = Config::new(data_dir, name, listener);
     config.advertise = advertise;
+    config.convert_compose = import::convert_pasted;
     (config.timings, config.overrides) = (timings, overrides);
     (config.key, config.old_key, config.join, config.expect) = (key, old_key, join, bootstrap_expect);
     (config.snapshots, config.tls_cert) = (snapshots, tls_cert);

@@ -17,6 +17,14 @@ pub fn ago(now: Timestamp, then: Timestamp) -> String {
     }
 }
 
+/// Formats a time in the local time zone, with the directives of `strftime`.
+#[must_use]
+pub fn local_time(at: Timestamp, format: &str) -> String {
+    let zoned = i64::try_from(at.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    let zoned = zoned.map(|at| at.to_zoned(jiff::tz::TimeZone::system()));
+    zoned.map_or_else(|| at.to_string(), |zoned| zoned.strftime(format).to_string())
+}
+
 /// Formats a future time as `in 5s`. Returns `now` if the time has been reached.
 #[must_use]
 pub fn until(now: Timestamp, at: Timestamp) -> String {

@@ -7,6 +7,8 @@ use proto::names::alloc_name;
 /// source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
+    /// Empty for the merger's own job.
+    pub job: String,
     pub group: String,
     /// The slot index in the group.
     pub index: u32,
@@ -34,7 +36,7 @@ impl Merger {
     /// Returns the name of the source's allocation.
     #[must_use]
     pub fn name(&self, source: &Source) -> String {
-        alloc_name(&self.job, &source.group, source.index)
+        alloc_name(if source.job.is_empty() { &self.job } else { &source.job }, &source.group, source.index)
     }
 
     /// Returns the bytes to print for a chunk, with each line prefixed by its source and optional `time`. The
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     fn source(index: u32) -> Source {
-        Source { group: "api".into(), index, task: "server".into() }
+        Source { job: String::new(), group: "api".into(), index, task: "server".into() }
     }
 
     fn text(merger: &mut Merger, index: u32, data: &str) -> String {

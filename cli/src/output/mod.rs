@@ -14,7 +14,7 @@ mod stderr;
 mod table;
 pub mod terminal;
 
-pub use age::{ago, until, with_due_time};
+pub use age::{ago, local_time, until, with_due_time};
 pub use health::health;
 pub use line::{ATTEMPT_TAIL_LINES, FAILURE_TAIL_LINES, Line, last_lines};
 pub use out::Out;

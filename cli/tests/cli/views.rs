@@ -19,6 +19,7 @@ pub fn three_minutes_ago() -> Timestamp {
 
 pub fn summary(name: &str, health: Health) -> JobSummary {
     JobSummary {
+        updated: None,
         next_at: None,
         namespace: "default".into(),
         name: name.into(),

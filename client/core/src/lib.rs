@@ -13,6 +13,7 @@ pub mod assignments;
 pub mod catalog;
 pub mod checks;
 pub mod fence;
+pub mod forecast;
 pub mod foreign_writers;
 pub mod hold;
 pub mod identity;

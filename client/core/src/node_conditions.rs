@@ -26,6 +26,8 @@ pub struct Disk {
     /// The tasks that cannot start without this path.
     pub needed_by: Option<BlockedStarts>,
     pub probe: DiskProbe,
+    /// See [`crate::forecast::DiskTrend`].
+    pub is_filling: bool,
 }
 
 /// The result of probing a file system. Several paths can be on the same device.
@@ -92,6 +94,13 @@ pub fn disk_conditions(
             DiskProbe::Usage { space, .. } if is_low(*space, previous.is_some()) => {
                 (format!("nearly full: {}", describe_free_space(*space)), None)
             }
+            DiskProbe::Usage { space, .. } if disk.is_filling => (
+                format!(
+                    "filling up: it will be full within a day at its present rate; {}",
+                    describe_free_space(*space)
+                ),
+                None,
+            ),
             DiskProbe::Unwritable { error, .. } => (format!("not writable: {error}"), needed_by),
             DiskProbe::Unresponsive => ("not responding".to_owned(), needed_by),
             DiskProbe::Usage { .. } | DiskProbe::Unavailable => return None,
@@ -164,7 +173,7 @@ mod tests {
             "/docker" => Some(BlockedStarts::Containers),
             _ => None,
         };
-        Disk { path: path.to_owned(), needed_by, probe }
+        Disk { path: path.to_owned(), needed_by, probe, is_filling: false }
     }
 
     fn blocks(disks: &[Disk], before: &[MonitoredResource]) -> Vec<Option<BlockedStarts>> {

@@ -23,6 +23,7 @@ use crate::discovery;
 use crate::discovery::desired::DesiredServices;
 use crate::drivers::Driver;
 use crate::enrollment::{EnrollmentError, Membership};
+use crate::history::History;
 use crate::names::catalog::SharedCatalog;
 use crate::node::limits::Limits;
 use crate::node::{Observations, conditions, external_services};
@@ -101,6 +102,7 @@ pub struct Handle {
     settings: watch::Sender<Arc<NodeSettings>>,
     manager: manager::Handle,
     outbox: Arc<Outbox>,
+    history: History,
     services: Option<Arc<DesiredServices>>,
     link: watch::Receiver<LinkStatus>,
     cancel: CancellationToken,
@@ -162,7 +164,7 @@ impl Agent {
         };
         let manager = manager::spawn(parts, exits);
         tasks.local_allocs.finish_restore();
-        let monitored = spawn_monitors(&config, membership.as_ref(), (&tasks, &manager), &cancel);
+        let (monitored, history) = spawn_monitors(&config, membership.as_ref(), (&tasks, &manager), &cancel);
         // The services of all restored allocations are published by now, so the first sync does not
         // deregister them.
         let replaced =
@@ -179,12 +181,12 @@ impl Agent {
             outbox: outbox.clone(),
             monitored,
             clock: config.clock,
-            ops: Arc::new(TaskOps::new(tasks, manager.clone())),
+            ops: Arc::new(TaskOps::new(tasks, manager.clone(), history.clone())),
             allocs: dir.allocs(),
             cancel: cancel.clone(),
         };
         spawn_session(needs, membership, link_sender, &tracker);
-        Ok(Handle { identity, settings, manager, outbox, services, link, cancel, tracker })
+        Ok(Handle { identity, settings, manager, outbox, history, services, link, cancel, tracker })
     }
 }
 
@@ -232,13 +234,13 @@ fn open_membership(config: &Config, identity: &NodeIdentity) -> Result<Option<Me
     Membership::open(&config.data_dir, member, config.join_token.clone())
 }
 
-/// Starts monitoring node conditions and the configured systemd units. Returns the shared results.
+/// Starts monitoring node conditions, usage and the configured systemd units. Returns the shared results.
 fn spawn_monitors(
     config: &Config,
     membership: Option<&Membership>,
     (tasks, manager): (&Arc<Context>, &manager::Handle),
     stop: &CancellationToken,
-) -> Observations {
+) -> (Observations, History) {
     let (monitored, tracker) = (Observations::default(), &tasks.tracker);
     tracker
         .spawn(stop.clone().run_until_cancelled_owned(tasks.conditions.clone().publish(monitored.clone())));
@@ -256,6 +258,13 @@ fn spawn_monitors(
     tracker.spawn(stop.clone().run_until_cancelled_owned(writers));
     let limits = crate::runner::allocs::limits::monitor(tasks.clone(), manager.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(limits));
+    let history = History::new(&config.data_dir);
+    // Only servers read the history.
+    if !config.servers.is_empty() {
+        let interval =
+            Duration::from_secs(proto::history::SAMPLE_SECONDS).max(config.disk_usage.poll_interval());
+        tracker.spawn(history.clone().record(tasks.clone(), manager.clone(), interval, stop.clone()));
+    }
     let credentials = membership.map(|membership| membership.credentials().clone());
     let monitor = conditions::monitor(
         paths,
@@ -263,6 +272,7 @@ fn spawn_monitors(
         credentials,
         tasks.conditions.clone(),
         monitored.clone(),
+        history.disks.clone(),
     );
     tracker.spawn(stop.clone().run_until_cancelled_owned(monitor));
     if !config.watch.is_empty() {
@@ -270,7 +280,7 @@ fn spawn_monitors(
             external_services::monitor(config.watch.clone(), tasks.conditions.clone(), monitored.clone());
         tracker.spawn(stop.clone().run_until_cancelled_owned(monitor));
     }
-    monitored
+    (monitored, history)
 }
 
 /// A read-only handle to the agent's status. It is cheap to clone and does not keep the agent running.
@@ -279,11 +289,17 @@ pub struct Observer {
     identity: watch::Receiver<NodeIdentity>,
     manager: manager::Handle,
     outbox: Arc<Outbox>,
+    history: History,
     services: Option<Arc<DesiredServices>>,
     link: watch::Receiver<LinkStatus>,
 }
 
 impl Observer {
+    #[must_use]
+    pub fn history(&self) -> History {
+        self.history.clone()
+    }
+
     /// Returns the agent's current status.
     ///
     /// # Errors
@@ -400,6 +416,7 @@ impl Handle {
             identity: self.identity.subscribe(),
             manager: self.manager.clone(),
             outbox: self.outbox.clone(),
+            history: self.history.clone(),
             services: self.services.clone(),
             link: self.link.clone(),
         }

@@ -51,7 +51,7 @@ pub(super) async fn start(
     let inputs = Inputs {
         catalog: tasks.catalog.clone(),
         allocs: tasks.local_allocs.clone(),
-        traffic: tasks.traffic.clone(),
+        traffic: [tasks.traffic.clone(), tasks.unrecorded_traffic.clone()],
         credentials: membership.map(|membership| membership.credentials().clone()),
         has_session: Arc::new(move || link.borrow().server.is_some()),
     };

@@ -46,8 +46,8 @@ const EVENT_QUEUE: usize = 64;
 pub struct Inputs {
     pub catalog: SharedCatalog,
     pub allocs: LocalAllocs,
-    /// Receives the reports of an ingress process.
-    pub traffic: UnreportedTraffic,
+    /// Each receives the reports of an ingress process.
+    pub traffic: [UnreportedTraffic; 2],
     /// `None` in a cluster without TLS.
     pub credentials: Option<Credentials>,
     /// Returns whether the agent has a session with the servers.
@@ -175,7 +175,7 @@ impl<'s> Sender<'s> {
                     Event::Done(0) => missed_pings = 0,
                     Event::Done(number) => drop(self.waits.remove(&number)),
                     Event::Problems(problems) => drop(process.problems.send_replace(problems)),
-                    Event::Traffic(traffic) => inputs.traffic.add(&traffic),
+                    Event::Traffic(traffic) => inputs.traffic.iter().for_each(|sum| sum.add(&traffic)),
                     Event::Retired => process.retired.cancel(),
                     Event::Attached { .. } => {}
                 },

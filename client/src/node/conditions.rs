@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client_core::forecast::DiskTrend;
 use client_core::node_conditions::{Disk, DiskProbe, certificate_expiring, disk_conditions};
 use futures::future::join_all;
 use pki::ca::EXPIRY_WARNING_THRESHOLD;
@@ -14,7 +15,7 @@ use pki::tls::Credentials;
 use proto::model::{BlockedStarts, MonitoredKind};
 use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags};
 use rustix::io::Errno;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Observations;
@@ -38,6 +39,7 @@ pub async fn monitor(
     credentials: Option<Credentials>,
     conditions: Conditions,
     observations: Observations,
+    probed: watch::Sender<Vec<Disk>>,
 ) -> Infallible {
     let mut probers: BTreeMap<PathBuf, DiskProber> = BTreeMap::new();
     let mut is_suspect = true;
@@ -53,6 +55,7 @@ pub async fn monitor(
         let before = observations.watch().borrow().get(&MonitoredKind::Disk).cloned().unwrap_or_default();
         let now = proto::time::now();
         observations.put(MonitoredKind::Disk, disk_conditions(&disks, &before, now));
+        probed.send_replace(disks);
         let identity = credentials.as_ref().and_then(Credentials::identity);
         let expiring = identity
             .and_then(|identity| certificate_expiring(identity.expires_at, EXPIRY_WARNING_THRESHOLD, now));
@@ -68,6 +71,7 @@ struct DiskProber {
     needed_by: Option<BlockedStarts>,
     /// Whether to try a real write. Only that reveals a quota or an I/O error, but it keeps the disk busy.
     must_write: bool,
+    trend: DiskTrend,
     pending: Option<oneshot::Receiver<DiskProbe>>,
 }
 
@@ -94,7 +98,8 @@ impl DiskProber {
             Err(_) => DiskProbe::Unresponsive,
         };
         self.must_write = !matches!(probe, DiskProbe::Usage { .. });
-        Disk { path: path.display().to_string(), needed_by: self.needed_by, probe }
+        let is_filling = matches!(probe, DiskProbe::Usage { space, .. } if self.trend.record(space.free, proto::time::boottime()));
+        Disk { path: path.display().to_string(), needed_by: self.needed_by, probe, is_filling }
     }
 }
 

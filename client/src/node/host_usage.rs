@@ -15,12 +15,10 @@ const INTERVAL: Duration = Duration::from_secs(3);
 pub fn samples() -> impl Stream<Item = HostUsage> {
     stream::unfold(None::<Reading>, |mut last| async move {
         loop {
-            let text = |path| std::fs::read_to_string(path).unwrap_or_default();
-            let read = move || Reading::parse(&text("/proc/stat"), &text("/proc/meminfo"));
             if last.is_some() {
                 tokio::time::sleep(INTERVAL).await;
             }
-            let now = tokio::task::spawn_blocking(read).await.ok()?;
+            let now = tokio::task::spawn_blocking(Reading::now).await.ok()?;
             if let Some(usage) = last.replace(now).and_then(|before| now.since(before)) {
                 return Some((usage, last));
             }
@@ -28,8 +26,9 @@ pub fn samples() -> impl Stream<Item = HostUsage> {
     })
 }
 
+/// The host's counters at one time.
 #[derive(Clone, Copy)]
-struct Reading {
+pub struct Reading {
     busy_ticks: u64,
     all_ticks: u64,
     cores: u64,
@@ -38,6 +37,12 @@ struct Reading {
 }
 
 impl Reading {
+    /// Blocks on `/proc`.
+    pub fn now() -> Self {
+        let text = |path| std::fs::read_to_string(path).unwrap_or_default();
+        Self::parse(&text("/proc/stat"), &text("/proc/meminfo"))
+    }
+
     fn parse(stat: &str, meminfo: &str) -> Self {
         let mut cpus = stat.lines().take_while(|line| line.starts_with("cpu"));
         // The columns are user, nice, system, idle, iowait, irq, softirq and steal. The first two include guest time.
@@ -53,7 +58,7 @@ impl Reading {
         }
     }
 
-    fn since(self, before: Self) -> Option<HostUsage> {
+    pub fn since(self, before: Self) -> Option<HostUsage> {
         let total = Resources { cpu_millis: self.cores * 1000, memory_bytes: self.memory_total };
         let ticks = self.all_ticks.checked_sub(before.all_ticks)?;
         // The iowait counter can decrease.

@@ -17,6 +17,10 @@ pub struct Limits {
     pub log_streams: Pool,
     /// The log streams that are searching their files for the first line to send.
     pub log_searches: Pool,
+    /// Each search of the logs uses a thread.
+    pub log_scans: Pool,
+    /// Each query holds one file of the history in memory.
+    pub history_reads: Pool,
     pub requests: Pool,
     /// Each operation uses a thread.
     pub disk: Pool,
@@ -45,6 +49,8 @@ impl Default for Limits {
             execs: Pool::new("exec sessions per node", 256),
             log_streams: Pool::new("log streams per node", 1024),
             log_searches: Pool::new("log searches", 16),
+            log_scans: Pool::new("log searches with a pattern", 8),
+            history_reads: Pool::new("queries of the usage history", 4),
             requests: Pool::new("requests per node", 512),
             disk: Pool::new("disk operations", 64),
             renderings: Pool::new("template renderings", jobspec::sandbox::MAX_CHILDREN),

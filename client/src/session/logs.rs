@@ -35,7 +35,9 @@ pub(super) async fn serve(
     dialer: Dialer,
     request: OpenLogs,
 ) -> Result<(), Error> {
-    let _permit = admit(&ops.tasks.limits.log_streams, request.requester.as_ref())?;
+    let limits = &ops.tasks.limits;
+    let pool = if request.search.is_some() { &limits.log_scans } else { &limits.log_streams };
+    let _permit = admit(pool, request.requester.as_ref())?;
     let mut client = dialer.dial(&server).await?;
     let (sender, queue) = mpsc::channel(LOG_QUEUE);
     let send = send_all(&ops, allocs, request, sender);
@@ -59,7 +61,13 @@ async fn send_all(ops: &TaskOps, allocs: PathBuf, request: OpenLogs, sender: mps
     if sender.send(hello).await.is_err() {
         return;
     }
-    let last = match read(ops, &allocs, &request, &sender).await {
+    let result = match &request.search {
+        Some(query) => super::log_search::run(ops, allocs, query, sender.clone())
+            .await
+            .map_err(|it| it.to_string().into()),
+        None => read(ops, &allocs, &request, &sender).await,
+    };
+    let last = match result {
         Ok(()) => LogsUp::default(),
         Err(LogsError { error, gone }) => LogsUp { error, gone, ..LogsUp::default() },
     };

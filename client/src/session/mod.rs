@@ -14,6 +14,7 @@ mod exec;
 mod heartbeat;
 pub mod known_servers;
 mod leader_search;
+mod log_search;
 mod logs;
 mod monitored;
 mod report;

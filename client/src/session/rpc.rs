@@ -11,7 +11,7 @@ use proto::view::ImagePull;
 use proto::wire::v1::{self, AgentRequest, AgentResponse, agent_message, agent_request, agent_response};
 use tokio::time::{Instant, timeout_at};
 
-use super::task_ops::{TaskOps, admit, error_to_wire, not_running};
+use super::task_ops::{TaskOps, admit, error_to_wire, not_running, owner_of};
 use super::uplink::Uplink;
 use crate::discovery::lookup::LookupError;
 use crate::drivers::RefusalKind;
@@ -24,6 +24,8 @@ pub const DIGEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Maximum number of concurrent digest lookups.
 const MAX_DIGEST_LOOKUPS: usize = 32;
+/// How long a query of the history waits for its turn. The server does not wait much longer.
+const HISTORY_WAIT: Duration = Duration::from_secs(3);
 
 /// Handles one request in the background. A request with a known request ID gets the cached response and is
 /// not executed again.
@@ -68,12 +70,24 @@ async fn handle(ops: &TaskOps, request: AgentRequest) -> agent_response::Kind {
                 ops.driver().remove_volume(name).await.map(|()| agent_response::Kind::Done(v1::Done {}))
             }
             Some(agent_request::Kind::Usage(_)) => usage(ops, id).await,
+            Some(agent_request::Kind::History(query)) => history(ops, query, request.requester).await,
             Some(agent_request::Kind::SetService(request)) => set_service(ops, id, request).await,
             Some(agent_request::Kind::Digests(query)) => Ok(digests(ops, query.images).await),
             None => Err(Error::new(Kind::Refused, "this agent does not support the request")
                 .hint("upgrade the agent")),
         };
     done.unwrap_or_else(|error| agent_response::Kind::Error(error_to_wire(error)))
+}
+
+async fn history(
+    ops: &TaskOps,
+    query: v1::ReadHistory,
+    requester: Option<v1::Requester>,
+) -> Result<agent_response::Kind, Error> {
+    let (history, owner) = (ops.history.clone(), owner_of(requester.as_ref()));
+    let _permit = ops.tasks.limits.history_reads.acquire_within(&owner, 1, HISTORY_WAIT).await?;
+    let read = ops.tasks.run_blocking(move || history.read(&query)).await;
+    read.map_err(|error| Error::new(Kind::Unavailable, error.to_string()))?.map(agent_response::Kind::History)
 }
 
 async fn signal(ops: &TaskOps, id: AllocId, request: v1::SendSignal) -> Result<agent_response::Kind, Error> {

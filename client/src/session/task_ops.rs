@@ -14,6 +14,7 @@ use proto::wire::v1::{AgentError, Requester, agent_response};
 use tokio::sync::OnceCell;
 
 use crate::drivers::{AttemptId, Driver};
+use crate::history::History;
 use crate::runner::allocs::manager::Handle;
 use crate::runner::allocs::view::View;
 use crate::runner::tasks::perform::{Context, attempt_id};
@@ -25,6 +26,7 @@ const RESPONSE_CACHE_SIZE: usize = 256;
 pub struct TaskOps {
     pub(super) tasks: Arc<Context>,
     pub(super) manager: Handle,
+    pub(super) history: History,
     responses: Mutex<ResponseCache>,
 }
 
@@ -55,8 +57,8 @@ impl ResponseCache {
 
 impl TaskOps {
     #[must_use]
-    pub fn new(tasks: Arc<Context>, manager: Handle) -> Self {
-        Self { tasks, manager, responses: Mutex::default() }
+    pub fn new(tasks: Arc<Context>, manager: Handle, history: History) -> Self {
+        Self { tasks, manager, history, responses: Mutex::default() }
     }
 
     pub(super) fn driver(&self) -> &dyn Driver {

@@ -184,7 +184,34 @@ operations! {
     /// Explain the state of a job, allocation or node
     Why -> Explanation, Needs(Read), LeaderRead, get "/v1/why/{target}" {
         path { target: String }
-        query { namespace: String }
+        query {
+            namespace: String,
+            /// Explains the half hour around this time instead of the present. The target must be a job or a node.
+            at: Option<crate::time::Timestamp>,
+        }
+    }
+
+    /// Get the usage history of tasks, of a node or of a route
+    #[derive(Default)]
+    GetUsage -> crate::view::UsageView, Needs(Read), LeaderRead, get "/v1/usage" {
+        query {
+            namespace: String,
+            /// Selects the tasks of this job. The default is all jobs.
+            job: String,
+            /// Selects this node, its disks and the tasks on it.
+            node: String,
+            /// Selects this route instead of tasks, by its host and path.
+            route: String,
+            /// The age at which the range starts, such as `24h`. Without it, the latest sample is returned.
+            since: Option<DurationParam>,
+            /// The age at which the range ends. The default is now.
+            until: Option<DurationParam>,
+            /// Adds points of at least this length. With `node`, only the node and its disks are then returned.
+            step: Option<DurationParam>,
+            /// Returns one series for each slot and node, instead of one for all copies of a task.
+            #[serde(deserialize_with = "switch")]
+            by_copy: bool,
+        }
     }
 
     /// Get the uptime of jobs

@@ -33,7 +33,7 @@ operations! {
     #[derive(Default)]
     Logs -> String, Needs(Read), LeaderRead, get "/v1/jobs/{name}/logs" {
         path {
-            /// A job, `job/group`, an allocation ID, a unique ID prefix, or `job.group.index`.
+            /// A job, `job/group`, an allocation ID, a unique ID prefix, or `job.group.index`. `*` searches all jobs.
             name: String,
         }
         query {
@@ -56,6 +56,13 @@ operations! {
             #[serde(deserialize_with = "switch")] timestamps: bool,
             /// The run of a periodic or parameterized job. Defaults to the latest run.
             run: Option<u64>,
+            /// Searches all retained allocations for the lines that contain this regular expression. `tail` then counts
+            /// the matches of all tasks together.
+            grep: Option<String>,
+            /// The minimum age of the output. It implies a search.
+            until: Option<DurationParam>,
+            /// Searches only this node.
+            node: String,
         }
     }
 
@@ -74,5 +81,15 @@ operations! {
             /// Keep streaming new entries.
             #[serde(deserialize_with = "switch")] follow: bool,
         }
+    }
+}
+
+impl Logs {
+    /// The `name` that selects all jobs.
+    pub const ALL_JOBS: &str = "*";
+
+    #[must_use]
+    pub fn is_search(&self) -> bool {
+        self.grep.is_some() || self.until.is_some() || !self.node.is_empty() || self.name == Self::ALL_JOBS
     }
 }

@@ -62,6 +62,8 @@ kinds! {
     RunMissed = "run_missed", Warning;
     /// A schedule starts no runs for more than a minute, because the clock went back.
     ScheduleHeld = "schedule_held", Warning;
+    /// A task has used more than 90% of its memory limit for five minutes.
+    MemoryPressure = "memory_pressure", Warning;
     /// A task's health checks are failing.
     CheckFailing = "check_failing", Warning;
     /// A task failed and will be restarted.

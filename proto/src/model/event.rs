@@ -199,3 +199,16 @@ pub struct Event {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub tail: String,
 }
+
+impl Event {
+    /// Returns whether the event is a problem, the end of one, or a change by a user. Such events are kept longer.
+    #[must_use]
+    pub fn is_important(&self) -> bool {
+        use EventKind::{
+            AllocComplete, AllocPlaced, AllocStopRequested, AllocStopped, RunEnded, TaskExited, TaskStarted,
+        };
+        let routine =
+            [AllocComplete, AllocPlaced, AllocStopRequested, AllocStopped, RunEnded, TaskExited, TaskStarted];
+        self.severity > Severity::Info || self.reason == Reason::Restarted || !routine.contains(&self.kind)
+    }
+}

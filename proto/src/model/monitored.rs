@@ -53,6 +53,8 @@ named_enum! {
         Agent = "agent",
         /// A container that minijob did not start, and that can write to a job's volume. Reported only while it runs.
         Writer = "writer",
+        /// A task that stays near its memory limit. Reported only while it does.
+        Memory = "memory",
     }
 }
 
@@ -90,6 +92,7 @@ impl MonitoredResource {
             MonitoredKind::Disk => format!("disk {name} on {node}: {message}"),
             MonitoredKind::Certificate => format!("the certificate of node {node} {message}"),
             MonitoredKind::Agent => format!("{name} on {node}: {message}"),
+            MonitoredKind::Memory => format!("{name} on {node} {message}"),
             MonitoredKind::Writer => format!("second writer on {node}: {message}"),
         }
     }
@@ -102,12 +105,16 @@ impl MonitoredResource {
             MonitoredKind::Container | MonitoredKind::Unit => {
                 format!("{} {name} on {node} is running again", kind.as_str())
             }
+            MonitoredKind::Disk if self.message.starts_with("filling") => {
+                format!("disk {name} on {node} is no longer filling up")
+            }
             MonitoredKind::Disk if !self.message.contains("full") => {
                 format!("disk {name} on {node} works again")
             }
             MonitoredKind::Disk => format!("disk {name} on {node} has free space again"),
             MonitoredKind::Certificate => format!("the certificate of node {node} was renewed"),
             MonitoredKind::Agent => format!("{name} on {node}: the problem has ended"),
+            MonitoredKind::Memory => format!("{name} on {node} is no longer near its memory limit"),
             MonitoredKind::Writer => format!("the second writer {name} on {node} has ended"),
         }
     }
@@ -130,6 +137,6 @@ impl MonitoredKind {
     /// Returns whether this is a node condition, which is reported only while there is a problem.
     #[must_use]
     pub const fn is_node_condition(self) -> bool {
-        matches!(self, Self::Disk | Self::Certificate | Self::Agent | Self::Writer)
+        matches!(self, Self::Disk | Self::Certificate | Self::Agent | Self::Writer | Self::Memory)
     }
 }

@@ -32,6 +32,8 @@ pub struct IngressNode {
 /// A route of a job or of the web UI.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RouteView {
+    /// The host and the path.
+    pub name: String,
     pub url: String,
     /// `namespace` and `job` are empty for the web UI.
     pub namespace: String,

@@ -54,6 +54,8 @@ pub struct NewJoinToken {
     pub token: String,
     /// The addresses of the servers, for `minijob up --join`.
     pub servers: Vec<String>,
+    /// The command to run on the new host.
+    pub command: String,
 }
 
 /// The cluster keys that the servers have. Keys are identified by fingerprints, which reveal nothing about

@@ -10,6 +10,7 @@ mod deployments;
 mod explanation;
 mod ingress;
 mod job_details;
+mod job_summary;
 mod loss;
 mod members;
 mod nodes;
@@ -21,6 +22,7 @@ mod settings;
 mod tasks;
 mod tokens;
 mod uptime;
+mod usage;
 mod versions;
 
 use std::collections::BTreeMap;
@@ -31,6 +33,7 @@ pub use deployments::{DeploymentList, DeploymentView, GroupDeploymentView, Rollo
 pub use explanation::{Explanation, ExplanationLine};
 pub use ingress::{IngressNode, IngressStatus, RouteTraffic, RouteView};
 pub use job_details::ServiceSummary;
+pub use job_summary::{JobSummary, RunsSummary};
 pub use loss::{GroupLossView, JobLoss, LossView, Move};
 pub use members::{JoinTokenList, JoinTokenView, KeyHolder, KeyStatus, MemberList, MemberView, NewJoinToken};
 pub use nodes::{
@@ -47,6 +50,7 @@ pub use settings::{SettingList, SettingView};
 pub use tasks::{ImagePull, ServiceView, SignalResult, TaskUsage};
 pub use tokens::{LoginCode, NewToken, TokenList, TokenView};
 pub use uptime::{UptimeDay, UptimeList, UptimeView};
+pub use usage::{UsagePoint, UsageSeries, UsageView};
 pub use versions::{
     Candidate, Change, Choice, Export, GroupPlan, History, ImageNote, ImageState, OpenPort, Plan,
     Publication, RunsPreview, VersionView,
@@ -55,8 +59,7 @@ pub use versions::{
 use crate::ids::{AllocId, JobVersion, NodeId, Revision};
 pub use crate::model::Health;
 use crate::model::{
-    AllocState, CheckResult, Eligibility, Event, JobType, Liveness, OomKills, Resources, Run, RunStatus,
-    TaskExit,
+    AllocState, CheckResult, Eligibility, Event, Liveness, OomKills, Resources, Run, TaskExit,
 };
 use crate::time::Timestamp;
 
@@ -80,55 +83,6 @@ pub type JobList = List<JobSummary>;
 pub type NodeList = List<NodeView>;
 /// Events, oldest first.
 pub type EventList = List<Event>;
-
-/// One line of `minijob status`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct JobSummary {
-    pub namespace: String,
-    pub name: String,
-    /// The job type.
-    #[serde(rename = "type")]
-    pub kind: JobType,
-    /// The current version.
-    pub version: JobVersion,
-    pub health: Health,
-    /// Number of desired allocations.
-    pub desired: u32,
-    /// Number of running allocations.
-    pub running: u32,
-    /// Number of healthy allocations.
-    pub healthy: u32,
-    /// When the job became unhealthy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub down_since: Option<Timestamp>,
-    /// One-line explanation of the job's health. May be empty.
-    pub message: String,
-    /// When the step at the end of `message`, such as a restart, is due. Absent if none is scheduled.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next_at: Option<Timestamp>,
-    /// The job set of the file that the job was last submitted from.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub origin: Option<String>,
-    /// Present for a periodic or parameterized job.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub runs: Option<RunsSummary>,
-}
-
-/// The schedule and the latest results of a periodic or parameterized job.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-pub struct RunsSummary {
-    /// The schedule in words. Null if the job runs only on request.
-    pub schedule: Option<String>,
-    /// The next scheduled time. Null if the job is stopped or has no schedule.
-    pub next_at: Option<Timestamp>,
-    /// The latest result: `succeeded`, `failed` or `lost`.
-    pub last_status: Option<RunStatus>,
-    /// When the run with that result ended.
-    pub last_ended_at: Option<Timestamp>,
-    pub last_success_at: Option<Timestamp>,
-    /// Number of runs that wait for an earlier run to end.
-    pub queued: u32,
-}
 
 /// The detailed status of a job.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -186,6 +140,9 @@ pub struct JobStatus {
 /// The status of one group of a job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupStatus {
+    /// What one allocation reserves.
+    #[serde(default)]
+    pub reserved: Resources,
     /// Number of desired allocations.
     pub desired: u32,
     /// Number of running allocations.

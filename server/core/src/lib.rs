@@ -16,6 +16,7 @@ pub mod health;
 pub mod job_diff;
 pub mod membership;
 pub mod scheduler;
+pub mod sizing;
 pub mod state;
 #[cfg(any(test, feature = "testing"))]
 #[allow(missing_docs)]

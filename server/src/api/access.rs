@@ -83,7 +83,7 @@ async fn dispatch(
             let credential = session.credential(context, source(&request));
             attempt.credential = Some(credential.clone());
             if !is_page(request.method(), request.uri()) {
-                check_session_request(&session, capability, request.headers())?;
+                check_session_request(context, &session, capability, &request)?;
             }
             serve_client(context, (credential, capability), mode, request, next).await
         }
@@ -127,14 +127,24 @@ enum Sender {
 }
 
 /// Checks a request that has a session cookie and does more than read a page.
-fn check_session_request(session: &Session, needed: Capability, headers: &HeaderMap) -> Result<(), Error> {
-    session.check_csrf(headers)?;
-    if needed == Capability::Admin {
-        let error =
-            Error::new(Kind::Forbidden, "a browser session cannot make requests that need the role admin");
+fn check_session_request(
+    context: &Context,
+    session: &Session,
+    needed: Capability,
+    request: &Request,
+) -> Result<(), Error> {
+    session.check_csrf(request.headers())?;
+    if needed != Capability::Admin {
+        return Ok(());
+    }
+    if !matches!(request.uri().path().split('/').nth(2), Some("tokens" | "join-tokens")) {
+        let error = Error::new(
+            Kind::Forbidden,
+            "a browser session cannot make requests that need the role admin, except for tokens",
+        );
         return Err(error.hint("use the CLI, or send a token in the `Authorization` header"));
     }
-    Ok(())
+    session.check_recent(context.cluster.now())
 }
 
 /// Checks a client's credential, and forwards or handles its request.

@@ -83,6 +83,9 @@ impl Credential {
         let Some(hash) = &self.hash else { return admin() };
         let forbidden = |message: &str, hint: &str| Err(Error::new(Kind::Forbidden, message).hint(hint));
         let state = cluster.snapshot();
+        if self.session_expires_at.is_some_and(|at| state.is_logged_out(hash, at.0)) {
+            return Err(login_required("the session was logged out"));
+        }
         if let Some(token) = state.tokens.get(hash) {
             let spec = &token.spec;
             if let Some(at) = token.expires_at().filter(|at| *at <= cluster.now()) {

@@ -38,6 +38,7 @@ use proto::wire::MESSAGE_BYTES;
 use proto::wire::v1::control_server::ControlServer;
 use tonic::service::Routes;
 
+pub use self::ui::editor::ConvertCompose;
 pub use self::ui::session::Logins;
 pub use audit::run_audit;
 pub use forward::Forwarder;
@@ -91,6 +92,7 @@ pub struct Context {
     pub losses: handlers::LossCache,
     /// The status of the servers, for the web UI.
     pub servers: ui::servers::ServerCache,
+    pub convert_compose: ConvertCompose,
 }
 
 /// Builds the router from the route table. `services` are the gRPC services of other modules, such as the agent service

@@ -57,6 +57,7 @@ pub struct Config {
     pub expect: u32,
     /// Scheduled backups, which this server writes while it is the leader.
     pub snapshots: Option<ScheduledBackups>,
+    pub convert_compose: api::ConvertCompose,
 }
 
 impl Config {
@@ -75,6 +76,7 @@ impl Config {
             join: Vec::new(),
             expect: 0,
             snapshots: None,
+            convert_compose: |_| Ok(None),
         }
     }
 
@@ -205,6 +207,7 @@ pub async fn start(config: Config) -> Result<Handle, StartError> {
         address: advertised.as_str().into(),
         metrics,
         losses: Default::default(),
+        convert_compose: config.convert_compose,
         servers: Default::default(),
     };
     let tls = certificates.as_ref().map(Certificates::acceptor);

@@ -163,10 +163,19 @@ impl Hub {
     /// `unavailable` if the agent has no session here or does not connect within 10 s, or `refused` if a
     /// limit is reached.
     pub async fn open_logs(&self, node: NodeId, spec: LogsSpec) -> Result<mpsc::Receiver<v1::LogsUp>, Error> {
+        self.request_logs(node, spec.to_request()).await
+    }
+
+    /// Like [`Self::open_logs`], for any request. Its ticket is ignored.
+    pub(crate) async fn request_logs(
+        &self,
+        node: NodeId,
+        request: v1::OpenLogs,
+    ) -> Result<mpsc::Receiver<v1::LogsUp>, Error> {
         let (reader, chunks) = mpsc::channel(LOG_CHUNKS_QUEUED);
-        let permit = acquire(&self.shared.log_streams, spec.requester.clone())?;
+        let permit = acquire(&self.shared.log_streams, request.requester.clone().unwrap_or_default())?;
         let conn = self.shared.log_conns.register(logs::Reader { chunks: reader, permit });
-        let message = server_message::Kind::OpenLogs(spec.to_request(conn.ticket));
+        let message = server_message::Kind::OpenLogs(v1::OpenLogs { ticket: conn.ticket, ..request });
         self.open_reverse_conn(node, conn, message).await?;
         Ok(chunks)
     }

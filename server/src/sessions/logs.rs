@@ -33,9 +33,10 @@ pub struct LogsSpec {
 }
 
 impl LogsSpec {
-    pub(super) fn to_request(&self, ticket: u64) -> v1::OpenLogs {
+    pub(super) fn to_request(&self) -> v1::OpenLogs {
         v1::OpenLogs {
-            ticket,
+            ticket: 0,
+            search: None,
             alloc_id: self.alloc.0,
             task: self.task.clone(),
             stderr: self.stderr,
@@ -66,7 +67,7 @@ pub(super) async fn serve(conns: &ReverseConns<Reader>, mut up: Streaming<v1::Lo
         reader.ok_or_else(|| Status::not_found("unknown or expired ticket"))?;
     let mut next = Some(v1::LogsUp { ticket: 0, ..first });
     while let Some(chunk) = next {
-        let has_content = !chunk.data.is_empty() || !chunk.error.is_empty();
+        let has_content = !chunk.data.is_empty() || !chunk.matches.is_empty() || !chunk.error.is_empty();
         if has_content && chunks.send(chunk).await.is_err() {
             return Ok(());
         }

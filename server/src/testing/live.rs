@@ -119,6 +119,7 @@ impl LiveCluster {
             address: "127.0.0.1:1".into(),
             metrics: Metrics::default(),
             losses: Default::default(),
+            convert_compose: |_| Ok(None),
             servers: Default::default(),
         }
     }

@@ -37,17 +37,22 @@ dialog?.addEventListener("submit", async (event) => {
   event.preventDefault();
   const form = event.target;
   const [button, error] = [form.querySelector(".primary"), form.querySelector("[role=alert]")];
-  const body = { request_id: (form.dataset.request ??= requestId()) };
-  const url = new URL(form.dataset.url, location.href);
+  // A secret is shown only once, so its request cannot be repeated.
+  const body = form.dataset.reveals ? {} : { request_id: (form.dataset.request ??= requestId()) };
+  const url = new URL(form.dataset.url.replace(/{(\w+)}/g, (_, name) => encodeURIComponent(form.elements[name].value)), location.href);
   if (form.dataset.method === "DELETE") url.searchParams.set("request_id", body.request_id);
   for (const field of form.querySelectorAll("[name]")) {
-    if ("optional" in field.dataset && !field.value) continue;
+    if (("optional" in field.dataset && !field.value) || form.dataset.url.includes(`{${field.name}}`)) continue;
     const [, outer, key] = field.name.match(/^(?:(\w+)\.)?(.*)$/);
-    (outer ? (body[outer] ??= {}) : body)[key] = "number" in field.dataset ? Number(field.value) : field.value;
+    (outer ? (body[outer] ??= {}) : body)[key] = valueOf(field);
   }
   button.disabled = true;
   try {
-    const { changed } = await (await api(form.dataset.method, url, body)).json();
+    const { changed, skipped = {}, [form.dataset.reveals]: secret } = await (await api(form.dataset.method, url, body)).json();
+    if (secret) return showResult(form, form.dataset.done, secret);
+    const behind = Object.entries(skipped).map(([job, reason]) => `${job}: ${reason}`).join("\n");
+    if (behind) return showResult(form, "These jobs keep the old value:", behind);
+    if (form.dataset.open) return location.assign(form.dataset.open);
     if (form.isConnected) dialog.close();
     toast(form.dataset.done || `${button.textContent}: ${changed === false ? "nothing had to change" : "request accepted"}`);
     document.dispatchEvent(new Event("action-done"));
@@ -58,6 +63,25 @@ dialog?.addEventListener("submit", async (event) => {
     if (!dialog.open || !form.isConnected) toast(`${button.textContent} failed: ${message}`);
   }
 });
+
+function valueOf({ dataset, value }) {
+  if ("list" in dataset) return value.split(/[\s,]+/).filter(Boolean);
+  return "number" in dataset ? Number(value) : value;
+}
+
+// Replaces the fields of a form with a text to read or copy.
+function showResult(form, message, text) {
+  const [heading, note, close] = ["h2", "p", "[data-close]"].map((selector) => form.querySelector(selector));
+  const result = Object.assign(document.createElement("pre"), { className: "output", textContent: text });
+  [note.textContent, close.textContent] = [message, "Close"];
+  form.replaceChildren(heading, note, result, close);
+  dialog.replaceChildren(form);
+  dialog.showModal();
+  getSelection().selectAllChildren(result);
+}
+
+// The form may contain a secret.
+dialog?.addEventListener("close", () => dialog.open || dialog.replaceChildren());
 
 export function toast(text) {
   const element = document.getElementById("toast");

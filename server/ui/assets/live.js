@@ -133,6 +133,7 @@ export function showTimes(root) {
       elapsed: () => duration(Math.max(age, 0)),
       relative: () => (Math.abs(age) < 1000 ? "now" : age > 0 ? `${duration(age)} ago` : `in ${duration(age)}`),
       due: () => (age > 2000 ? `(due ${duration(age)} ago)` : age > -1000 ? "now" : `in ${duration(age)}`),
+      short: () => SHORT.format(at),
       clock: () => (isToday ? TIME : DATE_TIME).format(at),
     }[element.dataset.format]();
     if (element.textContent !== text) element.textContent = text;
@@ -142,3 +143,4 @@ export function showTimes(root) {
 
 const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
 const DATE_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
+const SHORT = new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", hourCycle: "h23" });

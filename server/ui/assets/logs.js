@@ -180,7 +180,7 @@ class Log {
     const count = this.view.childElementCount;
     return [
       this.isPaused ? "Paused." : document.getElementById("offline").hidden ? this.status : "Reconnecting…",
-      count ? `Showing the last ${number(count)}${this.filter && " that matched"}.` : this.filter ? "No recent line matches the filter. Download the log to search older lines." : "No output yet. If no task has started, the Overview tab says why.",
+      count ? `Showing the last ${number(count)}${this.filter && " that matched"}.` : this.filter ? "No recent line matches the filter. Press Enter to search all stored logs." : "No output yet. If no task has started, the Overview tab says why.",
       this.dropped ? "The download has the older lines." : "",
       this.pending.length ? "There are new lines." : "",
     ].join(" ").trim();
@@ -229,4 +229,8 @@ document.addEventListener("click", ({ target }) => {
 // Timestamps change how lines wrap, which must not end the following.
 document.addEventListener("change", ({ target }) => {
   if (target.name === "times" && byId("latest").hidden) log.view.scrollTop = log.view.scrollHeight;
+});
+
+document.addEventListener("submit", ({ target }) => {
+  if (target.dataset.search) location.assign(`${target.dataset.search}&q=${encodeURIComponent(target.elements.q.value)}`);
 });

@@ -24,6 +24,8 @@ pub fn find(name: &str) -> Option<Asset> {
         "login.js" => script(files!("login.js")),
         "actions.js" => script(files!("actions.js")),
         "logs.js" => script(files!("logs.js")),
+        "charts.js" => script(files!("charts.js")),
+        "lists.js" => script(files!("lists.js")),
         "editor.js" => script(files!("editor.js")),
         _ => return None,
     };

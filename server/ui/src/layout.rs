@@ -13,15 +13,17 @@ pub enum Section {
     Jobs,
     Services,
     Nodes,
+    Logs,
     Alerts,
     Cluster,
 }
 
-const SECTIONS: [(Section, &str, &str); 6] = [
+const SECTIONS: [(Section, &str, &str); 7] = [
     (Section::Overview, "Overview", links::OVERVIEW),
     (Section::Jobs, "Jobs", links::JOBS),
     (Section::Services, "Services", links::SERVICES),
     (Section::Nodes, "Nodes", links::NODES),
+    (Section::Logs, "Logs", links::LOGS),
     (Section::Alerts, "Alerts", links::ALERTS),
     (Section::Cluster, "Cluster", links::CLUSTER),
 ];

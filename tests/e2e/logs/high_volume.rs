@@ -116,7 +116,7 @@ fn pids_named(dir: &Path, name: &str) -> Vec<u32> {
 
 fn log_files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let found = entries.flat_map(|path| {
+    let found = entries.filter(|path| !path.is_symlink()).flat_map(|path| {
         let is_log = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix));
         if path.is_dir() {
             log_files(&path, prefix)

@@ -4,4 +4,6 @@ mod follow;
 mod high_volume;
 mod order;
 mod retention;
+mod search;
+mod shipping;
 mod sinks;

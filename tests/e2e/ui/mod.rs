@@ -1,6 +1,7 @@
 //! The web UI in a real browser. A browser is expensive to start, so each test covers several topics.
 
 mod failover;
+mod inbox;
 mod operations;
 mod security;
 

@@ -26,6 +26,7 @@ fn find_a_crash(browser: &Browser, cluster: &Cluster) {
     let restart = "restart: {attempts: -1, delay: 1h, backoff: constant}";
     cluster.submit(&job::with("crash", "service", 1, "echo no $((2 + 2))th disk >&2; exit 7", restart));
     browser.wait_text("#problem-crash", "exit code 7");
+    browser.click("#problem-crash summary", "");
     browser.wait_text("#problem-crash pre", "no 4th disk");
     browser.wait("$('#problem-crash').getBoundingClientRect().bottom < innerHeight");
     assert_not_reloaded(browser);

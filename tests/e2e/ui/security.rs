@@ -23,8 +23,9 @@ fn hostile_text_stays_text_and_sessions_have_only_their_tokens_rights() {
     assert_eq!(cluster.submit_with(&evil, &["--detach", "--message", HOSTILE]).code, 0);
 
     let link = log_in(browser, cluster);
+    browser.wait_text("#problem-evil", "Acknowledge");
+    browser.click("#problem-evil summary", "");
     browser.wait_text("#problem-evil", HOSTILE);
-    browser.wait("$('#alerts li a')");
     assert_eq!(browser.eval("document.cookie"), "");
     assert_inline_scripts_are_blocked(browser);
     let with_actions = check_every_page(browser, cluster);

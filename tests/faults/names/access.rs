@@ -118,6 +118,8 @@ fn compose_projects_are_private_and_keep_their_own_names() {
     cluster.wait_job("shop", "the database has stopped", |status| {
         support::cluster::live(status).all(|alloc| alloc["group"] != "db")
     });
+    // Until the firewall has changed, the proxy accepts the connection and resets it.
+    shop.wait_refused("db.shop.default.internal:80");
     for program in ["probe", "probe-musl"] {
         for name in ["db", "postgres"] {
             let result = shop.run(&format!("{program} get {name} 80"));

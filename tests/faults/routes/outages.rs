@@ -96,9 +96,8 @@ fn old_copy_serves_while_a_version_with_a_renamed_port_fails() {
 
 #[test]
 fn purged_ingress_node_stops_serving() {
-    let mut cluster = start_pair(|_| {});
+    let mut cluster = faults::cluster::Cluster::start_for_names(2);
     cluster.run_ok(&["ingress", "enable", "n1"]);
-    cluster.run_ok(&["operator", "settings", "set", "node_timeout=10s"]);
     cluster.kill_agent(1);
     until(LONG_TIMEOUT, "n1 is purged", || {
         let output = cluster.run(&["node", "purge", "n1"]);

@@ -143,6 +143,7 @@ fn check_reports(cluster: &Cluster) {
     let metric = r#"minijob_server_route_requests_total{route="shop.example.com/api",class="5xx"}"#;
     assert_eq!(cluster.user().metric(metric), Ok(20.0));
     cluster.wait_output(&["alert", "list", "--json"], &["route_failing", "shop.example.com/api answered"]);
+    cluster.wait_output(&["why", "shop", "--at", "1s"], &["route shop.example.com/api: 22 requests, 20 5xx"]);
     let log =
         std::fs::read_to_string(cluster.hosts[0].dir().join("agent/ingress/access.log")).expect("readable");
     assert_eq!(log.matches(r#""path":"/api/fail","status":500"#).count(), 20, "{log}");

@@ -112,7 +112,11 @@ fn show_head(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Failu
     };
     let first = ago(now, job.created_at);
     let uid = job.uid.map(|uid| format!(", job UID {uid}")).unwrap_or_default();
-    out.line(&format!("{}, version {}{version_age} submitted {first}{uid}", summary.kind, summary.version))?;
+    out.line(&format!(
+        "{}, version {}{version_age} submitted {first}{uid}",
+        summary.kind,
+        summary.show_version()
+    ))?;
     if let Some(failed) = job.rolled_back.as_ref().filter(|failed| failed.message != summary.message) {
         out.toned(Tone::Warn, &failed.message)?;
     }

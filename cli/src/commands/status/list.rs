@@ -116,7 +116,7 @@ fn row(job: &JobSummary, now: Timestamp) -> Vec<Cell> {
     vec![
         Cell::toned(Tone::Strong, &job.name),
         job.kind.as_str().into(),
-        job.version.to_string().into(),
+        job.show_version().into(),
         health(job),
         job.desired.to_string().into(),
         job.running.to_string().into(),

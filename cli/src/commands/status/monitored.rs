@@ -72,7 +72,10 @@ pub(in crate::commands) fn table<'a>(
             Cell::toned(Tone::Strong, &resource.name),
             resource.kind.as_str().into(),
             node.into(),
-            Cell::toned(tone, resource.state.as_str()),
+            match resource.kind {
+                proto::model::MonitoredKind::Memory => Cell::toned(Tone::Warn, "near limit"),
+                _ => Cell::toned(tone, resource.state.as_str()),
+            },
             ago(now, resource.since).into(),
             resource.reason().into(),
         ]);

@@ -28,6 +28,7 @@ fn job(health: Health, desired: u32, allocs: Vec<AllocView>) -> JobStatus {
     let group = GroupStatus { desired, running, healthy, ..GroupStatus::default() };
     JobStatus {
         summary: JobSummary {
+            updated: None,
             next_at: None,
             namespace: "default".into(),
             name: "web".into(),

@@ -37,6 +37,7 @@ pub(crate) use delegated::vacate_delegated;
 pub(crate) use limits::LimitError;
 pub use limits::cpu_weight;
 use mounts::{Controller, Hierarchy};
+pub use usage::CgroupUsage;
 
 use crate::protocol::Isolation;
 

@@ -12,7 +12,7 @@ use super::usage::field;
 use super::{Cgroups, make_dir, open_tasks};
 
 /// Length of a container ID, which is part of the name of the container's cgroup.
-const CONTAINER_ID_CHARS: usize = 64;
+pub(super) const CONTAINER_ID_CHARS: usize = 64;
 
 impl Cgroups {
     /// Creates the v1 memory cgroup of a slot without a memory limit, and opens its `tasks` file. Returns `None` if there

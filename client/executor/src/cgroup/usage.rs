@@ -2,55 +2,116 @@
 //! it.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use procfs::FromRead as _;
 use procfs::process::Status;
 
-use super::Cgroups;
+use super::oom::CONTAINER_ID_CHARS;
+use super::{Cgroups, TASK_SLICE};
 use crate::process::tree;
 use crate::protocol::Usage;
 
 impl Cgroups {
     /// Returns the resource usage of a slot whose processes are `members`.
     pub(crate) fn usage(&self, slot: u64, members: &[u32]) -> Usage {
-        let from_cgroup = self.cgroup_usage(slot);
+        let groups = self.hierarchies.iter().flat_map(|hierarchy| {
+            let controllers = ["memory", "cpuacct"].into_iter().filter(|name| hierarchy.has(name));
+            controllers.chain(hierarchy.v2.then_some("")).map(move |name| (self.group(hierarchy, slot), name))
+        });
+        let from_cgroup = CgroupUsage::read(groups);
         let sum = |key: fn(Status) -> Option<u64>| {
             (!members.is_empty()).then(|| members.iter().filter_map(|&pid| resident(pid, key)).sum())
         };
         let total_cpu = || (!members.is_empty()).then(|| members.iter().filter_map(|&pid| cpu_us(pid)).sum());
         Usage {
-            memory_bytes: from_cgroup.memory_bytes.or_else(|| sum(|status| status.vmrss)),
-            memory_peak_bytes: from_cgroup.memory_peak_bytes.or_else(|| sum(|status| status.vmhwm)),
+            memory_bytes: from_cgroup.working_set_bytes.or_else(|| sum(|status| status.vmrss)),
+            memory_peak_bytes: from_cgroup.peak_bytes.or_else(|| sum(|status| status.vmhwm)),
             cpu_us: from_cgroup.cpu_us.or_else(total_cpu),
             processes: members.len() as u32,
         }
     }
+}
 
-    fn cgroup_usage(&self, slot: u64) -> Usage {
-        let mut found = Usage::default();
-        for hierarchy in &self.hierarchies {
-            let group = self.group(hierarchy, slot);
-            let number = |name: &str| fs::read_to_string(group.join(name)).ok()?.trim().parse::<u64>().ok();
-            let keyed = |name: &str, key| field(&fs::read_to_string(group.join(name)).ok()?, key);
-            // Report the working set, which excludes inactive page cache.
-            let working_set = |all: u64, key| all.saturating_sub(keyed("memory.stat", key).unwrap_or(0));
-            if hierarchy.v2 {
-                found.memory_bytes = number("memory.current").map(|all| working_set(all, "inactive_file"));
-                found.memory_peak_bytes = number("memory.peak");
-                found.cpu_us = keyed("cpu.stat", "usage_usec");
-                continue;
-            }
-            if found.memory_bytes.is_none() && hierarchy.has("memory") {
-                let all = number("memory.usage_in_bytes");
-                found.memory_bytes = all.map(|all| working_set(all, "total_inactive_file"));
-                found.memory_peak_bytes = number("memory.max_usage_in_bytes");
-            }
-            if found.cpu_us.is_none() && hierarchy.has("cpuacct") {
-                found.cpu_us = number("cpuacct.usage").map(|ns| ns / 1000);
+/// The counters of a task's cgroups. A field is `None` if no cgroup of the task has its controller.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CgroupUsage {
+    /// The memory without the inactive page cache.
+    pub working_set_bytes: Option<u64>,
+    /// The anonymous and the shared memory, which the kernel cannot reclaim without swap.
+    pub resident_bytes: Option<u64>,
+    pub peak_bytes: Option<u64>,
+    pub cpu_us: Option<u64>,
+    pub throttled_us: Option<u64>,
+}
+
+impl CgroupUsage {
+    /// Reads the cgroups of the attempt or the container that a process belongs to. It needs neither the executor nor Docker.
+    #[must_use]
+    pub fn of_process(pid: u32) -> Self {
+        let memberships = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+        Self::read(memberships.lines().filter_map(task_cgroup))
+    }
+
+    /// Reads cgroup directories, each with the controllers of its v1 hierarchy. They are empty for v2.
+    fn read<'a>(groups: impl Iterator<Item = (PathBuf, &'a str)>) -> Self {
+        let mut found = Self::default();
+        for (group, controllers) in groups {
+            let text = |name: &str| fs::read_to_string(group.join(name)).unwrap_or_default();
+            let number = |name: &str| text(name).trim().parse::<u64>().ok();
+            for controller in controllers.split(',') {
+                match controller {
+                    "" => {
+                        let stat = text("cpu.stat");
+                        found.cpu_us = found.cpu_us.or(field(&stat, "usage_usec"));
+                        found.throttled_us = found.throttled_us.or(field(&stat, "throttled_usec"));
+                        found.read_memory(
+                            text,
+                            ["memory.current", "memory.peak"],
+                            ["inactive_file", "anon", "shmem"],
+                        );
+                    }
+                    "memory" => found.read_memory(
+                        text,
+                        ["memory.usage_in_bytes", "memory.max_usage_in_bytes"],
+                        ["total_inactive_file", "total_rss", "total_shmem"],
+                    ),
+                    "cpuacct" => {
+                        found.cpu_us = found.cpu_us.or_else(|| Some(number("cpuacct.usage")? / 1000))
+                    }
+                    "cpu" => {
+                        found.throttled_us = field(&text("cpu.stat"), "throttled_time").map(|ns| ns / 1000)
+                    }
+                    _ => {}
+                }
             }
         }
         found
     }
+
+    fn read_memory(&mut self, text: impl Fn(&str) -> String, [current, peak]: [&str; 2], keys: [&str; 3]) {
+        let Ok(all) = text(current).trim().parse::<u64>() else { return };
+        let stat = text("memory.stat");
+        let [inactive, anonymous, shared] = keys.map(|key| field(&stat, key).unwrap_or(0));
+        self.working_set_bytes = Some(all.saturating_sub(inactive));
+        self.resident_bytes = Some(anonymous + shared);
+        self.peak_bytes = text(peak).trim().parse().ok();
+    }
+}
+
+/// Parses a line of `/proc/PID/cgroup`. Returns `None` if the task shares that cgroup with other programs.
+fn task_cgroup(membership: &str) -> Option<(PathBuf, &str)> {
+    let (controllers, path) = membership.split_once(':')?.1.split_once(':')?;
+    let is_of_task = |group: &&Path| {
+        let name = group.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        let is_in_slice =
+            group.parent().is_some_and(|it| it.ends_with(TASK_SLICE) || it.ends_with("minijob"));
+        is_in_slice && (name.contains(".t") || name.len() >= CONTAINER_ID_CHARS)
+    };
+    let group = Path::new(path).ancestors().find(is_of_task)?;
+    let is_hybrid = controllers.is_empty() && Path::new("/sys/fs/cgroup/unified").exists();
+    let mount = if is_hybrid { "unified" } else { controllers };
+    Some((format!("/sys/fs/cgroup/{mount}{}", group.display()).into(), controllers))
 }
 
 /// Returns the value of `key` in a file of `key value` lines.

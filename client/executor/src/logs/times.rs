@@ -170,6 +170,20 @@ impl IndexReader {
         Self { file: File::open(path(log)).ok(), next: 0, read: VecDeque::new(), current: None }
     }
 
+    /// Like [`Self::forwards`], but skips to the offset `at` with a binary search.
+    pub fn forwards_from(log: &Path, at: u64) -> Self {
+        let mut index = Self::backwards(log);
+        let mut end = std::mem::take(&mut index.next);
+        while end - index.next > MARKS_AT_ONCE {
+            let middle = index.next.midpoint(end);
+            match index.marks(middle, 1).first() {
+                Some(mark) if mark.at <= at => index.next = middle,
+                _ => end = middle,
+            }
+        }
+        index
+    }
+
     /// Opens the index for lookups at decreasing offsets.
     pub fn backwards(log: &Path) -> Self {
         let file = File::open(path(log)).ok();

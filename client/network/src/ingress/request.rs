@@ -30,6 +30,20 @@ const PASSWORD_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// An error is the status of a page that the ingress writes itself.
 type Answer = Result<Response<Reply>, StatusCode>;
 
+/// Adds a request to the traffic of its route when it is dropped, so also if the client gives up.
+struct Counted<'r> {
+    route: &'r ActiveRoute,
+    started: Instant,
+    status: Option<u16>,
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        // 499 is nginx's status for this case. A long poll ends in the same way, so it must not count as a server error.
+        self.route.traffic().record(self.status.unwrap_or(499), self.started.elapsed());
+    }
+}
+
 impl Ingress {
     pub(super) async fn respond(
         self: Arc<Self>,
@@ -76,10 +90,9 @@ impl Ingress {
             let port = port.map(|port| format!(":{port}")).unwrap_or_default();
             return redirect(&head, format!("https://{}{port}{}", origin.host, target(&head)));
         }
-        let started = Instant::now();
+        let mut counted = Counted { route, started: Instant::now(), status: None };
         let answer = self.serve_route(route, head, body, origin, peer).await;
-        let status = answer.as_ref().map_or_else(|status| *status, Response::status);
-        route.traffic().record(status.as_u16(), started.elapsed());
+        counted.status = Some(answer.as_ref().map_or_else(|status| *status, Response::status).as_u16());
         answer
     }
 

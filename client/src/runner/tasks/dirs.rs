@@ -28,6 +28,13 @@ pub fn restrict(alloc: &Path, spec: &Spec) -> io::Result<()> {
     std::fs::set_permissions(alloc, PermissionsExt::from_mode(if job_gid.is_some() { 0o710 } else { 0o700 }))
 }
 
+/// Creates the link `logs@NAMESPACE.JOB.GROUP.INDEX` to the logs, from whose name a log shipper takes its labels.
+pub fn link_logs(alloc: &Path, spec: &Spec) {
+    let name = format!("logs@{}.{}.{}.{}", spec.namespace, spec.job, spec.group_name, spec.index);
+    // The link may exist from an earlier start, and no task depends on it.
+    std::os::unix::fs::symlink("logs", alloc.join(name)).ok();
+}
+
 /// The directories of one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskDirs {

@@ -53,7 +53,9 @@ pub struct Context {
     /// The names, addresses and copies of all groups. Empty until the first session, and under `supervise`.
     pub catalog: SharedCatalog,
     pub local_allocs: LocalAllocs,
+    /// The traffic of the routes that the leader has not received yet, and that the history has not.
     pub traffic: network::tables::UnreportedTraffic,
+    pub unrecorded_traffic: network::tables::UnreportedTraffic,
     pub limits: Limits,
     /// Reports problems to the user.
     pub conditions: Conditions,
@@ -88,6 +90,7 @@ impl Context {
             catalog: SharedCatalog::default(),
             local_allocs: LocalAllocs::default(),
             traffic: Default::default(),
+            unrecorded_traffic: Default::default(),
             limits,
             conditions,
             secrets_received,

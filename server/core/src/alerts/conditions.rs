@@ -293,7 +293,7 @@ impl From<Condition> for Finding {
 fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl Iterator<Item = Finding> + 's {
     let name = &node.identity.name;
     let down = node.monitored.iter().filter(|resource| resource.state == MonitoredState::Down);
-    down.map(move |resource| {
+    down.filter(|resource| resource.kind != MonitoredKind::Memory).map(move |resource| {
         let subject = format!("{} {}@{name}", resource.kind.as_str(), resource.name);
         // A duplicate agent is often the reason why the node is down.
         if node.liveness != Liveness::Up && resource.name != crate::state::admission::DUPLICATE_AGENT {
@@ -305,6 +305,7 @@ fn external_services_down<'s>(state: &'s State, node: &'s NodeRecord) -> impl It
             MonitoredKind::Certificate => AlertKind::CertificateExpiring,
             MonitoredKind::Agent => AlertKind::NodeCondition,
             MonitoredKind::Writer => AlertKind::ForeignWriter,
+            MonitoredKind::Memory => AlertKind::MemoryPressure,
         };
         let mut alert = new_alert(kind, subject, resource.since, resource.down_message(name));
         alert.node = Some(name.clone());
@@ -355,7 +356,7 @@ pub fn evaluate_cluster(state: &State, now: Timestamp) -> Vec<Finding> {
     let tokens = state.tokens.values().filter_map(|token| super::tokens::expiring(token, now));
     let overdue = nodes().filter_map(|node| maintenance::overdue(node, now));
     let others = secrets.chain(external).chain(overdue).chain(interruptions::findings(state, now));
-    troubles.chain(tokens).map(Finding::from).chain(others).collect()
+    troubles.chain(super::memory::near_limits(state)).chain(tokens).map(Finding::from).chain(others).collect()
 }
 
 #[cfg(test)]

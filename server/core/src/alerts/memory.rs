@@ -1,7 +1,9 @@
-//! The alert for OOM kills that the health of a job does not show. It has a subject of its own, so that it neither
+//! The alerts for OOM kills and for tasks near their memory limit. Each has a subject of its own, so that it neither
 //! hides a failure of the job nor keeps the job's alert open.
 
-use proto::model::{Alert, AlertKind, Reason};
+use std::collections::BTreeMap;
+
+use proto::model::{Alert, AlertKind, Liveness, MonitoredKind, Reason};
 use proto::time::Timestamp;
 
 use super::conditions::{Condition, MAX_CAUSES, ObservedCause, new_alert, subject_of_job};
@@ -36,4 +38,31 @@ pub(super) fn oom_kills(state: &State, record: &JobRecord, now: Timestamp) -> Op
     let causes: Vec<ObservedCause> = ongoing.take(MAX_CAUSES).map(cause).collect();
     let alert = causes.first()?.alert.clone();
     Some(Condition { causes, job_alerts: record.current().job.alerts.clone(), ..alert.into() })
+}
+
+/// Returns one condition for each job that has a task near its memory limit, however many copies are.
+pub(super) fn near_limits(state: &State) -> impl Iterator<Item = Condition> {
+    let mut by_job = BTreeMap::new();
+    for (_, node) in state.nodes.iter().filter(|(_, node)| node.liveness == Liveness::Up) {
+        for reported in node.monitored.iter().filter(|it| it.kind == MonitoredKind::Memory) {
+            let alloc = reported
+                .allocs
+                .iter()
+                .find_map(|id| state.allocs.get(*id).filter(|it| it.node == node.identity.id));
+            let Some(record) = alloc.and_then(|alloc| state.jobs.get(&alloc.job)) else { continue };
+            let (key, summary) = (&record.key, reported.down_message(&node.identity.name));
+            let subject = format!("memory {}/{} limit", key.namespace, key.name);
+            let alert = Alert {
+                namespace: Some(key.namespace.clone()),
+                job: Some(key.name.clone()),
+                node: Some(node.identity.name.clone()),
+                next: format!("minijob top {key} --since 24h"),
+                ..new_alert(AlertKind::MemoryPressure, subject, reported.since, summary)
+            };
+            by_job
+                .entry(key)
+                .or_insert(Condition { job_alerts: record.current().job.alerts.clone(), ..alert.into() });
+        }
+    }
+    by_job.into_values()
 }

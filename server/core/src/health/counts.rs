@@ -23,6 +23,8 @@ pub struct GroupCounts {
     pub current: u32,
     /// Current active allocations that are healthy.
     pub current_healthy: u32,
+    /// Active allocations with an older specification.
+    pub outdated: u32,
 }
 
 impl GroupCounts {
@@ -37,6 +39,7 @@ impl GroupCounts {
             complete: self.complete + other.complete,
             current: self.current + other.current,
             current_healthy: self.current_healthy + other.current_healthy,
+            outdated: self.outdated + other.outdated,
         }
     }
 
@@ -84,6 +87,7 @@ pub fn group_counts<'r>(state: &'r State, record: &'r JobRecord) -> BTreeMap<&'r
         counts.healthy += u32::from(alloc.healthy);
         counts.passing += u32::from(alloc.passing_since.is_some());
         counts.current += u32::from(current);
+        counts.outdated += u32::from(!current);
         counts.current_healthy += u32::from(current && alloc.healthy);
     }
     counts_by_group

@@ -302,6 +302,18 @@ fn failed_slot(
     }
 }
 
+/// Returns the allocations that count as healthy for the scheduler, but make their job failing, because a task has not
+/// recovered from a crash. The status does not show them as healthy.
+pub fn unrecovered<'s>(
+    state: &'s State,
+    record: &'s JobRecord,
+    now: Timestamp,
+) -> impl Iterator<Item = &'s Alloc> {
+    let ids: BTreeSet<_> =
+        failures(state, record, now.max(state.now)).into_iter().filter_map(|it| it.alloc).collect();
+    ids.into_iter().filter_map(|id| state.allocs.get(id)).filter(|alloc| alloc.healthy && alloc.is_active())
+}
+
 /// Returns the cause for a task that crashed and has not yet recovered.
 fn crash_loop(
     state: &State,
@@ -321,7 +333,11 @@ fn crash_loop(
         _ => (attempt, None),
     };
     let series = record.exit_series(alloc.id, Some(&task.name));
-    let how = match series.and_then(|series| series.describe_count(now)) {
+    let has_run = !matches!(exit.reason, ExitReason::StartFailed { .. });
+    let how = match series
+        .and_then(|series| series.describe_count(if has_run { "exits" } else { "attempts" }, now))
+    {
+        Some(count) if !has_run => format!(", after {count}: {}", exit.reason),
         Some(count) => format!(" is in a crash loop: {count}, last: {}", exit.reason),
         None => format!(": {}", exit.reason),
     };

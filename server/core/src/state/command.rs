@@ -265,6 +265,11 @@ pub enum Kind {
     RevokeToken {
         name: String,
     },
+    /// Ends a browser session. See [`super::State::logouts`].
+    LogOut {
+        hash: proto::token::TokenHash,
+        session: u64,
+    },
     ChangeIngress(Box<super::ingress::IngressChange>),
     /// Stores the key that encrypts secrets, if the current one has the ID `replaces`.
     PutDataKey {

@@ -1,6 +1,8 @@
 //! Bounded event history per job, per node and for the cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::{OrdMap, Vector};
 use proto::ids::{JobKey, NodeId, Revision};
@@ -14,31 +16,76 @@ use super::{Changes, State};
 /// Number of cluster-wide events that are retained.
 const MAX_CLUSTER_EVENTS: usize = 1000;
 
-/// The recent events of one subject, oldest first.
+/// How long an important event is retained after newer events have displaced it.
+const IMPORTANT_RETENTION: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The most such events of one subject.
+const MAX_IMPORTANT: usize = 1000;
+/// Of the events with the same kind and reason, this many are retained per [`REPEAT_PERIOD`]. A crash loop would
+/// otherwise use the whole limit in a few hours.
+const MAX_REPEATS: usize = 5;
+const REPEAT_PERIOD: Duration = Duration::from_secs(600);
+
+/// The retained events of one subject, oldest first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct RecentEvents(#[serde(with = "rows")] Vector<Arc<Event>>);
+pub struct RecentEvents {
+    /// The [important](Event::is_important) events from before `latest`, without their output.
+    #[serde(with = "rows")]
+    older: Vector<Arc<Event>>,
+    #[serde(with = "rows")]
+    latest: Vector<Arc<Event>>,
+}
 
 impl RecentEvents {
-    /// Appends an event and drops the oldest events beyond `limit`.
+    /// Appends an event, and trims the history to `limit`.
     pub fn push(&mut self, event: Arc<Event>, limit: usize) {
-        self.0.push_back(event);
+        // The age counts from the previous event, so that one event with a wrong time deletes nothing.
+        let now = self.latest.back().map_or(event.time, |last| last.time.min(event.time));
+        while self.older.front().is_some_and(|oldest| now.since(oldest.time) > IMPORTANT_RETENTION) {
+            self.older.pop_front();
+        }
+        self.latest.push_back(event);
         self.trim(limit);
     }
 
-    /// Drops the oldest events beyond `limit`.
+    /// Drops the routine events before the latest `limit` events.
     pub fn trim(&mut self, limit: usize) {
-        while self.0.len() > limit {
-            self.0.pop_front();
+        while self.latest.len() > limit {
+            if let Some(event) = self.latest.pop_front().filter(|event| event.is_important()) {
+                self.retain_important(event);
+            }
+        }
+    }
+
+    fn retain_important(&mut self, event: Arc<Event>) {
+        let close = self.older.iter().rev().take_while(|it| event.time.since(it.time) < REPEAT_PERIOD);
+        if close
+            .filter(|it| (it.kind, it.reason) == (event.kind, event.reason))
+            .nth(MAX_REPEATS - 1)
+            .is_some()
+        {
+            return;
+        }
+        self.older.push_back(Arc::new(Event { tail: String::new(), ..Arc::unwrap_or_clone(event) }));
+        if self.older.len() > MAX_IMPORTANT {
+            // The most frequent kind loses its oldest event, so crashes do not displace deployments.
+            let mut kinds = BTreeMap::new();
+            for (index, event) in self.older.iter().enumerate() {
+                kinds.entry(event.kind).or_insert((0, index)).0 += 1;
+            }
+            self.older.remove(kinds.into_values().max().map_or(0, |(_, oldest)| oldest));
         }
     }
 
     pub(super) fn for_each_time(&mut self, visit: &mut impl FnMut(&mut Timestamp)) {
-        self.0.iter_mut().for_each(|event| visit(&mut Arc::make_mut(event).time));
+        self.older
+            .iter_mut()
+            .chain(self.latest.iter_mut())
+            .for_each(|event| visit(&mut Arc::make_mut(event).time));
     }
 
     /// Returns the events, oldest first.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
-        self.0.iter()
+        self.older.iter().chain(&self.latest)
     }
 }
 
@@ -148,7 +195,7 @@ impl State {
 
     /// Trims the history of every job and node to `limit` events.
     pub(super) fn trim_events(&mut self, limit: usize) {
-        let long = self.jobs.iter().filter(|(_, record)| record.events.0.len() > limit);
+        let long = self.jobs.iter().filter(|(_, record)| record.events.latest.len() > limit);
         let long: Vec<JobKey> = long.map(|(key, _)| key.clone()).collect();
         for key in long {
             if let Some(record) = self.jobs.get_mut(&key) {
@@ -196,7 +243,7 @@ pub(crate) fn truncate_tail(tail: &str) -> &str {
 mod tests {
     use proto::model::ALERT_TAIL_BYTES;
 
-    use super::truncate_tail;
+    use super::*;
 
     #[test]
     fn truncated_tail_starts_at_a_line_boundary() {
@@ -204,5 +251,41 @@ mod tests {
         assert_eq!(truncate_tail(&long), "last é");
         assert_eq!(truncate_tail("one\ntwo\n"), "one\ntwo");
         assert!(truncate_tail(&"é".repeat(ALERT_TAIL_BYTES)).len() <= ALERT_TAIL_BYTES);
+    }
+
+    #[test]
+    fn deployment_outlasts_routine_events_and_a_crash_loop_for_thirty_days() {
+        let event = |kind, severity, minute: u64| {
+            let (subject, message, tail) = Default::default();
+            let (revision, time) = (Revision(minute), Timestamp(minute * 60_000));
+            Arc::new(Event {
+                revision,
+                ordinal: 0,
+                time,
+                kind,
+                severity,
+                subject,
+                reason: Reason::None,
+                message,
+                tail,
+            })
+        };
+        let mut events = RecentEvents::default();
+        events.push(event(EventKind::JobUpdated, Severity::Info, 0), 10);
+        for minute in 1..3000 {
+            events.push(event(EventKind::TaskExited, Severity::Warning, minute), 10);
+            events.push(event(EventKind::TaskStarted, Severity::Info, minute), 10);
+        }
+        assert_eq!(
+            (events.older[0].kind, events.iter().count()),
+            (EventKind::JobUpdated, MAX_IMPORTANT + 10)
+        );
+        assert!(
+            events.older[1].revision.0 < 3000 - 24 * 60 && events.iter().is_sorted_by_key(|it| it.revision)
+        );
+        (1..3).for_each(|more| {
+            events.push(event(EventKind::TaskStarted, Severity::Info, 30 * 24 * 60 + more), 10)
+        });
+        assert_eq!(events.older[0].kind, EventKind::TaskExited);
     }
 }

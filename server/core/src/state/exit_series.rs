@@ -80,12 +80,12 @@ impl ExitSeries {
 
     /// Describes the number of exits if there were several, such as `3 exits in the last minute`.
     #[must_use]
-    pub fn describe_count(&self, now: Timestamp) -> Option<String> {
+    pub fn describe_count(&self, noun: &str, now: Timestamp) -> Option<String> {
         let recent = self.recent.iter().filter(|at| now.since(**at) < RECENT).count();
         match (recent, self.exits) {
             (_, 0 | 1) => None,
-            (0 | 1, all) => Some(format!("{all} exits in a row")),
-            (recent, _) => Some(format!("{recent} exits in the last minute")),
+            (0 | 1, all) => Some(format!("{all} {noun} in a row")),
+            (recent, _) => Some(format!("{recent} {noun} in the last minute")),
         }
     }
 

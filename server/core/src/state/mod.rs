@@ -181,6 +181,10 @@ pub struct State {
     /// The other API tokens, by hash. Expired tokens are included.
     #[serde(with = "rows")]
     pub tokens: imbl::OrdMap<proto::token::TokenHash, Arc<ApiToken>>,
+    /// The browser sessions that were logged out, by the hash of their token. A session is identified by the expiry
+    /// time in its cookie, in milliseconds, which a step of the clock must not change.
+    #[serde(with = "rows")]
+    pub logouts: imbl::OrdMap<proto::token::TokenHash, std::collections::BTreeSet<u64>>,
     /// All jobs, including stopped ones.
     #[serde(with = "rows")]
     pub jobs: Jobs,
@@ -285,6 +289,7 @@ impl Default for State {
             reschedule_pause: None,
             operator_token: None,
             tokens: imbl::OrdMap::default(),
+            logouts: imbl::OrdMap::default(),
             jobs: Jobs::default(),
             job_uids: JobUids::default(),
             addresses: Addresses::default(),

@@ -72,8 +72,7 @@ impl v1::control_server::Control for Streams {
 
     async fn logs(&self, request: Request<Document>) -> Reply<Self::LogsStream> {
         let query = decode(request.get_ref())?;
-        let pieces =
-            handlers::logs::logs(&self.0.cluster, &self.0.sources, caller_of(&request)?, query, true)?;
+        let pieces = handlers::logs::read_or_search(&self.0, caller_of(&request)?, query)?;
         Ok(Response::new(Box::pin(pieces.map(|piece| Ok(chunk(piece))))))
     }
 
@@ -108,5 +107,6 @@ fn chunk(piece: LogChunk) -> v1::LogChunk {
         at_ms: piece.time.map(|time| time.0),
         node: piece.node,
         missing: piece.missing,
+        job: piece.job,
     }
 }

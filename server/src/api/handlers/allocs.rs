@@ -59,7 +59,10 @@ impl Handler for RestartAlloc {
 /// # Errors
 /// As for [`alloc_status`], except that a job may have several allocations.
 impl Handler for Why {
-    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<Explanation, Error> {
+    async fn handle(self, call @ Call { cluster, caller, .. }: Call<'_>) -> Result<Explanation, Error> {
+        if let Some(at) = self.at {
+            return Box::pin(super::why_at::explain(call, &self, at)).await;
+        }
         let text = self.target.as_str();
         let state = cluster.snapshot();
         let target = match resolve::target(&state, caller, &self.namespace, text) {

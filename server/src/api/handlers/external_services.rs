@@ -54,6 +54,7 @@ pub(super) fn why(state: &State, name: &str) -> Option<Explanation> {
     past.sort_by_key(|sentence| sentence.at);
     let present = found.iter().map(|one| ExplanationLine::new(Some(one.monitored.since), describe(one)));
     let command = match first.monitored.kind {
+        proto::model::MonitoredKind::Memory => "`minijob top --since 24h`".to_owned(),
         proto::model::MonitoredKind::Container => format!("`docker logs {name}`"),
         proto::model::MonitoredKind::Unit => format!("`journalctl -u {name}`"),
         proto::model::MonitoredKind::Disk => format!("`df -h {name}`"),

@@ -51,7 +51,9 @@ impl Handler for CreateJoinToken {
         let mut servers: Vec<String> =
             cluster.raft().members().into_iter().map(|it| it.member.addr).collect();
         servers.sort();
-        Ok(NewJoinToken { view, token: token.reveal().to_owned(), servers })
+        let token = token.reveal().to_owned();
+        let command = format!("sudo minijob up --join {} --join-token {token}", servers.join(","));
+        Ok(NewJoinToken { view, token, servers, command })
     }
 }
 

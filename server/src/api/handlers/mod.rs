@@ -37,15 +37,17 @@ mod signal;
 mod stats;
 mod tokens;
 mod uptime;
+mod usage;
 mod versions;
 mod volumes;
 mod wait;
+mod why_at;
 
 pub use allocs::alloc_status;
 pub use audit::list_audit;
 pub(super) use backup::RESTORE_PART_TIMEOUT;
 pub use backup::{RestoreOptions, restore_snapshot, save_snapshot};
-pub use blocking::panicked;
+pub use blocking::{panicked, run_blocking};
 pub(super) use call::parse_request_id;
 pub use call::{Call, Handler};
 pub(super) use events::EVENTS_PER_LIST;

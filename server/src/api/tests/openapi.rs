@@ -95,7 +95,8 @@ async fn documented_query_parameters_are_accepted() {
             assert_ne!(param["description"], "", "{}: {name}", endpoint.path);
             let value = match (name, param["schema"]["type"].as_str().unwrap()) {
                 ("request_id", _) => "000000000000000000000000000000ff",
-                ("wait" | "since", _) => "1ms",
+                ("wait" | "since" | "until" | "step", "string") => "1ms",
+                ("at", _) => "2026-01-01T00:00:00Z",
                 ("follow", _) => "false",
                 (_, "integer") => "1",
                 (_, "boolean") => "true",

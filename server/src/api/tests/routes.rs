@@ -76,8 +76,12 @@ fn the_read_capability_allows_no_write() {
             // Login codes are only in one server's memory.
             let is_login =
                 mode == Mode::LocalWrite && ["Control/CreateLoginCode", "/ui/login"].contains(&route);
+            // It ends only the session of its caller.
+            let is_logout = route == "/ui/logout/record";
             assert!(
-                is_login || matches!(mode, Mode::LeaderRead | Mode::PreferLeader | Mode::LocalRead),
+                is_login
+                    || is_logout
+                    || matches!(mode, Mode::LeaderRead | Mode::PreferLeader | Mode::LocalRead),
                 "{route}"
             );
         }

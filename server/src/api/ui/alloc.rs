@@ -11,7 +11,6 @@ use serde::Deserialize;
 use tokio::time::Instant;
 use ui::Page;
 use ui::pages::alloc::{AllocHeader, AllocPage};
-use ui::pages::usage::Usage;
 
 use super::{Source, viewer};
 use crate::api::Context;
@@ -23,8 +22,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(1500);
 #[derive(Deserialize)]
 pub(in crate::api) struct Alloc {
     id: String,
-    #[serde(skip)]
-    usage: Usage,
+
     /// The time of the latest query, and its result.
     #[serde(skip)]
     measured: Option<(Instant, AllocView)>,
@@ -38,7 +36,9 @@ impl Source for Alloc {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
         let cluster = &context.cluster;
         let mut alloc = handlers::alloc_status(cluster, caller, "", &self.id)?;
-        let why = context.run(caller, Why { target: alloc.id.to_string(), namespace: String::new() }).await?;
+        let why = context
+            .run(caller, Why { target: alloc.id.to_string(), namespace: String::new(), at: None })
+            .await?;
         let query =
             Events { namespace: alloc.namespace.clone(), subject: alloc.job.clone(), ..Default::default() };
         let lists: Vec<_> = handlers::events(cluster, caller, query)?.collect().await;
@@ -47,14 +47,14 @@ impl Source for Alloc {
         let before = self.measured.as_ref().map(|(at, _)| *at);
         if !alloc.state.is_terminal() && before.is_none_or(|at| at.elapsed() >= SAMPLE_INTERVAL) {
             let measured = handlers::add_usage(&context.hub, caller, alloc.clone()).await;
-            self.usage.record(before.map(|at| at.elapsed()).unwrap_or_default(), &measured.tasks);
             self.measured = Some((Instant::now(), measured));
         }
         for (task, measured) in alloc.tasks.iter_mut().zip(self.measured.iter().flat_map(|(_, it)| &it.tasks))
         {
             task.pull.clone_from(&measured.pull);
+            task.usage.clone_from(&measured.usage);
         }
         let header = AllocHeader { viewer: viewer(caller), alloc, tab: "Overview" };
-        Ok(AllocPage { header, why, events, usage: &self.usage }.page())
+        Ok(AllocPage { header, why, events }.page())
     }
 }

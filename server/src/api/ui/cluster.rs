@@ -1,14 +1,16 @@
-//! The sources of the servers page and the audit log.
+//! The sources of the servers page, the secrets, the tokens and the audit log.
 
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use proto::api::cluster::ListSettings;
+use proto::api::secrets::ListSecrets;
 use proto::api::streams::ListAudit;
+use proto::api::tokens::ListTokens;
 use proto::error::Error;
 use serde::Deserialize;
 use ui::Page;
-use ui::pages::cluster;
+use ui::pages::{access, cluster};
 
 use super::{Source, servers, viewer};
 use crate::api::Context;
@@ -46,5 +48,25 @@ impl Source for Audit {
             handlers::list_audit(&context.cluster, caller, ListAudit { limit, ..Default::default() })?;
         let entries = lists.map_ok(|list| list.items).try_concat().await?;
         Ok(cluster::Audit::new(viewer(caller), entries, &self.q, self.before).page())
+    }
+}
+
+#[derive(Deserialize)]
+pub(in crate::api) struct Secrets {}
+
+impl Source for Secrets {
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let list = context.run(caller, ListSecrets { namespace: String::new() }).await?;
+        Ok(access::Secrets { viewer: viewer(caller), list }.page())
+    }
+}
+
+#[derive(Deserialize)]
+pub(in crate::api) struct Tokens {}
+
+impl Source for Tokens {
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let list = context.run(caller, ListTokens {}).await?;
+        Ok(access::Tokens { viewer: viewer(caller), list }.page())
     }
 }

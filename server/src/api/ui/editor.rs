@@ -17,6 +17,10 @@ use crate::api::Context;
 use crate::api::handlers::{self, Caller};
 use crate::api::http::{Body, HttpError};
 
+/// Converts a Compose file to a job file and notes on the differences. Returns `None` for any other text. The CLI
+/// provides it, because the converter depends on the agent's Docker settings.
+pub type ConvertCompose = fn(&str) -> Result<Option<(String, Vec<String>)>, Error>;
+
 #[derive(Deserialize)]
 pub(in crate::api) struct New {}
 
@@ -54,8 +58,17 @@ pub(in crate::api) async fn plan(
     Extension(caller): Extension<Caller>,
     Body(body): Body<PlanBody>,
 ) -> Result<Html<String>, HttpError> {
-    Ok(Html(match plan_file(&context, &caller, body.job_file.clone()).await {
-        Ok(plan) => Planned { plan: &plan, job_file: &body.job_file, base: body.base.as_ref() }.to_string(),
+    let (convert, text) = (context.convert_compose, body.job_file);
+    let planned = async {
+        let converted = move || Ok(convert(&text)?.unwrap_or((text, Vec::new())));
+        let (job_file, notes) = handlers::run_blocking(&caller, converted).await?;
+        let plan = plan_file(&context, &caller, job_file.clone()).await?;
+        Ok::<_, Error>(
+            Planned { plan: &plan, job_file: &job_file, notes, base: body.base.as_ref() }.to_string(),
+        )
+    };
+    Ok(Html(match planned.await {
+        Ok(html) => html,
         // These are not errors of the file, and a refusal must reach the audit log.
         Err(error) if matches!(error.kind, Kind::Forbidden | Kind::Unavailable | Kind::Internal) => {
             return Err(error.into());

@@ -40,6 +40,7 @@ fn uptime(context: &Context, caller: &Caller, namespace: &str, name: &str) -> Op
 pub(in crate::api) struct Jobs {
     q: String,
     health: String,
+    sort: String,
     namespace: String,
     page: usize,
 }
@@ -47,8 +48,8 @@ pub(in crate::api) struct Jobs {
 impl Source for Jobs {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
         let all = context.run(caller, ListJobs::default()).await?;
-        let Self { q: search, health, namespace, page } = self;
-        let filter = jobs::Filter { search, health, namespace, page: *page };
+        let Self { q: search, health, namespace, sort, page } = self;
+        let filter = jobs::Filter { search, health, namespace, sort, page: *page };
         let list = jobs::Jobs::new(viewer(caller), &all, filter, |job| {
             uptime(context, caller, &job.namespace, &job.name)
         });
@@ -87,7 +88,9 @@ impl Source for Overview {
             header.job.routes.retain(|route| route.job == *name);
         }
         let overview = job::Overview {
-            why: context.run(caller, Why { target: name.clone(), namespace: namespace.clone() }).await?,
+            why: context
+                .run(caller, Why { target: name.clone(), namespace: namespace.clone(), at: None })
+                .await?,
             uptime: uptime(context, caller, namespace, name),
             events: events(context, caller, &header, "", LATEST_EVENTS).await?,
             header,

@@ -5,15 +5,15 @@ use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{AppendHeaders, IntoResponse, Response};
+use axum::{Extension, Json};
 use http::request::Parts;
 use http::{HeaderName, Method, Uri, header};
 use proto::api::Mode;
 use proto::error::{Error, Kind};
-use proto::ids::ServerId;
+use proto::ids::{ServerId, random_request_id};
 use proto::time::{BootTime, boottime};
 use proto::token::{self, TokenHash};
 use proto::view::{AuditEntry, AuditResult, LoginCode, TokenView};
@@ -29,6 +29,7 @@ use crate::cluster::Actor;
 
 /// The route on which a server redeems a code for another server.
 pub(in crate::api) const REDEEM: &str = "/ui/login/redeem";
+pub(in crate::api) const RECORD_LOGOUT: &str = "/ui/logout/record";
 const CODE_LIFETIME: Duration = Duration::from_secs(300);
 /// The most unused codes of one token. Another one replaces the oldest.
 const CODES_PER_TOKEN: usize = 8;
@@ -117,9 +118,39 @@ pub(in crate::api) async fn login(
     Ok((set_cookie(&context, &request, Some(&cookie)), Json(json!({ "csrf": session.csrf }))).into_response())
 }
 
-/// Removes the cookie from the browser. It needs no session, so that it cannot fail.
+/// Removes the cookie from the browser, and invalidates its copies. Without a quorum, only the former is possible, and the
+/// response has a warning.
 pub(in crate::api) async fn logout(State(context): State<Context>, request: Parts) -> Response {
-    (set_cookie(&context, &request, None), Json(json!({}))).into_response()
+    let revoke = async {
+        let session = Session::find(&context.logins, &request.headers);
+        let Some(credential) = session.map(|it| it.credential(&context, None)) else { return Ok(()) };
+        match forward::destination(&context, Mode::LeaderWrite, &http::HeaderMap::new()).await? {
+            Some(leader) => {
+                ask(&context, &credential, &leader, (Method::POST, RECORD_LOGOUT, String::new())).await
+            }
+            None => write_logout(&context, &credential).await,
+        }
+    };
+    let result = tokio::time::timeout(PEER_TIMEOUT, revoke).await;
+    let has_ended = result.is_ok_and(|it| it.err().is_none_or(|error| error.kind == Kind::Forbidden));
+    let warning = (!has_ended).then_some(
+        "This browser is logged out. The cluster has no leader, so a copy of the cookie stays valid until you revoke the token.",
+    );
+    (set_cookie(&context, &request, None), Json(json!({ "warning": warning }))).into_response()
+}
+
+/// Ends the session that a follower has forwarded.
+pub(in crate::api) async fn record_logout(
+    State(context): State<Context>,
+    Extension(credential): Extension<Credential>,
+) -> Result<Json<()>, HttpError> {
+    Ok(Json(write_logout(&context, &credential).await?))
+}
+
+async fn write_logout(context: &Context, credential: &Credential) -> Result<(), Error> {
+    let Some((hash, expires_at)) = credential.hash.zip(credential.session_expires_at) else { return Ok(()) };
+    let command = server_core::state::Kind::LogOut { hash, session: expires_at.0 };
+    context.cluster.write(&credential.caller(&context.cluster)?, random_request_id(), command).await.map(drop)
 }
 
 /// Removes the browser's cookies for this cluster, and sets a new one if there is a `value`.

@@ -266,6 +266,7 @@ mod tests {
     fn long_lines_are_cut_for_the_page_and_whole_in_the_file() {
         let long = "é".repeat(LINE_CHARS + 1);
         let chunk = LogChunk {
+            job: String::new(),
             alloc: AllocId(1),
             group: "web".into(),
             index: 2,

@@ -13,8 +13,10 @@ pub(super) mod logs;
 pub(super) mod nodes;
 pub(super) mod overview;
 pub(super) mod responses;
+pub(super) mod search;
 pub(super) mod servers;
 pub(super) mod session;
+pub(super) mod usage;
 pub(super) mod versions;
 
 use std::time::Duration;

@@ -51,7 +51,15 @@ impl Source for Nodes {
         let (monitored, allocs) = &*self.cached.insert(cached);
         let losses: Vec<_> = list.items.iter().map(|node| loss(context, caller, node)).collect();
         self.refresh = refresh(list.items.iter().zip(&losses));
-        Ok(nodes::Nodes { nodes: list.items, losses, monitored, allocs, query: &self.q }.page())
+        Ok(nodes::Nodes {
+            is_admin: viewer(caller).is_admin,
+            nodes: list.items,
+            losses,
+            monitored,
+            allocs,
+            query: &self.q,
+        }
+        .page())
     }
 }
 

@@ -28,6 +28,7 @@ use crate::membership::certificates::Certificates;
 
 pub(in crate::api) const CSRF: HeaderName = HeaderName::from_static("minijob-csrf");
 pub(super) const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
+const RECENT_LOGIN: Duration = Duration::from_secs(3600);
 /// The start of the cookie's name. The port follows, so that two clusters on one host have separate cookies.
 pub(super) const COOKIE_PREFIX: &str = "minijob_session_";
 /// The key file of a server without a cluster key, in its data directory.
@@ -124,6 +125,14 @@ impl Session {
     pub(in crate::api) fn credential(&self, context: &Context, source: Option<IpAddr>) -> Credential {
         let token = Credential::from_hash(context, self.hash, self.has_prefix, source);
         Credential { session_expires_at: Some(self.expires_at), ..token }
+    }
+
+    /// A new token outlasts the session, so a browser that was left open must not be able to create one.
+    pub(in crate::api) fn check_recent(&self, now: Timestamp) -> Result<(), Error> {
+        match self.expires_at.since(now) + RECENT_LOGIN > LIFETIME {
+            true => Ok(()),
+            false => Err(login_required("managing tokens needs a login from the past hour")),
+        }
     }
 
     pub(in crate::api) fn check_csrf(&self, headers: &HeaderMap) -> Result<(), Error> {

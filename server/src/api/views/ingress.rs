@@ -81,6 +81,7 @@ fn route(state: &State, nodes: &[IngressNode], entry: &RouteEntry) -> RouteView 
         })
     };
     RouteView {
+        name: route.name(),
         url: format!("{scheme}://{}{port}{}", route.host, route.prefix()),
         namespace: entry.job().map(|job| job.namespace.clone()).unwrap_or_default(),
         job: entry.job().map(|job| job.name.clone()).unwrap_or_default(),

@@ -1,9 +1,9 @@
 //! The job list and job status documents.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use proto::ids::Revision;
+use proto::ids::{AllocId, Revision};
 use proto::model::{Check, Desired, EventKind, Group, Liveness, Service};
 use proto::text::format_duration;
 use proto::time::{Timestamp, millis};
@@ -15,7 +15,7 @@ use server_core::controllers::mass_loss::pause_warning;
 use server_core::format::node_name;
 use server_core::health::{
     GroupCounts, JobHealth, RescheduleInfo, deployment_view, group_counts, is_current, job_health, live,
-    waiting,
+    unrecovered, waiting,
 };
 use server_core::scheduler::{advice, desired_slots, shared_node_warnings};
 use server_core::state::images::all;
@@ -60,7 +60,9 @@ pub fn job_list(state: &State, include: impl Fn(&JobRecord) -> bool, now: Timest
 /// Builds the detailed status of a job. Lists at most `ALLOCS_SHOWN` allocations, preferring unhealthy ones.
 #[must_use]
 pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatus {
-    let counts = group_counts(state, record);
+    let (health, counts, crashed) = health_and_counts(state, record, now);
+    let mut allocs = allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES);
+    allocs.iter_mut().for_each(|alloc| alloc.healthy &= !crashed.contains(&alloc.id));
     let mut names = if names::are_provided(state) { names::of_job(state, record) } else { BTreeMap::new() };
     let shown = |(name, group_count): (&&str, &GroupCounts)| {
         let status = group_status(state, record, name, group_count);
@@ -69,7 +71,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
     let parameters = record.current().job.parameters.iter().flatten();
     let conditions = conditions::of_job(state, record, now).into_iter().map(|line| line.text);
     JobStatus {
-        summary: summary(record, &counts, job_health(state, record, &counts, now)),
+        summary: summary(record, &counts, health),
         created_at: record.created_at,
         submitted_at: record.current().at,
         revision: state.revision,
@@ -89,7 +91,7 @@ pub fn job_status(state: &State, record: &JobRecord, now: Timestamp) -> JobStatu
         volume_note: super::volume::failover_note(state, record),
         groups: counts.iter().map(shown).collect(),
         routes: super::ingress::routes_of(state, record),
-        allocs: allocs(state, record, ALLOCS_SHOWN, TAILS_SHOWN_BYTES),
+        allocs,
         recent_runs: super::run_status::recent(record),
     }
 }
@@ -168,8 +170,7 @@ pub fn placement(state: &State, record: &JobRecord, write: Revision) -> Placemen
 
 /// Builds the summary for the job list, which has the cause of a problem but not the advice.
 fn brief_summary(state: &State, record: &JobRecord, now: Timestamp) -> JobSummary {
-    let counts = group_counts(state, record);
-    let health_info = job_health(state, record, &counts, now);
+    let (health_info, counts, _) = health_and_counts(state, record, now);
     // A failed deployment leaves the job healthy, so the list would otherwise not show its cause.
     let failed = latest_failure(state, record, now).filter(|failed| {
         let is_current = failed.version == record.current().version;
@@ -179,15 +180,34 @@ fn brief_summary(state: &State, record: &JobRecord, now: Timestamp) -> JobSummar
     JobSummary { message, ..summary(record, &counts, health_info) }
 }
 
+/// Returns the job's health, the counts that agree with it, and the allocations that have not recovered from a crash.
+fn health_and_counts<'s>(
+    state: &'s State,
+    record: &'s JobRecord,
+    now: Timestamp,
+) -> (JobHealth, BTreeMap<&'s str, GroupCounts>, BTreeSet<AllocId>) {
+    let (mut counts, mut crashed) = (group_counts(state, record), BTreeSet::new());
+    let health = job_health(state, record, &counts, now);
+    if health.health == Health::Failing {
+        for alloc in unrecovered(state, record, now) {
+            counts.entry(&alloc.group).and_modify(|it| it.healthy = it.healthy.saturating_sub(1));
+            crashed.insert(alloc.id);
+        }
+    }
+    (health, counts, crashed)
+}
+
 fn summary(record: &JobRecord, counts: &BTreeMap<&str, GroupCounts>, health_info: JobHealth) -> JobSummary {
     let total = counts.values().fold(GroupCounts::default(), |sum, group_count| sum.plus(*group_count));
+    let is_batch = record.current().job.is_batch();
     JobSummary {
         namespace: record.key.namespace.clone(),
         name: record.key.name.clone(),
         kind: record.current().job.kind,
         version: record.current().version,
         health: health_info.health,
-        desired: total.desired,
+        desired: total.desired.saturating_sub(if is_batch { 0 } else { total.complete }),
+        updated: (total.outdated > 0 && !is_batch && !record.stopped).then_some(total.current),
         running: total.running,
         healthy: total.healthy,
         down_since: health_info.down_since,
@@ -208,6 +228,7 @@ fn group_status(state: &State, record: &JobRecord, name: &str, group_count: &Gro
     GroupStatus {
         count: spec.filter(|spec| !spec.kind.is_per_node() && !job.has_runs()).map(|spec| spec.count),
         service_name: None,
+        reserved: spec.map(|spec| spec.resources()).unwrap_or_default(),
         services: spec.map(|spec| services(&record.key, name, spec)).unwrap_or_default(),
         failed: u32::try_from(failed).unwrap_or(u32::MAX),
         step: !job.is_batch() && spec.is_some_and(|spec| is_step(spec)),

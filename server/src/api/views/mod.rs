@@ -17,6 +17,7 @@ mod prometheus;
 mod rebalance;
 mod run_status;
 mod uptime;
+mod usage;
 mod versions;
 mod volume;
 
@@ -34,6 +35,7 @@ pub use node::{node, node_list, node_status};
 pub use prometheus::targets;
 pub use rebalance::{rebalance_plan, rebalance_status};
 pub use uptime::uptime;
+pub use usage::UsageSums;
 pub use versions::{export, history, plan};
 pub use volume::volume_list;
 

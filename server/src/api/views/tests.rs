@@ -69,7 +69,8 @@ fn healthy_job_serializes_to_expected_json() {
         "namespace": "default", "name": "web", "type": "service", "version": 1,
         "health": "healthy", "desired": 1, "running": 1, "healthy": 1, "message": "",
         "created_at": "2023-11-14T22:13:20.000Z", "submitted_at": "2023-11-14T22:13:20.000Z", "revision": 6,
-        "groups": {"web": {"desired": 1, "running": 1, "healthy": 1, "complete": 0, "failed": 0, "count": 1}},
+        "groups": {"web": {"desired": 1, "running": 1, "healthy": 1, "complete": 0, "failed": 0, "count": 1,
+            "reserved": {"cpu_millis": 50, "memory_bytes": 33554432}}},
         "allocs": [{
             "id": "ALLOC", "name": "web.0", "namespace": "default", "job": "web", "version": 1,
             "group": "web", "index": 0, "node": "NODE", "node_name": "n1",
@@ -126,7 +127,7 @@ fn crash_loop_is_failing_since_first_crash() {
     assert_eq!(task.last_exit_text, "exit code 7 after 2.3s");
     assert_eq!(task.last_exit.as_ref().map(|end| end.tail.as_str()), Some("boom\n"));
     world.apply(server_core::state::Kind::PutHealth { healthy: vec![id] });
-    assert_eq!(brief(&world, "web"), (Health::Failing, [1, 1, 1]), "earlier attempts ran just as long");
+    assert_eq!(brief(&world, "web"), (Health::Failing, [1, 1, 0]), "earlier attempts ran just as long");
     world.advance(1);
     assert_eq!(brief(&world, "web"), (Health::Healthy, [1, 1, 1]), "it has outlasted the earlier attempts");
     assert_eq!(status(&world, "web").summary.down_since, None);
@@ -159,7 +160,7 @@ fn short_lived_task_never_looks_healthy_between_crashes() {
     for attempt in 3..6 {
         mark_healthy(&mut world, id);
         let summary = status(&world, "web").summary;
-        assert_eq!((summary.health, summary.healthy), (Health::Failing, 1), "attempt {attempt}");
+        assert_eq!((summary.health, summary.healthy), (Health::Failing, 0), "attempt {attempt}");
         assert_eq!(summary.down_since, Some(first));
         dies_after(&mut world, id, 1, attempt);
     }

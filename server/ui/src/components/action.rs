@@ -5,7 +5,7 @@ use askama::Template;
 use super::Prose;
 
 /// A button that asks for confirmation and then sends one request to the HTTP API. The request's JSON body consists
-/// of the action's fields. See `assets/actions.js`.
+/// of the action's fields, except those whose `{name}` is in the URL. See `assets/actions.js`.
 #[derive(Debug, Template)]
 #[template(path = "components/action.html")]
 pub struct Action {
@@ -16,6 +16,9 @@ pub struct Action {
     consequence: String,
     /// The message after a success. If it is empty, the message says whether anything has changed.
     done: &'static str,
+    /// The field of the response that the dialog shows, or the path of the page to open afterwards.
+    reveals: &'static str,
+    next: &'static str,
     class: &'static str,
     fields: Vec<Field>,
 }
@@ -26,18 +29,39 @@ struct Field {
     /// The field is hidden if this is empty.
     label: String,
     value: String,
-    is_number: bool,
+    kind: FieldKind,
     /// Whether a string must be entered, or else is left out if it is empty. `None` sends it in any case.
     is_required: Option<bool>,
     /// The value and the label of each option of a drop-down list.
     options: Vec<(String, String)>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FieldKind {
+    Text,
+    Number,
+    /// Text with line breaks.
+    Lines,
+    /// Words that are sent as an array.
+    List,
+}
+
 impl Action {
     /// `label` is the verb on the button, such as `Restart`.
     pub fn post(label: &str, url: String) -> Self {
         let (label, question, consequence) = (label.to_owned(), format!("{label}?"), String::new());
-        Self { label, method: "POST", url, question, consequence, done: "", class: "", fields: Vec::new() }
+        Self {
+            label,
+            method: "POST",
+            url,
+            question,
+            consequence,
+            done: "",
+            reveals: "",
+            next: "",
+            class: "",
+            fields: Vec::new(),
+        }
     }
 
     pub fn delete(label: &str, url: String) -> Self {
@@ -51,6 +75,21 @@ impl Action {
 
     pub fn done(self, done: &'static str) -> Self {
         Self { done, ..self }
+    }
+
+    /// Keeps the dialog open after a success, and shows this field of the response below the message of [`Self::done`].
+    pub fn reveals(self, reveals: &'static str) -> Self {
+        Self { reveals, ..self }
+    }
+
+    /// Opens another page after a success, because the current one no longer exists.
+    pub fn then_open(self, next: &'static str) -> Self {
+        Self { next, ..self }
+    }
+
+    /// Changes the kind of the last field.
+    pub fn of_kind(self, kind: FieldKind) -> Self {
+        self.with_last_field(|field| field.kind = kind)
     }
 
     /// Marks an action that interrupts a service.
@@ -70,7 +109,7 @@ impl Action {
             name,
             label,
             value,
-            is_number: false,
+            kind: FieldKind::Text,
             is_required: None,
             options: Vec::new(),
         });
@@ -79,7 +118,7 @@ impl Action {
 
     /// Like [`Self::text`], for an integer that is not negative.
     pub fn number(self, name: &str, label: &str, value: u64) -> Self {
-        self.text(name, label, &value.to_string()).with_last_field(|field| field.is_number = true)
+        self.text(name, label, &value.to_string()).with_last_field(|field| field.kind = FieldKind::Number)
     }
 
     /// Requires the user to fill in the last field, or lets the server use its default if the field stays empty.

@@ -6,6 +6,7 @@
 mod action;
 mod allocs;
 mod badge;
+mod chart;
 mod diff;
 mod history;
 mod names;
@@ -21,9 +22,10 @@ use proto::text::sanitize;
 use proto::time::Timestamp;
 use proto::view::DeploymentView;
 
-pub use action::Action;
+pub use action::{Action, FieldKind};
 pub use allocs::AllocTable;
 pub use badge::{Badge, Quorum, Tone};
+pub use chart::{Chart, Line};
 pub use diff::Diff;
 pub use history::{Timeline, Why};
 pub use names::NameTable;
@@ -33,6 +35,7 @@ pub use uptime::UptimeBar;
 impl HtmlSafe for Html {}
 impl HtmlSafe for Action {}
 impl HtmlSafe for Badge {}
+impl HtmlSafe for Chart<'_> {}
 impl HtmlSafe for Time {}
 impl HtmlSafe for Meter {}
 impl HtmlSafe for Output {}
@@ -98,6 +101,11 @@ impl Time {
     /// Shows when a step is due: `in 5s`, or `(due 3m ago)` if it is overdue.
     pub const fn due(at: &Timestamp) -> Self {
         Self { at: *at, format: "due" }
+    }
+
+    /// Shows the day, the hour and the minute.
+    pub const fn short(at: Timestamp) -> Self {
+        Self { at, format: "short" }
     }
 
     /// Shows the time that has passed, such as `3m`.

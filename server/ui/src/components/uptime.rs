@@ -1,4 +1,4 @@
-//! The uptime of the last 90 days as a bar.
+//! The uptime of a job since its first day, for at most 90 days, as a bar.
 
 use askama::Template;
 use proto::view::{UptimeDay, UptimeView};
@@ -10,10 +10,11 @@ use super::Tone;
 #[derive(Debug, Template)]
 #[template(
     ext = "html",
-    source = r#"<svg class="uptime" viewBox="0 0 90 10" preserveAspectRatio="none" role="img" aria-label="Uptime by day"><title>No data</title>
+    source = r#"<svg class="uptime" viewBox="0 0 {{ width }} 10" preserveAspectRatio="none" role="img" aria-label="Uptime by day"><title>No data</title>
 {%- for span in spans %}<rect class="{{ span.tone }}" x="{{ span.x }}" y="{{ 10 - span.height }}" width="{{ span.days }}" height="{{ span.height }}"><title>{{ span.title }}</title></rect>{% endfor %}</svg>"#
 )]
 pub struct UptimeBar {
+    width: u32,
     spans: Vec<Span>,
 }
 
@@ -32,6 +33,7 @@ impl UptimeBar {
     }
 
     fn of_days(days: &[UptimeDay]) -> Self {
+        let oldest = days.first().map_or(0, |day| day.days_ago);
         let level = |day: &UptimeDay| match day.healthy_percent {
             99.9.. => (Tone::Good, 10),
             95.0.. => (Tone::Warn, 7),
@@ -45,10 +47,10 @@ impl UptimeBar {
                 [_, .., last] => format!("{} to {}: at least {lowest}% healthy", date(first), date(last)),
                 _ => format!("{}: {lowest}% healthy", date(first)),
             };
-            Span { x: 89_u32.saturating_sub(first.days_ago), days: days.len(), tone, height, title }
+            Span { x: oldest.saturating_sub(first.days_ago), days: days.len(), tone, height, title }
         };
         let spans = days.chunk_by(|one, next| one.days_ago == next.days_ago + 1 && level(one) == level(next));
-        Self { spans: spans.map(span).collect() }
+        Self { width: oldest + 1, spans: spans.map(span).collect() }
     }
 }
 
@@ -70,7 +72,7 @@ mod tests {
             });
         let spans = UptimeBar::of_days(&days).spans;
         let shapes: Vec<_> = spans.iter().map(|span| (span.x, span.days, span.height)).collect();
-        assert_eq!(shapes, [(84, 2, 10), (87, 1, 10), (88, 1, 7), (89, 1, 4)]);
+        assert_eq!(shapes, [(0, 2, 10), (3, 1, 10), (4, 1, 7), (5, 1, 4)]);
         assert_eq!(spans[0].title, "1970-01-01 to 1970-01-02: at least 99.95% healthy");
     }
 }

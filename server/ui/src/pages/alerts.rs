@@ -100,16 +100,10 @@ impl Alerts {
 impl Card<'_> {
     fn actions(&self) -> impl Iterator<Item = Action> {
         let Self { all, alert, .. } = self;
-        let acknowledge = Action::post("Acknowledge", format!("/v1/alerts/{}/acknowledge", alert.id))
-            .confirm(
-                format!("Acknowledge alert #{}?", alert.id),
-                "Its reminders and its escalation stop. A new cause is still notified.",
-            );
-        let acknowledge = (all.viewer.can_mute && alert.acknowledged.is_none()).then_some(acknowledge);
         let mute = all
             .mute("Mute", &Mute::subject_for(&alert.subject))
             .filter(|_| all.list.mute_of(alert).is_none());
-        [acknowledge, mute].into_iter().flatten().filter(|_| alert.ended.is_none())
+        [acknowledge(&all.viewer, alert), mute].into_iter().flatten().filter(|_| alert.ended.is_none())
     }
 
     fn subject_url(&self) -> Option<String> {
@@ -117,6 +111,14 @@ impl Card<'_> {
         job.map(|(namespace, job)| links::job(namespace, job))
             .or_else(|| self.alert.node.as_deref().map(links::node))
     }
+}
+
+pub(super) fn acknowledge(viewer: &Viewer, alert: &Alert) -> Option<Action> {
+    let acknowledge = Action::post("Acknowledge", format!("/v1/alerts/{}/acknowledge", alert.id)).confirm(
+        format!("Acknowledge alert #{}?", alert.id),
+        "Its reminders and its escalation stop. A new cause is still notified.",
+    );
+    (viewer.can_mute && alert.acknowledged.is_none()).then_some(acknowledge)
 }
 
 pub(super) fn muted(subject: &str) -> &str {

@@ -6,7 +6,6 @@ use proto::links;
 use proto::model::{CheckStatus, Event, ExitReason};
 use proto::view::{AllocRole, AllocView, Explanation, TaskView};
 
-use super::usage::Usage;
 use crate::components::{Action, Badge, Prose, Tabs, Time, Timeline, Tone, Why, job_name};
 use crate::layout::{Page, Section};
 use crate::viewer::Viewer;
@@ -28,7 +27,14 @@ impl HtmlSafe for AllocHeader {}
 impl AllocHeader {
     fn tabs(&self) -> Tabs {
         let url = links::alloc(self.alloc.id);
-        Tabs { items: vec![("Overview", url.clone()), ("Logs", format!("{url}/logs"))], current: self.tab }
+        Tabs {
+            items: vec![
+                ("Overview", url.clone()),
+                ("Usage", format!("{url}/usage")),
+                ("Logs", format!("{url}/logs")),
+            ],
+            current: self.tab,
+        }
     }
 
     fn restart(&self) -> Option<Action> {
@@ -51,15 +57,14 @@ impl AllocHeader {
 
 #[derive(Debug, Template)]
 #[template(path = "pages/alloc.html")]
-pub struct AllocPage<'a> {
+pub struct AllocPage {
     pub header: AllocHeader,
     pub why: Explanation,
     /// The allocation's events, oldest first.
     pub events: Vec<Event>,
-    pub usage: &'a Usage,
 }
 
-impl AllocPage<'_> {
+impl AllocPage {
     #[must_use]
     pub fn page(&self) -> Page {
         Page::new(Section::Jobs, &self.header.alloc.name, self)
@@ -104,4 +109,8 @@ fn attempt(task: &TaskView) -> String {
         Some(max) => format!("attempt {} of {max}", task.restart_attempt),
         None => format!("attempt {}", task.attempt.max(task.restart_attempt)),
     }
+}
+
+fn memory(task: &TaskView) -> Option<String> {
+    task.pid.and(task.usage.as_ref())?.memory_bytes.map(proto::text::size)
 }

@@ -65,9 +65,10 @@ fn audit_url() -> String {
     format!("{}/audit", links::CLUSTER)
 }
 
-fn tabs(viewer: &Viewer, current: &'static str) -> Tabs {
-    let audit = viewer.is_admin.then(|| ("Audit log", audit_url()));
-    Tabs { items: [("Servers", links::CLUSTER.to_owned())].into_iter().chain(audit).collect(), current }
+pub(super) fn tabs(viewer: &Viewer, current: &'static str) -> Tabs {
+    let of_admin = [("Tokens", "/tokens"), ("Audit log", "/audit")].into_iter().filter(|_| viewer.is_admin);
+    let all = [("Servers", ""), ("Secrets", "/secrets")].into_iter().chain(of_admin);
+    Tabs { items: all.map(|(label, path)| (label, format!("{}{path}", links::CLUSTER))).collect(), current }
 }
 
 fn server_state(server: &ServerView) -> Badge {

@@ -60,6 +60,8 @@ fn locate(detail: &str) -> Option<(u32, &str)> {
 pub struct Planned<'a> {
     pub plan: &'a Plan,
     pub job_file: &'a str,
+    /// The differences from Compose, if the user has pasted a Compose file.
+    pub notes: Vec<String>,
     /// The job and the version that the editor was opened with.
     pub base: Option<&'a (JobKey, JobVersion)>,
 }

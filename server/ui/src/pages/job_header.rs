@@ -35,7 +35,7 @@ impl JobHeader {
 
     fn tabs(&self) -> Tabs {
         let has_runs = self.job.summary.runs.is_some() || !self.job.recent_runs.is_empty();
-        let others = ["Logs", "Events", "Runs", "Versions", "Definition"].into_iter();
+        let others = ["Usage", "Logs", "Events", "Runs", "Versions", "Definition"].into_iter();
         let others = others.filter(|label| has_runs || *label != "Runs");
         let others = others.map(|label| (label, format!("{}/{}", self.path(), label.to_lowercase())));
         Tabs { items: [("Overview", self.path())].into_iter().chain(others).collect(), current: self.tab }
@@ -56,6 +56,7 @@ impl JobHeader {
         if job.health == Health::Stopped {
             return vec![
                 self.post("Start", "/start", format!("Version {} is started.", job.version)).primary(),
+                self.delete(),
             ];
         }
         let (first, consequence) = match job.runs {
@@ -71,7 +72,16 @@ impl JobHeader {
         // With several groups, each row of the overview's table of groups has the button.
         let only_group = self.job.groups.keys().next().filter(|_| self.job.groups.len() == 1);
         let scale = only_group.and_then(|group| self.scale(group));
-        [Some(first), scale, self.roll_back(), Some(stop.danger())].into_iter().flatten().collect()
+        [Some(first), scale, self.roll_back(), Some(stop.danger()), Some(self.delete())]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    fn delete(&self) -> Action {
+        let consequence = "The job stops, and its versions, events and routes are removed. This cannot be undone. Its volumes stay on the nodes.";
+        let action = Action::delete("Delete", self.endpoint("") + "&purge").then_open(links::JOBS);
+        action.confirm(format!("Delete {}?", self.name()), consequence).danger()
     }
 
     fn restart(&self) -> Action {
@@ -111,7 +121,7 @@ impl JobHeader {
         applies.then(|| action.text("group", "", group).number("count", "Count", count.into()))
     }
 
-    fn roll_back(&self) -> Option<Action> {
+    pub(super) fn roll_back(&self) -> Option<Action> {
         let version = self.job.rollback_target?;
         let consequence = format!(
             "Version {version} is deployed again as a new version. Counts stay as they were before an unfinished deployment. Data in volumes is not restored."

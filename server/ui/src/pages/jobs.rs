@@ -1,5 +1,6 @@
 //! The list of jobs, with search, filters and paging.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use askama::Template;
@@ -13,6 +14,8 @@ use crate::layout::{Page, Section};
 use crate::viewer::Viewer;
 
 const PER_PAGE: usize = 50;
+const ORDERS: [(&str, &str); 4] =
+    [("", "health"), ("name", "name"), ("copies", "copies"), ("down", "latest failure")];
 const HEALTHS: [Health; 7] = [
     Health::Failing,
     Health::Waiting,
@@ -30,6 +33,8 @@ pub struct Filter<'a> {
     pub search: &'a str,
     pub health: &'a str,
     pub namespace: &'a str,
+    /// A value of `ORDERS`.
+    pub sort: &'a str,
     /// Counts from 1. A page that does not exist selects the nearest one.
     pub page: usize,
 }
@@ -62,7 +67,13 @@ impl<'a> Jobs<'a> {
         mut filter: Filter<'a>,
         uptime: impl Fn(&JobSummary) -> Option<UptimeView>,
     ) -> Self {
-        let matching: Vec<_> = all.items.iter().filter(|job| filter.matches(job)).collect();
+        let mut matching: Vec<_> = all.items.iter().filter(|job| filter.matches(job)).collect();
+        match filter.sort {
+            "name" => matching.sort_by_key(|job| (&job.name, &job.namespace)),
+            "copies" => matching.sort_by_key(|job| Reverse(job.desired)),
+            "down" => matching.sort_by_key(|job| Reverse(job.down_since)),
+            _ => {}
+        }
         filter.page = filter.page.min(matching.len().div_ceil(PER_PAGE)).max(1);
         let rows = matching.iter().skip((filter.page - 1) * PER_PAGE).take(PER_PAGE);
         Self {
@@ -90,12 +101,12 @@ impl<'a> Jobs<'a> {
 
     /// Returns the URL of the page at this distance, if it exists.
     fn neighbor(&self, distance: isize) -> Option<String> {
-        let Filter { search, health, namespace, page } = self.filter;
+        let Filter { search, health, namespace, sort, page } = self.filter;
         let page =
             page.checked_add_signed(distance).filter(|page| (1..=self.pages()).contains(page))?.to_string();
         Some(url(
             links::JOBS,
-            &[("q", search), ("health", health), ("namespace", namespace), ("page", &page)],
+            &[("q", search), ("health", health), ("namespace", namespace), ("sort", sort), ("page", &page)],
         ))
     }
 }
@@ -114,6 +125,7 @@ mod tests {
 
     fn job(number: usize) -> JobSummary {
         JobSummary {
+            updated: None,
             namespace: if number < 110 { "default" } else { "shop" }.into(),
             name: format!("job-{number}"),
             kind: JobType::Service,
@@ -135,7 +147,7 @@ mod tests {
         let items = (0..120).map(job).collect();
         let all = JobList { items, next: None, revision: Revision(1), warnings: Vec::new() };
         let list = |search, health, namespace, page| {
-            Jobs::new(Viewer::default(), &all, Filter { search, health, namespace, page }, |_| None)
+            Jobs::new(Viewer::default(), &all, Filter { search, health, namespace, sort: "", page }, |_| None)
         };
         assert_eq!(list("", "", "", 0).rows.len(), 50);
         assert_eq!(list(" out OF", "failing", "", 0).matching, 1);

@@ -75,12 +75,23 @@ impl LogPage {
 
     /// Returns the URL of the stream or the download for the current selection.
     fn link(&self, kind: &str) -> String {
-        let (namespace, name, alloc) = match &self.header {
-            Header::Job(it) => (&it.job.summary.namespace, &it.job.summary.name, self.alloc.clone()),
-            Header::Alloc(it) => (&it.alloc.namespace, &it.alloc.job, it.alloc.id.to_string()),
-        };
+        let (namespace, name) = self.job();
+        let alloc =
+            if let Header::Alloc(it) = &self.header { it.alloc.id.to_string() } else { self.alloc.clone() };
         let selection = [("alloc", alloc.as_str()), ("task", &self.task), ("run", &self.run())];
         url(&format!("{}/logs/{kind}", proto::links::job(namespace, name)), &selection)
+    }
+
+    fn search_url(&self) -> String {
+        let (namespace, name) = self.job();
+        url(proto::links::LOGS, &[("namespace", namespace), ("job", name)])
+    }
+
+    fn job(&self) -> (&str, &str) {
+        match &self.header {
+            Header::Job(it) => (&it.job.summary.namespace, &it.job.summary.name),
+            Header::Alloc(it) => (&it.alloc.namespace, &it.alloc.job),
+        }
     }
 
     fn selects(&self) -> Vec<Select> {

@@ -8,7 +8,7 @@ use proto::text::count;
 use proto::view::{AllocView, Explanation, GroupLossView, NodeStatus};
 
 use super::nodes::{Loss, meters};
-use crate::components::{Action, AllocTable, Badge, Meter, Prose, Time, Timeline, Tone, job_name};
+use crate::components::{Action, AllocTable, Badge, Meter, Prose, Tabs, Time, Timeline, Tone, job_name};
 use crate::layout::{Page, Section};
 use crate::viewer::Viewer;
 
@@ -42,6 +42,14 @@ impl Affected<'_> {
     fn moves(&self) -> String {
         let moves: Vec<_> = self.group.moves.iter().map(|it| format!("{} to {}", it.count, it.to)).collect();
         moves.join(", ")
+    }
+}
+
+pub(super) fn tabs(name: &str, current: &'static str) -> Tabs {
+    let (path, logs) = (links::node(name), format!("{}?node={name}", links::LOGS));
+    Tabs {
+        items: vec![("Overview", path.clone()), ("Usage", format!("{path}/usage")), ("Logs", logs)],
+        current,
     }
 }
 
@@ -130,13 +138,18 @@ impl Node {
             Action::post("Drain", url("drain")).confirm(format!("Drain {name}?"), self.drain_effect());
         let drain = drain.number("deadline_ms", "Deadline", 3_600_000).options(&DEADLINES);
         let drain = drain.text("message", "Reason (optional)", "").danger();
-        match (&node.drain, node.eligibility) {
+        let purge = Action::delete("Purge", format!("/v1/nodes/{}", node.id)).then_open(links::NODES).danger().confirm(
+format!("Purge {name}?"),
+"The node and its usage history leave the cluster. Its agent needs a new join token to return. Its volumes stay on the host.");
+        let purge = (self.viewer.can_operate && !self.is_up()).then_some(purge);
+        let actions = match (&node.drain, node.eligibility) {
             _ if !self.viewer.can_operate => Vec::new(),
             (Some(drain), _) if drain.complete_at.is_none() => vec![cancel],
             (Some(_), _) => vec![uncordon.primary()],
             (None, Eligibility::Cordoned) => vec![uncordon, drain],
             (None, Eligibility::Eligible) => vec![cordon, drain],
-        }
+        };
+        actions.into_iter().chain(purge).collect()
     }
 
     fn drain_effect(&self) -> String {

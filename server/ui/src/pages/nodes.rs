@@ -70,6 +70,7 @@ impl AllocLinks {
 #[derive(Debug, Template)]
 #[template(path = "pages/nodes.html")]
 pub struct Nodes<'a> {
+    pub is_admin: bool,
     pub nodes: Vec<NodeView>,
     /// One entry per node. It is `None` if the node is down or has not been simulated yet.
     pub losses: Vec<Option<Loss>>,

@@ -1,161 +1,150 @@
-//! The charts of an allocation's CPU and memory usage.
+//! The usage history of a job, an allocation, a node or a route.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use askama::Template;
-use askama::filters::HtmlSafe;
-use proto::model::Resources;
-use proto::text::size;
-use proto::time::millis;
-use proto::view::TaskView;
+use proto::links;
+use proto::model::Event;
+use proto::text::{format_duration, size};
+use proto::view::{RouteView, UsagePoint, UsageSeries, UsageView};
 
-/// The time that a chart covers.
-const WINDOW_MS: u64 = 180_000;
+use super::alloc::AllocHeader;
+use super::job_header::JobHeader;
+use crate::components::{Chart, Empty, Line, Prose, RouteTable, url};
+use crate::layout::{Page, Section};
 
-/// The recent samples of one allocation, summed over its tasks.
-#[derive(Debug, Default)]
-pub struct Usage {
-    samples: VecDeque<Sample>,
-    /// The attempt and the CPU time of each task at the latest sample.
-    counters: BTreeMap<String, (u32, u64)>,
-    /// Whether a task was running at the latest sample, but its agent reported no usage.
-    pub(super) is_unreachable: bool,
+/// The name of each range, and its length and step in minutes.
+pub const RANGES: [(&str, u64, u64); 5] =
+    [("1h", 60, 1), ("6h", 360, 2), ("24h", 1440, 10), ("7d", 10_080, 60), ("30d", 43_200, 240)];
+/// The most series with charts. A list selects the others.
+const SERIES_SHOWN: usize = 6;
+
+const CPU: &[Line] =
+    &[("mean", |it| sampled(it, it.cpu_millis)), ("peak", |it| sampled(it, it.peak_cpu_millis))];
+const SPACE: &[Line] =
+    &[("mean", |it| sampled(it, it.used_bytes)), ("peak", |it| sampled(it, it.peak_bytes))];
+const THROTTLING: &[Line] = &[("time paused", |it| sampled(it, it.throttled_percent))];
+const REQUESTS: &[Line] = &[
+    ("all", |it| Some(it.requests)),
+    ("4xx", |it| Some(it.client_errors)),
+    ("5xx", |it| Some(it.server_errors)),
+];
+const LATENCY: &[Line] = &[
+    ("mean", |it| (it.requests > 0).then_some(it.latency_us)),
+    ("peak", |it| (it.requests > 0).then_some(it.peak_latency_us)),
+];
+
+/// A task that was killed between two samples has a point with nothing but its OOM kills.
+fn sampled(point: &UsagePoint, value: u64) -> Option<u64> {
+    (point.sampled_ms > 0).then_some(value)
 }
 
 #[derive(Debug)]
-struct Sample {
-    /// Milliseconds since the first sample.
-    at: u64,
-    cpu_millis: Option<u64>,
-    memory_bytes: Option<u64>,
+pub enum Subject {
+    Job(Box<JobHeader>),
+    Alloc(Box<AllocHeader>),
+    Node(String),
+    Route(Box<RouteView>),
 }
 
-impl Usage {
-    /// Adds a sample that was taken `elapsed` after the previous one.
-    pub fn record(&mut self, elapsed: Duration, tasks: &[TaskView]) {
-        let counter =
-            |task: &TaskView| Some((task.name.clone(), (task.attempt, task.usage.as_ref()?.cpu_ms?)));
-        let before = std::mem::replace(&mut self.counters, tasks.iter().filter_map(counter).collect());
-        let used = self.counters.iter().filter_map(|(name, &(attempt, cpu_ms))| {
-            let &(earlier_attempt, earlier) = before.get(name)?;
-            // Each attempt counts from 0.
-            Some(if attempt == earlier_attempt { cpu_ms.saturating_sub(earlier) } else { cpu_ms })
-        });
-        let cpu_millis = used
-            .reduce(u64::saturating_add)
-            .and_then(|ms| ms.saturating_mul(1000).checked_div(millis(elapsed)));
-        let memory = tasks.iter().filter_map(|task| task.usage.as_ref()?.memory_bytes);
-        let at = self.samples.back().map_or(0, |last| last.at + millis(elapsed));
-        self.samples.push_back(Sample { at, cpu_millis, memory_bytes: memory.reduce(u64::saturating_add) });
-        self.samples.retain(|sample| at - sample.at <= WINDOW_MS);
-        self.is_unreachable =
-            tasks.iter().any(|task| task.pid.is_some()) && tasks.iter().all(|task| task.usage.is_none());
-    }
-
-    pub(super) fn charts(&self, reserved: Resources) -> [Chart; 2] {
-        let cores = |millis: u64| {
-            format!("{} {}", millis as f64 / 1000.0, if millis == 1000 { "core" } else { "cores" })
-        };
-        [
-            self.chart("CPU", |sample| sample.cpu_millis, reserved.cpu_millis, cores),
-            self.chart("Memory", |sample| sample.memory_bytes, reserved.memory_bytes, size),
-        ]
-    }
-
-    fn chart(
-        &self,
-        title: &'static str,
-        value: fn(&Sample) -> Option<u64>,
-        reserved: u64,
-        show: fn(u64) -> String,
-    ) -> Chart {
-        let now = self.samples.back().map_or(0, |last| last.at);
-        let top = self.samples.iter().filter_map(value).fold(reserved.max(10), u64::max);
-        let y = |value: u64| 100 - u128::from(value) * 100 / u128::from(top);
-        let point = |sample: &Sample| Some((1000 - (now - sample.at) * 1000 / WINDOW_MS, y(value(sample)?)));
-        let points: Vec<_> = self.samples.iter().map(point).collect();
-        let (mut line, mut area) = (String::new(), String::new());
-        // A sample without a value interrupts the line.
-        for part in points.split(Option::is_none) {
-            let Some((start, _)) = part.iter().flatten().next() else { continue };
-            let path: Vec<_> = part.iter().flatten().map(|(x, y)| format!("{x} {y}")).collect();
-            let path = path.join(" ");
-            line += &format!("M{path}h0");
-            area += &format!("M{start} 100 {path}V100z");
+impl Subject {
+    /// Returns the namespace and the name of the job whose events and logs belong to the charts, or empty strings.
+    #[must_use]
+    pub fn job(&self) -> (&str, &str) {
+        match self {
+            Self::Job(it) => (&it.job.summary.namespace, &it.job.summary.name),
+            Self::Alloc(it) => (&it.alloc.namespace, &it.alloc.job),
+            Self::Route(it) => (&it.namespace, &it.job),
+            Self::Node(_) => ("", ""),
         }
-        Chart {
-            title,
-            current: self.samples.back().and_then(value).map(show),
-            reserved: (reserved > 0).then(|| (show(reserved), y(reserved))),
-            labels: [show(top), show(top / 2)],
-            line,
-            area,
+    }
+
+    #[must_use]
+    pub fn node(&self) -> &str {
+        match self {
+            Self::Node(name) => name,
+            Self::Alloc(it) => &it.alloc.node_name,
+            Self::Job(_) | Self::Route(_) => "",
         }
     }
 }
 
-/// A line chart that is 1,000 units wide and 100 high.
 #[derive(Debug, Template)]
-#[template(path = "components/chart.html")]
-pub(super) struct Chart {
-    title: &'static str,
-    current: Option<String>,
-    /// The amount and its position.
-    reserved: Option<(String, u128)>,
-    /// The amounts at the top and in the middle.
-    labels: [String; 2],
-    line: String,
-    area: String,
+#[template(path = "pages/usage.html")]
+pub struct Usage<'a> {
+    pub subject: Subject,
+    pub view: &'a UsageView,
+    pub events: Vec<Event>,
+    /// A name from [`RANGES`].
+    pub range: &'a str,
+    /// The name of the selected series, or empty.
+    pub only: &'a str,
 }
 
-impl HtmlSafe for Chart {}
-
-#[cfg(test)]
-mod tests {
-    use proto::view::TaskUsage;
-
-    use super::*;
-
-    fn task(attempt: u32, cpu_ms: Option<u64>) -> TaskView {
-        let usage = cpu_ms.map(|_| TaskUsage {
-            memory_bytes: Some(1 << 20),
-            memory_peak_bytes: None,
-            cpu_ms,
-            processes: 1,
-        });
-        TaskView {
-            name: "web".into(),
-            phase: "running".into(),
-            attempt,
-            restart_attempt: attempt,
-            max_attempts: None,
-            pid: Some(1),
-            started_at: None,
-            next_start_at: None,
-            last_exit: None,
-            last_exit_text: String::new(),
-            oom_kills: None,
-            health: None,
-            usage,
-            pull: None,
-        }
+impl Usage<'_> {
+    #[must_use]
+    pub fn page(&self) -> Page {
+        let (section, name) = match &self.subject {
+            Subject::Node(name) => (Section::Nodes, name.as_str()),
+            Subject::Route(route) => (Section::Services, route.name.as_str()),
+            other => (Section::Jobs, other.job().1),
+        };
+        Page::new(section, &format!("Usage of {name}"), self).with_script("charts.js")
     }
 
-    #[test]
-    fn chart_survives_a_restart_and_has_a_gap_for_an_unreachable_agent() {
-        let (mut usage, step) = (Usage::default(), Duration::from_secs(18));
-        for (attempt, cpu_ms) in
-            [(1, Some(90_000)), (1, Some(99_000)), (2, Some(36_000)), (2, None), (2, Some(50_000))]
-        {
-            usage.record(step, &[task(attempt, cpu_ms)]);
-            assert_eq!(usage.is_unreachable, cpu_ms.is_none());
-        }
-        let [cpu, memory] = usage.charts(Resources { cpu_millis: 1000, memory_bytes: 4 << 20 });
-        assert_eq!((cpu.line.as_str(), cpu.current), ("M700 75 800 0h0", None));
-        assert_eq!((cpu.reserved, cpu.labels[0].as_str()), (Some(("1 core".into(), 50)), "2 cores"));
-        assert_eq!(memory.line, "M600 75 700 75 800 75h0M1000 75h0");
-        (0..100).for_each(|_| usage.record(step, &[]));
-        assert_eq!(usage.samples.len(), 11);
+    fn link(&self) -> String {
+        let (namespace, job) = self.subject.job();
+        url(links::LOGS, &[("namespace", namespace), ("job", job), ("node", self.subject.node())])
     }
+
+    fn step(&self) -> String {
+        format_duration(Duration::from_millis(self.view.step_ms))
+    }
+
+    fn shown(&self) -> Vec<&UsageSeries> {
+        let mut shown: Vec<_> =
+            self.view.series.iter().filter(|it| self.only.is_empty() || it.name == self.only).collect();
+        shown.sort_by_key(|series| is_disk(series));
+        shown.truncate(SERIES_SHOWN);
+        shown
+    }
+
+    fn charts<'s>(&'s self, series: &'s UsageSeries, link: &'s str) -> Vec<Chart<'s>> {
+        let (view, events, points) = (self.view, &self.events[..], &series.points[..]);
+        let latest = points.iter().rfind(|point| point.sampled_ms > 0).unwrap_or(&series.total);
+        let chart = |title, lines, show: fn(u64) -> String, [reserved, limit]: [Option<u64>; 2]| {
+            let levels = [
+                ("reserved", reserved.filter(|_| reserved != limit)),
+                (if series.job.is_empty() { "size" } else { "limit" }, limit),
+            ];
+            let levels = levels.into_iter().filter_map(|(label, value)| Some((label, value?))).collect();
+            Chart { title, view, points, lines, levels, show, events, link }
+        };
+        if matches!(self.subject, Subject::Route(_)) {
+            return vec![
+                chart("Requests", REQUESTS, |count| count.to_string(), [None; 2]),
+                chart("Latency", LATENCY, |micros| format!("{:.1} ms", micros as f64 / 1000.0), [None; 2]),
+            ];
+        }
+        let space = |title| {
+            chart(title, SPACE, size, [series.reserved.map(|it| it.memory_bytes), latest.limit_bytes])
+        };
+        if is_disk(series) {
+            return vec![space("Disk space")];
+        }
+        let cpu = chart(
+            "CPU",
+            CPU,
+            |millis| format!("{millis}m"),
+            [series.reserved.map(|it| it.cpu_millis), latest.limit_cpu_millis],
+        );
+        let is_throttled = points.iter().any(|point| point.throttled_percent > 0);
+        let throttling = is_throttled
+            .then(|| chart("CPU throttling", THROTTLING, |percent| format!("{percent}%"), [None; 2]));
+        [cpu, space("Memory")].into_iter().chain(throttling).collect()
+    }
+}
+
+fn is_disk(series: &UsageSeries) -> bool {
+    series.job.is_empty() && series.name != series.node
 }

@@ -190,6 +190,7 @@ pub fn prepare(
         opened.map_err(|(path, source)| PrepareError::LogFile { path, uid: owner.uid, source })?;
     }
     create_files(&spec.group.tasks[task_name], &TaskDirs::new(alloc_root, task_name), start.user.as_ref())?;
+    super::dirs::link_logs(alloc_root, spec);
     write_secrets_and_templates(
         &TaskSecrets::load(spec, alloc_root, task_name),
         start.user.as_ref(),

@@ -122,7 +122,8 @@ impl State {
                 ("token create", format!("{} ({}{scopes}, hash {})", spec.name, spec.role.as_str(), short_hash(hash)))
             }
             Kind::RotateToken { spec, hash, .. } => ("token rotate", format!("{} (hash {})", spec.name, short_hash(hash))),
-            Kind::RevokeToken { name } => ("token revoke", name.clone()),
+            Kind::LogOut { .. } => ("logout", String::new()),
+Kind::RevokeToken { name } => ("token revoke", name.clone()),
             Kind::PutOperatorToken(_) => ("token rotate", "admin".to_owned()),
             Kind::RevokeMember { revoked: Some(it), .. } => ("member revoke", format!("{} {}", it.role, it.name)),
             Kind::RevokeMember { id, revoked: None } => {

@@ -136,7 +136,7 @@ impl State {
             moved_back: _, next_id: _, now: _, clock_offset_ms: _, cluster_version: _, leader_epoch: _, last_plan_seq: _,
             settings: _, authority: _, revoked: _, operator_token: _, system_jobs: _, dependents: _, events: _,
             colocated_jobs: _, tokens, job_uids: _, addresses: _, audit: _, clock_steps: _, due_schedules: _,
-            routed_jobs: _, ingress,
+            routed_jobs: _, logouts: _, ingress,
         } = self;
         visit(Record, clock_jumped_at);
         for host in ingress.certificates.keys().cloned().collect::<Vec<_>>() {

@@ -2,7 +2,7 @@
 //! recovers.
 
 use proto::ids::{Generation, NodeId};
-use proto::model::{EventKind, MonitoredResource, MonitoredState, Reason, Severity, Subject};
+use proto::model::{EventKind, MonitoredKind, MonitoredResource, MonitoredState, Reason, Severity, Subject};
 
 use crate::state::admission::is_raised_by_servers;
 use crate::state::events::EventDraft;
@@ -30,6 +30,15 @@ impl State {
         self.replace_monitored(node, resources, changes)
     }
 
+    /// A task near its memory limit concerns its job, and not the other jobs of the node.
+    fn subject_of_resource(&self, node: NodeId, resource: &MonitoredResource) -> Subject {
+        let mut allocs = resource.allocs.iter().filter_map(|id| self.allocs.get(*id));
+        match allocs.find(|alloc| alloc.node == node && resource.kind == MonitoredKind::Memory) {
+            Some(alloc) => super::plans::subject_of(alloc),
+            None => Subject { task: Some(resource.name.clone()), ..Subject::node(node) },
+        }
+    }
+
     /// Stores the monitored resources of a node, and records an event for each that went down or recovered.
     pub(super) fn replace_monitored(
         &mut self,
@@ -43,21 +52,23 @@ impl State {
             record.monitored.iter().find(|other| (other.kind, &other.name) == (resource.kind, &resource.name))
         };
         let host = &record.identity.name;
-        let subject = |resource: &MonitoredResource| Subject {
-            task: Some(resource.name.clone()),
-            ..Subject::node(node)
-        };
         for resource in &resources {
             let was_down = previous(resource).is_some_and(is_down);
             let draft = match resource.state {
-                MonitoredState::Down if !was_down => {
-                    EventDraft::info(EventKind::MonitoredDown, subject(resource), resource.down_message(host))
-                        .severity(Severity::Critical)
-                        .reason(Reason::Down)
-                }
+                MonitoredState::Down if !was_down => EventDraft::info(
+                    EventKind::MonitoredDown,
+                    self.subject_of_resource(node, resource),
+                    resource.down_message(host),
+                )
+                .severity(if resource.kind == MonitoredKind::Memory {
+                    Severity::Warning
+                } else {
+                    Severity::Critical
+                })
+                .reason(Reason::Down),
                 MonitoredState::Running if was_down => EventDraft::info(
                     EventKind::MonitoredUp,
-                    subject(resource),
+                    self.subject_of_resource(node, resource),
                     resource.recovery_message(host),
                 ),
                 _ => continue,
@@ -74,7 +85,11 @@ impl State {
         {
             self.record(
                 changes,
-                EventDraft::info(EventKind::MonitoredUp, subject(resource), resource.recovery_message(host)),
+                EventDraft::info(
+                    EventKind::MonitoredUp,
+                    self.subject_of_resource(node, resource),
+                    resource.recovery_message(host),
+                ),
             );
         }
         // A resource that is restarting stays down until it runs, so a restart loop does not produce an event

@@ -171,7 +171,8 @@ impl State {
             Kind::RemoveSecret { id } => self.remove_secret(&id),
             Kind::CreateToken { hash, spec } => self.create_token(hash, spec, actor),
             Kind::RotateToken { hash, spec, grace } => self.rotate_token(hash, spec, grace, actor),
-            Kind::RevokeToken { name } => self.revoke_token(&name),
+            Kind::LogOut { hash, session } => self.log_out(hash, session),
+Kind::RevokeToken { name } => self.revoke_token(&name),
             Kind::RestoreChunk { upload, offset, data } => self.stage(upload, offset, data),
             Kind::Recover { cluster_epoch, survivor } => self.recover(cluster_epoch, &survivor, changes),
             Kind::Restore { upload, bytes, cluster_epoch, force, secrets } => {

@@ -207,6 +207,7 @@ impl State {
         let tokens = std::mem::take(&mut state.tokens).into_iter();
         let kept = tokens.filter(|(_, token)| is_replacement && is_free(&token.spec.name));
         state.tokens = kept.chain(self.tokens.clone()).collect();
+        state.logouts.extend(self.logouts.clone());
         // The admin who restores must not be locked out.
         state.operator_token = self.operator_token.clone();
     }

@@ -8,6 +8,9 @@ use proto::token::TokenHash;
 
 use crate::state::{ApiToken, MAX_TOKENS, Outcome, Rejection, State, TokenSpec};
 
+/// Beyond this many logouts, all older sessions of the token end.
+const MAX_LOGOUTS: usize = 100;
+
 impl State {
     /// Stores a token. An expired token is removed only for its name or to make room, because it becomes valid
     /// again if a clock that was ahead is corrected.
@@ -85,6 +88,25 @@ impl State {
         }
         self.remove_token_secrets(|known| known.spec.name == name);
         self.member_written(true)
+    }
+
+    pub(super) fn log_out(&mut self, hash: TokenHash, session: u64) -> Outcome {
+        let all = std::mem::take(&mut self.logouts).into_iter();
+        self.logouts = all.filter(|(_, ended)| ended.last() > Some(&self.now.0)).collect();
+        let ended = self.logouts.entry(hash).or_default();
+        let is_new = ended.insert(session);
+        if ended.len() > MAX_LOGOUTS {
+            ended.pop_first();
+        }
+        self.member_written(is_new)
+    }
+
+    /// See [`Self::logouts`].
+    #[must_use]
+    pub fn is_logged_out(&self, hash: &TokenHash, session: u64) -> bool {
+        self.logouts.get(hash).is_some_and(|ended| {
+            ended.contains(&session) || (ended.len() == MAX_LOGOUTS && Some(&session) < ended.first())
+        })
     }
 
     fn insert_token(&mut self, hash: TokenHash, spec: TokenSpec, created_by: String) -> Outcome {

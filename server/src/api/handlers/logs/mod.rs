@@ -11,6 +11,7 @@ mod follow;
 mod history;
 mod lines;
 mod runs;
+mod search;
 mod select;
 mod unreadable;
 
@@ -32,6 +33,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::Caller;
 use super::resolve::{self, Target};
+use crate::api::Context;
 use crate::cluster::Cluster;
 
 /// Queued chunks per client. A full queue slows the sources down.
@@ -107,6 +109,8 @@ pub trait LogSources: Send + Sync + 'static {
 /// A chunk of task output, or a notice for the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogChunk {
+    /// Empty unless this is the result of a search.
+    pub job: String,
     /// 0 in a notice that does not concern a single allocation.
     pub alloc: AllocId,
     /// Empty in a notice that does not concern a single allocation.
@@ -130,6 +134,7 @@ impl LogChunk {
     fn notice(notice: String, missing: bool) -> Self {
         Self {
             alloc: AllocId(0),
+            job: String::new(),
             group: String::new(),
             index: 0,
             task: String::new(),
@@ -141,6 +146,21 @@ impl LogChunk {
             missing,
         }
     }
+}
+
+/// Reads or searches the logs, depending on the query.
+///
+/// # Errors
+/// See [`logs`]. A search is also `invalid` with a bad pattern or range, or with `follow`.
+pub fn read_or_search(
+    context: &Context,
+    caller: &Caller,
+    query: Logs,
+) -> Result<BoxStream<'static, LogChunk>, Error> {
+    Ok(match query.is_search() {
+        true => Box::pin(search::start(context, caller, &query)?),
+        false => Box::pin(logs(&context.cluster, &context.sources, caller, query, true)?),
+    })
 }
 
 /// Streams the logs of a target. For each current slot, reads the newest allocation, and also its predecessor

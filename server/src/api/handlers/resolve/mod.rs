@@ -142,6 +142,18 @@ pub fn node<'s>(state: &'s State, text: &str) -> Result<&'s NodeRecord, Error> {
     }
 }
 
+/// Returns the ID and the name of a node, or of all nodes if `text` is empty.
+///
+/// # Errors
+/// See [`node`].
+pub fn node_or_all(state: &State, text: &str) -> Result<Vec<(proto::ids::NodeId, String)>, Error> {
+    let describe = |node: &NodeRecord| (node.identity.id, node.identity.name.clone());
+    Ok(match text {
+        "" => state.nodes.iter().map(|(_, node)| describe(node)).collect(),
+        _ => vec![describe(node(state, text)?)],
+    })
+}
+
 /// Returns the most recently registered node with this name, or the node with this complete ID.
 ///
 /// # Errors

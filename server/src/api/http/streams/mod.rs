@@ -88,7 +88,7 @@ pub(crate) async fn logs(
     Decoded(params, _): Decoded<Logs>,
 ) -> Result<Response, HttpError> {
     let times = params.timestamps;
-    let pieces = handlers::logs::logs(&context.cluster, &context.sources, &caller, params, true)?;
+    let pieces = handlers::logs::read_or_search(&context, &caller, params)?;
     Ok(streamed("text/plain; charset=utf-8", pieces.map(move |piece| text(piece, times))))
 }
 

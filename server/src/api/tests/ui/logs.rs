@@ -12,8 +12,7 @@ async fn pages_say_what_they_cannot_read_from_an_agent() {
     rig.report_running(1).await;
     let logs = "/ui/jobs/default/web/logs";
     for (path, status, expected) in [
-        (format!("/ui/allocs/{id}"), 200, "The agent on n1 does not respond".to_owned()),
-        (format!("/ui/allocs/{id}"), 200, "32MiB reserved".to_owned()),
+        ("/ui/jobs/default/web/usage".to_owned(), 200, "n1".to_owned()),
         (format!("/ui/allocs/{id}/logs?task=web"), 200, format!("{logs}/stream?alloc={id}&#38;task=web\"")),
         (format!("{logs}/download"), 200, "the output of web.0 cannot be read".to_owned()),
         (format!("{logs}/download?task=other"), 404, "has no task".to_owned()),

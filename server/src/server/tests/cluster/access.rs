@@ -35,15 +35,15 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         ANY,
         "ListNodes GetNode ListMonitored PlanLoss GetLoss ListAlerts ListSettings GetSetting ListServers GetVersion \
         WhoAmI CreateLoginCode GET/nodes GET/nodes/_ GET/monitored GET/loss GET/alerts GET/settings GET/settings/_ GET/servers \
-        GET/version GET/openapi.json GET/whoami",
+        GET/version GET/openapi.json GET/whoami POST/ui/logout/record",
     ),
     // Unlike `GET/services`, this sample names the job.
-    (Viewer, JOB, "ListServiceNames"),
+    (Viewer, JOB, "ListServiceNames GetUsage"),
     (
         Viewer,
         IN_NAMESPACE,
         "GetIngress GET/ingress GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
-        GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history GetRebalance GET/rebalance",
+        GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history GetRebalance GET/rebalance GET/usage",
     ),
     (Deployer, IN_NAMESPACE, "Rebalance POST/rebalance"),
     (
@@ -86,7 +86,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         POST/members/_/revoke POST/members/_/reinstate POST/settings GET/tokens POST/tokens POST/tokens/_/revoke \
         RotateToken POST/tokens/_/rotate ListAudit ListJoinTokens CreateJoinToken RevokeJoinToken \
         GET/audit GET/join-tokens POST/join-tokens POST/join-tokens/_/revoke GetSecret \
-        POST/secrets/_/reveal GET/ui/cluster/audit",
+        POST/secrets/_/reveal GET/ui/cluster/audit GET/ui/cluster/tokens",
     ),
 ];
 

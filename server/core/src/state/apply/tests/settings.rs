@@ -81,7 +81,7 @@ fn lowering_event_limit_trims_immediately() {
     world.settle();
     set_as(&mut world, "ann", vec![change(Setting::EventsPerSubject, SettingValue::Count(1))]);
     let (key, _) = world.state.jobs.iter().next().expect("the job");
-    assert_eq!(world.state.events_of_job(key).count(), 1);
+    assert_eq!(world.state.events_of_job(key).filter(|event| !event.is_important()).count(), 1);
     world.check();
 }
 

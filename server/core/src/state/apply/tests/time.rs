@@ -11,7 +11,11 @@ fn event_limit_trims_state_and_snapshot_alike() {
     world.settle_healthy();
     let settings = Settings { events_per_subject: 1, ..Settings::default() };
     world.apply(Kind::PutSettings(settings));
-    assert_eq!(world.state.events_of_job(&JobKey::new("default", "web")).count(), 1);
+    assert_eq!(
+        world.state.events_of_job(&JobKey::new("default", "web")).count(),
+        2,
+        "the latest event, and the submission, which is important"
+    );
     let bytes = |state: &State| {
         let mut bytes = Vec::new();
         write_snapshot(state, &mut bytes).unwrap();

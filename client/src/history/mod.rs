@@ -1,0 +1,91 @@
+//! Records the usage of the node and of its tasks and routes. See `docs/design/history.md`.
+
+mod files;
+mod metrics;
+mod sampler;
+mod store;
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use client_core::node_conditions::Disk;
+use proto::error::Error;
+use proto::wire::v1::{self, ReadHistory};
+use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use self::sampler::{Sampler, TaskReading};
+pub use self::store::Store;
+use crate::node::problems::Problem;
+use crate::runner::allocs::manager;
+use crate::runner::tasks::perform::Context;
+
+/// A full disk has its own alert, so a failing write is only reported if it lasts.
+const WRITE_PROBLEM_DELAY: Duration = Duration::from_secs(15 * 60);
+
+/// A handle to the history. Clones share it.
+#[derive(Clone, Debug)]
+pub struct History {
+    /// Only blocking threads take this lock.
+    store: Arc<Mutex<Store>>,
+    tasks: watch::Sender<Vec<TaskReading>>,
+    /// The monitor of the disks publishes its probes here.
+    pub disks: watch::Sender<Vec<Disk>>,
+}
+
+impl History {
+    #[must_use]
+    pub fn new(data_dir: &Path) -> Self {
+        let store = Arc::new(Mutex::new(Store::new(data_dir.join("history"))));
+        Self { store, tasks: watch::Sender::default(), disks: watch::Sender::default() }
+    }
+
+    /// Takes samples until `stop` is canceled, and then writes the unfinished periods.
+    pub async fn record(
+        self,
+        context: Arc<Context>,
+        manager: manager::Handle,
+        interval: Duration,
+        stop: CancellationToken,
+    ) {
+        stop.run_until_cancelled(self.take_samples(&context, &manager, interval)).await;
+        context.run_blocking(move || self.lock().flush()).await.ok();
+    }
+
+    async fn take_samples(
+        &self,
+        context: &Context,
+        manager: &manager::Handle,
+        interval: Duration,
+    ) -> Infallible {
+        let (mut sampler, mut ticks) = (Sampler::new(), tokio::time::interval(interval));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let disks = self.disks.borrow().clone();
+            let Some(sample) = sampler.sample(context, manager, &disks).await else { continue };
+            self.tasks.send_replace(sampler.readings());
+            let history = self.clone();
+            let error = context.run_blocking(move || history.lock().add(sample)).await.ok().flatten();
+            let problem =
+                error.map(|it| Problem::new(format!("cannot be written: {it}")).after(WRITE_PROBLEM_DELAY));
+            context.conditions.set("usage history", problem);
+        }
+    }
+
+    /// Answers a query. Blocks on the disk.
+    ///
+    /// # Errors
+    /// `too_large` if the result has too many points.
+    pub fn read(&self, query: &ReadHistory) -> Result<v1::History, Error> {
+        let snapshot = self.lock().snapshot(query, proto::time::now().0 / 1000);
+        snapshot.read(query)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Store> {
+        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

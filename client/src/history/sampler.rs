@@ -1,0 +1,231 @@
+//! Measures the node, its tasks and its routes, and reports the tasks that stay near their memory limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use client_core::forecast::{NEAR_LIMIT_TIME, is_near_limit};
+use client_core::node_conditions::{Disk, DiskProbe};
+use client_core::spec::Spec;
+use executor::CgroupUsage;
+use futures::FutureExt as _;
+use proto::history::{DISK, NODE, TaskKey, route_key};
+use proto::ids::AllocId;
+use proto::model::{Limits, MonitoredKind};
+use proto::time::millis;
+use proto::units::show_size;
+use proto::wire::v1::{UsagePeriod, UsageTotals};
+use tokio::time::{Instant, timeout_at};
+
+use crate::node::host_usage::Reading;
+use crate::node::problems::{Problem, Scoped};
+use crate::runner::allocs::manager;
+use crate::runner::allocs::view::View;
+use crate::runner::tasks::perform::{Context, attempt_id};
+
+/// The time in which the drivers must measure all tasks that have no cgroups of their own.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+type TaskId = (AllocId, String);
+
+/// The counters of a task's current attempt.
+#[derive(Clone, Debug)]
+pub(super) struct TaskReading {
+    pub(super) alloc: AllocId,
+    pub(super) name: String,
+    pub(super) spec: Arc<Spec>,
+    pub(super) usage: CgroupUsage,
+    /// The kills in all attempts.
+    pub(super) oom_kills: u64,
+    /// The limit at which the latest kill happened, or 0.
+    killed_at_bytes: u64,
+    attempt: u32,
+    /// 0 unless the task is running.
+    pid: u32,
+}
+
+pub(super) struct Sampler {
+    at: Instant,
+    host: Option<Reading>,
+    tasks: BTreeMap<TaskId, TaskReading>,
+    near_limit: BTreeMap<TaskId, Scoped>,
+}
+
+impl Sampler {
+    pub(super) fn new() -> Self {
+        Self { at: Instant::now(), host: None, tasks: BTreeMap::new(), near_limit: BTreeMap::new() }
+    }
+
+    pub(super) fn readings(&self) -> Vec<TaskReading> {
+        self.tasks.values().filter(|task| task.usage.cpu_us.is_some()).cloned().collect()
+    }
+
+    /// Returns the usage since the previous call, or `None` for the first one.
+    pub(super) async fn sample(
+        &mut self,
+        context: &Context,
+        manager: &manager::Handle,
+        disks: &[Disk],
+    ) -> Option<UsagePeriod> {
+        let views = manager.views().await.ok()?;
+        let read =
+            move || (Instant::now(), Reading::now(), Vec::from_iter(views.values().flat_map(read_tasks)));
+        let (now, host, mut tasks) = context.run_blocking(read).await.ok()?;
+        timeout_at(now + DRIVER_TIMEOUT, ask_drivers(context, &mut tasks)).await.ok();
+        let elapsed = now - std::mem::replace(&mut self.at, now);
+        let tasks = tasks.into_iter().map(|task| ((task.alloc, task.name.clone()), task)).collect();
+        let before = std::mem::replace(&mut self.tasks, tasks);
+        let host = host.since(self.host.replace(host)?);
+        self.report_memory(context);
+
+        let seconds = ((millis(elapsed) + 500) / 1000).max(1);
+        let mut subjects: BTreeMap<_, _> =
+            of_disks(disks, seconds).chain(of_routes(context, seconds)).collect();
+        if let Some((used, total)) = host.and_then(|host| host.used.zip(host.total)) {
+            let totals = UsageTotals {
+                cpu_ms: used.cpu_millis * seconds,
+                peak_cpu_millis: used.cpu_millis,
+                limit_cpu_millis: total.cpu_millis,
+                ..UsageTotals::of_space(seconds, used.memory_bytes, total.memory_bytes)
+            };
+            subjects.insert(NODE.to_owned(), totals);
+        }
+        for (id, task) in &self.tasks {
+            let totals = task.since(before.get(id), seconds);
+            if totals != UsageTotals::default() {
+                subjects.entry(task.key().to_key()).or_default().add(&totals);
+            }
+        }
+        Some(UsagePeriod { start: proto::time::now().0 / 1000, subjects })
+    }
+
+    fn report_memory(&mut self, context: &Context) {
+        let mut before = std::mem::take(&mut self.near_limit);
+        for (id, task) in &self.tasks {
+            let Some((bytes, limit)) = task.usage.resident_bytes.zip(task.limits().memory_bytes) else {
+                continue;
+            };
+            if !is_near_limit(bytes, limit, before.contains_key(id)) {
+                continue;
+            }
+            let raise = || {
+                let condition =
+                    context.conditions.of_task(task.alloc, &task.name).scoped(task.key().to_string());
+                let message = format!(
+                    "stays near its memory limit of {}, not counting the page cache",
+                    show_size(limit)
+                );
+                condition
+                    .set(Some(Problem::overdue(message, NEAR_LIMIT_TIME).of_kind(MonitoredKind::Memory)));
+                condition
+            };
+            self.near_limit.insert(id.clone(), before.remove(id).unwrap_or_else(raise));
+        }
+    }
+}
+
+impl TaskReading {
+    pub(super) fn key(&self) -> TaskKey<'_> {
+        TaskKey {
+            job: self.spec.job_key(),
+            group: &self.spec.group_name,
+            task: &self.name,
+            index: Some(self.spec.index),
+        }
+    }
+
+    pub(super) fn limits(&self) -> Limits {
+        self.spec.group.tasks.get(&self.name).map(|task| task.limits).unwrap_or_default()
+    }
+
+    /// Returns the usage since the previous reading. Without one, the task has started in the meantime.
+    fn since(&self, before: Option<&Self>, seconds: u64) -> UsageTotals {
+        let oom_kills = self.oom_kills.saturating_sub(before.map_or(0, |it| it.oom_kills));
+        // A task can reach its limit between two samples.
+        let peak_bytes = if oom_kills > 0 { self.killed_at_bytes } else { 0 };
+        let growth_ms = |counter: fn(&CgroupUsage) -> Option<u64>| {
+            let start = before
+                .filter(|it| it.attempt == self.attempt && it.pid != 0)
+                .map_or(Some(0), |it| counter(&it.usage));
+            Some(counter(&self.usage)?.saturating_sub(start?) / 1000)
+        };
+        let Some((cpu_ms, bytes)) = growth_ms(|it| it.cpu_us).zip(self.usage.resident_bytes) else {
+            return UsageTotals { oom_kills, peak_kib: peak_bytes >> 10, ..UsageTotals::default() };
+        };
+        UsageTotals {
+            oom_kills,
+            cpu_ms,
+            peak_kib: peak_bytes.max(bytes) >> 10,
+            peak_cpu_millis: cpu_ms / seconds,
+            limit_cpu_millis: self.limits().cpu_millis.unwrap_or(0),
+            // The kernel adds up the time of all cores.
+            throttled_ms: growth_ms(|it| it.throttled_us).unwrap_or(0).min(seconds * 1000),
+            ..UsageTotals::of_space(seconds, bytes, self.limits().memory_bytes.unwrap_or(0))
+        }
+    }
+}
+
+fn read_tasks(view: &View) -> impl Iterator<Item = TaskReading> {
+    view.status.tasks.iter().filter(|task| task.pid != 0 || task.oom_kills.is_some()).map(|task| {
+        TaskReading {
+            alloc: view.status.id,
+            name: task.name.clone(),
+            spec: view.spec.clone(),
+            usage: if task.pid == 0 { CgroupUsage::default() } else { CgroupUsage::of_process(task.pid) },
+            oom_kills: task.oom_kills.map_or(0, |kills| kills.count),
+            killed_at_bytes: task
+                .oom_kills
+                .filter(|it| !it.last.node_exhausted)
+                .and_then(|it| it.last.limit_bytes)
+                .unwrap_or(0),
+            attempt: task.attempt,
+            pid: task.pid,
+        }
+    })
+}
+
+/// Completes the readings of tasks without their own cgroups, as under an agent without root.
+async fn ask_drivers(context: &Context, tasks: &mut [TaskReading]) {
+    for TaskReading { alloc, name, attempt, usage, .. } in tasks.iter_mut().filter(|task| task.pid != 0) {
+        if usage.cpu_us.zip(usage.resident_bytes).is_none()
+            && let Ok(Ok(stats)) = context.driver.stats(attempt_id(*alloc, name, *attempt)).await
+        {
+            usage.cpu_us = usage.cpu_us.or(stats.cpu_us);
+            usage.resident_bytes = usage.resident_bytes.or(stats.memory_bytes);
+            usage.working_set_bytes = stats.memory_bytes;
+        }
+    }
+}
+
+/// A file system is recorded under the first of its paths.
+fn of_disks(disks: &[Disk], seconds: u64) -> impl Iterator<Item = (String, UsageTotals)> {
+    let mut devices = BTreeSet::new();
+    disks.iter().filter_map(move |disk| {
+        let DiskProbe::Usage { device, space, .. } = disk.probe else { return None };
+        let totals = UsageTotals::of_space(seconds, space.total.saturating_sub(space.free), space.total);
+        devices.insert(device).then(|| (format!("{DISK}{}", disk.path), totals))
+    })
+}
+
+/// An idle route is recorded too, so that it does not look like a gap.
+fn of_routes(context: &Context, seconds: u64) -> Vec<(String, UsageTotals)> {
+    let reported = context.unrecorded_traffic.take().now_or_never().unwrap_or_default();
+    let describe = |name: String| {
+        let traffic = reported.0.get(&name).copied().unwrap_or_default();
+        let totals = UsageTotals {
+            seconds,
+            requests: traffic.requests(),
+            client_errors: traffic.responses[3],
+            server_errors: traffic.server_errors(),
+            latency_us: traffic.total_micros,
+            peak_latency_us: traffic.total_micros / traffic.requests().max(1),
+            ..UsageTotals::default()
+        };
+        (route_key(&name), totals)
+    };
+    let catalog = context.catalog.current();
+    let routes =
+        catalog.ingress().into_iter().flat_map(|config| &config.routes).map(|entry| entry.route.name());
+    // A route may have been removed since its last requests.
+    routes.chain(reported.0.keys().cloned()).map(describe).collect()
+}

@@ -1,0 +1,199 @@
+//! Combines samples into the periods of each tier, and periods into the steps of a query. All methods block on the disk.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use prost::Message as _;
+use proto::error::{Error, Kind};
+use proto::history::{COARSE, FINE, TaskKey, Tier};
+use proto::wire::v1::{History, ReadHistory, UsagePeriod, UsageTotals};
+
+use super::files::{self, Files};
+
+/// The response shares a connection with the heartbeats, so it must stay below a megabyte.
+const MAX_POINTS: usize = 10_000;
+
+/// The stored history. A period may be written more than once, as after a restart, and a query adds its parts.
+#[derive(Debug)]
+pub struct Store {
+    /// Each tier with its unfinished period.
+    tiers: [(Files, UsagePeriod); 2],
+    latest: UsagePeriod,
+    error: Option<String>,
+}
+
+/// The inputs of a query. Later writes do not change its result.
+pub(super) struct Snapshot {
+    files: Vec<(PathBuf, u64)>,
+    unwritten: UsagePeriod,
+}
+
+impl Store {
+    #[must_use]
+    pub fn new(dir: PathBuf) -> Self {
+        let files = |tier: Tier| Files { dir: dir.join(format!("{}s", tier.step)), tier };
+        let tiers = [FINE, COARSE].map(|tier| (files(tier), UsagePeriod::default()));
+        Self { tiers, latest: UsagePeriod::default(), error: None }
+    }
+
+    /// Adds a sample. Returns the error of the latest write, whose period is lost.
+    pub fn add(&mut self, sample: UsagePeriod) -> Option<String> {
+        for (files, period) in &mut self.tiers {
+            let start = sample.start - sample.start % files.tier.step;
+            if period.start != start && !period.subjects.is_empty() {
+                self.error = files.append(&std::mem::take(period)).err().map(|error| error.to_string());
+            }
+            period.start = start;
+            for (key, totals) in &sample.subjects {
+                period.subjects.entry(key.clone()).or_default().add(totals);
+            }
+        }
+        self.latest = sample;
+        self.error.clone()
+    }
+
+    /// Writes the unfinished periods.
+    pub fn flush(&mut self) {
+        self.add(UsagePeriod::default());
+    }
+
+    pub(super) fn snapshot(&self, query: &ReadHistory, now: u64) -> Snapshot {
+        let tier = Tier::for_age(now.saturating_sub(query.from));
+        match self.tiers.iter().find(|(files, _)| files.tier == tier && query.step > 0) {
+            Some((files, period)) => {
+                Snapshot { files: files.covering(query.from, query.to), unwritten: period.clone() }
+            }
+            None => Snapshot {
+                files: Vec::new(),
+                unwritten: UsagePeriod { start: query.from, ..self.latest.clone() },
+            },
+        }
+    }
+}
+
+impl Snapshot {
+    pub(super) fn read(self, query: &ReadHistory) -> Result<History, Error> {
+        let mut prefixes: Vec<&[u8]> = query.prefixes.iter().map(String::as_bytes).collect();
+        prefixes.sort_unstable();
+        let is_selected = |start: u64, key: &[u8]| {
+            let nearest = prefixes[..prefixes.partition_point(|prefix| *prefix <= key)].last();
+            (query.from..query.to).contains(&start) && nearest.is_some_and(|prefix| key.starts_with(prefix))
+        };
+        let mut sums = Sums::default();
+        for period in self.files.iter().flat_map(|(path, length)| files::read(path, *length)) {
+            for subject in period.subjects.into_iter().filter(|it| is_selected(period.start, &it.key)) {
+                let totals = UsageTotals::decode(subject.totals).unwrap_or_default();
+                sums.add(query, period.start, &String::from_utf8_lossy(&subject.key), &totals)?;
+            }
+        }
+        let UsagePeriod { start, subjects } = self.unwritten;
+        for (key, totals) in subjects.iter().filter(|(key, _)| is_selected(start, key.as_bytes())) {
+            sums.add(query, start, key, totals)?;
+        }
+        Ok(History {
+            periods: sums
+                .steps
+                .into_iter()
+                .map(|(start, subjects)| UsagePeriod { start, subjects })
+                .collect(),
+        })
+    }
+}
+
+#[derive(Default)]
+struct Sums {
+    steps: BTreeMap<u64, BTreeMap<String, UsageTotals>>,
+    points: usize,
+}
+
+impl Sums {
+    fn add(&mut self, query: &ReadHistory, start: u64, key: &str, totals: &UsageTotals) -> Result<(), Error> {
+        let key = if query.by_copy { key } else { TaskKey::without_index(key) };
+        let step = self.steps.entry(start - (start - query.from) % query.step.max(1)).or_default();
+        if let Some(sum) = step.get_mut(key) {
+            sum.add(totals);
+        } else if self.points < MAX_POINTS {
+            self.points += 1;
+            step.insert(key.to_owned(), *totals);
+        } else {
+            let error = Error::new(
+                Kind::TooLarge,
+                format!("the result has more than {MAX_POINTS} points from one node"),
+            );
+            return Err(error.hint("select one job, a shorter range or a longer step"));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: u64 = 86_400;
+    const START: u64 = 20_000 * DAY;
+
+    fn sample(start: u64, kib: u64) -> UsagePeriod {
+        let keys = ["task a web g t 0", "task a web g t 1", "task a web2 g t 0"];
+        UsagePeriod {
+            start,
+            subjects: keys.map(|key| (key.to_owned(), UsageTotals::of_space(10, kib << 10, 0))).into(),
+        }
+    }
+
+    /// Returns the offset, the sampled seconds and the peak of each step of the first day.
+    fn read(store: &Store, step: u64, now: u64) -> Vec<(u64, u64, u64)> {
+        let query = ReadHistory {
+            prefixes: vec!["task a web ".into()],
+            from: START,
+            to: START + DAY,
+            step,
+            by_copy: false,
+        };
+        let periods = store.snapshot(&query, now).read(&query).expect("few points").periods;
+        periods
+            .iter()
+            .flat_map(|it| it.subjects.values().map(|sum| (it.start - START, sum.seconds, sum.peak_kib)))
+            .collect()
+    }
+
+    #[test]
+    fn peaks_and_gaps_survive_a_restart_in_both_tiers() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut store = Store::new(dir.path().into());
+        store.add(sample(START, 900));
+        store.flush();
+        let mut store = Store::new(dir.path().into());
+        [10, 70, 1300].into_iter().for_each(|offset| drop(store.add(sample(START + offset, 5))));
+        assert_eq!(read(&store, 60, START), [(0, 40, 900), (60, 20, 5), (1260, 20, 5)]);
+        assert_eq!(read(&store, 600, START + 9 * DAY), [(0, 60, 900), (1200, 20, 5)]);
+        assert_eq!(read(&store, 0, START), [(0, 20, 5)]);
+    }
+
+    #[test]
+    fn damage_loses_only_its_own_period() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (mut store, file) = (Store::new(dir.path().into()), dir.path().join(format!("60s/{START}")));
+        (0..4).for_each(|minute| drop(store.add(sample(START + minute * 60, 1))));
+        let mut bytes = std::fs::read(&file).expect("readable");
+        bytes[30] ^= 1;
+        std::fs::write(&file, &bytes[..bytes.len() - 9]).expect("writable");
+        store.flush();
+        assert_eq!(read(&store, 60, START), [(60, 20, 1), (180, 20, 1)]);
+        let mut blocked = Store::new(file);
+        assert_eq!([0, 60].map(|offset| blocked.add(sample(START + offset, 1)).is_some()), [false, true]);
+    }
+
+    #[test]
+    fn files_are_bounded_and_outlast_a_clock_step() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut store = Store::new(dir.path().into());
+        (0..60).rev().for_each(|days| drop(store.add(sample(START - days * DAY, 1))));
+        [900 * DAY, 60].into_iter().for_each(|offset| drop(store.add(sample(START + offset, 1))));
+        assert_eq!(read(&store, 600, START), [(0, 40, 1)]);
+        assert_eq!(
+            ["60s", "600s"].map(|tier| dir.path().join(tier).read_dir().expect("exists").count()),
+            [26, 32]
+        );
+    }
+}

@@ -1,0 +1,105 @@
+//! Collects the usage history from the agents. The servers store none of it.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use proto::api::jobs::GetUsage;
+use proto::error::{Error, Kind};
+use proto::history::{COARSE, DISK, NODE, SAMPLE_SECONDS, Tier, job_prefix, route_key};
+use proto::ids::{AllocId, RequestId};
+use proto::view::UsageView;
+use proto::wire::v1::{ReadHistory, agent_request, agent_response};
+use server_core::catalog::ingress::routes;
+use server_core::state::State;
+
+use super::logs::require_leader;
+use super::{Call, Caller, Handler, resolve};
+use crate::api::views::UsageSums;
+use crate::sessions::AgentRequest;
+
+/// How long a node has to answer. After that, its part is a gap.
+const NODE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Every node is asked, because the history outlives the allocations.
+///
+/// # Errors
+/// `invalid` for an empty range, `too_large` for too many points, or `not_leader`.
+impl Handler for GetUsage {
+    async fn handle(self, Call { context, cluster, caller, .. }: Call<'_>) -> Result<UsageView, Error> {
+        let state = cluster.snapshot();
+        let query = ReadHistory {
+            prefixes: prefixes(&state, caller, &self)?,
+            ..range(&self, cluster.now().0 / 1000)?
+        };
+        let nodes = resolve::node_or_all(&state, &self.node)?;
+        require_leader(cluster, "usage queries")?;
+        let request = &AgentRequest {
+            alloc: AllocId(0),
+            request: RequestId::default(),
+            kind: agent_request::Kind::History(query.clone()),
+            requester: caller.requester(),
+        };
+        let ask = |(id, name)| async move { (name, context.hub.call(id, request, NODE_TIMEOUT).await) };
+        let mut answers: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
+        let (mut sums, mut warnings) = (UsageSums::default(), Vec::new());
+        while let Some((name, answer)) = answers.next().await {
+            match answer {
+                Ok(agent_response::Kind::History(history)) => {
+                    sums.add(if self.by_copy || !self.node.is_empty() { &name } else { "" }, history)?;
+                }
+                Err(error) if error.kind == Kind::TooLarge => return Err(error),
+                other => {
+                    let reason =
+                        other.err().map_or("its response is invalid".to_owned(), |error| error.message);
+                    warnings.push(format!("the usage on node {name} is missing: {reason}"));
+                }
+            }
+        }
+        warnings.sort();
+        Ok(sums.into_view(&state, &self, &query, warnings))
+    }
+}
+
+fn prefixes(state: &State, caller: &Caller, request: &GetUsage) -> Result<Vec<String>, Error> {
+    let is_listed = caller.listed(&request.namespace)?;
+    if !request.route.is_empty() {
+        let mut visible =
+            routes(state).into_iter().filter(|it| it.job().map_or(!caller.is_scoped(), &is_listed));
+        let error = Error::new(Kind::NotFound, format!("route `{:.300}` not found", request.route));
+        let is_known = visible.any(|entry| entry.route.name() == request.route);
+        return is_known
+            .then(|| vec![route_key(&request.route)])
+            .ok_or(error.hint("see `minijob ingress status`"));
+    }
+    if !request.job.is_empty() {
+        let key = caller.job_key(&request.namespace, &request.job)?;
+        return resolve::job(state, caller, &key).map(|_| vec![job_prefix(&key)]);
+    }
+    let has_node = !request.node.is_empty();
+    let jobs = state.jobs.iter().filter(|(key, _)| is_listed(key) && !(has_node && request.step.is_some()));
+    // The paths of disks can name other jobs.
+    let of_node = [NODE].into_iter().chain((!caller.is_scoped()).then_some(DISK)).filter(|_| has_node);
+    Ok(jobs.map(|(key, _)| job_prefix(key)).chain(of_node.map(str::to_owned)).collect())
+}
+
+/// Returns the query without its prefixes. The steps start at multiples of their length, so that the points of a chart
+/// stay the same when it is refreshed.
+fn range(request: &GetUsage, now: u64) -> Result<ReadHistory, Error> {
+    let query =
+        |from, to, step| Ok(ReadHistory { prefixes: Vec::new(), from, to, step, by_copy: request.by_copy });
+    let [since, until, step] =
+        [request.since, request.until, request.step].map(|it| it.map(|it| it.0.as_secs()));
+    if since.or(until).or(step).is_none() {
+        return query(now - SAMPLE_SECONDS, now, 0);
+    }
+    let Some(since) = since.filter(|since| *since > until.unwrap_or(0)) else {
+        return Err(Error::new(Kind::Invalid, "the range is empty")
+            .hint("`since` must be in the past, and before `until`"));
+    };
+    let stored = Tier::for_age(since + step.unwrap_or(0)).step;
+    let unit = step.unwrap_or(0).clamp(1, COARSE.retention).next_multiple_of(stored);
+    let from = now.saturating_sub(since) / unit * unit;
+    let to = (now.saturating_sub(until.unwrap_or(0)) + 1).next_multiple_of(unit);
+    query(from, to, if step.is_some() { unit } else { to - from })
+}

@@ -1,0 +1,105 @@
+//! The source of the usage history of a job, an allocation, a node or a route.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use proto::api::DurationParam;
+use proto::api::ingress::GetIngress;
+use proto::api::jobs::GetUsage;
+use proto::api::streams::Events;
+use proto::error::{Error, Kind};
+use proto::ids::JobKey;
+use proto::view::UsageView;
+use serde::Deserialize;
+use tokio::time::Instant;
+use ui::Page;
+use ui::pages::alloc::AllocHeader;
+use ui::pages::usage::{self, RANGES, Subject};
+
+use super::{Source, job, viewer};
+use crate::api::Context;
+use crate::api::handlers::{self, Caller};
+
+/// A page asks the agents this often in one step of its charts, however often the state changes.
+const QUERIES_PER_STEP: u32 = 10;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(in crate::api) struct Usage {
+    /// Without a namespace, `name` is a node.
+    namespace: String,
+    name: String,
+    id: String,
+    route: String,
+    range: String,
+    only: String,
+    #[serde(skip)]
+    cached: Option<(Instant, UsageView)>,
+}
+
+impl Usage {
+    /// Returns the name, the length and the step of the range.
+    fn range(&self) -> (&'static str, [Duration; 2]) {
+        let (name, length, step) =
+            RANGES.into_iter().find(|(name, ..)| *name == self.range).unwrap_or(RANGES[2]);
+        (name, [length, step].map(|minutes| Duration::from_secs(minutes * 60)))
+    }
+
+    async fn subject(&self, context: &Context, caller: &Caller) -> Result<Subject, Error> {
+        if !self.id.is_empty() {
+            let alloc = handlers::alloc_status(&context.cluster, caller, "", &self.id)?;
+            return Ok(Subject::Alloc(Box::new(AllocHeader { viewer: viewer(caller), alloc, tab: "Usage" })));
+        }
+        Ok(match (self.namespace.as_str(), self.name.as_str()) {
+            (_, "") => {
+                let route = context
+                    .run(caller, GetIngress::default())
+                    .await?
+                    .routes
+                    .into_iter()
+                    .find(|it| it.name == self.route);
+                Subject::Route(Box::new(route.ok_or_else(|| Error::new(Kind::NotFound, "route not found"))?))
+            }
+            ("", node) => Subject::Node(node.to_owned()),
+            (namespace, name) => {
+                Subject::Job(Box::new(job::header(context, caller, namespace, name, "Usage")?))
+            }
+        })
+    }
+}
+
+impl Source for Usage {
+    fn refresh(&self) -> Duration {
+        let (_, [_, step]) = self.range();
+        step / QUERIES_PER_STEP
+    }
+
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let (subject, (range, lengths)) = (self.subject(context, caller).await?, self.range());
+        let ([since, step], (namespace, job)) = (lengths.map(|it| Some(DurationParam(it))), subject.job());
+        let request = GetUsage {
+            namespace: namespace.to_owned(),
+            job: job.to_owned(),
+            node: subject.node().to_owned(),
+            route: self.route.clone(),
+            since,
+            until: None,
+            step,
+            by_copy: matches!(subject, Subject::Alloc(_)),
+        };
+        let cached = match self.cached.take().filter(|(at, _)| at.elapsed() < self.refresh()) {
+            Some(cached) => cached,
+            None => (Instant::now(), context.run(caller, request).await?),
+        };
+        let (_, view) = self.cached.insert(cached);
+        if let Subject::Alloc(header) = &subject {
+            let slot = JobKey::new(namespace, &header.alloc.name).to_string();
+            view.series.retain(|series| series.name == slot || series.name.starts_with(&format!("{slot}/")));
+        }
+        let name = if job.is_empty() { subject.node() } else { job };
+        let query =
+            Events { namespace: namespace.to_owned(), subject: name.to_owned(), since, ..Events::default() };
+        let events = handlers::events(&context.cluster, caller, query)?.map(|list| list.items).concat().await;
+        Ok(usage::Usage { subject, view, events, range, only: &self.only }.page())
+    }
+}

@@ -1,0 +1,199 @@
+//! The lines of the overview. A job, a node or a condition has one line, which includes its alert.
+
+use proto::links;
+use proto::model::ExitReason::{Exit, Stopped};
+use proto::model::{Alert, DeploymentStatus, Health, Liveness, MonitoredKind, MonitoredState};
+use proto::time::Timestamp;
+use proto::view::{AllocView, JobStatus, TaskView};
+
+use super::job_header::JobHeader;
+use super::overview::{Overview, SHOWN};
+use crate::components::{Action, Badge, Tone, job_name};
+
+/// The sections of the list, in their order. Within one, the lines are sorted by name, so they keep their places.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    /// Nothing happens until a person decides.
+    Decision,
+    /// A server or a node, which is the likely cause if jobs are down too.
+    Host,
+    Job,
+    Warning,
+    Acknowledged,
+    InProgress,
+}
+
+pub(super) struct Item {
+    pub(super) rank: Rank,
+    /// Identifies the line in live updates.
+    pub(super) id: String,
+    pub(super) badge: Badge,
+    pub(super) name: String,
+    pub(super) url: String,
+    pub(super) since: Option<Timestamp>,
+    pub(super) cause: String,
+    /// When the step at the end of `cause` is due.
+    pub(super) next_at: Option<Timestamp>,
+    pub(super) tail: String,
+    /// Labels and URLs, which are shown with the details.
+    pub(super) links: Vec<(&'static str, String)>,
+    pub(super) actions: Vec<Action>,
+    /// The subjects of the alerts that report the same problem.
+    subjects: Vec<String>,
+}
+
+impl Item {
+    fn new(rank: Rank, badge: Badge, (name, url): (String, String), cause: String) -> Self {
+        let (since, next_at, tail, links, actions, subjects) = Default::default();
+        Self {
+            rank,
+            id: name.clone(),
+            badge,
+            name,
+            url,
+            since,
+            cause,
+            next_at,
+            tail,
+            links,
+            actions,
+            subjects,
+        }
+    }
+
+    fn of_job(header: &JobHeader) -> Self {
+        let (job @ JobStatus { summary, deployment, .. }, url) = (&header.job, header.path());
+        let is_halted = deployment.status == DeploymentStatus::Failed && deployment.health_gated;
+        let waits =
+            is_halted || deployment.awaiting_promotion || deployment.status == DeploymentStatus::Paused;
+        let (rank, badge, cause) = match &deployment.failure {
+            None if deployment.awaiting_promotion && !summary.health.is_down() => {
+                let cause = format!(
+                    "The canaries of v{} are healthy and wait for your decision.",
+                    deployment.version
+                );
+                (Rank::Decision, Badge::new(Tone::Warn, "canary"), cause)
+            }
+            Some(failure) if waits => (
+                Rank::Decision,
+                Badge::deployment(&deployment.status),
+                format!("{}: {}", deployment.message, failure.message),
+            ),
+            _ if summary.health.is_down() => {
+                (Rank::Job, Badge::health(&summary.health), summary.message.clone())
+            }
+            _ if waits => (Rank::Decision, Badge::deployment(&deployment.status), deployment.message.clone()),
+            _ => (Rank::InProgress, Badge::new(Tone::Busy, "deploying"), deployment.message.clone()),
+        };
+        let exit = latest_failure(job).and_then(|(_, task)| Some(&task.last_exit.as_ref()?.tail));
+        let others =
+            deployment.failure.iter().map(|it| &it.tail).chain(job.recent_runs.iter().map(|run| &run.tail));
+        // The first action promotes or resumes the deployment.
+        let proceed = header.deployment_actions().into_iter().next().filter(|_| waits);
+        let back = header
+            .roll_back()
+            .filter(|_| header.viewer.can_deploy && (waits || summary.health == Health::Failing));
+        Self {
+            since: summary.down_since.or(Some(deployment.started_at)),
+            next_at: summary.next_at.filter(|_| rank == Rank::Job),
+            tail: exit.into_iter().chain(others).find(|tail| !tail.is_empty()).cloned().unwrap_or_default(),
+            links: ["Logs", "Usage", "Events"]
+                .map(|tab| (tab, format!("{url}/{}", tab.to_lowercase())))
+                .into(),
+            actions: proceed.into_iter().chain(back).collect(),
+            subjects: ["job", "deployment", "memory"]
+                .map(|kind| format!("{kind} {}/{}", summary.namespace, summary.name))
+                .into(),
+            ..Self::new(rank, badge, (header.name(), url), cause)
+        }
+    }
+
+    fn of_alert(alert: &Alert) -> Self {
+        let target = match alert.namespace.as_ref().zip(alert.job.as_ref()) {
+            Some((namespace, job)) => (job_name(namespace, job), links::job(namespace, job)),
+            None => (alert.subject.clone(), links::alert(alert.id)),
+        };
+        // A job in a crash loop keeps its line while it is healthy for a moment.
+        let (rank, id) = if alert.subject.starts_with("job ") {
+            (Rank::Job, &target.0)
+        } else {
+            (Rank::Warning, &alert.subject)
+        };
+        Self {
+            id: id.clone(),
+            since: Some(alert.since),
+            tail: alert.tail.clone(),
+            subjects: vec![alert.subject.clone()],
+            ..Self::new(rank, Badge::severity(&alert.severity), target, alert.summary.clone())
+        }
+    }
+}
+
+/// Returns the task of a failing job that failed last.
+fn latest_failure(job: &JobStatus) -> Option<(&AllocView, &TaskView)> {
+    let tasks = job.allocs.iter().flat_map(|alloc| alloc.tasks.iter().map(move |task| (alloc, task)));
+    let failed = tasks.filter_map(|(alloc, task)| {
+        let exit = task.last_exit.as_ref().filter(|exit| !matches!(exit.reason, Exit(0) | Stopped))?;
+        Some((exit.at, alloc, task))
+    });
+    let latest = failed.max_by_key(|(at, ..)| *at).filter(|_| job.summary.health == Health::Failing);
+    latest.map(|(_, alloc, task)| (alloc, task))
+}
+
+impl Overview {
+    pub(super) fn inbox(&self) -> Vec<Item> {
+        let mut items: Vec<Item> =
+            self.hosts().chain(self.conditions()).chain(self.details.iter().map(Item::of_job)).collect();
+        for (key, since, cause) in &self.out_of_memory {
+            let target = (job_name(&key.namespace, &key.name), links::job(&key.namespace, &key.name));
+            if items.iter().all(|item| item.id != target.0) {
+                let subjects =
+                    ["job", "memory"].map(|kind| format!("{kind} {}/{}", key.namespace, key.name)).into();
+                let item = Item::new(Rank::Job, Badge::new(Tone::Warn, "memory"), target, cause.clone());
+                items.push(Item { since: Some(*since), subjects, ..item });
+            }
+        }
+        let alerts = self.open_alerts();
+        let unlisted =
+            alerts.iter().filter(|alert| !items.iter().any(|item| item.subjects.contains(&alert.subject)));
+        items.extend(Vec::from_iter(unlisted.take(SHOWN).map(|alert| Item::of_alert(alert))));
+        for item in &mut items {
+            let own = alerts.iter().filter(|alert| item.subjects.contains(&alert.subject));
+            let Some(alert) = own.min_by_key(|alert| alert.acknowledged.is_some()) else { continue };
+            item.links.push(("Alert", links::alert(alert.id)));
+            item.actions.extend(super::alerts::acknowledge(&self.viewer, alert));
+            if alert.acknowledged.is_some() && item.rank != Rank::Decision {
+                item.rank = Rank::Acknowledged;
+            }
+        }
+        items.sort_by(|one, other| (one.rank, &one.id).cmp(&(other.rank, &other.id)));
+        items
+    }
+
+    fn hosts(&self) -> impl Iterator<Item = Item> {
+        let down = |target, cause| Item::new(Rank::Host, Badge::new(Tone::Bad, "down"), target, cause);
+        let servers = self.servers.items.iter().filter(|server| !server.reachable).map(move |server| {
+            let cause = format!("The server does not respond at {}.", server.address);
+            down((format!("Server {}", server.name), links::CLUSTER.to_owned()), cause)
+        });
+        let nodes = self.nodes.items.iter().filter(|node| node.liveness == Liveness::Down).map(move |node| {
+            let cause = format!("The agent at {} has stopped sending heartbeats.", node.address);
+            let item = down((format!("Node {}", node.name), links::node(&node.name)), cause);
+            Item { since: Some(node.since), subjects: vec![format!("node {}", node.name)], ..item }
+        });
+        servers.chain(nodes.take(SHOWN))
+    }
+
+    fn conditions(&self) -> impl Iterator<Item = Item> {
+        let down = self.monitored.items.iter().filter(|it| it.monitored.state == MonitoredState::Down);
+        // One alert covers all copies that are near their memory limit.
+        let down =
+            down.filter(|it| it.monitored.kind != MonitoredKind::Memory || self.alerts.channels.is_empty());
+        down.take(SHOWN).map(|it| {
+            let (kind, name, node) = (it.monitored.kind.as_str(), &it.monitored.name, &it.node_name);
+            let target = (format!("{name} on {node}"), links::node(node));
+            let item = Item::new(Rank::Warning, Badge::new(Tone::Warn, kind), target, it.monitored.reason());
+            Item { since: Some(it.monitored.since), subjects: vec![format!("{kind} {name}@{node}")], ..item }
+        })
+    }
+}
