@@ -46,10 +46,12 @@ pub(crate) fn speed(options: &Options) -> Result<()> {
             println!("| {protocol}, {name} | {} |", cells.join(" | "));
         }
     }
-    println!(
-        "| peak memory (RSS) | {} |",
-        pids.into_iter().map(peak_memory).collect::<Result<Vec<_>>>()?.join(" | ")
-    );
+    for (name, key) in [("peak memory (RSS)", "VmHWM:"), ("heap and stacks at the end", "RssAnon:")] {
+        println!(
+            "| {name} | {} |",
+            pids.iter().map(|pid| memory(*pid, key)).collect::<Result<Vec<_>>>()?.join(" | ")
+        );
+    }
     Ok(())
 }
 
@@ -108,10 +110,14 @@ fn h2load(cluster: &Cluster, port: u16, flags: &str, seconds: usize) -> Result<(
     Ok((micros.len() as f64 / seconds as f64, f64::from(micros[micros.len() * 99 / 100]) / 1e3))
 }
 
-fn peak_memory(pid: u32) -> Result<String> {
+fn memory(pid: u32, key: &str) -> Result<String> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let kib: f64 =
-        status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).ok_or("no VmHWM")?.parse()?;
+    let kib: f64 = status
+        .split_whitespace()
+        .skip_while(|word| *word != key)
+        .nth(1)
+        .ok_or("the process has ended")?
+        .parse()?;
     Ok(format!("{:.1} MB", kib * 1024.0 / 1e6))
 }
 

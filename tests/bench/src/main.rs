@@ -4,6 +4,7 @@
 mod alerts;
 mod consul;
 mod containers;
+mod history;
 mod ingress;
 mod names;
 mod nomad;
@@ -35,6 +36,7 @@ const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
     ("alerts", "Time from a crash to its notification", alerts::run),
     ("schedules", "Start delay of scheduled runs, and CPU time of idle schedules", schedules::run),
     ("runs", "Memory use after many runs of one job", schedules::memory),
+    ("history", "Cost of the usage history, and speed of charts and of the log search", history::run),
     ("ui", "Size and rendering time of the web UI's pages, and CPU time of open pages", ui::run),
 ];
 
@@ -54,6 +56,9 @@ struct Options {
     /// Start this many runs in the benchmark `runs`
     #[arg(long, default_value_t = 100_000)]
     runs: usize,
+    /// Start this many nodes in the part `names-scale`; the links between 100 need more than two cores
+    #[arg(long, default_value_t = 40)]
+    nodes: usize,
     /// Use a tenth of the tasks and of the waiting time, to check that a benchmark works
     #[arg(long)]
     quick: bool,

@@ -84,7 +84,7 @@ fn pages(cluster: &Cluster) -> Result<Vec<String>> {
     Ok(others.map(|path| format!("/ui{path}")).chain(tabs).collect())
 }
 
-fn get(cluster: &Cluster, path: &str) -> Result<String> {
+pub(crate) fn get(cluster: &Cluster, path: &str) -> Result<String> {
     let response = http::request(cluster.addr(), &format!("GET {path}"), &cluster.token(), "", TIMEOUT)?;
     if response.status == 200 { Ok(response.body) } else { Err(format!("{path}: {response:?}").into()) }
 }

@@ -25,7 +25,7 @@ pub(super) fn run(options: &Options) -> Result<()> {
         wait::sleep(Duration::from_secs(3))?;
         rows.extend(memory(&cluster, "2 nodes, 2 groups (target: 10 MB)")?);
     }
-    let (nodes, groups) = (options.size(100), options.size(1000));
+    let (nodes, groups) = (options.size(options.nodes), options.size(1000));
     let mut cluster = Cluster::for_names(nodes);
     pin_neighbors(&cluster);
     cluster.start_server(0);
