@@ -297,3 +297,5 @@ schedule:
 parameters:
   format: {default: csv}
 max_concurrent_runs: 2
+# A volume of another job:
+# volumes: {data: {of: full, volume: data, restore: false}}

@@ -69,7 +69,7 @@ const RULES: &[Rule] = &[
                alert status, alert export, alert add *, alert apply, alert remove, alert test, alert ack"),
         Always, "--namespace", "has no effect, because this command is not limited to a namespace"),
     Rule(Only("ui"), Without("job"), "--namespace", "applies only to a job: `minijob ui JOB`"),
-    Rule(Only("completion, man"), Always, "--json", "has no effect, because this command cannot print JSON"),
+    Rule(Only("completion, man, volume export"), Always, "--json", "has no effect, because this command cannot print JSON"),
     Rule(Only("supervise"), With("--raw"), "--json", "cannot be used with `--raw`"),
     Rule(Only("join-token create"), With("--quiet"), "--json", "cannot be used with `--quiet`"),
 

@@ -25,3 +25,4 @@ pub mod runner;
 pub mod session;
 pub mod standalone;
 pub mod store;
+pub mod volumes;

@@ -25,4 +25,5 @@ pub mod time;
 pub mod token;
 pub mod units;
 pub mod view;
+pub mod volumes;
 pub mod wire;

@@ -24,3 +24,4 @@ pub mod status;
 mod sync_arc;
 #[cfg(test)]
 mod testing;
+mod volumes;

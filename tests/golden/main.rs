@@ -388,6 +388,9 @@ fn remaining_commands(history: &mut History) {
         26,
         Kind::RebindVolume { key: key.clone(), group: Some("web".into()), index: Some(0), to: Some(node) },
     );
+    let step = Box::new(server_core::state::transfer::Step::Finish);
+    history.apply_internal(Kind::TransferVolumes { key: key.clone(), id: 1, step });
+    history.apply_internal(Kind::RemoveVolume { name: "data".into(), node });
     let generation = history.state.nodes.get(&node).expect("node").generation;
     let (kind, state) = (MonitoredKind::Disk, MonitoredState::Down);
     let disk = MonitoredResource::new(kind, "/".into(), state, "it is full".into(), since);
@@ -471,7 +474,7 @@ fn v1_log_and_snapshot_decode_to_the_same_state() {
         );
         replayed.apply(command);
     }
-    assert_eq!(kinds.len(), 51, "a kind of command is missing: {kinds:?}");
+    assert_eq!(kinds.len(), 53, "a kind of command is missing: {kinds:?}");
     let restored = read_snapshot(&mut snapshot.as_slice()).expect("an old snapshot can be read");
     assert_eq!(restored.check(), vec![]);
     assert_eq!(

@@ -98,7 +98,8 @@ node                            | READ
 node status                     | READ
 node cordon n                   | CLUSTER
 node uncordon n                 | CLUSTER
-node drain n                    | CLUSTER --deadline --no-deadline --force --cancel --detach --message --maintenance-timeout
+node drain n                    | CLUSTER --deadline --no-deadline --force --cancel --detach --message --maintenance-timeout --move-volumes
+node drain n --move-volumes     | CLUSTER --deadline --no-deadline --message --maintenance-timeout --yes
 node drain n --cancel           | CLUSTER
 node purge n                    | CLUSTER
 node stop-unknown n             | CLUSTER --job
@@ -108,7 +109,12 @@ join-token list                 | READ
 join-token revoke i             | CLUSTER
 volume list                     | JOB --stale
 volume release j                | JOB
-volume move j n                 | JOB
+volume move j n                 | JOB --no-copy --yes --detach --timeout
+volume export j                 | CONNECTION --namespace --stop
+volume import j                 | JOB --replace
+volume restore j n              | JOB
+volume restore j --finish       | JOB --allow-empty --detach --timeout
+volume cancel j                 | JOB
 volume rm v                     | CLUSTER --node
 operator settings               | READ
 operator settings get s         | READ

@@ -126,6 +126,30 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     })
 }
 
+/// Connects the standard streams to a request that runs no command, such as an export.
+pub(super) fn pipe(global: &Global, start: v1::ExecStart, has_input: bool) -> Result<Exit, Failure> {
+    runtime::single_threaded(async move {
+        let servers = Servers::new(global)?;
+        let (input, mut output) = open(&servers, start).await?;
+        if let Some(end) = wait_for_start(&mut output, Stderr::new(global)).await? {
+            return exit_status(end);
+        }
+        if has_input {
+            read_stdin(input.clone())?;
+        }
+        let mut notice = None;
+        let result = receive(&mut output, &mut notice).await;
+        notice.iter().for_each(|text| Stderr::new(global).notice(text));
+        match result {
+            // A closed pipe is no failure for other commands, but here it has truncated the data.
+            Err(Failure::Output(error)) => {
+                Err(Error::new(Kind::Refused, format!("cannot write the output: {error}")).into())
+            }
+            result => result,
+        }
+    })
+}
+
 fn start(args: &Args, TaskName { namespace, alloc, task }: TaskName) -> v1::ExecStart {
     let terminal = args.tty.then(|| v1::Terminal {
         term: std::env::var("TERM").unwrap_or_default(),
@@ -137,7 +161,7 @@ fn start(args: &Args, TaskName { namespace, alloc, task }: TaskName) -> v1::Exec
         stdin: args.interactive,
         terminal,
     };
-    v1::ExecStart { namespace, alloc, task, command: Some(command), one_off: None }
+    v1::ExecStart { namespace, alloc, task, command: Some(command), one_off: None, archive: None }
 }
 
 /// Opens the stream of a one-off task. At a terminal, it asks for the confirmation that a fenced group needs.
@@ -158,7 +182,7 @@ async fn open_one_off(servers: &Servers, args: &Args, global: &Global) -> Result
     }
 }
 
-fn is_confirmed(question: &str) -> bool {
+pub(super) fn is_confirmed(question: &str) -> bool {
     let mut answer = String::new();
     io::stdin().is_terminal()
         && write!(io::stderr(), "{}; continue? [y/N] ", printable(question)).is_ok()

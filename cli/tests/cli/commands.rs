@@ -223,6 +223,7 @@ fn restart_targets_a_job_or_an_allocation() {
 #[test]
 fn volume_list_shows_nodes_and_states() {
     let volume = |name: &str, node: u64, state: &str| VolumeView {
+        sizes: Default::default(),
         namespace: "default".into(),
         name: name.into(),
         node: NodeId(node),
@@ -232,8 +233,7 @@ fn volume_list_shows_nodes_and_states() {
     };
     let items = json!([volume("db.0", 1, "used"), volume("db.1", 2, "pending")]);
     let server = server_with_document("ListVolumes", &list(items));
-    let expected =
-        "ALLOC  NODE  STATE    VOLUMES\ndb.0   n1    used     /srv/pg\ndb.1   n2    pending  /srv/pg\n";
+    let expected = "ALLOC  NODE  STATE    SIZE  VOLUME\ndb.0   n1    used     -     /srv/pg\ndb.1   n2    pending  -     /srv/pg\n";
     assert_output(&server, &["volume", "list"], expected);
     let server = server_with_document("ListVolumes", &list(json!([])));
     assert_output(&server, &["volume", "list"], "no node-local volumes\n");
@@ -275,7 +275,7 @@ fn volumes_can_be_released_or_moved() {
     let server = Server::start(Script::default());
     assert_output(
         &server,
-        &["volume", "move", "shop/db.0", "n2"],
+        &["volume", "move", "shop/db.0", "n2", "--no-copy"],
         "shop/db.0: volumes are now bound to n2; it will start there\n",
     );
     assert_requested(&server, r#""target":"db.0","namespace":"shop","node":"n2""#);

@@ -181,13 +181,23 @@ impl Agent {
             outbox: outbox.clone(),
             monitored,
             clock: config.clock,
-            ops: Arc::new(TaskOps::new(tasks, manager.clone(), history.clone())),
+            ops: task_ops((tasks, &manager, &history), membership.as_ref(), &cancel),
             allocs: dir.allocs(),
             cancel: cancel.clone(),
         };
         spawn_session(needs, membership, link_sender, &tracker);
         Ok(Handle { identity, settings, manager, outbox, history, services, link, cancel, tracker })
     }
+}
+
+fn task_ops(
+    (tasks, manager, history): (Arc<Context>, &manager::Handle, &History),
+    membership: Option<&Membership>,
+    cancel: &CancellationToken,
+) -> Arc<TaskOps> {
+    let credentials = membership.map(|it| it.credentials().clone());
+    let volumes = crate::volumes::Volumes::new(tasks.clone(), manager.clone(), credentials, cancel.clone());
+    Arc::new(TaskOps::new(tasks, manager.clone(), history.clone(), volumes))
 }
 
 /// Connects to the servers, and keeps the node's certificate current if it has one.

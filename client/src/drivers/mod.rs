@@ -400,6 +400,11 @@ pub trait Driver: Send + Sync {
         None
     }
 
+    /// Gives access to the data of Docker's volumes. `None` if the driver runs no containers.
+    fn volume_data(&self) -> Option<docker::volume_data::VolumeData> {
+        None
+    }
+
     /// Deletes a Docker volume and its data, unless a container mounts it.
     fn remove_volume(&self, name: String) -> BoxFuture<'_, Result<(), Error>> {
         let _ = name;

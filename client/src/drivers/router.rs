@@ -158,6 +158,10 @@ impl Driver for DriverRouter {
         self.containers.foreign_containers()
     }
 
+    fn volume_data(&self) -> Option<super::docker::volume_data::VolumeData> {
+        self.containers.volume_data()
+    }
+
     fn remove_volume(&self, name: String) -> BoxFuture<'_, Result<(), proto::error::Error>> {
         self.containers.remove_volume(name)
     }

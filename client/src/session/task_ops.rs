@@ -18,6 +18,7 @@ use crate::history::History;
 use crate::runner::allocs::manager::Handle;
 use crate::runner::allocs::view::View;
 use crate::runner::tasks::perform::{Context, attempt_id};
+use crate::volumes::Volumes;
 
 /// Number of responses cached by request id. Retries arrive within seconds.
 const RESPONSE_CACHE_SIZE: usize = 256;
@@ -27,6 +28,7 @@ pub struct TaskOps {
     pub(super) tasks: Arc<Context>,
     pub(super) manager: Handle,
     pub(super) history: History,
+    pub(super) volumes: Arc<Volumes>,
     responses: Mutex<ResponseCache>,
 }
 
@@ -57,8 +59,8 @@ impl ResponseCache {
 
 impl TaskOps {
     #[must_use]
-    pub fn new(tasks: Arc<Context>, manager: Handle, history: History) -> Self {
-        Self { tasks, manager, history, responses: Mutex::default() }
+    pub fn new(tasks: Arc<Context>, manager: Handle, history: History, volumes: Volumes) -> Self {
+        Self { tasks, manager, history, volumes: Arc::new(volumes), responses: Mutex::default() }
     }
 
     pub(super) fn driver(&self) -> &dyn Driver {

@@ -11,7 +11,7 @@ use crate::ids::{JobVersion, Revision};
 use crate::view::{
     AllocView, DeploymentList, DeploymentView, Explanation, Export, History, JobList, JobStatus, List, Plan,
     PutItem, RebalanceView, RunList, RunView, ScrapeGroup, ServiceNameList, ServiceView, SignalResult,
-    StartedRun, UptimeList, VolumeList, WriteResult,
+    StartedRun, TransferView, UptimeList, VolumeList, WriteResult,
 };
 
 /// When a submission moves a job to the images that its tags now refer to. By default, only `pull: always` does.
@@ -362,9 +362,13 @@ operations! {
         }
     }
 
-    /// List the bindings of slots to node-local volumes
+    /// List the node-local volumes of each slot, old copies, and the volumes of purged jobs
     ListVolumes -> VolumeList, Needs(Read), LeaderRead, get "/v1/volumes" {
-        query { namespace: String }
+        query {
+            namespace: String,
+            /// Ask the agents for the size of each volume, which takes up to three seconds.
+            #[serde(deserialize_with = "switch")] sizes: bool,
+        }
     }
 
     /// Release the volume bindings of a job or slot
@@ -384,7 +388,39 @@ operations! {
         }
     }
 
-    /// Delete a Docker volume with its data, and return the name of its node
+    /// Start to copy the volumes of a job or slot to another node, and to move it there
+    CopyVolume -> TransferView, Needs(Exec), LeaderWrite {
+        body {
+            namespace: String,
+            target: String,
+            /// If empty, the servers choose a node.
+            #[serde(default)] node: String,
+            /// Whether an old copy on that node may be replaced.
+            #[serde(default)] replace: bool,
+        }
+    }
+
+    /// Bind a job or slot to empty volumes on a node, and keep it from starting until they are restored
+    RestoreVolume -> TransferView, Needs(Exec), LeaderWrite {
+        body { namespace: String, target: String, node: String }
+    }
+
+    /// Let a job start on its restored volumes
+    FinishRestore -> TransferView, Needs(Exec), LeaderWrite {
+        body { namespace: String, target: String, #[serde(default)] allow_empty: bool }
+    }
+
+    /// Cancel a move, an export or a restore of a job's volumes
+    CancelTransfer -> TransferView, Needs(Exec), LeaderWrite {
+        body { namespace: String, target: String }
+    }
+
+    /// Get the latest move, export or restore of a job's volumes
+    GetTransfer -> TransferView, Needs(Read), LeaderRead {
+        body { namespace: String, target: String }
+    }
+
+    /// Delete a Docker volume or an old copy with its data, and return the name of its node
     RemoveVolume -> String, Needs(Operator), LeaderWrite {
         body {
             name: String,

@@ -55,6 +55,8 @@ pub enum StopReason {
     Restored,
     /// `minijob rebalance` moves the slot to another node.
     Rebalanced,
+    /// A move or an export needs the volumes that the allocation mounts.
+    VolumeTransfer,
 }
 
 impl StopReason {

@@ -43,12 +43,12 @@ pub struct DockerVolumeOptions {
 }
 
 impl Volume {
-    /// Returns a writable, node-local volume.
+    /// Returns a node-local volume. It is writable unless it belongs to another job, and is not being restored.
     #[must_use]
     pub fn new(source: VolumeSource) -> Self {
         Self {
+            read_only: matches!(source, VolumeSource::Of { restore: false, .. }),
             source,
-            read_only: false,
             shared: false,
             create: false,
             docker: DockerVolumeOptions::default(),
@@ -72,14 +72,30 @@ pub enum VolumeSource {
     Path(String),
     /// A named Docker volume, which is created when it is first mounted.
     Docker(String),
+    /// A volume of another job in the namespace. The servers replace this source before an agent sees it.
+    Of {
+        /// `JOB`, `JOB.GROUP`, `JOB.INDEX` or `JOB.GROUP.INDEX`.
+        owner: String,
+        /// The volume's name in that job. `None` selects the only volume, or the one with the same name.
+        volume: Option<String>,
+        /// Whether the group restores the volume. It then runs only during `minijob volume restore`.
+        restore: bool,
+    },
 }
 
 impl VolumeSource {
     /// Returns the name or path that identifies the volume on its node.
     #[must_use]
     pub fn name(&self) -> &str {
-        let (Self::Host(name) | Self::Path(name) | Self::Docker(name)) = self;
+        let (Self::Host(name) | Self::Path(name) | Self::Docker(name) | Self::Of { owner: name, .. }) = self;
         name
+    }
+
+    /// Returns the name of the other job to which the volume belongs.
+    #[must_use]
+    pub fn owner(&self) -> Option<&str> {
+        let Self::Of { owner, .. } = self else { return None };
+        owner.split('.').next()
     }
 
     /// Returns whether both are the same volume, or one path contains the other.

@@ -260,6 +260,7 @@ impl Group {
         self.volumes.values().filter_map(|volume| match &volume.source {
             VolumeSource::Host(name) | VolumeSource::Path(name) => Some(name.as_str()),
             VolumeSource::Docker(_) => volume.docker.bind_path(),
+            VolumeSource::Of { .. } => None,
         })
     }
 
@@ -281,7 +282,9 @@ impl Group {
             mounts.into_iter().any(|mount| mount.volume == name && !mount.read_only)
         };
         let has_data = move |(name, volume): &(&String, &Volume)| {
-            !volume.shared && (volume.is_docker() || (!volume.read_only && is_written(name)))
+            !volume.shared
+                && volume.source.owner().is_none()
+                && (volume.is_docker() || (!volume.read_only && is_written(name)))
         };
         self.volumes.iter().filter(has_data).map(|(_, volume)| volume)
     }

@@ -36,6 +36,7 @@ named_enum! {
         Abandoned = "abandoned",
         TemplateChanged = "refreshed",
         Rebalanced = "rebalanced",
+        VolumeTransfer = "volume_transfer",
         // The end of a run. See `RunStatus`.
         Succeeded = "succeeded",
         Failed = "failed",
@@ -117,6 +118,7 @@ impl From<StopReason> for Reason {
             StopReason::TemplateChanged => Self::TemplateChanged,
             StopReason::Restored => Self::Restored,
             StopReason::Rebalanced => Self::Rebalanced,
+            StopReason::VolumeTransfer => Self::VolumeTransfer,
         }
     }
 }

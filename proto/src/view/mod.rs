@@ -38,7 +38,7 @@ pub use loss::{GroupLossView, JobLoss, LossView, Move};
 pub use members::{JoinTokenList, JoinTokenView, KeyHolder, KeyStatus, MemberList, MemberView, NewJoinToken};
 pub use nodes::{
     DrainBlocker, DrainView, HostUsage, MonitoredList, MonitoredView, NodeStatus, ScrapeGroup, ServerList,
-    ServerView, SlotView, VolumeList, VolumeView,
+    ServerView, SlotView, TransferView, VolumeList, VolumeView,
 };
 pub use rebalance::{LeftAlloc, MoveStatus, MoveView, RebalanceView};
 pub use run_records::{RunList, RunView, StartedRun};

@@ -76,9 +76,37 @@ pub struct VolumeView {
     pub node_name: String,
     /// The volume names and host paths that hold the data. Empty if the current job version uses none.
     pub volumes: Vec<String>,
-    /// `used`, `pending` if the slot is waiting for the node, `idle` between the runs of a job, or `released`
-    /// if nothing currently uses the data.
+    /// The disk space of each of `volumes` in bytes, if it was requested and the node has reported it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sizes: BTreeMap<String, u64>,
+    /// `used`, `pending` if the slot is waiting for the node, `idle` between the runs of a job, `moving`, `exporting`,
+    /// `restoring`, or `released` if nothing currently uses the data. Data that no slot is bound to is an `old copy`,
+    /// an `incomplete copy`, or `purged` with its job.
     pub state: String,
+}
+
+impl VolumeView {
+    /// Returns whether a slot is bound to the volumes.
+    #[must_use]
+    pub fn is_bound(&self) -> bool {
+        !matches!(self.state.as_str(), "old copy" | "incomplete copy" | "purged")
+    }
+}
+
+/// A move, an export or a restore of the volumes of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct TransferView {
+    pub id: String,
+    /// The names of the node that had the volumes, and of the one that gets them.
+    pub from: String,
+    pub to: String,
+    pub volumes: Vec<String>,
+    /// The allocations that use the volumes, such as `db.0`.
+    pub slots: Vec<String>,
+    /// `checking`, `copying`, `waiting`, `switching`, `exporting`, `restoring`, `importing`, `done` or `failed`.
+    pub phase: String,
+    /// The progress, the result, or the cause of the failure.
+    pub message: String,
 }
 
 /// A Prometheus target group, in the format of HTTP service discovery (`http_sd`).

@@ -68,6 +68,7 @@ fn volume_to_wire(volume: VolumeSource) -> v1::VolumeSource {
         VolumeSource::Host(name) => Source::Host(name),
         VolumeSource::Path(path) => Source::Path(path),
         VolumeSource::Docker(name) => Source::Docker(name),
+        VolumeSource::Of { .. } => return v1::VolumeSource { source: None },
     };
     v1::VolumeSource { source: Some(source) }
 }

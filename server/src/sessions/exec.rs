@@ -1,12 +1,15 @@
 //! Connects an `exec` request to the reverse connection that the agent opens for it.
 
+use proto::ids::{NodeId, random_u64};
+use proto::model::Group;
 use proto::wire::v1::{self, exec_output, exec_up};
+use server_core::state::{State, VersionRecord};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
-use super::FIRST_MESSAGE_TIMEOUT;
 use super::reverse_conn::ReverseConns;
+use super::{FIRST_MESSAGE_TIMEOUT, Hub, desired};
 
 /// The input and output of a running command. Dropping either channel hangs up the command.
 #[derive(Debug)]
@@ -21,6 +24,31 @@ pub struct ExecChannels {
 pub(super) struct ExecAgentSide {
     pub(super) output: mpsc::Sender<v1::ExecOutput>,
     pub(super) input: mpsc::Receiver<Result<v1::ExecInput, Status>>,
+}
+
+impl Hub {
+    /// Describes the allocation of a one-off task in a slot on a node. The group and the task must exist in `version`.
+    pub(crate) fn one_off_assignment(
+        &self,
+        state: &State,
+        version: &VersionRecord,
+        (group, task): (&str, &str),
+        place: (u32, NodeId),
+    ) -> v1::Assignment {
+        let (job, spec) = (&version.job, &version.job.groups[group]);
+        // The servers count their IDs upward from 1.
+        let mut assignment = v1::Assignment { alloc_id: random_u64() | 1 << 63, ..Default::default() };
+        let only = Group { tasks: [(task.to_owned(), spec.tasks[task].clone())].into(), ..(**spec).clone() };
+        self.secret_store().fill_for(state, (&job.key.namespace, &only), &mut assignment);
+        let run = job.has_runs().then(|| v1::RunSpec {
+            id: 0,
+            scheduled_at_ms: proto::time::now().0,
+            parameters: desired::default_parameters(job).collect(),
+        });
+        assignment.spec =
+            Some(v1::AllocSpec { run, ..desired::group_spec(state, version, (group, spec), place) });
+        assignment
+    }
 }
 
 /// Reads the ticket from a new connection and returns the channels that wait for it.

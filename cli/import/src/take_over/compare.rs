@@ -39,7 +39,9 @@ impl<'j> Service<'j> {
         let mount = self.task.mounts.iter().find(|mount| is_here(&mount.to));
         if let Some(volume) = mount.and_then(|mount| self.group.volumes.get(&mount.volume)) {
             return Fate::Mounted(match &volume.source {
-                VolumeSource::Docker(name) => MountSource::Volume(name.clone()),
+                VolumeSource::Docker(name) | VolumeSource::Of { owner: name, .. } => {
+                    MountSource::Volume(name.clone())
+                }
                 VolumeSource::Host(path) | VolumeSource::Path(path) => MountSource::Path(path.clone()),
             });
         }

@@ -12,6 +12,7 @@ use proto::view::{DrainView, NodeStatus, NodeView};
 
 use super::show::{self, MAX_NAMES};
 use crate::api_client::{Servers, read};
+use crate::commands::volume::transfer::evacuate;
 use crate::commands::write_result;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -24,6 +25,7 @@ Examples:
   minijob node drain n1 --deadline 10m -m \"new kernel\"
   minijob node drain n1 --no-deadline  Let batch jobs run to completion
   minijob node drain n1 --force        Stop and reschedule everything now
+  minijob node drain n1 --move-volumes Also move the jobs with local volumes
   minijob node drain n1 --cancel       Cancel a drain in progress
   minijob node drain n1 --maintenance-timeout 4h
   minijob node uncordon n1             End the maintenance and return the node to service
@@ -52,6 +54,12 @@ pub struct Args {
     /// Cancel the drain and restore the node's previous eligibility
     #[arg(long, conflicts_with_all = ["deadline", "no_deadline", "force", "message", "detach"])]
     pub cancel: bool,
+    /// First move all local volumes and their jobs to other nodes
+    #[arg(long, conflicts_with_all = ["cancel", "detach", "force"])]
+    pub move_volumes: bool,
+    /// Replace old copies of the volumes without asking
+    #[arg(short, long, requires = "move_volumes", conflicts_with_all = ["cancel", "detach", "force"])]
+    pub yes: bool,
     /// Do not wait for the drain to finish
     #[arg(long)]
     pub detach: bool,
@@ -71,6 +79,20 @@ fn parse_deadline(text: &str) -> Result<Duration, String> {
 /// Fails if the server rejects the request, or if the drain is canceled or the node is purged during the
 /// wait.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    // The moves come first, because a job must be able to start again on this node if its move fails.
+    if args.move_volumes {
+        let exit = runtime::single_threaded(async {
+            let servers = Servers::new(global)?;
+            evacuate(&servers, global, status(&servers, &args.node).await?.node.id, args.yes).await
+        })?;
+        if exit != Exit::SUCCESS {
+            return Ok(exit);
+        }
+    }
+    drain(args, global)
+}
+
+fn drain(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let drain = DrainNode {
         name: args.node.clone(),
         deadline_ms: if args.force { Some(0) } else { args.deadline.map(millis) },

@@ -14,7 +14,7 @@ use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::{Progress, Stderr};
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct FollowArgs {
     /// Return without waiting for the result
     #[arg(long, conflicts_with = "timeout")]

@@ -21,7 +21,7 @@ use pool::Owner;
 use proto::ids::JobKey;
 pub use source::Upstream;
 pub use stream::UpstreamStream;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -200,6 +200,22 @@ impl Proxy {
                     let permit = limits.links.try_acquire(&owner, 1).map_err(|_| Refusal::Busy);
                     let _permit = answer(&mut stream, permit).await?;
                     stop_links.run_until_cancelled(self.0.peers.announce(peer, &mut stream)).await
+                }
+                Request::Transfer(id) => {
+                    let _permit = limits.tunnels.try_acquire(&owner, 1).ok()?;
+                    // Any task could take over the name of the socket if the agent exits.
+                    let is_root = |agent: &UnixStream| agent.peer_cred().is_ok_and(|it| it.uid() == 0);
+                    let agent = UnixStream::connect(tunnel::transfer_socket(id)).await.ok().filter(is_root);
+                    let mut agent = answer(&mut stream, agent.ok_or(Refusal::Closed)).await?;
+                    tokio::io::copy_bidirectional_with_sizes(
+                        &mut stream,
+                        &mut agent,
+                        tunnel::CHUNK,
+                        tunnel::CHUNK,
+                    )
+                    .await
+                    .ok()
+                    .map(drop)
                 }
                 Request::Connect(request) => {
                     let open = async {

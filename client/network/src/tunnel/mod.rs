@@ -18,7 +18,7 @@ use proto::ids::{AllocId, NodeId};
 pub use relay::relay;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-pub use socket::{Socket, Wire, dial, prepare};
+pub use socket::{CHUNK, Socket, Wire, dial, prepare};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The time for a TCP connect, and again for the TLS handshake.
@@ -37,6 +37,8 @@ pub enum Request {
     Connect(Connect),
     /// Subscribes to the node's ready allocations.
     Link,
+    /// Connects to the agent that waits for the volumes of a move, at the [`transfer_socket`] with this ID.
+    Transfer(u64),
 }
 
 pub type Answer = Result<(), Refusal>;
@@ -78,6 +80,12 @@ impl Announcement {
         }
         Ok(())
     }
+}
+
+/// Returns the abstract Unix socket on which an agent waits for the volumes of a move.
+#[must_use]
+pub fn transfer_socket(id: u64) -> String {
+    format!("\0minijob-transfer-{id:016x}")
 }
 
 /// Reads one message, and nothing beyond it. Not cancel-safe.

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use super::{SETUP_TIMEOUT, Stream, within};
 
 /// The size of one read during a bulk transfer.
-pub(super) const CHUNK: usize = 64 << 10;
+pub const CHUNK: usize = 64 << 10;
 /// Keepalives hold the state of firewalls, and find a peer that has vanished. Unlike `TCP_USER_TIMEOUT`, they never end
 /// a connection whose reader is slow.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);

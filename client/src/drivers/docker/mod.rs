@@ -42,6 +42,7 @@ mod unix_sockets;
 pub mod unmanaged;
 mod usage;
 mod volume_conflicts;
+pub mod volume_data;
 mod volumes;
 mod watch;
 
@@ -363,6 +364,10 @@ impl Driver for DockerDriver {
 
     fn foreign_containers(&self) -> Option<foreign::ForeignContainers> {
         Some(foreign::ForeignContainers(self.shared.clone()))
+    }
+
+    fn volume_data(&self) -> Option<volume_data::VolumeData> {
+        Some(volume_data::VolumeData(self.shared.clone()))
     }
 
     fn remove_volume(&self, name: String) -> BoxFuture<'_, Result<(), proto::error::Error>> {

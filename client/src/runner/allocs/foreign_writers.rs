@@ -80,7 +80,9 @@ pub async fn of_one_off(
     let kept = views.values().filter(|view| view.spec.same_group(spec)).flat_map(kept_volumes);
     let mut data: Vec<_> = kept.map(|storage| (None, storage)).collect();
     for (name, volume) in &spec.group.volumes {
-        data.extend(locate(tasks, spec, volume).into_iter().map(|storage| (Some(name.clone()), storage)));
+        data.extend(
+            locate(tasks, &spec.namespace, volume).into_iter().map(|storage| (Some(name.clone()), storage)),
+        );
     }
     timeout(DOCKER_TIMEOUT, find(tasks, Vec::new(), data)).await.ok()?
 }
@@ -88,23 +90,24 @@ pub async fn of_one_off(
 /// Returns the data that an allocation writes to.
 fn data_of(tasks: &Context, view: &View) -> Vec<((JobKey, AllocId), Storage)> {
     let spec = &view.spec;
-    let declared = spec.group.exclusive_volumes().flat_map(|volume| locate(tasks, spec, volume));
+    let declared = spec.group.exclusive_volumes().flat_map(|volume| locate(tasks, &spec.namespace, volume));
     let owner = (JobKey::new(&spec.namespace, &spec.job), view.status.id);
     declared.chain(kept_volumes(view)).map(|storage| (owner.clone(), storage)).collect()
 }
 
-fn kept_volumes(view: &View) -> Vec<Storage> {
+pub(crate) fn kept_volumes(view: &View) -> Vec<Storage> {
     view.status.tasks.iter().flat_map(|task| &task.kept_volumes).cloned().map(Storage::Volume).collect()
 }
 
-fn locate(tasks: &Context, spec: &Spec, volume: &Volume) -> Vec<Storage> {
+pub(crate) fn locate(tasks: &Context, namespace: &str, volume: &Volume) -> Vec<Storage> {
     let source = match &volume.source {
         VolumeSource::Docker(name) => Some(Storage::Volume(name.clone())),
         VolumeSource::Path(path) => Some(Storage::Path(path.into())),
         VolumeSource::Host(name) => {
-            let mut settings = tasks.settings.borrow().for_namespace(&spec.namespace);
+            let mut settings = tasks.settings.borrow().for_namespace(namespace);
             settings.volumes.named.remove(name).map(Storage::Path)
         }
+        VolumeSource::Of { .. } => None,
     };
     source.into_iter().chain(volume.docker.bind_path().map(|path| Storage::Path(path.into()))).collect()
 }

@@ -68,6 +68,9 @@ pub enum VolumeError {
         "{} does not exist on this node, and a job can create directories only inside an existing entry of `allow_paths`; create the entry with `mkdir -p` on the node", .0.display()
     )]
     MissingEntry(PathBuf),
+    /// The servers have not replaced a source with `of`.
+    #[error("the volume of `{0}` is no longer on this node")]
+    Elsewhere(String),
     /// A directory at the missing path could break another program.
     #[error(
         "{} does not exist on this node, and minijob creates no directory in place of a socket or under a system path; start the program that provides it, create it yourself, or remove the mount", .0.display()
@@ -82,7 +85,7 @@ impl VolumeError {
     pub fn reason(&self) -> ExitReason {
         let (errno, job_fault) = match self {
             Self::Unreachable { source, .. } => (source.raw_os_error().unwrap_or(0), false),
-            Self::MissingEntry(_) | Self::Reserved(_) => (libc::ENOENT, false),
+            Self::Elsewhere(_) | Self::MissingEntry(_) | Self::Reserved(_) => (libc::ENOENT, false),
             _ => (0, true),
         };
         ExitReason::StartFailed { step: "volume".into(), errno, message: self.to_string(), job_fault }
@@ -102,6 +105,7 @@ pub fn resolve(
         let path = match &volume.source {
             VolumeSource::Host(host) => declared(name, host, policy)?,
             VolumeSource::Path(path) => allowed(name, Path::new(path), volume.create, policy)?,
+            VolumeSource::Of { owner, .. } => return Err(VolumeError::Elsewhere(owner.clone())),
             VolumeSource::Docker(_) => {
                 if let Some(path) = volume.docker.bind_path() {
                     allowed(name, Path::new(path), false, policy)?;
@@ -116,7 +120,7 @@ pub fn resolve(
 
 /// Resolves a declared host volume. It is not checked against `allow_paths`, because the operator configured
 /// it.
-fn declared(volume: &str, name: &str, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
+pub(crate) fn declared(volume: &str, name: &str, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
     let undeclared = || {
         let grant = Permission::HostVolumes(&[name]).setting(&policy.namespace);
         VolumeError::Undeclared { volume: volume.to_owned(), name: name.to_owned(), grant }
@@ -127,7 +131,8 @@ fn declared(volume: &str, name: &str, policy: &VolumePolicy) -> Result<PathBuf, 
     found.map_err(|source| VolumeError::Unreachable { volume: volume.to_owned(), path: path.clone(), source })
 }
 
-fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
+/// Resolves a path that `allow_paths` covers. It need not exist.
+pub(crate) fn permitted(volume: &str, path: &Path, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
     let volume_name = || volume.to_owned();
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(VolumeError::InvalidPath { volume: volume_name(), path: path.to_owned() });
@@ -147,12 +152,25 @@ fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Re
     if !policy.allows(&found) {
         return Err(not_allowed(found));
     }
+    Ok(found)
+}
+
+/// Fails if a job may not create `path`, which resolves to `found`.
+pub(crate) fn check_creatable(path: &Path, found: &Path, policy: &VolumePolicy) -> Result<(), VolumeError> {
+    let existing = found.ancestors().find(|dir| dir.exists());
+    if policy.claims_file.is_some() && !existing.is_some_and(|dir| policy.allows(dir)) {
+        return Err(VolumeError::MissingEntry(path.to_owned()));
+    }
+    Ok(())
+}
+
+fn allowed(volume: &str, path: &Path, create: bool, policy: &VolumePolicy) -> Result<PathBuf, VolumeError> {
+    let found = permitted(volume, path, policy)?;
+    let unreachable =
+        |source| VolumeError::Unreachable { volume: volume.to_owned(), path: path.to_owned(), source };
     refuse_if_reserved(path, policy)?;
     if create && !found.symlink_metadata().is_ok_and(|meta| !meta.is_symlink()) {
-        let existing = found.ancestors().find(|dir| dir.exists());
-        if policy.claims_file.is_some() && !existing.is_some_and(|dir| policy.allows(dir)) {
-            return Err(VolumeError::MissingEntry(path.to_owned()));
-        }
+        check_creatable(path, &found, policy)?;
         create_dirs(&found).map_err(|errno| unreachable(errno.into()))?;
     }
     found.metadata().map_err(unreachable)?;
@@ -204,7 +222,7 @@ pub fn check_nested(
 
 /// Creates a directory and its parents with mode 0755. Fails at any symbolic link, so that a task cannot
 /// redirect the creation after the path was checked.
-fn create_dirs(path: &Path) -> Result<(), Errno> {
+pub(crate) fn create_dirs(path: &Path) -> Result<(), Errno> {
     let (flags, mode) = (OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::from_raw_mode(0o755));
     let mut dir = rustix::fs::open("/", flags | OFlags::PATH, Mode::empty())?;
     for name in path.iter().skip(1) {

@@ -2,6 +2,7 @@
 //! heartbeat.
 
 mod one_off;
+mod volumes;
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -104,6 +105,12 @@ async fn run(
     down: &mut Streaming<ExecInput>,
     up: &OutputSender,
 ) -> Result<exec_end::Kind, exec_end::Kind> {
+    if !request.volumes.is_empty() {
+        return volumes::run(ops, &request.volumes, down, up).await;
+    }
+    if request.one_off.as_ref().is_some_and(|task| task.prepare_only) {
+        return one_off::prepare(ops, request).await;
+    }
     if request.one_off.is_some() {
         return one_off::run(ops, request, down, up).await;
     }

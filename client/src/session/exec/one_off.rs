@@ -68,6 +68,17 @@ pub(super) async fn run(
     Ok(end)
 }
 
+/// Pulls the task's image and checks that it could start, without starting it.
+pub(super) async fn prepare(ops: &TaskOps, request: OpenExec) -> Result<exec_end::Kind, exec_end::Kind> {
+    let mut alloc = ops.manager.start_one_off(request).await.map_err(|error| not_started(0, error))?;
+    let is_prepared = |view: &View| view.status.state == proto::model::AllocState::Prepared;
+    let decided = alloc.view.wait_for(|view| is_prepared(view) || view.status.state.is_terminal());
+    if decided.await.is_ok_and(|view| is_prepared(&view)) {
+        return Ok(exec_end::Kind::Code(0));
+    }
+    Err(not_started(0, Error::new(Kind::Refused, wait_for_exit(&mut alloc.view).await.to_string())))
+}
+
 /// Returns the OOM kills in the task. The task of a process outlives its command, so its status may not have them yet.
 async fn oom_kills(ops: &TaskOps, attempt: &AttemptId, view: &watch::Receiver<View>) -> Option<OomKills> {
     let running = ops.driver().oom_kills().await.unwrap_or_default();

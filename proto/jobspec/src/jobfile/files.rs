@@ -23,6 +23,9 @@ keys!(VOLUME_KEYS: Level::Volume => Volume {
     path(manual): Text, "An absolute path on the node; the agent must allow it";
     read_only: boolean(), "Make the volume read-only for all tasks";
     docker(manual): Text, "The name of a Docker volume, for container tasks";
+    of(manual): Text, "Another job whose volume to mount, read-only by default: `db`, `shop.db` or `shop.db.0`";
+    volume(manual): Text, "With `of`: the name of the volume in that job, if it has several";
+    restore(manual): Bool, "With `of`: mount the volume writable, and run only during `minijob volume restore`";
     shared: boolean(),
         "Whether any node that has the volume can run the group, because the data is shared or disposable";
     create: boolean(), "Create a missing `path` as a directory, within the agent's `allow_paths`";
@@ -87,11 +90,18 @@ fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
     let host = table.get("host").map(|_| table.text(reader, "host"));
     let path = table.get("path").map(|node| paths::literal(reader, node, "path"));
     let docker = table.get("docker").map(|_| table.text(reader, "docker"));
-    let source = match (host, path, docker) {
-        (Some(host), None, None) => VolumeSource::Host(host.unwrap_or_default()),
-        (None, Some(path), None) => VolumeSource::Path(path.unwrap_or_default()),
-        (None, None, Some(docker)) => VolumeSource::Docker(docker.unwrap_or_default()),
-        (None, None, None) => {
+    let of = table.get("of").map(|_| table.text(reader, "of"));
+    let volume = table.text(reader, "volume");
+    let restore = table.flag(reader, "restore");
+    for key in ["volume", "restore"].into_iter().filter(|key| of.is_none() && table.get(key).is_some()) {
+        reader.error(table.key_at(key), format!("`{key}` only applies to a volume with `of`"), "remove it");
+    }
+    let source = match (host, path, docker, of) {
+        (Some(host), None, None, None) => VolumeSource::Host(host.unwrap_or_default()),
+        (None, Some(path), None, None) => VolumeSource::Path(path.unwrap_or_default()),
+        (None, None, Some(docker), None) => VolumeSource::Docker(docker.unwrap_or_default()),
+        (None, None, None, Some(of)) => VolumeSource::Of { owner: of.unwrap_or_default(), volume, restore },
+        (None, None, None, None) => {
             if !table.was_reported("host") {
                 let hint = "write `host: NAME` for a volume from the agent's configuration, `path: /srv/data`, or `docker: NAME` for containers";
                 table.report_missing(
@@ -105,8 +115,8 @@ fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
         }
         _ => {
             let written: Vec<&str> =
-                ["host", "path", "docker"].into_iter().filter(|key| table.get(key).is_some()).collect();
-            let hint = "set only one of `host` (a volume from the agent's configuration), `path` (a path on the node) and `docker` (a Docker volume)";
+                ["host", "path", "docker", "of"].into_iter().filter(|key| table.get(key).is_some()).collect();
+            let hint = "set only one of `host` (a volume from the agent's configuration), `path` (a path on the node), `docker` (a Docker volume) and `of` (a volume of another job)";
             let message = format!("volume `{name}` has `{}`", written.join("` and `"));
             reader.error(table.key_at(written[1]), message, hint);
             placeholder
@@ -278,6 +288,13 @@ fn render_volume(out: &mut YamlWriter, volume: &Volume) {
         VolumeSource::Host(host) => out.text("host", host),
         VolumeSource::Path(path) => out.text("path", path),
         VolumeSource::Docker(name) => out.text("docker", name),
+        VolumeSource::Of { owner, volume, restore } => {
+            out.text("of", owner);
+            volume.iter().for_each(|name| out.text("volume", name));
+            if *restore {
+                out.yaml("restore", "true");
+            }
+        }
     }
     let keys: &[&str] = if volume.is_docker() {
         &["read_only", "shared", "external", "driver", "options", "labels"]

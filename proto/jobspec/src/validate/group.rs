@@ -49,7 +49,7 @@ pub(super) fn check(report: &mut Report, at: Path<'_>, group: &Group, is_colocat
     if bounded == [true; 4] {
         check_ports(report, at.key("ports"), group);
         names::check(report, at, group);
-        check_volumes(report, at.key("volumes"), group);
+        check_volumes(report, at.key("volumes"), group, is_colocated);
         check_tasks(report, at.key("tasks"), group);
         service::check(report, at.key("services"), group);
         networks::check(report, at.key("networks"), group);
@@ -234,7 +234,7 @@ fn check_listeners(report: &mut Report, at: Path<'_>, group: &Group) {
     }
 }
 
-fn check_volumes(report: &mut Report, at: Path<'_>, group: &Group) {
+fn check_volumes(report: &mut Report, at: Path<'_>, group: &Group, is_colocated: bool) {
     for (name, volume) in &group.volumes {
         let at = at.key(name);
         report.key_name(at, name, "volume");
@@ -251,9 +251,39 @@ fn check_volumes(report: &mut Report, at: Path<'_>, group: &Group) {
                 report.expected(at.key("docker"), name, expected).hint("for example `shop_data`");
             }
             VolumeSource::Docker(_) => {}
+            VolumeSource::Of { .. } => check_owner(report, at, (group, volume), is_colocated),
         }
         check_creation(report, at, volume);
     }
+}
+
+/// Checks a volume of another job. It selects the group's node, so nothing else may.
+fn check_owner(report: &mut Report, at: Path<'_>, (group, volume): (&Group, &Volume), is_colocated: bool) {
+    let owner = volume.source.name();
+    if owner.split('.').count() > 3 || !owner.split('.').all(proto::names::is_name) {
+        let expected = "a job, group or slot in this namespace";
+        report.expected(at.key("of"), owner, expected).hint("for example `db`, `shop.db` or `shop.db.0`");
+    }
+    if matches!(volume.source, VolumeSource::Of { restore: true, .. })
+        && (volume.read_only || !group.kind.is_batch())
+    {
+        report
+            .add(at.key("restore"), "only a batch group that can write to the volume can restore it")
+            .hint("set `type: batch`, and remove `read_only`")
+            .at_key();
+    }
+    let (obstacle, hint) = match () {
+        () if volume.shared => ("the volume is `shared`", "remove `shared`"),
+        () if is_colocated => ("the job sets `colocate`", "move the group to a job of its own"),
+        () if group.kind.is_per_node() => ("it runs on every node", "use the type `batch` or `service`"),
+        () if group.has_local_data() => (
+            "it also has a local volume of its own",
+            "set `shared: true` on that volume if its data is disposable or on every node",
+        ),
+        () => return,
+    };
+    let message = format!("`of` makes the group follow a volume of `{owner}`, but {obstacle}");
+    report.add(at.key("of"), message).hint(hint).at_key();
 }
 
 /// Checks the settings with which a volume is created.

@@ -66,7 +66,7 @@ pub(super) fn doubled_slots(state: &State, record: &JobRecord, now: Timestamp) -
         let text = format!("{} runs twice: on {own}, and as an unknown allocation on {other}", alloc.name());
         let next = format!(
             "; to keep the copy on {own}, run `minijob node stop-unknown {other} --job {key}`; to keep the data on \
-             {other}, run `minijob stop {key} --wait` and `minijob volume move {key} {other}`, and submit its job file"
+             {other}, run `minijob stop {key} --wait` and `minijob volume move {key} {other} --no-copy`, and submit its job file"
         );
         let cause = JobProblem::new(Health::Failing, None, text).of(alloc, None, "runs twice");
         causes.push(JobProblem { kind: AlertKind::ForeignWriter, next, ..cause });

@@ -24,6 +24,7 @@ mod scheduler_state;
 mod score;
 mod simulate_loss;
 mod system;
+mod transfer;
 
 pub use crash_loop::crash_deadline_at;
 pub use decision::{Decision, NodeScore, PlacementInfo};
@@ -39,6 +40,7 @@ pub use rebalance::{RebalancePlan, plan_rebalance, shared_node_warnings};
 pub use scheduler_state::SchedulerState;
 pub use simulate_loss::{GroupLoss, Loss, simulate_loss};
 pub use system::{DesiredSlots, desired_slots};
+pub use transfer::{check_target, choose_target, plan_transfer};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

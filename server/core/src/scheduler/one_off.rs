@@ -11,6 +11,7 @@ use super::colocation::unfinished;
 use super::filter::cache::FeasibilityCache;
 use super::filter::constraints::Constraints;
 use crate::format::node_name;
+use crate::state::transfer::Access;
 use crate::state::{JobRecord, State};
 
 /// Where a one-off task runs, and what runs beside it.
@@ -39,7 +40,14 @@ pub fn place_one_off(
     (index, node): (Option<u32>, Option<NodeId>),
 ) -> Result<OneOffPlacement, Error> {
     let name = format!("{}/{group}", record.key);
-    let (mut slots, has_data) = match data_slots(record, group, spec) {
+    let borrowed = match state.volume_access(record, (group, spec), index.unwrap_or(0)) {
+        Access::Anywhere => None,
+        Access::On(node) => Some(vec![(None, node)]),
+        Access::Wait(reason) | Access::Stop(reason) => {
+            return Err(Error::new(Kind::Refused, format!("cannot run a task of {name}: {reason}")));
+        }
+    };
+    let (mut slots, has_data) = match borrowed.unwrap_or_else(|| data_slots(record, group, spec)) {
         slots if slots.is_empty() => (other_slots(state, record, group, spec), spec.has_local_data()),
         slots => (slots, true),
     };

@@ -175,6 +175,17 @@ pub enum Kind {
         /// The node that now has the data. `None` releases the binding, so the slots can be placed anywhere.
         to: Option<NodeId>,
     },
+    /// Advances a move, an export or a restore of a job's volumes.
+    TransferVolumes {
+        key: JobKey,
+        id: u64,
+        step: Box<super::transfer::Step>,
+    },
+    /// Records that the data of an unbound volume has been deleted.
+    RemoveVolume {
+        name: String,
+        node: NodeId,
+    },
     /// Places, stops and updates allocations.
     ApplyPlan(Plan),
     /// Starts a new agent session.

@@ -1,4 +1,4 @@
-//! An index from each job to the jobs that depend on it.
+//! An index from each job to the jobs that depend on it or mount its volumes.
 
 use std::collections::BTreeSet;
 
@@ -37,6 +37,11 @@ impl Dependents {
 
 fn pairs(job: &Job) -> BTreeSet<(JobKey, JobKey)> {
     let all = job.groups.values().flat_map(|group| &group.depends_on);
-    let others = all.filter_map(|dependency| dependency.job.as_ref()).filter(|other| **other != job.key.name);
-    others.map(|other| (JobKey::new(job.key.namespace.clone(), other.clone()), job.key.clone())).collect()
+    let owners =
+        job.groups.values().flat_map(|group| group.volumes.values()).filter_map(|it| it.source.owner());
+    let others = all
+        .filter_map(|dependency| dependency.job.as_deref())
+        .chain(owners)
+        .filter(|other| *other != job.key.name);
+    others.map(|other| (JobKey::new(job.key.namespace.clone(), other), job.key.clone())).collect()
 }

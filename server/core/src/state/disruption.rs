@@ -40,7 +40,7 @@ impl DisruptionKind {
                 Reason::Replaced | Reason::Restarted | Reason::TemplateChanged | Reason::ScaledDown => {
                     Self::Requested
                 }
-                Reason::Rebalanced => Self::Requested,
+                Reason::Rebalanced | Reason::VolumeTransfer => Self::Requested,
                 Reason::Preempted => Self::Preempted,
                 Reason::Drained => Self::Drained,
                 _ => Self::Other,

@@ -49,9 +49,11 @@ mod staging;
 mod table;
 mod tokens;
 mod touched;
+pub mod transfer;
 mod unknown;
 pub mod uptime;
 mod volume_bindings;
+pub mod volumes;
 
 pub use addresses::Addresses;
 pub use alerts::{AlertChange, Alerts, Outbox};
@@ -185,6 +187,9 @@ pub struct State {
     /// time in its cookie, in milliseconds, which a step of the clock must not change.
     #[serde(with = "rows")]
     pub logouts: imbl::OrdMap<proto::token::TokenHash, std::collections::BTreeSet<u64>>,
+    /// The data that no slot is bound to, by the name or path of the volume and by node.
+    #[serde(with = "rows")]
+    pub unbound_volumes: imbl::OrdMap<(String, NodeId), Arc<volumes::UnboundVolume>>,
     /// All jobs, including stopped ones.
     #[serde(with = "rows")]
     pub jobs: Jobs,
@@ -290,6 +295,7 @@ impl Default for State {
             operator_token: None,
             tokens: imbl::OrdMap::default(),
             logouts: imbl::OrdMap::default(),
+            unbound_volumes: imbl::OrdMap::default(),
             jobs: Jobs::default(),
             job_uids: JobUids::default(),
             addresses: Addresses::default(),

@@ -85,6 +85,9 @@ pub struct JobRecord {
     pub runs: super::Runs,
     #[serde(default, skip_serializing_if = "is_default")]
     pub rebalance: super::Rebalance,
+    /// The latest move, export or restore of the job's volumes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Arc<super::transfer::Transfer>>,
 }
 
 /// Maps a group name and a slot index to an allocation.

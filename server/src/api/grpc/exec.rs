@@ -37,11 +37,15 @@ pub(super) async fn run(
     let Some(exec_request::Kind::Start(start)) = first.and_then(|first| first.kind) else {
         return Err(Error::new(Kind::Invalid, "the first message must specify the command").into());
     };
-    let v1::ExecStart { namespace, alloc, task, command, one_off } = start;
+    let v1::ExecStart { namespace, alloc, task, command, one_off, archive } = start;
     let query = TaskQuery { namespace, alloc, task };
     let command = command.unwrap_or_default();
-    let ExecChannels { input, output } =
-        handlers::exec(&context.cluster, &context.hub, caller, &query, (command, one_off)).await?;
+    let ExecChannels { input, output } = match archive {
+        Some(options) => {
+            handlers::archive(context, caller, (&query.namespace, &query.alloc), options).await?
+        }
+        None => handlers::exec(&context.cluster, &context.hub, caller, &query, (command, one_off)).await?,
+    };
     let cancel = CancellationToken::new();
     tokio::spawn(cancel.clone().run_until_cancelled_owned(forward_input(inbound, input)));
     Ok(output_stream(output, cancel.drop_guard()))

@@ -36,6 +36,7 @@ pub(crate) mod settings;
 mod signal;
 mod stats;
 mod tokens;
+mod transfers;
 mod uptime;
 mod usage;
 mod versions;
@@ -58,6 +59,7 @@ pub use loss_cache::LossCache;
 pub use nodes::{explain_node, list_running};
 pub use signal::{RunningTask, TaskQuery};
 pub use stats::add_usage;
+pub use transfers::archive;
 pub use uptime::job_uptime;
 pub use versions::shorten_export;
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use proto::error::{Error, Kind};
-use proto::ids::random_u64;
 use proto::model::{Group, Lifecycle};
 use proto::wire::v1;
 use server_core::format::node_name;
@@ -13,7 +12,7 @@ use server_core::state::{JobRecord, State};
 use super::resolve::{self, Target};
 use super::{Caller, TaskQuery};
 use crate::cluster::Cluster;
-use crate::sessions::{ExecChannels, Hub, desired};
+use crate::sessions::{ExecChannels, Hub};
 
 /// Audits the request, and asks the agent to start the task.
 pub(super) async fn start(
@@ -37,17 +36,7 @@ pub(super) async fn start(
     let node = node_name(&state, placed.node);
     cluster.audit(caller, "exec", format!("{name} one-off task {task} on {node}{writable} {argv:?}")).await?;
 
-    // The servers count their IDs upward from 1.
-    let mut assignment = v1::Assignment { alloc_id: random_u64() | 1 << 63, ..Default::default() };
-    let only = Group { tasks: [(task.clone(), spec.tasks[&task].clone())].into(), ..(**spec).clone() };
-    hub.secret_store().fill_for(&state, (&record.key.namespace, &only), &mut assignment);
-    let run = current.job.has_runs().then(|| v1::RunSpec {
-        id: 0,
-        scheduled_at_ms: proto::time::now().0,
-        parameters: desired::default_parameters(&current.job).collect(),
-    });
-    let base = desired::group_spec(&state, current, (&group, spec), placed.index);
-    assignment.spec = Some(v1::AllocSpec { run, ..base });
+    let assignment = hub.one_off_assignment(&state, current, (&group, &task), (placed.index, placed.node));
     let alloc_id = assignment.alloc_id;
     let one_off = v1::OneOffTask {
         assignment: Some(assignment),
@@ -55,14 +44,15 @@ pub(super) async fn start(
         is_active: placed.is_active,
         busy_volumes: placed.busy_volumes,
         has_kept_volumes: placed.has_kept_volumes,
+        prepare_only: false,
     };
     let request = v1::OpenExec {
-        ticket: 0,
         alloc_id,
         task,
         command: Some(command),
         one_off: Some(one_off),
         requester: Some(caller.requester()),
+        ..v1::OpenExec::default()
     };
     hub.open_exec(placed.node, request).await
 }

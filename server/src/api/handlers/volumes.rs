@@ -1,30 +1,71 @@
 //! Lists, releases and moves the bindings of slots to node-local volumes, and deletes volumes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::api::jobs::{ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{AllocId, NodeId};
+use proto::model::Volume;
 use proto::view::{VolumeList, WriteResult};
+use proto::volumes::Operation;
 use proto::wire::v1::agent_request;
 use server_core::format::node_name;
 use server_core::state::{Kind, State};
 
 use super::jobs::with_placement;
 use super::resolve::{self, Target};
-use super::{Call, Handler, logs};
+use super::{Call, Handler, logs, transfers};
 use crate::api::views;
 use crate::sessions::AgentRequest;
 
 /// Time for an agent to delete a volume. The deletion continues after a timeout.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a list waits for the sizes. An agent replies within two seconds.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Lists volume bindings by job and slot. An empty namespace means all that the caller may access.
 impl Handler for ListVolumes {
-    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<VolumeList, Error> {
-        Ok(views::volume_list(&cluster.snapshot(), caller.listed(&self.namespace)?))
+    async fn handle(self, Call { context, cluster, caller, .. }: Call<'_>) -> Result<VolumeList, Error> {
+        let state = cluster.snapshot();
+        let mut list = views::volume_list(&state, caller.listed(&self.namespace)?);
+        if !self.sizes {
+            return Ok(list);
+        }
+        let places: BTreeSet<_> = list.items.iter().map(|it| (it.node, it.namespace.clone())).collect();
+        let volumes = volumes_by_place(&state).into_iter().filter(|(place, _)| places.contains(place));
+        let requests = volumes.map(|(place, volumes)| async move {
+            let agents = transfers::agents(context, caller, &place.1).ok()?;
+            let sizes = agents.ask::<Vec<Option<u64>>>(place.0, &volumes, Operation::Measure);
+            let sizes = tokio::time::timeout(SIZE_TIMEOUT, sizes).await.ok()?.ok()?;
+            let sizes =
+                volumes.iter().zip(sizes).filter_map(|(it, size)| Some((it.source.name().to_owned(), size?)));
+            Some((place, sizes.collect::<BTreeMap<_, _>>()))
+        });
+        let sizes: BTreeMap<_, _> = futures::future::join_all(requests).await.into_iter().flatten().collect();
+        for item in &mut list.items {
+            item.sizes = sizes.get(&(item.node, item.namespace.clone())).cloned().unwrap_or_default();
+            item.sizes.retain(|name, _| item.volumes.contains(name));
+        }
+        Ok(list)
     }
+}
+
+/// Returns the volumes on the nodes that are up, by node and namespace.
+fn volumes_by_place(state: &State) -> BTreeMap<(NodeId, String), Vec<Volume>> {
+    let mut places = BTreeMap::<_, Vec<_>>::new();
+    for (key, record) in state.jobs.iter() {
+        for bound in state.bound_volumes(record) {
+            places.entry((bound.node, key.namespace.clone())).or_default().push(bound.volume);
+        }
+    }
+    for ((_, node), unbound) in &state.unbound_volumes {
+        places.entry((*node, unbound.job.namespace.clone())).or_default().push(unbound.volume.clone());
+    }
+    places.retain(|(node, _), _| {
+        state.nodes.get(node).is_some_and(|it| it.liveness == proto::model::Liveness::Up)
+    });
+    places
 }
 
 /// Drops the volume bindings of a job or one of its allocations, so that waiting slots can be placed on any
@@ -77,7 +118,7 @@ async fn rebind(
     Ok(with_placement(cluster, &key, result).await)
 }
 
-/// Deletes a Docker volume with its data, and returns the name of its node. `node` may be empty if only one
+/// Deletes a Docker volume or an unbound volume with its data, and returns the name of its node. `node` may be empty if only one
 /// node can be meant. Volume bindings do not change.
 ///
 /// # Errors
@@ -90,9 +131,24 @@ impl Handler for RemoveVolume {
         let node = node_of_unused_volume(&cluster.snapshot(), &name, &node)?;
         let target = format!("{name} on {}", node_name(&cluster.snapshot(), node));
         cluster.audit(caller, "volume rm", target).await?;
-        let kind = agent_request::Kind::RemoveVolume(name);
-        let request = AgentRequest { alloc: AllocId(0), request, kind, requester: caller.requester() };
-        context.hub.call(node, &request, REMOVE_TIMEOUT).await?;
+        let unbound = cluster.snapshot().unbound_volumes.get(&(name.clone(), node)).cloned();
+        match &unbound {
+            Some(unbound)
+                if unbound.reason != server_core::state::volumes::Unbound::Purged
+                    || !unbound.volume.is_docker() =>
+            {
+                let agents = transfers::agents(context, caller, &unbound.job.namespace)?;
+                agents.run(node, std::slice::from_ref(&unbound.volume), Operation::Remove).await?;
+            }
+            _ => {
+                let kind = agent_request::Kind::RemoveVolume(name.clone());
+                let request =
+                    AgentRequest { alloc: AllocId(0), request, kind, requester: caller.requester() };
+                let error = context.hub.call(node, &request, REMOVE_TIMEOUT).await.err();
+                error.filter(|it| it.kind != ErrorKind::NotFound || unbound.is_none()).map_or(Ok(()), Err)?;
+            }
+        }
+        cluster.propose(Kind::RemoveVolume { name, node }).await?;
         Ok(node_name(&cluster.snapshot(), node).into_owned())
     }
 }
@@ -100,7 +156,11 @@ impl Handler for RemoveVolume {
 fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId, Error> {
     let mut bindings = views::volume_list(state, |_| true).items;
     bindings.retain(|binding| binding.volumes.iter().any(|volume| volume == name));
+    let unbound = state.unbound_volumes.keys().filter(|(other, _)| other == name);
+    let unbound: BTreeSet<NodeId> = unbound.map(|(_, node)| *node).collect();
     let candidates: BTreeSet<NodeId> = match node {
+        // A stopped job's own data could be meant too.
+        "" if !unbound.is_empty() && bindings.iter().all(|it| it.state != "released") => unbound,
         "" if bindings.is_empty() => state.nodes.iter().map(|(id, _)| *id).collect(),
         "" => bindings.iter().map(|binding| binding.node).collect(),
         node => [resolve::node(state, node)?.identity.id].into(),
@@ -110,11 +170,25 @@ fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId
         return Err(error.hint(format!("run `minijob volume rm {name} --node NODE`")));
     };
     // Docker protects a volume only while a container exists, and none exists during a replacement.
-    match bindings.iter().find(|binding| binding.node == node && binding.state != "released") {
-        Some(user) => {
-            Err(Error::new(ErrorKind::Refused, format!("volume {name} is in use by {}", user.name))
-                .hint("stop its job with `minijob stop JOB` first"))
+    let user = match state.unbound_volumes.get(&(name.to_owned(), node)) {
+        Some(unbound) => {
+            state
+                .jobs
+                .get(&unbound.job)
+                .and_then(|record| record.reject_if_transferring())
+                .map_or(Ok(()), Err)?;
+            state.users_of(node, &unbound.volume.source).pop_first().map(|(job, _)| job.to_string())
         }
-        None => Ok(node),
+        None => bindings.into_iter().find(|it| it.node == node && it.state != "released").map(|it| it.name),
+    };
+    if user.is_none()
+        && name.starts_with('/')
+        && !state.unbound_volumes.contains_key(&(name.to_owned(), node))
+    {
+        let message = format!("{name} is neither an old copy nor the volume of a purged job");
+        return Err(Error::new(ErrorKind::Refused, message).hint("run `minijob volume list`"));
     }
+    let Some(user) = user else { return Ok(node) };
+    Err(Error::new(ErrorKind::Refused, format!("volume {name} is in use by {user}"))
+        .hint("first stop its job with `minijob stop JOB`; for a directory, add `--purge`"))
 }

@@ -68,6 +68,7 @@ pub(in crate::api) fn ui_routes() -> Vec<Endpoint> {
         page::<ui::alerts::Alerts>("/ui/alerts", Read),
         page::<ui::alerts::Alerts>("/ui/alerts/{id}", Read),
         page::<ui::cluster::Servers>("/ui/cluster", Read),
+        page::<ui::cluster::Volumes>("/ui/cluster/volumes", Read),
         page::<ui::cluster::Secrets>("/ui/cluster/secrets", Read),
         page::<ui::cluster::Tokens>("/ui/cluster/tokens", Capability::Admin),
         page::<ui::cluster::Audit>("/ui/cluster/audit", Capability::Admin),

@@ -1,4 +1,4 @@
-//! The sources of the servers page, the secrets, the tokens and the audit log.
+//! The sources of the servers page, the volumes, the secrets, the tokens and the audit log.
 
 use std::time::Duration;
 
@@ -68,5 +68,17 @@ impl Source for Tokens {
     async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
         let list = context.run(caller, ListTokens {}).await?;
         Ok(access::Tokens { viewer: viewer(caller), list }.page())
+    }
+}
+
+#[derive(Deserialize)]
+pub(in crate::api) struct Volumes {}
+
+impl Source for Volumes {
+    async fn render(&mut self, context: &Context, caller: &Caller) -> Result<Page, Error> {
+        let list = context
+            .run(caller, proto::api::jobs::ListVolumes { namespace: String::new(), sizes: true })
+            .await?;
+        Ok(cluster::Volumes { viewer: viewer(caller), list }.page())
     }
 }

@@ -37,7 +37,7 @@ pub use rebalance::{rebalance_plan, rebalance_status};
 pub use uptime::uptime;
 pub use usage::UsageSums;
 pub use versions::{export, history, plan};
-pub use volume::volume_list;
+pub use volume::{transfer, volume_list};
 
 #[cfg(test)]
 mod tests;

@@ -4,18 +4,35 @@ use std::collections::BTreeSet;
 
 use proto::ids::JobKey;
 use proto::names::alloc_name;
-use proto::view::{VolumeList, VolumeView};
+use proto::view::{TransferView, VolumeList, VolumeView};
 use server_core::format::node_name;
+use server_core::state::transfer::{Phase, Transfer};
+use server_core::state::volumes::Unbound;
 use server_core::state::{JobRecord, State};
 
-/// Builds the list of all volume bindings, sorted by job and slot.
+/// Builds the list of all volume bindings, sorted by job and slot, followed by the unbound volumes.
 #[must_use]
 pub fn volume_list(state: &State, include: impl Fn(&JobKey) -> bool) -> VolumeList {
+    let unbound = state.unbound_volumes.iter().filter(|(_, it)| include(&it.job));
+    let unbound = unbound.map(|((name, node), it)| VolumeView {
+        namespace: it.job.namespace.clone(),
+        name: alloc_name(&it.job.name, &it.slot.0, it.slot.1),
+        node: *node,
+        node_name: node_name(state, *node).into_owned(),
+        volumes: vec![name.clone()],
+        sizes: Default::default(),
+        state: String::from(match it.reason {
+            Unbound::Old => "old copy",
+            Unbound::Incomplete => "incomplete copy",
+            Unbound::Purged => "purged",
+        }),
+    });
     let items = state
         .jobs
         .iter()
         .filter(|(key, _)| include(key))
         .flat_map(|(_, record)| of_job(state, record))
+        .chain(unbound)
         .collect();
     VolumeList { items, next: None, revision: state.revision, warnings: Vec::new() }
 }
@@ -28,7 +45,14 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
         // All runs of a job use the data of slot 0.
         let of_run = || record.runs.admitted().find_map(|(slot, _)| record.occupant_of(group, slot));
         let is_idle = record.current().job.has_runs() && record.runs.in_progress().next().is_none();
+        let phase = record
+            .active_transfer()
+            .filter(|it| it.slots.contains(&(group.to_owned(), index)))
+            .map(|it| it.phase);
         let status = match record.occupant_of(group, index).or_else(of_run) {
+            _ if phase.is_some_and(Phase::is_move) => "moving",
+            _ if phase.is_some_and(Phase::is_restore) => "restoring",
+            _ if phase.is_some() => "exporting",
             Some(_) => "used",
             None if is_desired && record.bound_node(group, index).is_some() => {
                 if is_idle {
@@ -47,9 +71,24 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
             node,
             node_name: node_name(state, node).into_owned(),
             volumes: names.chain(state.needed_kept_volumes(record, group, index)).collect(),
+            sizes: Default::default(),
             state: status.to_owned(),
         }
     })
+}
+
+#[must_use]
+pub fn transfer(state: &State, job: &JobKey, transfer: &Transfer) -> TransferView {
+    let [from, to] = [transfer.from, transfer.to].map(|node| node_name(state, node).into_owned());
+    TransferView {
+        id: format!("{:016x}", transfer.id),
+        from,
+        to,
+        volumes: transfer.volumes.iter().map(|it| it.source.name().to_owned()).collect(),
+        slots: transfer.slots.iter().map(|(group, index)| alloc_name(&job.name, group, *index)).collect(),
+        phase: format!("{:?}", transfer.phase).to_lowercase(),
+        message: transfer.message.clone(),
+    }
 }
 
 /// Explains that groups do not fail over because of anonymous volumes, which the job file may not mention.

@@ -254,7 +254,12 @@ fn spec(state: &State, alloc: &Alloc) -> Option<v1::AllocSpec> {
         fence_ms: alloc.fence.map_or(0, millis),
         fence_token: alloc.created.0,
         hold: alloc.is_held(),
-        ..group_spec(state, version, (&alloc.group, &with_canary_tags(group, alloc)), alloc.index)
+        ..group_spec(
+            state,
+            version,
+            (&alloc.group, &with_canary_tags(group, alloc)),
+            (alloc.index, alloc.node),
+        )
     })
 }
 
@@ -263,9 +268,10 @@ pub(crate) fn group_spec(
     state: &State,
     version: &VersionRecord,
     (name, group): (&str, &Group),
-    index: u32,
+    (index, node): (u32, proto::ids::NodeId),
 ) -> v1::AllocSpec {
     let key = &version.job.key;
+    let resolved = state.with_borrowed_volumes(&key.namespace, group, node);
     v1::AllocSpec {
         namespace: key.namespace.clone(),
         job: key.name.clone(),
@@ -273,7 +279,7 @@ pub(crate) fn group_spec(
         group: name.to_owned(),
         index,
         meta: version.job.meta.clone(),
-        spec: Some(job::group_to_wire(group)),
+        spec: Some(job::group_to_wire(resolved.as_ref().unwrap_or(group))),
         uid: state.job_uids.get(key).unwrap_or(0),
         dependencies: version.job.dependencies_of(name).into_iter().collect(),
         ..v1::AllocSpec::default()

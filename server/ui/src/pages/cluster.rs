@@ -1,9 +1,9 @@
-//! The servers, the cluster settings and the audit log.
+//! The servers, the cluster settings, the volumes and the audit log.
 
 use askama::Template;
 use proto::links;
 use proto::text::{count, size};
-use proto::view::{AuditEntry, AuditResult, ServerList, ServerView, SettingList};
+use proto::view::{AuditEntry, AuditResult, ServerList, ServerView, SettingList, VolumeList};
 
 use crate::components::{Badge, Empty, Prose, Quorum, Tabs, Time, Tone, url};
 use crate::layout::{Page, Section};
@@ -11,6 +11,7 @@ use crate::viewer::Viewer;
 
 /// Audit entries per page.
 pub const ENTRIES_SHOWN: usize = 100;
+const VOLUMES_SHOWN: usize = 300;
 
 #[derive(Debug, Template)]
 #[template(path = "pages/cluster.html")]
@@ -61,13 +62,27 @@ impl Audit {
     }
 }
 
+#[derive(Debug, Template)]
+#[template(path = "pages/volumes.html")]
+pub struct Volumes {
+    pub viewer: Viewer,
+    pub list: VolumeList,
+}
+
+impl Volumes {
+    #[must_use]
+    pub fn page(&self) -> Page {
+        Page::new(Section::Cluster, "Volumes", self)
+    }
+}
+
 fn audit_url() -> String {
     format!("{}/audit", links::CLUSTER)
 }
 
 pub(super) fn tabs(viewer: &Viewer, current: &'static str) -> Tabs {
     let of_admin = [("Tokens", "/tokens"), ("Audit log", "/audit")].into_iter().filter(|_| viewer.is_admin);
-    let all = [("Servers", ""), ("Secrets", "/secrets")].into_iter().chain(of_admin);
+    let all = [("Servers", ""), ("Volumes", "/volumes"), ("Secrets", "/secrets")].into_iter().chain(of_admin);
     Tabs { items: all.map(|(label, path)| (label, format!("{}{path}", links::CLUSTER))).collect(), current }
 }
 

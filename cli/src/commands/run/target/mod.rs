@@ -103,8 +103,10 @@ pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<
         let error = Error::new(Kind::Internal, format!("cannot read the current version of `{}`", job.key));
         return Err(error.hint("use the same version of minijob as the servers"));
     };
-    let volumes = servers.send(&ListVolumes { namespace: namespace.clone() }).await?.items;
-    let own = volumes.into_iter().filter(|volume| volume.name.split('.').next() == Some(name.as_str()));
+    let volumes = servers.send(&ListVolumes { namespace: namespace.clone(), sizes: false }).await?.items;
+    let own = volumes
+        .into_iter()
+        .filter(|volume| volume.is_bound() && volume.name.split('.').next() == Some(name.as_str()));
     // The volumes of a stopped job are also listed as released.
     let bound_node = own.min_by_key(|volume| volume.state == "released").map(|volume| volume.node_name);
     let status = read::job_status(servers, namespace, name, None).await?.view;

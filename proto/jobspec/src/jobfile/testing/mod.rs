@@ -538,7 +538,19 @@ fn with_dependencies(
 
 /// Any job that a job file can describe.
 pub(crate) fn job() -> impl Strategy<Value = Job> {
-    runs::with_runs(job_without_runs())
+    runs::with_runs(job_without_runs()).prop_map(|mut job| {
+        for group in job.groups.values_mut().filter(|it| {
+            !job.colocate && !it.kind.is_per_node() && it.volumes.is_empty() && it.count % 2 == 1
+        }) {
+            let (volume, restore) =
+                ((group.count % 4 == 1).then(|| "data".to_owned()), group.kind.is_batch());
+            group.volumes.insert(
+                "other".into(),
+                Volume::new(VolumeSource::Of { owner: "db.0".into(), volume, restore }),
+            );
+        }
+        job
+    })
 }
 
 fn job_without_runs() -> impl Strategy<Value = Job> {

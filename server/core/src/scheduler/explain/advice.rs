@@ -40,6 +40,11 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
     {
         return String::new();
     }
+    let access =
+        record.current().job.groups.get(group).map(|spec| state.volume_access(record, (group, spec), 0));
+    if access.is_some_and(|it| it != crate::state::transfer::Access::Anywhere) {
+        return String::new();
+    }
     let (job, cache) = (&record.current().job, &mut FeasibilityCache::default());
     let is_colocated = job.colocate && job.groups.get(group).is_some_and(|it| !it.kind.is_per_node());
     let staying = state.colocated_allocs(record).next().filter(|it| !state.nodes.is_draining(it.node));
@@ -345,7 +350,8 @@ impl<'a> Advisor<'a> {
                     each.map(|(text, count)| format!("`{text}` matches {count} of {nodes} nodes")).collect();
                 format!("{}; {hint}", counts.join(", "))
             }
-            ConstraintViolation::NoValue | ConstraintViolation::SameValue => match self.scale_down_hint() {
+            ConstraintViolation::StaleData => "find the copy with `minijob volume list`, and delete it with `minijob volume rm`".to_owned(),
+ConstraintViolation::NoValue | ConstraintViolation::SameValue => match self.scale_down_hint() {
                 Some(scale_hint) => format!("add a node with another value, {scale_hint}"),
                 None => "add a node with another value".to_owned(),
             },

@@ -140,6 +140,7 @@ fn describe_constraint(request: &Request, rule: ConstraintViolation, nodes: &str
             text => format!("{nodes} {is} excluded by `{}`", text.unwrap_or_default()),
         },
         ConstraintViolation::NoValue => format!("{nodes} {has} no `{distinct}`, which must be distinct"),
+        ConstraintViolation::StaleData => format!("{nodes} {has} an old or incomplete copy of its volumes"),
         ConstraintViolation::SameValue if distinct == "node" => {
             format!("{nodes} already {has} an allocation of the group")
         }

@@ -22,14 +22,10 @@ pub(crate) fn explain_unplaced_slots(
     let bound_nodes: BTreeSet<NodeId> =
         unplaced.iter().filter_map(|slot_request| slot_request.only).collect();
     let bound_causes = bound_nodes.iter().filter_map(|bound_node| {
-        let (name, reason) = bound_node_problem(state, request, capacity, *bound_node)?;
-        let which = match reason {
-            FilterReason::Cordoned if state.nodes.is_draining(*bound_node) => "which is draining".to_owned(),
-            _ => super::describe_reason((state, capacity), request, reason, ("which", 1), *bound_node),
-        };
+        let which = describe_misfit(state, request, capacity, *bound_node)?;
         let has_data = unplaced.iter().any(|slot_request| slot_request.has_data);
         let subject = if has_data { "its volumes are" } else { "the job is colocated" };
-        Some(format!("{subject} on {name}, {which}"))
+        Some(format!("{subject} on {which}"))
     });
     let mut causes: Vec<String> = bound_causes.take(NODES_NAMED).collect();
     if bound_nodes.len() > NODES_NAMED {
@@ -39,6 +35,21 @@ pub(crate) fn explain_unplaced_slots(
         causes.push(super::explain_unplaced(state, request, capacity));
     }
     causes.join("; ")
+}
+
+/// Names a node and the reason why the request does not fit there, such as `n1, which is down`.
+pub(crate) fn describe_misfit(
+    state: &State,
+    request: &Request,
+    capacity: &ProposedCapacity<'_>,
+    node: NodeId,
+) -> Option<String> {
+    let (name, reason) = bound_node_problem(state, request, capacity, node)?;
+    let which = match reason {
+        FilterReason::Cordoned if state.nodes.is_draining(node) => "which is draining".to_owned(),
+        _ => super::describe_reason((state, capacity), request, reason, ("which", 1), node),
+    };
+    Some(format!("{name}, {which}"))
 }
 
 /// Suggests a fix for a slot that cannot start on its bound node. Returns `None` if there is no such slot.
@@ -56,8 +67,14 @@ pub(crate) fn advice(
     let (bound_node, (name, reason)) = bound_nodes.find_map(|bound_node| {
         Some((bound_node, bound_node_problem(state, request, capacity, bound_node)?))
     })?;
+    let key = &record.key;
     let first = match reason {
-        FilterReason::Down => format!("restart the agent on {name}"),
+        FilterReason::Down => {
+            return Some(format!(
+                "restart the agent on {name}; if the host will not return, run `minijob volume restore {key} NODE`, restore the \
+                 last backup with a restore job or `minijob volume import {key}`, and run `minijob volume restore {key} --finish`"
+            ));
+        }
         FilterReason::Cordoned if state.nodes.is_draining(bound_node) => {
             format!("run `minijob node drain {name} --cancel` to let it start there")
         }
@@ -68,10 +85,7 @@ pub(crate) fn advice(
         }
         _ => format!("check the node's resource usage with `minijob node status {name}`"),
     };
-    Some(format!(
-        "{first}; or run `minijob volume release {}` to start it on another node without its data",
-        record.key
-    ))
+    Some(format!("{first}; or move it with its data: `minijob volume move {key} NODE`"))
 }
 
 /// Returns the name of the bound node and the reason why the request does not fit there.

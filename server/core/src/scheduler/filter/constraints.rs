@@ -19,6 +19,8 @@ pub(crate) struct Constraints {
     volumes: BTreeSet<String>,
     /// The namespace to which the node must offer the volumes.
     namespace: String,
+    /// The nodes with an old or incomplete copy of the volumes.
+    stale_data: BTreeSet<NodeId>,
     constraints: Vec<Rule>,
     affinities: Vec<(Rule, i64)>,
     /// The attribute that must differ between allocations, and the values already in use.
@@ -39,6 +41,8 @@ pub(crate) enum ConstraintViolation {
     Pin,
     /// The node does not provide a required volume.
     NoVolume,
+    /// The node has an old or incomplete copy of a volume.
+    StaleData,
     /// The constraint with this index does not match.
     Constraint(usize),
     /// The node lacks the attribute that must be distinct.
@@ -82,6 +86,7 @@ impl Constraints {
             pin: placement.node.clone(),
             volumes: group.host_volumes().map(str::to_owned).collect(),
             namespace: namespace.to_owned(),
+            stale_data: state.nodes_with_stale_data(namespace, group),
             constraints: group.all_constraints().map(|text| Rule::new(text, state, cache)).collect(),
             affinities: placement
                 .affinities
@@ -99,6 +104,7 @@ impl Constraints {
     /// Returns whether no rule can exclude a node.
     pub(crate) fn is_empty(&self) -> bool {
         self.pin.is_none()
+            && self.stale_data.is_empty()
             && self.volumes.is_empty()
             && self.constraints.is_empty()
             && self.distinct.is_none()
@@ -131,7 +137,10 @@ impl Constraints {
 
     /// Returns whether the result can differ between nodes of the same class.
     pub(crate) fn needs_node_check(&self) -> bool {
-        self.pin.is_some() || self.distinct.is_some() || self.constraints.iter().any(Rule::is_node_specific)
+        self.pin.is_some()
+            || !self.stale_data.is_empty()
+            || self.distinct.is_some()
+            || self.constraints.iter().any(Rule::is_node_specific)
     }
 
     pub(crate) fn has_affinities(&self) -> bool {
@@ -155,6 +164,9 @@ impl Constraints {
             .any(|name| !attributes.is_some_and(|attributes| attributes.has_volume(&self.namespace, name)))
         {
             return Some(ConstraintViolation::NoVolume);
+        }
+        if self.stale_data.contains(&node) {
+            return Some(ConstraintViolation::StaleData);
         }
         if let Some(failed) = self.constraints.iter().position(|rule| !rule.matches(state, class, node)) {
             return Some(ConstraintViolation::Constraint(failed));

@@ -17,6 +17,7 @@ mod rollout;
 mod runs;
 mod successors;
 mod system;
+mod volumes;
 
 use std::collections::BTreeSet;
 
@@ -57,7 +58,7 @@ pub(super) struct GroupDiff {
     pub(super) needs_node: Option<MoveCause>,
     /// The placements that wait for that node.
     pub(super) deferred: Vec<SlotRequest>,
-    /// The message about deferred placements that got no node, or empty. Those slots count toward `blocked`.
+    /// The message about placements that got no node or wait for volumes, or empty. Those slots count toward `blocked`.
     pub(super) node_wait: String,
     /// This system group has no eligible node.
     pub(super) has_no_nodes: bool,
@@ -135,7 +136,9 @@ pub(super) fn reconcile(
     let live: Vec<&Alloc> = record.live.iter().filter_map(|id| state.allocs.get(*id)).collect();
     let job = &record.current().job;
     if let Some((name, group)) = job.groups.first_key_value().filter(|_| job.has_runs() && !record.stopped) {
-        return vec![GroupView::new(record, name, group, &live).diff_runs(state, fences, now)];
+        let mut diffs = vec![GroupView::new(record, name, group, &live).diff_runs(state, fences, now)];
+        volumes::restrict(state, record, &live, &mut diffs);
+        return diffs;
     }
     let mut groups: BTreeSet<&str> = live.iter().map(|alloc| alloc.group.as_ref()).collect();
     groups.extend(job.groups.keys().map(String::as_str));
@@ -163,6 +166,7 @@ pub(super) fn reconcile(
     outcome::decide(state, record, &mut diffs, now);
     rebalance::watch(state, record, &mut diffs, now);
     successors::wait_for_removed((state, fences), record, &live, &mut diffs, now);
+    volumes::restrict(state, record, &live, &mut diffs);
     if job.colocate {
         colocation::restrict(state, record, &mut diffs, cache);
     }

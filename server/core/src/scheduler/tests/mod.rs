@@ -19,6 +19,7 @@ mod restore;
 mod runs;
 mod start_failures;
 mod system;
+mod transfers;
 mod volumes;
 
 use proto::ids::{AllocId, JobKey};

@@ -10,7 +10,7 @@ use super::*;
 use crate::scheduler::{advice, simulate_loss};
 use crate::state::{Alloc, Outcome};
 
-fn key() -> JobKey {
+pub(super) fn key() -> JobKey {
     JobKey::new("default", "db")
 }
 
@@ -29,11 +29,11 @@ pub(super) fn with_volume(mut job: Job, volume: Volume) -> Job {
     job
 }
 
-fn db(count: u32) -> Job {
+pub(super) fn db(count: u32) -> Job {
     with_volume(job("db", count), Volume::new(VolumeSource::Docker("db_data".into())))
 }
 
-fn running(job: Job) -> World {
+pub(super) fn running(job: Job) -> World {
     let mut world = World::new(3);
     for number in 0..3 {
         let mut identity = node_identity(number);
@@ -49,14 +49,14 @@ fn running(job: Job) -> World {
 }
 
 /// Returns the node of the only active `db` allocation, or `None` if the slot is unplaced.
-fn db_node(world: &World) -> Option<NodeId> {
+pub(super) fn db_node(world: &World) -> Option<NodeId> {
     let live = world.live("db").into_iter().map(|id| world.alloc(id)).filter(|alloc| alloc.is_active());
     let by_node: Vec<NodeId> = live.map(|alloc| alloc.node).collect();
     assert!(by_node.len() < 2, "{by_node:?}");
     by_node.first().copied()
 }
 
-fn wait_message(world: &World) -> String {
+pub(super) fn wait_message(world: &World) -> String {
     let record = world.state.jobs.get(&key()).expect("job");
     record
         .group("db")
@@ -106,9 +106,9 @@ fn slot_waits_for_lost_node_and_returns_to_it() {
         (db_node(&world), wait_message(&world).as_str()),
         (None, "its volumes are on n0, which is down")
     );
-    assert_eq!(
-        current_advice(&world),
-        "restart the agent on n0; or run `minijob volume release db` to start it on another node without its data"
+    assert!(
+        current_advice(&world)
+            .contains("n0; if the host will not return, run `minijob volume restore db NODE`")
     );
     let loss = world.state.all_events().filter(|event| event.kind == EventKind::Unplaceable);
     assert_eq!(loss.count(), 1, "the wait is reported once");

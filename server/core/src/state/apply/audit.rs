@@ -104,6 +104,8 @@ impl State {
                 let slots = part(key, group.as_ref()) + &index.map(|index| format!(".{index}")).unwrap_or_default();
                 to.map_or(("volume release", slots.clone()), |to| ("volume move", format!("{slots} to {}", node(&to))))
             }
+            // Their handlers write the entry before an agent touches any data.
+            Kind::TransferVolumes { .. } | Kind::RemoveVolume { .. } => return None,
             Kind::ChangeAlerts(change) => alert_change(change)?,
             Kind::NodeEligibility { node: id, eligibility: Eligibility::Eligible } => ("node uncordon", node(id)),
             Kind::NodeEligibility { node: id, .. } => ("node cordon", node(id)),
@@ -123,7 +125,7 @@ impl State {
             }
             Kind::RotateToken { spec, hash, .. } => ("token rotate", format!("{} (hash {})", spec.name, short_hash(hash))),
             Kind::LogOut { .. } => ("logout", String::new()),
-Kind::RevokeToken { name } => ("token revoke", name.clone()),
+            Kind::RevokeToken { name } => ("token revoke", name.clone()),
             Kind::PutOperatorToken(_) => ("token rotate", "admin".to_owned()),
             Kind::RevokeMember { revoked: Some(it), .. } => ("member revoke", format!("{} {}", it.role, it.name)),
             Kind::RevokeMember { id, revoked: None } => {

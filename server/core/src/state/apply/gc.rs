@@ -43,6 +43,7 @@ impl State {
         for id in all {
             self.remove_alloc(id, changes);
         }
+        self.unbind_purged_volumes(key);
         self.jobs.remove(key);
         self.addresses.release(key);
         self.sync_job_indexes(key);

@@ -110,6 +110,7 @@ impl State {
         let rejection =
             self.reject_change_of_runs(record, &job).or_else(|| self.reject_if_spread(record, &job));
         let rejection = rejection.or_else(|| self.reject_route_conflict(&job, &[]));
+        let rejection = rejection.or_else(|| record.reject_change_in_restore(&job));
         if let Some(rejection) = rejection.or_else(|| self.reject_if_out_of_addresses(&job)) {
             return Outcome::Rejected(rejection);
         }
@@ -176,6 +177,7 @@ impl State {
             origin: None,
             runs: Default::default(),
             rebalance: Default::default(),
+            transfer: None,
             node: None,
         };
         self.dependents.replace(None, Some(&record.current().job));
@@ -208,6 +210,9 @@ impl State {
         self.assign_addresses(&next.as_ref().unwrap_or(previous).job);
         self.transition(&key, if next.is_some() { Transition::Supersede } else { Transition::Start });
         self.fail_rebalance(&key, "the job has a new version", changes);
+        if next.is_some() && before.active_transfer().is_some_and(|it| it.phase.is_move()) {
+            self.interrupt_transfer(&key, "the job has a new version", changes);
+        }
         let (at, history_limit) = (self.current_revision(), self.settings.job_history_limit);
         let in_use = self.versions_in_use(before);
         if let Some(record) = self.jobs.get_mut(&key) {

@@ -21,6 +21,7 @@ impl State {
         }
         self.leader_epoch = Some(LeaderEpochRecord { epoch: self.current_revision(), server, boot_nonce });
         self.last_plan_seq = 0;
+        self.interrupt_transfers("the leader has changed", changes);
         self.restart_deadlines();
         changes.jobs.extend(self.jobs.iter().map(|(key, _)| key.clone()));
         let message = format!("server {server} became the leader");

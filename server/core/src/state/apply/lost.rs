@@ -37,6 +37,7 @@ impl JobRecord {
                             | StopReason::NodeUnsuitable
                             | StopReason::Restored
                             | StopReason::Rebalanced
+                            | StopReason::VolumeTransfer
                     )
             )
             && self.has_slot(&alloc.group, alloc.index)

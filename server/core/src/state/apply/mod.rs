@@ -36,6 +36,7 @@ mod slots;
 mod standalone;
 mod statuses;
 mod tokens;
+mod transfer;
 mod unknown;
 mod versions;
 mod volume_bindings;
@@ -142,9 +143,9 @@ impl State {
             }
             Kind::RecordJobHealth(jobs) => self.record_job_health(jobs),
             Kind::ChangeAlerts(change) => self.change_alerts(*change, &actor, changes),
-            Kind::RebindVolume { key, group, index, to } => {
-                self.rebind_volumes(&key, (group.as_deref(), index), to, &actor, changes)
-            }
+            Kind::RebindVolume { key, group, index, to } => self.rebind_volumes(&key, (group.as_deref(), index), to, &actor, changes),
+            Kind::TransferVolumes { key, id, step } => self.step_transfer(&key, id, *step, changes),
+            Kind::RemoveVolume { name, node } => self.remove_unbound_volume(name, node, changes),
             Kind::DrainNode { node, step } => self.drain_node(node, step, &actor, changes),
             Kind::PurgeNode { node } => self.purge_node(node, &actor, changes),
             Kind::StopUnknown { node, job } => self.stop_unknown(node, job.as_ref(), &actor, changes),

@@ -91,6 +91,10 @@ impl State {
         self.end_enrollment(id);
         self.nodes.remove(&id);
         self.events.remove_node(id);
+        self.unbound_volumes = std::mem::take(&mut self.unbound_volumes)
+            .into_iter()
+            .filter(|((_, node), _)| *node != id)
+            .collect();
         let keys: Vec<JobKey> = self.jobs.iter().map(|(key, _)| key.clone()).collect();
         for key in keys {
             self.remove_node_from_job(&key, id);

@@ -93,7 +93,7 @@ impl State {
                 ));
                 if self.reject_if_volumes_bound(old_id, name).is_some() {
                     text.push_str(&format!(
-                        "; jobs with volumes on it wait: run `minijob volume move JOB {name}` if the data is still \
+                        "; jobs with volumes on it wait: run `minijob volume move JOB {name} --no-copy` if the data is still \
                          there, or `minijob volume release JOB` to start without it"
                     ));
                 }

@@ -11,6 +11,7 @@ use proto::model::{AllocState, Desired, EventKind, Order, Severity, StopReason, 
 
 use super::capacity::{Footprint, add_usage};
 use crate::state::events::EventDraft;
+use crate::state::transfer::Access;
 use crate::state::{
     Alloc, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanStop, PlanUpdate, PlanWait,
     RejectedRange, Rejection, Replacement, Role, RolloutReason, SlotRange, Stage, State, VersionRecord, Wait,
@@ -139,6 +140,13 @@ impl State {
         let slots = range.first_index..range.first_index.saturating_add(range.count);
         let bound_node =
             |index: u32| record.volume_bindings.node_for(group, &item.group, record.data_slot(index));
+        let is_open = |index| {
+            let access = self.volume_access(record, (&item.group, group), index);
+            access == Access::Anywhere || access == Access::On(range.node)
+        };
+        if !slots.clone().all(is_open) {
+            return Err("volumes are being transferred");
+        }
         if slots.filter_map(bound_node).any(|node| node != range.node) {
             return Err("volumes are bound to another node");
         }
@@ -219,6 +227,7 @@ impl State {
         add_usage(&mut node, resources, &footprint.ports);
         let identity = node.identity.clone();
         drop(node);
+        self.note_restore_writer(&item.job, group, id);
         let (previous, replacements) = self.begin_slot(&item.job, &item.group, index);
         let (now, at) = (self.now, self.current_revision());
         let Some(record) = self.jobs.get_mut(&item.job) else { return };
@@ -405,6 +414,7 @@ pub(super) const fn stop_reason_text(reason: StopReason) -> &'static str {
         StopReason::TemplateChanged => "its rendered templates changed",
         StopReason::Restored => "a newer allocation from before the restore may still be running",
         StopReason::Rebalanced => "a rebalance moves it to another node",
+        StopReason::VolumeTransfer => "its volumes are being moved, exported or restored",
     }
 }
 

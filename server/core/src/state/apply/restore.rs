@@ -87,6 +87,7 @@ impl State {
     fn replace_with(&mut self, after: Self, message: String, changes: &mut Changes) -> Outcome {
         *self = after;
         self.cancel_restored_rebalances(changes);
+        self.interrupt_restored_transfers(changes);
         changes.jobs.extend(self.jobs.iter().map(|(key, _)| key.clone()));
         self.nodes.iter().for_each(|(id, _)| changes.nodes.node(*id));
         changes.freed_nodes.extend(self.nodes.iter().map(|(id, _)| *id));

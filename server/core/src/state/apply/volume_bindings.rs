@@ -1,5 +1,7 @@
 //! Binds slots to the nodes that hold their volumes. Only an operator can move or release a binding.
 
+use std::sync::Arc;
+
 use proto::error::Kind as ErrorKind;
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, EventKind, Severity, Subject};
@@ -7,10 +9,13 @@ use proto::names::alloc_name;
 
 use super::node_admin::node_not_found;
 use crate::state::events::EventDraft;
+use crate::state::volumes::{BoundVolume, Unbound, UnboundVolume};
 use crate::state::{Changes, JobRecord, Outcome, Rejection, State};
 
 /// The maximum number of jobs listed when a node purge is rejected.
 const JOBS_NAMED: usize = 5;
+/// Beyond this many unbound volumes, those of further purged jobs are not listed.
+const MAX_UNBOUND: usize = 10_000;
 
 impl State {
     /// Binds the slot to the allocation's node once the allocation has started with local volumes.
@@ -28,6 +33,64 @@ impl State {
         {
             record.inherit_bindings(&version);
         }
+        if is_first {
+            let (key, node) = (alloc.job.clone(), alloc.node);
+            self.claim_volumes(&key, node);
+        }
+    }
+
+    /// Removes the volumes that the job is bound to on `node` from the unbound ones.
+    fn claim_volumes(&mut self, key: &JobKey, node: NodeId) {
+        let Some(record) = self.jobs.get(key).filter(|_| !self.unbound_volumes.is_empty()) else { return };
+        for bound in self.bound_volumes(record).into_iter().filter(|it| it.node == node) {
+            self.unbound_volumes.remove(&bound.location());
+        }
+    }
+
+    /// Keeps track of the data of a job that is about to be removed.
+    pub(super) fn unbind_purged_volumes(&mut self, key: &JobKey) {
+        let Some(record) = self.jobs.get(key).cloned() else { return };
+        let restore = record.active_transfer().filter(|it| it.phase.is_restore());
+        for bound in self.bound_volumes(&record) {
+            if restore.is_some_and(|it| it.slots.contains(&bound.slot) && !it.has_intact_data()) {
+                self.unbind(key, bound, Unbound::Incomplete);
+            } else if self.unbound_volumes.len() < MAX_UNBOUND {
+                self.unbind(key, bound, Unbound::Purged);
+            }
+        }
+    }
+
+    pub(super) fn unbind(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
+        let (location, BoundVolume { slot, volume, .. }) = (bound.location(), bound);
+        self.unbound_volumes
+            .insert(location, Arc::new(UnboundVolume { job: job.clone(), slot, volume, reason }));
+    }
+
+    pub(super) fn remove_unbound_volume(
+        &mut self,
+        name: String,
+        node: NodeId,
+        changes: &mut Changes,
+    ) -> Outcome {
+        self.unbound_volumes.remove(&(name, node));
+        changes.freed_nodes.insert(node);
+        Outcome::Done
+    }
+
+    /// Rejects a rebinding that could start a slot on incomplete data.
+    fn reject_if_incomplete(&self, record: &JobRecord, to: Option<NodeId>) -> Option<Rejection> {
+        record.reject_if_transferring().or_else(|| {
+            let mut unbound = self.unbound_volumes.iter().filter(|((_, node), _)| Some(*node) == to);
+            let ((name, node), _) =
+                unbound.find(|(_, it)| it.job == *record.key && it.reason == Unbound::Incomplete)?;
+            let node = self.node_display_name(*node);
+            let hint =
+                format!("omit `--no-copy`, or delete it with `minijob volume rm {name} --node {node}`");
+            Some(
+                Rejection::new(ErrorKind::Refused, format!("the copy of {name} on {node} is incomplete"))
+                    .hint(hint),
+            )
+        })
     }
 
     /// Rebinds the selected empty slots to another node, or releases their bindings. This only affects
@@ -43,8 +106,9 @@ impl State {
         let Some(record) = self.jobs.get(key) else {
             return Outcome::Rejected(Rejection::new(ErrorKind::NotFound, format!("job `{key}` not found")));
         };
-        if let Some(unknown) = to.filter(|node| self.nodes.get(node).is_none()) {
-            return Outcome::Rejected(node_not_found(unknown));
+        let unknown = to.filter(|node| self.nodes.get(node).is_none()).map(node_not_found);
+        if let Some(rejection) = unknown.or_else(|| self.reject_if_incomplete(record, to)) {
+            return Outcome::Rejected(rejection);
         }
         let is_selected = |(name, slot, _): &(&str, u32, NodeId)| {
             group.is_none_or(|group| group == *name) && index.is_none_or(|index| index == *slot)
@@ -85,7 +149,20 @@ impl State {
         if let Some(rejection) = split {
             return Outcome::Rejected(rejection);
         }
-        for (name, slot, from) in &moved {
+        self.change_bindings(key, &moved, to, actor, changes);
+        self.job_written(key, !moved.is_empty())
+    }
+
+    fn change_bindings(
+        &mut self,
+        key: &JobKey,
+        moved: &[(String, u32, NodeId)],
+        to: Option<NodeId>,
+        actor: &str,
+        changes: &mut Changes,
+    ) {
+        let before = self.jobs.get(key).map(|record| self.bound_volumes(record)).unwrap_or_default();
+        for (name, slot, from) in moved {
             if let Some(record) = self.jobs.get_mut(key) {
                 match to {
                     Some(node) => record.volume_bindings.bind(name, *slot, node, None),
@@ -108,7 +185,22 @@ impl State {
         if !moved.is_empty() {
             changes.jobs.insert(key.clone());
         }
-        self.job_written(key, !moved.is_empty())
+
+        let Some(to) = to else { return };
+        for (name, slot, from) in moved {
+            let [from_name, to_name] = [*from, to].map(|node| self.node_display_name(node));
+            let is_left = |(group, _, node): (&str, u32, NodeId)| group == name && node == *from;
+            if let Some(record) = self.jobs.get_mut(key).filter(|it| !it.volume_bindings.iter().any(is_left))
+            {
+                record.move_pins(&[(name.clone(), *slot)].into(), (*from, &from_name), &to_name);
+            }
+        }
+        let jobs = self.jobs.iter().flat_map(|(_, record)| self.bound_volumes(record));
+        let still_bound: Vec<_> = jobs.map(|it| it.location()).collect();
+        for left in before.into_iter().filter(|it| !still_bound.contains(&it.location())) {
+            self.unbind(key, left, Unbound::Old);
+        }
+        self.claim_volumes(key, to);
     }
 
     /// Returns whether the slot's occupant has been asked to stop but is still running.
@@ -147,7 +239,9 @@ impl State {
         let message = format!(
             "node {name} holds volumes of {named}, which would start on another node without that data"
         );
-        let hint = format!("release the volumes with `minijob volume release {first}`");
+        let hint = format!(
+            "run `minijob volume move {first} NODE` or `minijob volume restore {first} NODE`, or give up the data with `minijob volume release {first}`"
+        );
         Some(Rejection::new(ErrorKind::Refused, message).hint(hint))
     }
 

@@ -51,7 +51,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         JOB,
         "GetJob JobHistory GetAlloc Why ListUptime Events Logs ListDeployments GetDeployment GET/jobs/_ \
         GET/jobs/_/history GET/jobs/_/logs GET/jobs/_/deployment GET/why/_ GET/allocs/_ \
-        ListRuns GetRun GET/jobs/_/runs GET/jobs/_/runs/_",
+        GetTransfer ListRuns GetRun GET/jobs/_/runs GET/jobs/_/runs/_",
     ),
     (Admin, UNSCOPED, "ConfigureIngress POST/ingress"),
     (Viewer, UNSCOPED, "GET/metrics"),
@@ -68,7 +68,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         RetryCertificates POST/jobs/_/certificates/retry StartRun POST/jobs/_/runs GET/ui/jobs/_/_/edit POST/ui/plan",
     ),
     (Deployer, NAMESPACE, "SetSecret SetSecrets RemoveSecret POST/secrets POST/secrets/_ DELETE/secrets/_"),
-    (Operator, JOB, "Exec MuteAlerts POST/mutes"),
+    (Operator, JOB, "CopyVolume RestoreVolume FinishRestore CancelTransfer Exec MuteAlerts POST/mutes"),
     (
         Operator,
         UNSCOPED,

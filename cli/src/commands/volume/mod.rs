@@ -1,0 +1,232 @@
+//! `minijob volume`: lists, moves, archives, restores and deletes node-local volumes.
+
+pub(super) mod transfer;
+
+use std::io::IsTerminal as _;
+
+use proto::api::jobs::{ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
+use proto::error::{Error, Kind};
+use proto::ids::JobKey;
+use proto::wire::v1::{ArchiveOptions, ExecStart};
+
+use super::run::FollowArgs;
+use super::{exec, write_result};
+use crate::api_client::{self};
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::{Cell, Out, Table, Tone};
+
+const EXAMPLES: &str = "\
+Examples:
+  minijob volume list                    List local volumes with their nodes and sizes
+  minijob volume move db n2              Copy the data of db to n2, and run db there
+  minijob volume export db > db.tar      Save a volume as a tar file
+  minijob volume restore db n2           After a lost host: prepare empty volumes on n2,
+  minijob volume import db < db.tar      fill them,
+  minijob volume restore db --finish     and let db start
+  minijob volume rm shop_data --node n1  Delete an old copy";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(subcommand)]
+    pub command: VolumeCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum VolumeCommand {
+    /// List node-local volumes and their allocations
+    List,
+    /// Let waiting allocations start elsewhere without their data
+    Release {
+        /// Job or allocation (web.0 or shop.api.0)
+        #[arg(value_name = "JOB or ALLOC")]
+        target: String,
+    },
+    /// Copy the volumes of a job to another node, and run the job there
+    Move {
+        /// Job or allocation (web.0 or shop.api.0)
+        #[arg(value_name = "JOB or ALLOC")]
+        target: String,
+        /// Node to move to
+        node: String,
+        /// Only bind the stopped or waiting job to the node, which already has the data
+        #[arg(long, conflicts_with_all = ["yes", "detach", "timeout"])]
+        no_copy: bool,
+        /// Replace an old copy on the node without asking
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        follow: FollowArgs,
+    },
+    /// Write a volume to standard output as a tar file
+    Export {
+        #[command(flatten)]
+        volume: OneVolume,
+        /// Stop the job during the export, so that the copy is consistent
+        #[arg(long)]
+        stop: bool,
+    },
+    /// Fill a volume that is not in use with the tar file on standard input
+    Import {
+        #[command(flatten)]
+        volume: OneVolume,
+        /// Replace the data of a volume that is not empty
+        #[arg(long)]
+        replace: bool,
+    },
+    /// Keep a job from starting until its volumes are restored on a node
+    Restore {
+        /// Job or allocation (web.0 or shop.api.0)
+        #[arg(value_name = "JOB or ALLOC")]
+        target: String,
+        /// Node on which to restore the volumes
+        #[arg(required_unless_present = "finish", conflicts_with_all = ["finish", "allow_empty", "detach", "timeout"])]
+        node: Option<String>,
+        /// Let the job start on the restored volumes
+        #[arg(long)]
+        finish: bool,
+        /// Finish although a volume is empty
+        #[arg(long)]
+        allow_empty: bool,
+        #[command(flatten)]
+        follow: FollowArgs,
+    },
+    /// Cancel a move, an export or a restore, and return the job to its previous data
+    Cancel {
+        /// Job name
+        job: String,
+    },
+    /// Delete a Docker volume or an old copy with its data, unless it is in use
+    Rm {
+        /// Name or path of the volume
+        name: String,
+        /// Node that has the volume, if `volume list` does not show exactly one
+        #[arg(long)]
+        node: Option<String>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct OneVolume {
+    /// Job or allocation (web.0 or shop.api.0)
+    #[arg(value_name = "JOB or ALLOC")]
+    target: String,
+    /// Name of the volume in the job file or in `volume list` [default: the only volume]
+    volume: Option<String>,
+}
+
+pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
+    match &args.command {
+        VolumeCommand::List => list(global),
+        VolumeCommand::Rm { name, node } => remove(global, name, node.as_deref()),
+        VolumeCommand::Release { target } => rebind(global, target, None),
+        VolumeCommand::Move { target, node, no_copy: true, .. } => rebind(global, target, Some(node)),
+        VolumeCommand::Move { target, node, yes, follow, .. } => {
+            transfer::move_to(global, (target, node), *yes, follow)
+        }
+        VolumeCommand::Export { volume, stop } => {
+            archive(global, volume, ArchiveOptions { stop: *stop, ..Default::default() })
+        }
+        VolumeCommand::Import { volume, replace } => {
+            archive(global, volume, ArchiveOptions { import: true, replace: *replace, ..Default::default() })
+        }
+        VolumeCommand::Restore { target, node: Some(node), .. } => transfer::restore(global, target, node),
+        VolumeCommand::Restore { target, allow_empty, follow, .. } => {
+            transfer::finish(global, target, *allow_empty, follow)
+        }
+        VolumeCommand::Cancel { job } => transfer::cancel(global, job),
+    }
+}
+
+fn archive(
+    global: &Global,
+    OneVolume { target, volume }: &OneVolume,
+    options: ArchiveOptions,
+) -> Result<Exit, Failure> {
+    let (is_terminal, redirection) = match options.import {
+        true => (std::io::stdin().is_terminal(), '<'),
+        false => (std::io::stdout().is_terminal(), '>'),
+    };
+    if is_terminal {
+        let error = Error::new(Kind::Invalid, "a tar file cannot be read from or written to a terminal");
+        return Err(error.hint(format!("add `{redirection} data.tar`")).into());
+    }
+    let ((namespace, name), has_input) = (global.qualify(target), options.import);
+    let archive = Some(ArchiveOptions { volume: volume.clone().unwrap_or_default(), ..options });
+    exec::pipe(
+        global,
+        ExecStart { namespace: namespace.to_owned(), alloc: name.to_owned(), archive, ..Default::default() },
+        has_input,
+    )
+}
+
+fn rebind(global: &Global, target: &str, node: Option<&str>) -> Result<Exit, Failure> {
+    let (namespace, name) = global.qualify(target);
+    let result = match node {
+        None => api_client::send(
+            global,
+            &ReleaseVolume { target: name.to_owned(), namespace: namespace.to_owned() },
+        )?,
+        Some(node) => {
+            let request = MoveVolume {
+                target: name.to_owned(),
+                namespace: namespace.to_owned(),
+                node: node.to_owned(),
+            };
+            api_client::send(global, &request)?
+        }
+    };
+    let summary = match node {
+        _ if !result.changed => {
+            format!("{target}: nothing changed, no allocation is waiting for a volume on another node")
+        }
+        None => format!("{target}: volumes released; it can start on any node without its previous data"),
+        Some(node) => format!("{target}: volumes are now bound to {node}; it will start there"),
+    };
+    let job = JobKey::new(namespace, name.split('.').next().unwrap_or(name));
+    write_result::show(&mut Out::new(global), &result, Some(&job), &summary)
+}
+
+fn list(global: &Global) -> Result<Exit, Failure> {
+    let namespace = global.namespace().unwrap_or_default().to_owned();
+    let volumes = api_client::fetch(global, &ListVolumes { namespace, sizes: true })?;
+    let mut out = Out::new(global);
+    if out.json {
+        out.write_raw_json(&volumes.raw)?;
+        return Ok(Exit::SUCCESS);
+    }
+    if volumes.view.items.is_empty() {
+        return out.line("no node-local volumes").map(|()| Exit::SUCCESS);
+    }
+    let mut table = Table::new(&out, &["ALLOC", "NODE", "STATE", "SIZE", "VOLUME"]);
+    for volume in &volumes.view.items {
+        let job = JobKey::new(&volume.namespace, &volume.name);
+        let tone = if matches!(volume.state.as_str(), "pending" | "restoring" | "incomplete copy") {
+            Tone::Warn
+        } else {
+            Tone::Plain
+        };
+        for name in volume.volumes.iter().map(String::as_str).chain(volume.volumes.is_empty().then_some("")) {
+            table.row(vec![
+                Cell::toned(Tone::Strong, job.to_string()),
+                volume.node_name.as_str().into(),
+                Cell::toned(tone, &volume.state),
+                volume.sizes.get(name).map_or("-".to_owned(), |bytes| proto::text::size(*bytes)).into(),
+                name.into(),
+            ]);
+        }
+    }
+    out.line(&table.render()).map(|()| Exit::SUCCESS)
+}
+
+fn remove(global: &Global, name: &str, node: Option<&str>) -> Result<Exit, Failure> {
+    let request = RemoveVolume { name: name.to_owned(), node: node.unwrap_or_default().to_owned() };
+    let node = api_client::send(global, &request)?;
+    let mut out = Out::new(global);
+    let line = match out.json {
+        true => serde_json::json!({ "name": name, "node_name": node }).to_string(),
+        false => format!("volume {name} deleted from {node}"),
+    };
+    out.line(&line).map(|()| Exit::SUCCESS)
+}

@@ -1,0 +1,117 @@
+//! Finds the directory of a Docker volume, and creates the volume that receives its copy.
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bollard::models::VolumeCreateRequest;
+use bollard::query_parameters::ListVolumesOptions;
+use proto::ids::JobKey;
+use proto::model::{DockerVolumeOptions, VOLUME_ALIAS_LABEL, Volume};
+use serde::{Deserialize, Serialize};
+
+use super::{Shared, namespaces};
+use crate::drivers::volume_policy::resolve_links;
+
+/// A handle to the volumes of a Docker daemon.
+#[derive(Debug)]
+pub struct VolumeData(pub(super) Arc<Shared>);
+
+/// What a copy of a volume needs besides its files.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct VolumeLabels {
+    own: BTreeMap<String, String>,
+    /// The volumes whose [`VOLUME_ALIAS_LABEL`] names this one. Without them, a container would not find it.
+    aliases: Vec<String>,
+}
+
+#[derive(Debug)]
+pub struct Found {
+    /// Does not exist if the volume does not.
+    pub path: PathBuf,
+    /// Whether the path comes from the volume's options, and must be checked against `allow_paths`.
+    pub is_bind: bool,
+    pub labels: VolumeLabels,
+}
+
+impl VolumeData {
+    /// # Errors
+    /// If Docker fails, if the volume belongs to another namespace, or if its data is not in a directory of the node.
+    pub async fn find(&self, volume: &Volume, namespace: &str, allow_root: bool) -> io::Result<Found> {
+        let (client, name) = (self.0.daemon.client().await.map_err(failed)?, volume.source.name());
+        let (mut settings, mut labels) = (volume.docker.clone(), VolumeLabels::default());
+        let existing = self.0.daemon.optional(client.inspect_volume(name).await).map_err(failed)?;
+        let exists = existing.is_some();
+        let path = if let Some(found) = existing {
+            namespaces::check("volume", name, Some(&found.labels), &any_job(namespace), allow_root)
+                .map_err(failed)?;
+            let filters =
+                Some(HashMap::from([("label".to_owned(), vec![format!("{VOLUME_ALIAS_LABEL}={name}")])]));
+            let aliases =
+                client.list_volumes(Some(ListVolumesOptions { filters })).await.map_err(failed)?.volumes;
+            labels.aliases = aliases.into_iter().flatten().map(|it| it.name).collect();
+            labels.own = found.labels.into_iter().collect();
+            settings = DockerVolumeOptions {
+                driver: Some(found.driver),
+                options: found.options.into_iter().collect(),
+                ..settings
+            };
+            PathBuf::from(found.mountpoint)
+        } else {
+            let root = client.info().await.map_err(failed)?.docker_root_dir.unwrap_or_default();
+            Path::new(&root).join("volumes").join(name).join("_data")
+        };
+        if let Some(path) = settings.bind_path() {
+            return Ok(Found { path: path.into(), is_bind: true, labels });
+        }
+        if settings.driver.is_some_and(|it| it != "local") || settings.options.keys().any(|key| key != "size")
+        {
+            return Err(failed(
+                "its driver or its options keep the data elsewhere; if all nodes can mount it, mark it `shared`",
+            ));
+        }
+        if exists && !path.is_dir() {
+            return Err(failed(format!(
+                "the agent cannot access {}; it must run as root on Docker's host",
+                path.display()
+            )));
+        }
+        Ok(Found { path: resolve_links(&path)?.0, is_bind: false, labels })
+    }
+
+    /// Creates a volume and its aliases, unless they exist.
+    ///
+    /// # Errors
+    /// If Docker fails, or if another volume has the name of an alias.
+    pub async fn create(&self, volume: &Volume, labels: &VolumeLabels, namespace: &str) -> io::Result<()> {
+        let (client, name) = (self.0.daemon.client().await.map_err(failed)?, volume.source.name());
+        let request = |name: &str, labels: BTreeMap<String, String>| VolumeCreateRequest {
+            name: Some(name.to_owned()),
+            labels: Some(labels.into_iter().chain([namespaces::label(&any_job(namespace))]).collect()),
+            ..VolumeCreateRequest::default()
+        };
+        let own = request(name, volume.docker.labels.clone().into_iter().chain(labels.own.clone()).collect());
+        let driver_opts = Some(volume.docker.options.clone().into_iter().collect());
+        client.create_volume(VolumeCreateRequest { driver_opts, ..own }).await.map_err(failed)?;
+        for alias in &labels.aliases {
+            let created = client
+                .create_volume(request(alias, [(VOLUME_ALIAS_LABEL.to_owned(), name.to_owned())].into()));
+            if created.await.map_err(failed)?.labels.get(VOLUME_ALIAS_LABEL).is_none_or(|it| it != name) {
+                return Err(failed(format!(
+                    "the job would mount the volume {alias} instead; delete that with `minijob volume rm`"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The rules in [`namespaces`] take a job, and read only its namespace.
+fn any_job(namespace: &str) -> String {
+    JobKey::new(namespace, "job").to_string()
+}
+
+fn failed(error: impl ToString) -> io::Error {
+    io::Error::other(error.to_string())
+}

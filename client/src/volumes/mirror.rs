@@ -1,0 +1,217 @@
+//! The protocol that makes a directory on one node equal to a directory on another, in several passes.
+//!
+//! A pass skips the files that have not changed since the previous one. Of a large file, it sends only the blocks whose
+//! checksums differ. `docs/design/volumes.md` explains why no change is missed.
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::fs::{File, Metadata};
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::MetadataExt as _;
+
+use proto::encoding;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+
+use super::tree::{BLOCK, Entry, Kind, Root, Writer, at, is_sparse, read_block, write_block};
+
+const MAX_MESSAGE_BYTES: u32 = 4 << 20;
+/// The blocks that one request compares. Their checksums must fit into the buffers of the connection, because the
+/// sender may be writing meanwhile.
+const WINDOW: usize = 256;
+/// Further files are compared by content in each pass. This limits the memory to 36 MiB.
+const MAX_SETTLED: usize = 1_800_000;
+
+/// The first half of a BLAKE3 hash, or `None` for a block in a hole.
+type Checksum = Option<[u8; 16]>;
+
+#[derive(Debug, Serialize, Deserialize)]
+enum TreeMessage {
+    /// For a regular file, [`FileMessage`]s follow.
+    Entry(Entry),
+    Unchanged(OsString),
+    End,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum FileMessage {
+    /// Asks for the checksums of a window of blocks.
+    Compare {
+        offset: u64,
+    },
+    /// The bytes of the block follow.
+    Block {
+        offset: u64,
+        is_sparse: bool,
+        checksum: Checksum,
+    },
+    End,
+}
+
+/// The sending side for one volume.
+#[derive(Default)]
+pub(super) struct Sender {
+    /// The fingerprints of the files that the receiver has, and whose next change must alter their `ctime`.
+    settled: HashSet<u64>,
+    hasher: RandomState,
+}
+
+impl Sender {
+    /// Runs one pass. `progress` receives the length of each block that was read.
+    pub(super) fn send(
+        &mut self,
+        root: &Root,
+        link: &mut (impl Read + Write),
+        (is_last, cancel): (bool, &CancellationToken),
+        progress: &mut impl FnMut(usize),
+    ) -> io::Result<()> {
+        let (inode, started) = (root.inode()?, (proto::time::now().0 / 1000).cast_signed());
+        if !is_last {
+            // A write through `mmap` updates the file's times only if the page is clean.
+            inode.sync_file_system()?;
+        }
+        let has_writeback =
+            rustix::fs::statfs(inode.path())?.f_type != libc::TMPFS_MAGIC as rustix::fs::FsWord;
+        let (device, before, mut buffer) =
+            (inode.metadata()?.dev(), std::mem::take(&mut self.settled), vec![0; BLOCK]);
+        root.walk(cancel, |entry, inode, meta| {
+            let Kind::File(_) = entry.kind else { return send(link, &TreeMessage::Entry(entry)) };
+            let fingerprint =
+                self.hasher.hash_one((&entry.path, meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec()));
+            // Two changes within one tick of the file system's clock have the same time.
+            if has_writeback
+                && meta.dev() == device
+                && meta.ctime() + 1 < started
+                && self.settled.len() < MAX_SETTLED
+            {
+                self.settled.insert(fingerprint);
+            }
+            if before.contains(&fingerprint) {
+                return send(link, &TreeMessage::Unchanged(entry.path));
+            }
+            send(link, &TreeMessage::Entry(entry))?;
+            send_file((&File::open(inode.path())?, meta), link, &mut buffer, progress)
+        })?;
+        send(link, &TreeMessage::End)
+    }
+}
+
+fn send_file(
+    (file, meta): (&File, &Metadata),
+    link: &mut (impl Read + Write),
+    buffer: &mut [u8],
+    progress: &mut impl FnMut(usize),
+) -> io::Result<()> {
+    // A small file costs less than the round trip of a comparison.
+    let compares = meta.len() > BLOCK as u64;
+    for (number, offset) in (0..meta.len()).step_by(BLOCK).enumerate() {
+        if compares && number % WINDOW == 0 {
+            send(link, &FileMessage::Compare { offset })?;
+            link.flush()?;
+        }
+        let block = block_at(buffer, offset, meta.len());
+        let own = read_checksum(file, offset, block)?;
+        progress(own.map_or(0, |_| block.len()));
+        if compares && receive::<Checksum>(link)? == own {
+            continue;
+        }
+        if own.is_none() {
+            block.fill(0);
+        }
+        send(
+            link,
+            &FileMessage::Block {
+                offset,
+                is_sparse: is_sparse(meta),
+                checksum: own.or_else(|| checksum(block)),
+            },
+        )?;
+        link.write_all(block)?;
+    }
+    send(link, &FileMessage::End)
+}
+
+/// Receives one pass.
+pub(super) fn receive_tree(root: &Root, link: &mut (impl Read + Write)) -> io::Result<()> {
+    let (mut writer, mut buffer) = (Writer::new(root, true), vec![0; BLOCK]);
+    loop {
+        match receive(link)? {
+            TreeMessage::Entry(entry) => {
+                let context = at(entry.path.clone());
+                writer.put(entry, |file| receive_file(file, link, &mut buffer)).map_err(context)?;
+            }
+            TreeMessage::Unchanged(path) => drop(writer.keep(&path)?),
+            TreeMessage::End => return writer.finish(),
+        }
+    }
+}
+
+fn receive_file(file: &File, link: &mut (impl Read + Write), buffer: &mut [u8]) -> io::Result<()> {
+    let size = file.metadata()?.len();
+    loop {
+        match receive(link)? {
+            FileMessage::Compare { offset } => {
+                for offset in (offset..size).step_by(BLOCK).take(WINDOW) {
+                    let own = read_checksum(file, offset, block_at(buffer, offset, size))?;
+                    send(link, &own)?;
+                    // Both nodes then read at the same time.
+                    own.map_or(Ok(()), |_| link.flush())?;
+                }
+                link.flush()?;
+            }
+            FileMessage::Block { offset, is_sparse, checksum: expected } => {
+                let block = block_at(buffer, offset, size);
+                link.read_exact(block)?;
+                if checksum(block) != expected {
+                    return Err(io::Error::other(format!("the block at byte {offset} has a wrong checksum")));
+                }
+                write_block(file, offset, block, is_sparse)?;
+            }
+            FileMessage::End => return Ok(()),
+        }
+    }
+}
+
+/// Returns a hash of the names, types, sizes and attributes of all files.
+pub(super) fn digest(root: &Root, cancel: &CancellationToken) -> io::Result<[u8; 32]> {
+    let mut hasher = blake3::Hasher::new();
+    root.walk(cancel, |mut entry, _, _| {
+        // Some file systems store only seconds.
+        entry.modified.1 = 0;
+        hasher.update(&encoding::encode(&entry));
+        Ok(())
+    })?;
+    Ok(hasher.finalize().into())
+}
+
+fn block_at(buffer: &mut [u8], offset: u64, size: u64) -> &mut [u8] {
+    &mut buffer[..size.saturating_sub(offset).min(BLOCK as u64) as usize]
+}
+
+fn read_checksum(file: &File, offset: u64, block: &mut [u8]) -> io::Result<Checksum> {
+    Ok(if read_block(file, offset, block)? { checksum(block) } else { None })
+}
+
+fn checksum(block: &[u8]) -> Checksum {
+    blake3::hash(block).as_bytes().first_chunk().copied()
+}
+
+/// Writes a message with its length, and does not flush.
+pub(super) fn send(link: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
+    let body = encoding::encode(message);
+    link.write_all(&u32::try_from(body.len()).map_err(io::Error::other)?.to_be_bytes())?;
+    link.write_all(&body)
+}
+
+pub(super) fn receive<T: DeserializeOwned>(link: &mut impl Read) -> io::Result<T> {
+    let mut length = [0; 4];
+    link.read_exact(&mut length)?;
+    if u32::from_be_bytes(length) > MAX_MESSAGE_BYTES {
+        return Err(io::Error::other("the other node has sent a message that is too long"));
+    }
+    let mut body = vec![0; u32::from_be_bytes(length) as usize];
+    link.read_exact(&mut body)?;
+    encoding::decode(&body).map_err(io::Error::other)
+}

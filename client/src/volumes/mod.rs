@@ -1,0 +1,246 @@
+//! Copies, archives, measures and deletes the data of volumes for the leader. Each request runs on a thread of its own.
+
+mod archive;
+mod copy;
+mod mirror;
+mod place;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Read, Write};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf as _, Bytes};
+use pki::tls::{Credentials, PeerTls};
+use proto::model::Permission;
+use proto::volumes::{Operation, Request};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::runner::allocs::manager;
+use crate::runner::tasks::node_settings::NodeSettings;
+use crate::runner::tasks::perform::Context;
+
+const CHUNK_BYTES: usize = 64 << 10;
+/// How long a writer waits for an earlier one, whose leader may have died without closing the connection.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a request for sizes waits for a measurement.
+const MEASURE_WAIT: Duration = Duration::from_millis(1500);
+/// A size is reused for this many times as long as it took to measure.
+const SIZE_REUSE_FACTOR: u32 = 50;
+const MAX_SIZES: usize = 10_000;
+
+type Input = mpsc::Receiver<Bytes>;
+
+/// The state that the requests of a node share.
+pub struct Volumes {
+    tasks: Arc<Context>,
+    manager: manager::Handle,
+    tls: Option<PeerTls>,
+    /// Canceled when the agent stops.
+    stop: CancellationToken,
+    /// Admits one writer for each volume name.
+    locks: Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
+    /// The bytes of each volume name, and when they must be measured again.
+    sizes: Mutex<BTreeMap<String, (Option<u64>, Instant)>>,
+    measuring: Arc<Mutex<()>>,
+}
+
+#[derive(Debug)]
+pub enum Failure {
+    /// After an import, the volume is as it was.
+    Failed(io::Error),
+    /// The connection to the other node broke, or an import has left the volume incomplete.
+    Interrupted(io::Error),
+}
+
+/// One request. All its methods block.
+struct Work {
+    node: Arc<Volumes>,
+    request: Request,
+    settings: NodeSettings,
+    runtime: tokio::runtime::Handle,
+    cancel: CancellationToken,
+    output: mpsc::Sender<Bytes>,
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::ConnectionAborted {
+            Self::Interrupted(error)
+        } else {
+            Self::Failed(error)
+        }
+    }
+}
+
+impl Volumes {
+    #[must_use]
+    pub fn new(
+        tasks: Arc<Context>,
+        manager: manager::Handle,
+        credentials: Option<Credentials>,
+        stop: CancellationToken,
+    ) -> Self {
+        let (locks, sizes, measuring) = Default::default();
+        Self { tasks, manager, tls: credentials.map(PeerTls::new), stop, locks, sizes, measuring }
+    }
+
+    /// Runs a request. Dropping the future cancels it.
+    ///
+    /// # Errors
+    /// If the namespace may not use a volume, or if the disk, Docker or the other node fails.
+    pub async fn serve(
+        self: Arc<Self>,
+        request: Request,
+        input: Input,
+        output: mpsc::Sender<Bytes>,
+    ) -> Result<(), Failure> {
+        let settings = self.tasks.settings.borrow().for_namespace(&request.namespace);
+        let (runtime, cancel) = (tokio::runtime::Handle::current(), self.stop.child_token());
+        let work = Work { node: self.clone(), request, settings, runtime, cancel: cancel.clone(), output };
+        if matches!(work.request.operation, Operation::Measure) {
+            return self.report_sizes(work, input).await;
+        }
+        let _cancel_on_drop = cancel.drop_guard();
+        work.spawn(input, ()).await
+    }
+
+    /// Replies with the known sizes. A slow measurement goes on, for the sake of a later request.
+    async fn report_sizes(&self, mut work: Work, input: Input) -> Result<(), Failure> {
+        let (volumes, output) =
+            (work.request.volumes.clone(), std::mem::replace(&mut work.output, mpsc::channel(1).0));
+        timeout(MEASURE_WAIT, async { work.spawn(input, self.measuring.clone().lock_owned().await).await })
+            .await
+            .ok();
+        let known = self.sizes.lock().await;
+        let sizes: Vec<_> = volumes.iter().map(|it| known.get(it.source.name())?.0).collect();
+        drop(known);
+        Ok(output.send(proto::encoding::encode(&sizes).into()).await.map_err(io::Error::other)?)
+    }
+}
+
+impl Work {
+    /// Runs the request on a new thread, which owns `guard`.
+    async fn spawn(self, input: Input, guard: impl Send + 'static) -> Result<(), Failure> {
+        let ((done, result), tracked) = (oneshot::channel(), self.node.tasks.tracker.token());
+        std::thread::Builder::new().name("volumes".into()).spawn(move || {
+            let _guards = (guard, tracked);
+            done.send(self.run(input)).ok();
+        })?;
+        result.await.map_err(|error| Failure::Interrupted(io::Error::other(error)))?
+    }
+
+    fn run(&self, input: Input) -> Result<(), Failure> {
+        let Request { volumes, operation, .. } = &self.request;
+        let writes = matches!(operation, Operation::Remove | Operation::Receive(_) | Operation::Import);
+        let _locks = writes.then(|| self.wait(self.lock())).transpose()?;
+        if writes || matches!(operation, Operation::Export { is_stopped: true }) {
+            self.check_unused(true)?;
+        }
+        let only = || volumes.first().ok_or(io::Error::from(io::ErrorKind::InvalidInput));
+        match *operation {
+            Operation::Measure => self.measure(),
+            Operation::Inspect => {
+                self.reply(&volumes.iter().map(|it| self.inspect(it)).collect::<io::Result<Vec<_>>>()?)?
+            }
+            Operation::Find => self.reply(&volumes.iter().map(|it| self.has_path(it)).collect::<Vec<_>>())?,
+            Operation::Create => volumes.iter().try_for_each(|it| self.create(it).map(drop))?,
+            Operation::Remove => volumes.iter().try_for_each(|it| self.remove(it))?,
+            Operation::Receive(ticket) => self.receive(ticket)?,
+            Operation::Send { to, port, ticket } => self.send((to, port), ticket, input)?,
+            Operation::Export { .. } => {
+                let root = self
+                    .locate(only()?)?
+                    .existing()?
+                    .ok_or_else(|| io::Error::other("the volume does not exist"))?;
+                archive::export(&root, &mut BufWriter::with_capacity(CHUNK_BYTES, self), &self.cancel)?;
+            }
+            Operation::Import => {
+                let grant = (!self.settings.users.allow_root)
+                    .then(|| Permission::Root.setting(&self.request.namespace));
+                let (root, input) = (self.create(only()?)?, Reader(input, Bytes::new()));
+                let staged = archive::Staged::unpack(&root, input, grant.as_deref(), &self.cancel)?;
+                self.check_unused(true)?;
+                staged.commit().map_err(Failure::Interrupted)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn measure(&self) {
+        for volume in &self.request.volumes {
+            let (name, started) = (volume.source.name(), Instant::now());
+            if self.node.sizes.blocking_lock().get(name).is_some_and(|(_, until)| *until > started) {
+                continue;
+            }
+            let bytes = self.inspect(volume).ok().map(|it| it.bytes);
+            let mut sizes = self.node.sizes.blocking_lock();
+            if sizes.len() >= MAX_SIZES {
+                sizes.clear();
+            }
+            sizes.insert(name.to_owned(), (bytes, started + started.elapsed() * SIZE_REUSE_FACTOR));
+        }
+    }
+
+    async fn lock(&self) -> io::Result<Vec<OwnedMutexGuard<()>>> {
+        let mut guards = Vec::new();
+        for name in
+            self.request.volumes.iter().map(|it| it.source.name()).collect::<std::collections::BTreeSet<_>>()
+        {
+            let mut locks = self.node.locks.lock().await;
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(name).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(name.to_owned(), Arc::downgrade(&lock));
+            drop(locks);
+            let guard = timeout(LOCK_TIMEOUT, lock.lock_owned()).await;
+            guards.push(
+                guard.map_err(|_| io::Error::other(format!("another command is still writing to {name}")))?,
+            );
+        }
+        Ok(guards)
+    }
+
+    /// Blocks until `future` completes or the request is canceled.
+    fn wait<T>(&self, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let result = self.runtime.block_on(self.cancel.run_until_cancelled(future));
+        result.unwrap_or_else(|| Err(io::Error::other("the operation was canceled")))
+    }
+
+    fn reply(&self, message: &impl serde::Serialize) -> io::Result<()> {
+        self.output.blocking_send(proto::encoding::encode(message).into()).map_err(io::Error::other)
+    }
+}
+
+/// Writes to standard output.
+impl Write for &Work {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        self.output
+            .blocking_send(Bytes::copy_from_slice(chunk))
+            .map(|()| chunk.len())
+            .map_err(io::Error::other)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Reads standard input. The second field is the rest of the latest message.
+struct Reader(Input, Bytes);
+
+impl Read for Reader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.1.is_empty()
+            && let Some(next) = self.0.blocking_recv()
+        {
+            self.1 = next;
+        }
+        (&mut self.1).reader().read(buffer)
+    }
+}

@@ -1,0 +1,230 @@
+//! Reads and writes the files of a volume. The agent is root, and a task can change the volume at any moment, so every
+//! access goes through the descriptor of a parent directory and follows no symbolic link.
+
+mod blocks;
+mod writer;
+
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+pub(super) use blocks::{BLOCK, available, read_block, write_block};
+use rustix::fs::{FileType, Mode, OFlags};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+pub(super) use writer::{Writer, set_attributes};
+
+/// Each level of directories needs a descriptor.
+const MAX_DEPTH: usize = 256;
+/// The directory in a volume's root into which an import unpacks.
+pub(super) const STAGING: &str = ".minijob-import";
+/// These names in a volume's root are not part of its data.
+const IGNORED: [&str; 2] = ["lost+found", STAGING];
+/// Each node labels its files itself.
+pub(super) const SELINUX_LABEL: &[u8] = b"security.selinux";
+
+/// An `O_PATH` descriptor of a file of any type, including a symbolic link.
+#[derive(Debug)]
+pub(super) struct Inode(File);
+
+/// The directory or the single file that holds a volume's data. It need not exist.
+#[derive(Debug)]
+pub(super) struct Root {
+    pub(super) parent: Inode,
+    pub(super) name: OsString,
+}
+
+/// A file without its content.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    /// Relative to the root, whose own path is empty.
+    pub(super) path: OsString,
+    pub(super) kind: Kind,
+    /// The permission bits.
+    pub(super) mode: u32,
+    pub(super) owner: (u32, u32),
+    /// Seconds and nanoseconds.
+    pub(super) modified: (i64, i64),
+    pub(super) xattrs: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Kind {
+    Directory,
+    File(u64),
+    Symlink(OsString),
+    /// Another name of the earlier entry with this path.
+    HardLink(OsString),
+    Fifo,
+    Device {
+        is_block: bool,
+        number: u64,
+    },
+}
+
+impl Inode {
+    /// Opens an absolute path that has no symbolic links.
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        path.iter().skip(1).try_fold(Self(File::open("/")?), |dir, name| dir.child(name))
+    }
+
+    pub(super) fn child(&self, name: &OsStr) -> io::Result<Self> {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        Ok(Self(rustix::fs::openat(&self.0, name, flags, Mode::empty())?.into()))
+    }
+
+    /// Like [`Self::child`], but a missing file is no error.
+    pub(super) fn find(&self, name: &OsStr) -> io::Result<Option<Self>> {
+        match self.child(name) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Returns a path that leads to this file and no further, even if the file is a link or has been renamed.
+    pub(super) fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+    }
+
+    pub(super) fn metadata(&self) -> io::Result<Metadata> {
+        self.0.metadata()
+    }
+
+    /// Returns the sorted names in a directory.
+    pub(super) fn names(&self, is_root: bool) -> io::Result<Vec<OsString>> {
+        let names = fs::read_dir(self.path())?.map(|entry| Ok(entry?.file_name()));
+        let mut names = names.collect::<io::Result<Vec<_>>>()?;
+        names.retain(|name| !is_root || IGNORED.iter().all(|ignored| name != ignored));
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// Writes the changes of this file's whole file system to its disk.
+    pub(super) fn sync_file_system(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(File::open(self.path())?)?)
+    }
+
+    fn xattrs(&self) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        /// The kernel's limit for a value and for the list of names.
+        const MAX_BYTES: usize = 64 << 10;
+        let (path, mut all) = (self.path(), BTreeMap::new());
+        let mut names = Vec::with_capacity(MAX_BYTES);
+        match rustix::fs::listxattr(&path, rustix::buffer::spare_capacity(&mut names)) {
+            Ok(_) | Err(Errno::NOTSUP) => {}
+            Err(errno) => return Err(errno.into()),
+        }
+        for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != SELINUX_LABEL) {
+            let mut value = Vec::with_capacity(MAX_BYTES);
+            match rustix::fs::getxattr(&path, name, rustix::buffer::spare_capacity(&mut value)) {
+                Ok(_) => drop(all.insert(name.to_vec(), value)),
+                Err(Errno::NODATA) => {}
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        Ok(all)
+    }
+
+    /// Describes the file. Returns `None` for a socket, which is useless without its process.
+    pub(super) fn entry(&self, path: &Path, meta: &Metadata) -> io::Result<Option<Entry>> {
+        use std::os::unix::ffi::OsStringExt as _;
+        let kind = match FileType::from_raw_mode(meta.mode()) {
+            FileType::Directory => Kind::Directory,
+            FileType::RegularFile => Kind::File(meta.len()),
+            FileType::Symlink => Kind::Symlink(OsString::from_vec(
+                rustix::fs::readlinkat(&self.0, "", Vec::new())?.into_bytes(),
+            )),
+            FileType::Fifo => Kind::Fifo,
+            FileType::BlockDevice => Kind::Device { is_block: true, number: meta.rdev() },
+            FileType::CharacterDevice => Kind::Device { is_block: false, number: meta.rdev() },
+            FileType::Socket | FileType::Unknown => return Ok(None),
+        };
+        let (owner, modified) = ((meta.uid(), meta.gid()), (meta.mtime(), meta.mtime_nsec()));
+        Ok(Some(Entry {
+            path: path.into(),
+            kind,
+            mode: meta.mode() & 0o7777,
+            owner,
+            modified,
+            xattrs: self.xattrs()?,
+        }))
+    }
+}
+
+impl Root {
+    /// Opens the parent of an absolute path that has no symbolic links.
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        let (parent, name) = path.parent().zip(path.file_name()).ok_or(ErrorKind::InvalidInput)?;
+        Ok(Self { parent: Inode::open(parent)?, name: name.to_owned() })
+    }
+
+    pub(super) fn inode(&self) -> io::Result<Inode> {
+        let inode = self.parent.child(&self.name)?;
+        match inode.metadata()? {
+            meta if meta.is_dir() || meta.is_file() => Ok(inode),
+            _ => Err(io::Error::other(
+                "it is neither a directory nor a file; if it holds no data, mark it `shared`",
+            )),
+        }
+    }
+
+    /// Visits all files, sorted by name, with each directory before its content. Files may vanish meanwhile.
+    pub(super) fn walk(
+        &self,
+        cancel: &CancellationToken,
+        mut visit: impl FnMut(Entry, &Inode, &Metadata) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut first_names = HashMap::new();
+        let mut enter = |path: &Path, inode: &Inode| {
+            let meta = inode.metadata()?;
+            let Some(mut entry) = inode.entry(path, &meta)? else { return Ok(Vec::new()) };
+            if !meta.is_dir() && meta.nlink() > 1 {
+                let first: &mut OsString =
+                    first_names.entry((meta.dev(), meta.ino())).or_insert_with(|| path.into());
+                if *first != entry.path {
+                    entry.kind = Kind::HardLink(first.clone());
+                }
+            }
+            visit(entry, inode, &meta)?;
+            if meta.is_dir() { inode.names(path.as_os_str().is_empty()) } else { Ok(Vec::new()) }
+        };
+        let root = self.inode()?;
+        let mut open = vec![(enter(Path::new(""), &root)?.into_iter(), PathBuf::new(), root)];
+        while let Some((names, parent, dir)) = open.last_mut() {
+            check_canceled(cancel)?;
+            let Some(name) = names.next() else {
+                open.pop();
+                continue;
+            };
+            let path = parent.join(&name);
+            let Some(inode) = dir.find(&name).map_err(at(&path))? else { continue };
+            check_depth(open.len())?;
+            open.push((enter(&path, &inode).map_err(at(&path))?.into_iter(), path, inode));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn is_sparse(meta: &Metadata) -> bool {
+    meta.blocks() * 512 < meta.len()
+}
+
+/// Returns a function that adds a path to an error.
+pub(super) fn at(path: impl AsRef<Path>) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.as_ref().display()))
+}
+
+pub(super) fn check_canceled(cancel: &CancellationToken) -> io::Result<()> {
+    if cancel.is_cancelled() { Err(io::Error::other("the operation was canceled")) } else { Ok(()) }
+}
+
+fn check_depth(depth: usize) -> io::Result<()> {
+    if depth > MAX_DEPTH {
+        return Err(io::Error::other(format!("directories are nested more than {MAX_DEPTH} levels deep")));
+    }
+    Ok(())
+}

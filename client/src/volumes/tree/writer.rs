@@ -1,0 +1,167 @@
+//! Creates files from entries that are not trusted.
+
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Component, Path};
+
+use proto::fs::remove_tree;
+use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
+
+use super::{Entry, Inode, Kind, Root, check_depth};
+
+pub(in crate::volumes) struct Writer<'r> {
+    root: &'r Root,
+    /// Whether the entries come in the order of [`Root::walk`], and all other files are deleted.
+    is_mirror: bool,
+    /// The directories from the root to the latest entry.
+    open: Vec<Directory>,
+}
+
+struct Directory {
+    name: OsString,
+    inode: Inode,
+    /// The attributes are set last, because adding a file changes the time of its directory.
+    entry: Option<Entry>,
+    /// The files that no entry has named yet.
+    surplus: BTreeSet<OsString>,
+}
+
+impl<'r> Writer<'r> {
+    pub(in crate::volumes) const fn new(root: &'r Root, is_mirror: bool) -> Self {
+        Self { root, is_mirror, open: Vec::new() }
+    }
+
+    /// Creates or updates a file. For a regular file, `fill` receives it with its final length, and in a mirror with its
+    /// previous content.
+    pub(in crate::volumes) fn put(
+        &mut self,
+        entry: Entry,
+        fill: impl FnOnce(&File) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let name = self.keep(&entry.path)?;
+        let parent = self.open.last().map_or(&self.root.parent, |it| &it.inode);
+        let (path, old) = (parent.path().join(&name), parent.find(&name)?);
+        let is_root = self.open.is_empty();
+        let is_reused = old.as_ref().map(Inode::metadata).transpose()?.is_some_and(|old| match entry.kind {
+            Kind::Directory => old.is_dir(),
+            // A write would also change the file under its other names.
+            Kind::File(_) => {
+                old.is_file()
+                    && (is_root || (self.is_mirror && old.nlink() == 1 && old.mode() & 0o600 == 0o600))
+            }
+            _ => false,
+        });
+        if is_root && !is_reused && (old.is_some() || !matches!(entry.kind, Kind::Directory | Kind::File(_)))
+        {
+            return Err(io::Error::other("the root of the volume has another file type"));
+        }
+        if old.is_some() && !is_reused {
+            remove_tree(&path)?;
+        }
+        let mknod = |kind, number| rustix::fs::mknodat(CWD, &path, kind, Mode::empty(), number);
+        match &entry.kind {
+            Kind::Directory => return self.enter(name, Some(entry)),
+            Kind::File(size) => {
+                let path = old.as_ref().filter(|_| is_reused).map_or(path, Inode::path);
+                let file =
+                    File::options().read(true).write(true).create_new(!is_reused).mode(0o600).open(path)?;
+                file.set_len(*size)?;
+                fill(&file)?;
+                return set_attributes(&Inode(file), &entry);
+            }
+            Kind::HardLink(first) => {
+                let first =
+                    names_in(first)?.into_iter().try_fold(self.root.inode()?, |dir, name| dir.child(name))?;
+                return Ok(rustix::fs::linkat(CWD, first.path(), CWD, path, AtFlags::SYMLINK_FOLLOW)?);
+            }
+            Kind::Symlink(target) => std::os::unix::fs::symlink(target, &path)?,
+            Kind::Fifo => mknod(FileType::Fifo, 0)?,
+            Kind::Device { is_block: true, number } => mknod(FileType::BlockDevice, *number)?,
+            Kind::Device { is_block: false, number } => mknod(FileType::CharacterDevice, *number)?,
+        }
+        set_attributes(&parent.child(&name)?, &entry)
+    }
+
+    /// Opens the parents of `path`, exempts the file from deletion, and returns its name.
+    pub(in crate::volumes) fn keep(&mut self, path: &OsStr) -> io::Result<OsString> {
+        let mut parents = names_in(path)?;
+        parents.insert(0, &self.root.name);
+        let name = parents.pop().unwrap_or_default();
+        self.leave_to(self.open.iter().zip(&parents).take_while(|(open, name)| open.name == **name).count())?;
+        for parent in &parents[self.open.len()..] {
+            self.enter((*parent).to_owned(), None)?;
+        }
+        if let Some(parent) = self.open.last_mut() {
+            parent.surplus.remove(name);
+        }
+        Ok(name.to_owned())
+    }
+
+    pub(in crate::volumes) fn finish(mut self) -> io::Result<()> {
+        self.leave_to(0)
+    }
+
+    fn enter(&mut self, name: OsString, entry: Option<Entry>) -> io::Result<()> {
+        let parent = self.open.last().map_or(&self.root.parent, |it| &it.inode);
+        let is_new = parent.find(&name)?.is_none();
+        if is_new {
+            fs::DirBuilder::new().mode(0o700).create(parent.path().join(&name))?;
+        }
+        let inode = parent.child(&name)?;
+        if !inode.metadata()?.is_dir() {
+            return Err(io::Error::other("a parent in this path is a link or a file"));
+        }
+        if is_new && entry.is_none() {
+            fs::set_permissions(inode.path(), Permissions::from_mode(0o755))?;
+        }
+        let existing = if self.is_mirror { inode.names(self.open.is_empty())? } else { Vec::new() };
+        self.open.push(Directory { name, inode, entry, surplus: existing.into_iter().collect() });
+        Ok(())
+    }
+
+    fn leave_to(&mut self, depth: usize) -> io::Result<()> {
+        for Directory { inode, entry, surplus, .. } in self.open.drain(depth..).rev() {
+            surplus.iter().try_for_each(|name| remove_tree(&inode.path().join(name)))?;
+            entry.map_or(Ok(()), |entry| set_attributes(&inode, &entry))?;
+        }
+        Ok(())
+    }
+}
+
+fn names_in(path: &OsStr) -> io::Result<Vec<&OsStr>> {
+    let names =
+        Path::new(path).components().filter(|part| *part != Component::CurDir).map(|part| match part {
+            Component::Normal(name) => Ok(name),
+            _ => Err(io::Error::other("the path leads out of the volume")),
+        });
+    let names = names.collect::<io::Result<Vec<_>>>()?;
+    check_depth(names.len())?;
+    Ok(names)
+}
+
+/// Sets the owner first, because that clears the set-user-ID bit and the capabilities.
+pub(in crate::volumes) fn set_attributes(inode: &Inode, entry: &Entry) -> io::Result<()> {
+    let (path, meta) = (inode.path(), inode.metadata()?);
+    if (meta.uid(), meta.gid()) != entry.owner {
+        std::os::unix::fs::chown(&path, Some(entry.owner.0), Some(entry.owner.1))?;
+    }
+    for name in inode.xattrs()?.keys().filter(|name| !entry.xattrs.contains_key(*name)) {
+        rustix::fs::removexattr(&path, name.as_slice())?;
+    }
+    for (name, value) in &entry.xattrs {
+        rustix::fs::setxattr(&path, name.as_slice(), value, XattrFlags::empty())?;
+    }
+    if !meta.is_symlink() {
+        fs::set_permissions(&path, Permissions::from_mode(entry.mode))?;
+    }
+    let time = Timespec { tv_sec: entry.modified.0, tv_nsec: entry.modified.1 };
+    Ok(rustix::fs::utimensat(
+        CWD,
+        path,
+        &Timestamps { last_access: time, last_modification: time },
+        AtFlags::empty(),
+    )?)
+}

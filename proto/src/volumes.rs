@@ -1,0 +1,74 @@
+//! What the leader asks an agent to do with the data of volumes. Each [`Request`] has an exec connection of its own, and
+//! ends when that connection does. See `docs/design/volumes.md`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::NodeId;
+use crate::model::Volume;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Request {
+    /// The namespace whose permissions apply.
+    pub namespace: String,
+    pub volumes: Vec<Volume>,
+    pub operation: Operation,
+}
+
+/// Each message on standard output holds one encoded reply, except for [`Self::Export`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Operation {
+    /// Replies with a `Vec<Option<u64>>` of sizes in bytes, within two seconds. The size of a large volume may be some
+    /// minutes old, or still unknown.
+    Measure,
+    /// Replies with a `Vec<Inspection>`.
+    Inspect,
+    /// Replies with a `Vec<bool>`: whether each host path exists.
+    Find,
+    /// Creates the missing volumes.
+    Create,
+    /// Deletes the data of the volumes.
+    Remove,
+    /// Waits for the sender, and mirrors its volumes. Replies with the TCP port, a `u16`, to which it must connect.
+    Receive(Ticket),
+    /// Copies the volumes once for each [`Pass`] on standard input, and replies with [`Progress`].
+    Send { to: NodeId, port: u16, ticket: Ticket },
+    /// Writes the only volume to standard output as a tar file. With `is_stopped`, it fails if a task can write to it.
+    Export { is_stopped: bool },
+    /// Replaces the data of the only volume with the tar file on standard input.
+    Import,
+}
+
+/// Pairs the sender and the receiver of one move.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Ticket {
+    /// Selects the receiver. Other processes on its node can see this number.
+    pub id: u64,
+    pub secret: [u64; 2],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Pass {
+    /// The job may be running.
+    Live,
+    /// The job has stopped. The pass ends when the copy is verified and on the receiver's disk.
+    Last,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Progress {
+    /// The bytes that this pass has read so far.
+    Read(u64),
+    PassDone,
+}
+
+/// The state of a volume on one node. A missing volume has no data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inspection {
+    pub has_data: bool,
+    /// The disk space that the volume uses.
+    pub bytes: u64,
+    /// Identifies the file system on its node.
+    pub device: u64,
+    /// The bytes that a copy may add to that file system.
+    pub available: u64,
+}

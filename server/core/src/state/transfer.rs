@@ -1,0 +1,248 @@
+//! A move, an export or a restore of a job's volumes, and the allocations that it keeps from running.
+//!
+//! The volume binding names the only copy on which a slot may run. A move changes it in its last step, so a failure at
+//! any other point leaves the job on its source. See `docs/design/volumes.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use proto::error::Kind;
+use proto::ids::{AllocId, JobVersion, NodeId};
+use proto::model::{Group, Volume, VolumeSource};
+use serde::{Deserialize, Serialize};
+
+use super::volumes::Slot;
+use super::{Alloc, JobRecord, Rejection, State};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    pub id: u64,
+    /// The version of the job for which the transfer was planned.
+    pub version: JobVersion,
+    pub slots: BTreeSet<Slot>,
+    pub volumes: Vec<Volume>,
+    pub from: NodeId,
+    /// Equals `from` unless the slots change their node.
+    pub to: NodeId,
+    pub phase: Phase,
+    /// The progress, the result, or the cause of the failure.
+    pub message: String,
+    /// The last writer of each volume in a restore, by the volume's name on its node.
+    pub writers: BTreeMap<String, Writer>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// A move inspects both nodes.
+    Checking,
+    /// A move copies while the job runs.
+    Copying,
+    /// A move waits for the batch allocations that mount the volumes, and admits no new ones.
+    Waiting,
+    /// A move stops the slots, and copies what has changed.
+    Switching,
+    Exporting,
+    /// The slots wait for the user to fill the volumes and finish the restore.
+    Restoring,
+    Importing,
+    Done,
+    Failed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Writer {
+    /// An allocation that mounts the volume with `of`, and has not completed.
+    Alloc(AllocId),
+    /// An import that has not ended, or whose result is unknown.
+    Import,
+    Completed,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    Begin(Transfer),
+    /// Enters a later phase of a move, or only reports progress.
+    Advance(Phase, String),
+    /// Begins the import of the named volume in a restore.
+    Import(String),
+    /// Ends the import, and sets the volume's writer.
+    Imported(String, Option<Writer>),
+    /// Lets the slots run again, on the target of a move.
+    Finish,
+    /// Returns the slots to the data that they had before.
+    Fail(String),
+}
+
+/// What the volumes of a slot allow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// Only the slot's own binding applies.
+    Anywhere,
+    /// The slot mounts another job's volumes on this node.
+    On(NodeId),
+    /// The slot cannot start, for this reason.
+    Wait(String),
+    /// The slot cannot start, and its allocations must stop.
+    Stop(String),
+}
+
+impl Phase {
+    #[must_use]
+    pub const fn is_move(self) -> bool {
+        matches!(self, Self::Checking | Self::Copying | Self::Waiting | Self::Switching)
+    }
+
+    #[must_use]
+    pub const fn is_restore(self) -> bool {
+        matches!(self, Self::Restoring | Self::Importing)
+    }
+}
+
+impl Transfer {
+    /// Returns whether a restore has left the slots' data as it was, or replaced it completely.
+    #[must_use]
+    pub fn has_intact_data(&self) -> bool {
+        self.from == self.to && self.writers.values().all(|it| *it == Writer::Completed)
+    }
+
+    /// Returns whether a slot of the job takes part. A later version may have given the volumes to another group.
+    fn covers(&self, record: &JobRecord, (group, spec): (&str, &Group), index: u32) -> bool {
+        let has_volume = |own: &Volume| self.volumes.iter().any(|it| it.source.overlaps(&own.source));
+        let may_be_here =
+            record.bound_node(group, index).is_none_or(|node| node == self.from || node == self.to);
+        self.slots.contains(&(group.to_owned(), record.data_slot(index)))
+            || (may_be_here && !spec.kind.is_per_node() && spec.data_volumes().any(has_volume))
+    }
+
+    fn access(&self, record: &JobRecord, is_batch: bool) -> Access {
+        let key = &record.key;
+        let moving = || format!("the volumes of `{key}` are moving to another node");
+        match self.phase {
+            Phase::Waiting if is_batch => Access::Wait(moving()),
+            Phase::Switching => Access::Stop(moving()),
+            Phase::Exporting => Access::Stop(format!("a volume of `{key}` is being exported")),
+            Phase::Restoring | Phase::Importing => Access::Stop(format!(
+                "the volumes of `{key}` are being restored; fill them with a restore job or `minijob volume import {key}`, \
+                 and then run `minijob volume restore {key} --finish`"
+            )),
+            _ => Access::Anywhere,
+        }
+    }
+}
+
+impl JobRecord {
+    #[must_use]
+    pub fn active_transfer(&self) -> Option<&Transfer> {
+        self.transfer.as_deref().filter(|it| !matches!(it.phase, Phase::Done | Phase::Failed))
+    }
+
+    /// Rejects a command that must not overlap with a transfer.
+    #[must_use]
+    pub fn reject_if_transferring(&self) -> Option<Rejection> {
+        let (key, message) = (&self.key, &self.active_transfer()?.message);
+        let hint = format!("let that finish, or run `minijob volume cancel {key}`");
+        Some(Rejection::new(Kind::Refused, format!("the volumes of `{key}` are busy: {message}")).hint(hint))
+    }
+
+    /// Rejects a version in which the groups of a restore have other names, volumes or pins.
+    pub(super) fn reject_change_in_restore(&self, job: &proto::model::Job) -> Option<Rejection> {
+        let is_same = |(name, _): &Slot| {
+            let pair = self.current().job.groups.get(name).zip(job.groups.get(name));
+            pair.is_some_and(|(old, new)| {
+                old.data_volumes().eq(new.data_volumes())
+                    && (new.placement.node.is_none() || new.placement.node == old.placement.node)
+            })
+        };
+        self.active_transfer().filter(|it| it.phase.is_restore() && !it.slots.iter().all(is_same))?;
+        self.reject_if_transferring()
+    }
+
+    /// Changes the pins of the transfer's groups from one node to another, given by name. This includes the earlier
+    /// versions, which could not start after a revert otherwise. Returns whether the current version had such a pin.
+    pub(crate) fn move_pins(&mut self, slots: &BTreeSet<Slot>, from: (NodeId, &str), to: &str) -> bool {
+        let mut has_changed = false;
+        for version in &mut self.versions {
+            has_changed = false;
+            for (name, _) in slots {
+                let pin = version.job.groups.get(name).and_then(|group| group.placement.node.as_ref());
+                if pin.is_some_and(|pin| pin == from.1 || pin.parse() == Ok(from.0))
+                    && let Some(group) = Arc::make_mut(&mut Arc::make_mut(version).job).groups.get_mut(name)
+                {
+                    (group.placement.node, has_changed) = (Some(to.to_owned()), true);
+                }
+            }
+        }
+        has_changed
+    }
+}
+
+impl State {
+    /// Decides whether and where a slot may run, given the transfers of its own volumes and of those with `of`.
+    #[must_use]
+    pub fn volume_access(&self, record: &JobRecord, (group, spec): (&str, &Group), index: u32) -> Access {
+        if let Some(own) = record.active_transfer().filter(|it| it.covers(record, (group, spec), index)) {
+            return own.access(record, spec.kind.is_batch());
+        }
+        let mut node = None;
+        for borrowed in self.borrowed_volumes(&record.key.namespace, spec) {
+            let (name, owner, found) = match borrowed {
+                Ok(borrowed) => borrowed,
+                Err(error) => return Access::Wait(format!("it mounts a volume of another job, but {error}")),
+            };
+            let mut processes = spec.tasks.values().filter(|task| task.container().is_none());
+            if found.volume.is_docker()
+                && processes.any(|task| task.mounts.iter().any(|it| it.volume == *name))
+            {
+                return Access::Wait(format!(
+                    "`{name}` is a Docker volume, which only a container can mount"
+                ));
+            }
+            if node.or(record.bound_node(group, index)).is_some_and(|node| node != found.node) {
+                return Access::Wait("the volumes that it mounts are on different nodes".to_owned());
+            }
+            node = Some(found.node);
+            let transfer = owner.active_transfer().filter(|it| it.slots.contains(&found.slot));
+            if matches!(spec.volumes[name].source, VolumeSource::Of { restore: true, .. }) {
+                if transfer.is_some_and(|it| it.phase == Phase::Restoring) {
+                    continue;
+                }
+                return Access::Stop(format!(
+                    "it restores a volume, which needs `minijob volume restore {} NODE` first",
+                    owner.key
+                ));
+            }
+            let Some(transfer) = transfer else { continue };
+            match transfer.access(owner, spec.kind.is_batch()) {
+                _ if transfer.phase == Phase::Exporting && spec.volumes[name].read_only => {}
+                Access::Anywhere => {}
+                blocked => return blocked,
+            }
+        }
+        node.map_or(Access::Anywhere, Access::On)
+    }
+
+    /// Returns the allocations that can use the data of a transfer, with their specifications. This includes those of
+    /// other jobs, but no lost ones.
+    #[must_use]
+    pub fn allocs_in_transfer<'s>(
+        &'s self,
+        record: &'s JobRecord,
+        transfer: &Transfer,
+    ) -> Vec<(&'s Alloc, &'s Group)> {
+        let live = |job: &'s JobRecord| {
+            let live = job.live.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| !alloc.lost);
+            live.filter_map(move |alloc| Some((alloc, job.spec_of(alloc)?)))
+        };
+        let own =
+            live(record).filter(|(alloc, spec)| transfer.covers(record, (&alloc.group, spec), alloc.index));
+        let others =
+            self.dependents.of(&record.key).filter_map(|key| self.jobs.get(key)).flat_map(|job| live(job));
+        let borrows = |(_, spec): &(&Alloc, &Group)| {
+            self.borrowed_volumes(&record.key.namespace, spec).flatten().any(|(name, owner, found)| {
+                let may_stay = transfer.phase == Phase::Exporting && spec.volumes[name].read_only;
+                owner.key == record.key && transfer.slots.contains(&found.slot) && !may_stay
+            })
+        };
+        own.chain(others.filter(borrows)).collect()
+    }
+}

@@ -1,0 +1,188 @@
+//! Finds the volumes of a job by name, and the other users of their data.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use proto::error::{Error, Kind};
+use proto::ids::{JobKey, NodeId};
+use proto::model::{Group, Volume, VolumeSource};
+use proto::names::{alloc_name, group_name};
+use serde::{Deserialize, Serialize};
+
+use super::{JobRecord, State};
+
+/// A group and an index.
+pub type Slot = (String, u32);
+
+/// A volume in which a slot has data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BoundVolume {
+    pub slot: Slot,
+    pub node: NodeId,
+    /// The volume's name in the job file, or Docker's name for an anonymous volume.
+    pub name: String,
+    pub volume: Volume,
+}
+
+/// Data on a node that no slot is bound to. It stays until `minijob volume rm`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnboundVolume {
+    pub job: JobKey,
+    pub slot: Slot,
+    pub volume: Volume,
+    pub reason: Unbound,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unbound {
+    /// The slot has moved to another node.
+    Old,
+    /// A move or a restore to this node has not finished.
+    Incomplete,
+    /// The job was purged. A new job may use the data.
+    Purged,
+}
+
+impl BoundVolume {
+    /// Returns the key that the volume would have in [`State::unbound_volumes`].
+    #[must_use]
+    pub fn location(&self) -> (String, NodeId) {
+        (self.volume.source.name().to_owned(), self.node)
+    }
+}
+
+impl State {
+    /// Returns the volumes in which the current version of a job has data, ordered by slot.
+    #[must_use]
+    pub fn bound_volumes(&self, record: &JobRecord) -> Vec<BoundVolume> {
+        let mut all = Vec::new();
+        for (group, index, node) in record.volume_bindings.iter() {
+            let spec = record.current().job.groups.get(group);
+            let Some(spec) = spec.filter(|_| record.bound_node(group, index).is_some()) else { continue };
+            let declared =
+                spec.volumes.iter().filter(|(_, volume)| spec.data_volumes().any(|it| it == *volume));
+            let declared = declared.map(|(name, volume)| (name.clone(), volume.clone()));
+            let kept = self.needed_kept_volumes(record, group, index).into_iter();
+            let kept = kept.filter(|name| spec.data_volumes().all(|it| it.source.name() != name));
+            let kept = kept.map(|name| (name.clone(), Volume::new(VolumeSource::Docker(name))));
+            let bind = |(name, volume)| BoundVolume { slot: (group.to_owned(), index), node, name, volume };
+            all.extend(declared.chain(kept).map(bind));
+        }
+        all
+    }
+
+    /// Returns the volumes of `target`, which is `JOB`, `JOB.GROUP`, `JOB.INDEX` or `JOB.GROUP.INDEX`.
+    ///
+    /// # Errors
+    /// `not_found` if there is none.
+    pub fn volumes_of(&self, record: &JobRecord, target: &str) -> Result<Vec<BoundVolume>, Error> {
+        let (job, mut all) = (&record.key.name, self.bound_volumes(record));
+        all.retain(|BoundVolume { slot: (group, index), .. }| {
+            let names = [job.clone(), group_name(job, group).to_string(), format!("{job}.{group}")];
+            names.iter().any(|name| target == name || target == format!("{name}.{index}"))
+        });
+        if all.is_empty() {
+            let message = format!("`{target}` has no local volumes, or has never started");
+            return Err(Error::new(Kind::NotFound, message).hint("run `minijob volume list`"));
+        }
+        Ok(all)
+    }
+
+    /// Returns the volume of `target` that has `name` in the job file or on its node, or else its only volume.
+    ///
+    /// # Errors
+    /// `not_found` if no volume matches, and `invalid` if several do.
+    pub fn find_volume(
+        &self,
+        record: &JobRecord,
+        target: &str,
+        name: Option<&str>,
+    ) -> Result<BoundVolume, Error> {
+        let all = self.volumes_of(record, target)?;
+        let describe = |it: &BoundVolume| {
+            format!("{} of {}", it.name, alloc_name(&record.key.name, &it.slot.0, it.slot.1))
+        };
+        let choices = all.iter().take(10).map(describe).collect::<Vec<_>>().join(", ");
+        let mut matching = all
+            .iter()
+            .filter(|it| name.is_none_or(|name| name == it.name || name == it.volume.source.name()));
+        match matching.next() {
+            Some(first) if matching.all(|it| it.location() == first.location()) => Ok(first.clone()),
+            Some(_) => Err(Error::new(
+                Kind::Invalid,
+                format!("`{target}` has several volumes, so name one, or its slot: {choices}"),
+            )),
+            None => {
+                let name = name.unwrap_or_default();
+                Err(Error::new(Kind::NotFound, format!("`{target}` has no volume `{name}`, only {choices}")))
+            }
+        }
+    }
+
+    /// Resolves the volumes of `spec` that have `of`. Each item holds the volume's name in `spec`, the job that owns it,
+    /// and that job's volume.
+    pub fn borrowed_volumes<'s>(
+        &'s self,
+        namespace: &'s str,
+        spec: &'s Group,
+    ) -> impl Iterator<Item = Result<(&'s String, &'s JobRecord, BoundVolume), Error>> {
+        spec.volumes.iter().filter_map(move |(name, own)| {
+            let VolumeSource::Of { owner, volume, .. } = &own.source else { return None };
+            let key = JobKey::new(namespace, own.source.owner()?);
+            let Some(record) = self.jobs.get(&key) else {
+                return Some(Err(Error::new(Kind::NotFound, format!("job `{key}` does not exist"))));
+            };
+            let found = self.find_volume(record, owner, Some(volume.as_ref().unwrap_or(name)));
+            let found = found.or_else(|_| self.find_volume(record, owner, volume.as_deref()));
+            Some(found.map(|found| (name, record.as_ref(), found)))
+        })
+    }
+
+    /// Returns `spec` as an agent needs it: with the real source of each volume that has `of` and is on `node`.
+    #[must_use]
+    pub fn with_borrowed_volumes(&self, namespace: &str, spec: &Group, node: NodeId) -> Option<Group> {
+        let mut resolved = None;
+        for (name, _, found) in
+            self.borrowed_volumes(namespace, spec).flatten().filter(|it| it.2.node == node)
+        {
+            let own = resolved.get_or_insert_with(|| spec.clone()).volumes.get_mut(name)?;
+            own.source = found.volume.source;
+            // A backup of a newly created volume would succeed, and be empty.
+            own.docker.external = own.is_docker();
+        }
+        resolved
+    }
+
+    /// Returns the slots that run on `node` or are bound to it, and that use the data of `source`. Scans all jobs.
+    #[must_use]
+    pub fn users_of(&self, node: NodeId, source: &VolumeSource) -> BTreeSet<(JobKey, Slot)> {
+        let mut users = BTreeSet::new();
+        // A monitoring agent that reads `/` does not depend on the volumes below it.
+        let is_inside = |it: &Volume| {
+            it.source.overlaps(source) && Path::new(it.source.name()).starts_with(source.name())
+        };
+        for (key, record) in self.jobs.iter() {
+            let bound = self.bound_volumes(record).into_iter();
+            let bound =
+                bound.filter(|it| it.node == node && it.volume.source.overlaps(source)).map(|it| it.slot);
+            let live = record.live.iter().filter_map(|id| self.allocs.get(*id)).filter(|it| it.node == node);
+            let live = live.filter(|it| {
+                !it.lost && record.spec_of(it).is_some_and(|spec| spec.volumes.values().any(is_inside))
+            });
+            let live = live.map(|alloc| (alloc.group.to_string(), record.data_slot(alloc.index)));
+            users.extend(bound.chain(live).map(|slot| (key.clone(), slot)));
+        }
+        users
+    }
+
+    /// Returns the nodes on which `spec` would start with an old or incomplete copy of its data.
+    #[must_use]
+    pub fn nodes_with_stale_data(&self, namespace: &str, spec: &Group) -> BTreeSet<NodeId> {
+        let names = spec.data_volumes().map(|volume| volume.source.name().to_owned());
+        let copies = names.flat_map(|name| {
+            self.unbound_volumes.range((name.clone(), NodeId(0))..=(name, NodeId(u64::MAX)))
+        });
+        let stale = copies.filter(|(_, it)| it.reason != Unbound::Purged && it.job.namespace == namespace);
+        stale.filter(|_| !spec.kind.is_per_node()).map(|((_, node), _)| *node).collect()
+    }
+}

@@ -1,0 +1,305 @@
+//! Validates and starts the moves, exports, imports and restores of volumes.
+
+use proto::api::Capability;
+use proto::api::jobs::{CancelTransfer, CopyVolume, FinishRestore, GetTransfer, RestoreVolume};
+use proto::error::{Error, Kind};
+use proto::ids::{JobKey, random_u64};
+use proto::model::{Liveness, Volume, VolumeSource, is_anonymous_volume_name};
+use proto::view::TransferView;
+use proto::volumes::{Inspection, Operation};
+use proto::wire::v1;
+use server_core::scheduler::{check_target, choose_target, plan_transfer};
+use server_core::state::transfer::{Phase, Step, Transfer};
+use server_core::state::volumes::Unbound;
+use server_core::state::{JobRecord, State};
+
+use super::{Call, Caller, Handler, logs, resolve};
+use crate::api::{Context, views};
+use crate::sessions::ExecChannels;
+use crate::volumes::{Agents, Driver};
+
+/// Returns once the move has begun. If the same move is in progress or already done, the request changes nothing.
+///
+/// # Errors
+/// `conflict` if the target has an old copy and `replace` is not set, and `refused` for any other obstacle.
+impl Handler for CopyVolume {
+    async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
+        let state = call.cluster.snapshot();
+        let record = find_job(&state, call.caller, &self.namespace, &self.target)?;
+        let mut transfer = plan(&state, record, &self.target, Phase::Checking)?;
+        let to = (!self.node.is_empty())
+            .then(|| resolve::node(&state, &self.node))
+            .transpose()?
+            .map(|it| it.identity.id);
+        let is_same = |it: &&Transfer| {
+            it.phase.is_move() && it.slots == transfer.slots && to.is_none_or(|to| to == it.to)
+        };
+        if let Some(active) = record.active_transfer().filter(is_same) {
+            return Ok(views::transfer(&state, &record.key, active));
+        }
+        check_idle(&state, record, &transfer)?;
+        if to == Some(transfer.from) {
+            let message = format!("the volumes are already on {}", self.node);
+            return Ok(views::transfer(
+                &state,
+                &record.key,
+                &Transfer { phase: Phase::Done, message, ..transfer },
+            ));
+        }
+        transfer.to = to.map_or_else(|| choose_target(&state, record, &transfer), Ok)?;
+        check_target(&state, record, &transfer)?;
+        let mut driver = driver(call.context, call.caller, record, transfer)?;
+        let missing = missing_paths(&driver, record).await?;
+        driver.transfer.volumes.extend(missing);
+        let [from, to] = [driver.transfer.from, driver.transfer.to].map(|node| driver.agents.name(node));
+        for name in driver.transfer.volumes.iter().map(|it| it.source.name()).filter(|_| !self.replace) {
+            let copy = state.unbound_volumes.get(&(name.to_owned(), driver.transfer.to));
+            if copy.is_some_and(|it| it.job == driver.key && it.reason != Unbound::Incomplete) {
+                let message = format!("{to} has an old copy of {name}, which the move would replace");
+                return Err(Error::new(Kind::Conflict, message).hint("pass `--yes` to confirm"));
+            }
+        }
+        driver.transfer.message = format!("moving the volumes from {from} to {to}");
+        audit(&driver, call.caller, "volume move").await?;
+        let view = views::transfer(&state, &driver.key, &driver.transfer);
+        driver.start_move().await.map(|()| view)
+    }
+}
+
+/// # Errors
+/// `refused` if the volumes are in use, or if another node is chosen and has data in them.
+impl Handler for RestoreVolume {
+    async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
+        let state = call.cluster.snapshot();
+        let record = find_job(&state, call.caller, &self.namespace, &self.target)?;
+        let (to, message) = (
+            resolve::node(&state, &self.node)?.identity.id,
+            format!("restoring the volumes on {}", self.node),
+        );
+        let transfer = Transfer { to, message, ..plan(&state, record, &self.target, Phase::Restoring)? };
+        if let Some(active) = record
+            .active_transfer()
+            .filter(|it| it.phase.is_restore() && (it.to, &it.slots) == (to, &transfer.slots))
+        {
+            return Ok(views::transfer(&state, &record.key, active));
+        }
+        check_target(&state, record, &transfer)?;
+        let driver = driver(call.context, call.caller, record, transfer)?;
+        for (volume, found) in inspect(&driver).await?.into_iter().filter(|_| to != driver.transfer.from) {
+            let (name, node) = (volume.source.name(), &self.node);
+            if found.has_data {
+                let hint = format!(
+                    "delete that data, or use it with `minijob volume move {} {node} --no-copy`",
+                    self.target
+                );
+                return Err(Error::new(Kind::Refused, format!("{name} on {node} is not empty")).hint(hint));
+            }
+            let is_declared =
+                record.current().job.groups.values().any(|spec| spec.volumes.values().any(|it| it == volume));
+            if !is_declared && !is_anonymous_volume_name(name) {
+                let message =
+                    format!("only the previous node knows where the adopted volume {name} is mounted");
+                return Err(Error::new(Kind::Refused, message)
+                    .hint("add a Docker volume with that name and its mount to the job"));
+            }
+        }
+        audit(&driver, call.caller, "volume restore").await?;
+        driver.agents.run(to, &driver.transfer.volumes, Operation::Create).await?;
+        commit(&driver, Step::Begin(driver.transfer.clone())).await
+    }
+}
+
+/// # Errors
+/// `refused` if a volume is empty or in use, or if its last writer has not succeeded.
+impl Handler for FinishRestore {
+    async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
+        let driver = active(&call, (&self.namespace, &self.target), "restore", Phase::is_restore)?;
+        if let Some((empty, _)) =
+            inspect(&driver).await?.iter().find(|(_, it)| !it.has_data && !self.allow_empty)
+        {
+            let hint = "fill it with a restore job or `minijob volume import`, or pass `--allow-empty`";
+            return Err(
+                Error::new(Kind::Refused, format!("{} is still empty", empty.source.name())).hint(hint)
+            );
+        }
+        audit(&driver, call.caller, "volume restore --finish").await?;
+        commit(&driver, Step::Finish).await
+    }
+}
+
+impl Handler for CancelTransfer {
+    async fn handle(self, call: Call<'_>) -> Result<TransferView, Error> {
+        let driver = active(&call, (&self.namespace, &self.target), "move, export or restore", |_| true)?;
+        audit(&driver, call.caller, "volume cancel").await?;
+        commit(&driver, Step::Fail("a user canceled it".to_owned())).await
+    }
+}
+
+impl Handler for GetTransfer {
+    async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<TransferView, Error> {
+        let state = cluster.snapshot();
+        latest(&state, &find_job(&state, caller, &self.namespace, &self.target)?.key)
+    }
+}
+
+/// Starts an export or an import. The output reports most failures, as that of a command does.
+///
+/// # Errors
+/// `forbidden`, `not_leader`, the errors of [`State::find_volume`], or `refused` if the volume is not available.
+pub async fn archive(
+    context: &Context,
+    caller: &Caller,
+    (namespace, target): (&str, &str),
+    options: v1::ArchiveOptions,
+) -> Result<ExecChannels, Error> {
+    caller.require(Capability::Exec)?;
+    let state = context.cluster.snapshot();
+    let record = find_job(&state, caller, namespace, target)?;
+    let found =
+        state.find_volume(record, target, Some(options.volume.as_str()).filter(|it| !it.is_empty()))?;
+    let (phase, verb) =
+        if options.import { (Phase::Restoring, "import") } else { (Phase::Exporting, "export") };
+    let planned = plan_transfer(&state, record, std::slice::from_ref(&found), (random_u64(), phase))?;
+    let restore = record
+        .active_transfer()
+        .filter(|it| it.phase.is_restore() && it.slots == planned.slots && options.import);
+    if restore.is_none() {
+        check_idle(&state, record, &planned)?;
+    }
+    let message = format!("{verb}ing {}", found.volume.source.name());
+    let driver =
+        driver(context, caller, record, restore.cloned().unwrap_or(Transfer { message, ..planned }))?;
+    let target =
+        format!("{}: {} on {}", record.key, found.volume.source.name(), driver.agents.name(found.node));
+    context.cluster.audit(caller, &format!("volume {verb}"), target).await?;
+    Ok(driver.start_archive(found.volume, options, restore.is_some()))
+}
+
+pub(super) fn agents(context: &Context, caller: &Caller, namespace: &str) -> Result<Agents, Error> {
+    logs::require_leader(&context.cluster, "operations on volumes")?;
+    let (cluster, hub) = (context.cluster.clone(), context.hub.clone());
+    Ok(Agents { cluster, hub, requester: caller.requester(), namespace: namespace.to_owned() })
+}
+
+fn driver(
+    context: &Context,
+    caller: &Caller,
+    record: &JobRecord,
+    transfer: Transfer,
+) -> Result<Driver, Error> {
+    Ok(Driver {
+        agents: agents(context, caller, &record.key.namespace)?,
+        key: (*record.key).clone(),
+        transfer,
+    })
+}
+
+fn find_job<'s>(
+    state: &'s State,
+    caller: &Caller,
+    namespace: &str,
+    target: &str,
+) -> Result<&'s JobRecord, Error> {
+    let namespace = if namespace.is_empty() { proto::ids::DEFAULT_NAMESPACE } else { namespace };
+    resolve::job(state, caller, &JobKey::new(namespace, target.split('.').next().unwrap_or(target)))
+        .map(AsRef::as_ref)
+}
+
+fn plan(state: &State, record: &JobRecord, target: &str, phase: Phase) -> Result<Transfer, Error> {
+    plan_transfer(state, record, &state.volumes_of(record, target)?, (random_u64(), phase))
+}
+
+/// Returns the driver of the job's transfer, if that is in progress and in a selected phase.
+fn active(
+    call: &Call<'_>,
+    (namespace, target): (&str, &str),
+    noun: &str,
+    is_selected: fn(Phase) -> bool,
+) -> Result<Driver, Error> {
+    let state = call.cluster.snapshot();
+    let record = find_job(&state, call.caller, namespace, target)?;
+    let none =
+        || Error::new(Kind::Refused, format!("no {noun} of the volumes of `{}` is in progress", record.key));
+    driver(
+        call.context,
+        call.caller,
+        record,
+        record.active_transfer().filter(|it| is_selected(it.phase)).ok_or_else(none)?.clone(),
+    )
+}
+
+/// Fails unless the job's data is reachable, and nothing else is changing the job.
+fn check_idle(state: &State, record: &JobRecord, transfer: &Transfer) -> Result<(), Error> {
+    record.reject_if_transferring().map_or(Ok(()), Err)?;
+    let key = &record.key;
+    if let Some(node) = state.nodes.get(&transfer.from).filter(|node| node.liveness != Liveness::Up) {
+        let message = format!("node {}, which has the volumes of `{key}`, is down", node.identity.name);
+        let hint =
+            format!("if it will not return, run `minijob volume restore {key} NODE` and restore a backup");
+        return Err(Error::new(Kind::Refused, message).hint(hint));
+    }
+    if transfer.phase.is_move() && !record.stopped && record.current().deployment.keeps_fallback() {
+        let hint = format!("let it finish, or run `minijob revert {key}`");
+        return Err(Error::new(Kind::Refused, format!("a deployment of `{key}` has not finished")).hint(hint));
+    }
+    Ok(())
+}
+
+/// Returns the paths that the slots only read and that the target lacks, such as the configuration of a Compose project.
+async fn missing_paths(
+    Driver { agents, transfer, .. }: &Driver,
+    record: &JobRecord,
+) -> Result<Vec<Volume>, Error> {
+    let groups = transfer.slots.iter().filter_map(|(group, _)| record.current().job.groups.get(group));
+    let mut paths: Vec<Volume> = groups.flat_map(|spec| spec.volumes.values().cloned()).collect();
+    paths.retain(|it| matches!(it.source, VolumeSource::Path(_)) && !it.shared);
+    paths.retain(|it| !transfer.volumes.iter().any(|moved| moved.source.overlaps(&it.source)));
+    paths.sort_by_key(|it| std::path::PathBuf::from(it.source.name()));
+    paths.dedup_by(|inner, outer| inner.source.overlaps(&outer.source));
+    let exists: Vec<bool> = agents.ask(transfer.to, &paths, Operation::Find).await?;
+    let state = agents.cluster.snapshot();
+    let is_stale =
+        |path: &Volume| state.unbound_volumes.contains_key(&(path.source.name().to_owned(), transfer.to));
+    Ok(paths
+        .into_iter()
+        .zip(exists)
+        .filter(|(path, exists)| !exists || is_stale(path))
+        .map(|(path, _)| path)
+        .collect())
+}
+
+async fn inspect(Driver { agents, transfer, .. }: &Driver) -> Result<Vec<(&Volume, Inspection)>, Error> {
+    let found: Vec<Inspection> = agents.ask(transfer.to, &transfer.volumes, Operation::Inspect).await?;
+    Ok(transfer.volumes.iter().zip(found).collect())
+}
+
+async fn audit(
+    Driver { agents, key, transfer }: &Driver,
+    caller: &Caller,
+    action: &str,
+) -> Result<(), Error> {
+    agents
+        .cluster
+        .audit(
+            caller,
+            action,
+            format!("{key} from {} to {}", agents.name(transfer.from), agents.name(transfer.to)),
+        )
+        .await
+}
+
+async fn commit(driver: &Driver, step: Step) -> Result<TransferView, Error> {
+    driver.step(step).await?;
+    latest(&driver.agents.cluster.snapshot(), &driver.key)
+}
+
+fn latest(state: &State, key: &JobKey) -> Result<TransferView, Error> {
+    let view = state
+        .jobs
+        .get(key)
+        .and_then(|record| record.transfer.as_ref())
+        .map(|it| views::transfer(state, key, it));
+    view.ok_or_else(|| {
+        Error::new(Kind::NotFound, format!("the volumes of `{key}` have never been moved or restored"))
+    })
+}

@@ -1,0 +1,154 @@
+//! Relays an export or an import between a client and an agent, and keeps the job away from the volume meanwhile.
+
+use std::slice::from_ref;
+
+use proto::error::{Error, Kind};
+use proto::model::Volume;
+use proto::volumes::{Inspection, Operation};
+use proto::wire::v1::{self, exec_end, exec_input, exec_output};
+use server_core::state::transfer::{Step, Writer};
+use tokio::sync::mpsc;
+
+use super::Driver;
+use crate::sessions::ExecChannels;
+
+const QUEUED: usize = 4;
+
+struct Client {
+    input: mpsc::Receiver<Result<v1::ExecInput, tonic::Status>>,
+    output: mpsc::Sender<v1::ExecOutput>,
+}
+
+impl Client {
+    async fn send(&self, kind: exec_output::Kind) {
+        self.output.send(v1::ExecOutput { kind: Some(kind) }).await.ok();
+    }
+}
+
+impl Driver {
+    /// Starts an export or an import. `is_restoring` means that the transfer is a restore that has already begun.
+    pub fn start_archive(
+        self,
+        volume: Volume,
+        options: v1::ArchiveOptions,
+        is_restoring: bool,
+    ) -> ExecChannels {
+        let ((input, from_client), (to_client, output)) = (mpsc::channel(QUEUED), mpsc::channel(QUEUED));
+        tokio::spawn(async move {
+            let mut client = Client { input: from_client, output: to_client };
+            let result = match options.import {
+                true => self.import(&volume, (options.replace, is_restoring), &mut client).await,
+                false => self.export(&volume, options.stop, &client).await,
+            };
+            let failure = |Error { kind, message, hint, .. }| {
+                let error = Some(v1::AgentError { kind: kind.as_str().to_owned(), message, hint });
+                exec_end::Kind::NotStarted(v1::NotStarted { code: 0, error })
+            };
+            let kind = Some(result.map_or_else(failure, |()| exec_end::Kind::Code(0)));
+            client.send(exec_output::Kind::End(v1::ExecEnd { kind })).await;
+        });
+        ExecChannels { input, output }
+    }
+
+    async fn export(&self, volume: &Volume, stop: bool, client: &Client) -> Result<(), Error> {
+        let state = self.agents.cluster.snapshot();
+        if let Some(user) = self.user(&state, |_| true) {
+            if stop && state.nodes.get(&self.transfer.to).is_none_or(|node| !node.is_schedulable()) {
+                let message =
+                    format!("{user} could not start again, because its node is cordoned or draining");
+                return Err(Error::new(Kind::Refused, message)
+                    .hint("run `minijob node uncordon`, or stop the job yourself"));
+            }
+            let notice = match stop {
+                true => format!("stopping {user} for the export"),
+                false => format!("{user} is running, so the copy may be inconsistent; `--stop` avoids that"),
+            };
+            client.send(exec_output::Kind::Notice(notice)).await;
+        }
+        drop(state);
+        let relay = async {
+            if stop {
+                self.until_unused(|_| true).await;
+            }
+            let mut agent = self
+                .agents
+                .start(self.transfer.to, from_ref(volume), Operation::Export { is_stopped: stop })
+                .await?;
+            client.send(exec_output::Kind::Started(v1::ExecStarted {})).await;
+            while let Some(bytes) = agent.next().await? {
+                client.send(exec_output::Kind::Stdout(bytes)).await;
+            }
+            Ok(())
+        };
+        let work = async {
+            tokio::select! {
+                result = relay => result,
+                () = client.output.closed() => Err(Error::new(Kind::Unavailable, "the client disconnected")),
+            }
+        };
+        if !stop {
+            return work.await;
+        }
+        self.step(Step::Begin(self.transfer.clone())).await?;
+        self.conclude(self.unless_interrupted(work).await).await
+    }
+
+    async fn import(
+        &self,
+        volume: &Volume,
+        (replace, is_restoring): (bool, bool),
+        client: &mut Client,
+    ) -> Result<(), Error> {
+        if !is_restoring {
+            self.step(Step::Begin(self.transfer.clone())).await?;
+            return self.conclude(self.fill(volume, replace, client).await).await;
+        }
+        self.fill(volume, replace, client).await?;
+        let notice = format!(
+            "imported; when all volumes are filled, run `minijob volume restore {} --finish`",
+            self.key
+        );
+        client.send(exec_output::Kind::Notice(notice)).await;
+        Ok(())
+    }
+
+    async fn fill(&self, volume: &Volume, replace: bool, client: &mut Client) -> Result<(), Error> {
+        let (name, node) = (volume.source.name(), self.transfer.to);
+        let found: Vec<Inspection> = self.agents.ask(node, from_ref(volume), Operation::Inspect).await?;
+        if !replace && found.iter().any(|it| it.has_data) {
+            let message = format!("{name} on {} is not empty", self.agents.name(node));
+            return Err(Error::new(Kind::Refused, message).hint("pass `--replace` to replace its data"));
+        }
+        let mut agent = self.agents.start(node, from_ref(volume), Operation::Import).await?;
+        self.step(Step::Import(name.to_owned())).await?;
+        client.send(exec_output::Kind::Started(v1::ExecStarted {})).await;
+        let input = agent.input.clone();
+        let forward = async {
+            while let Some(Ok(message)) = client.input.recv().await {
+                input.send(Ok(message)).await.ok();
+            }
+            // The agent then finds the archive truncated, and reports that it has changed nothing.
+            input
+                .send(Ok(v1::ExecInput { kind: Some(exec_input::Kind::StdinEnd(v1::StdinEnd {})) }))
+                .await
+                .ok();
+            std::future::pending().await
+        };
+        let result = tokio::select! {
+            result = self.unless_interrupted(async { agent.next().await.map(drop) }) => result,
+            never = forward => never,
+        };
+        let (writer, hint) = match &result {
+            Ok(()) => (Some(Writer::Completed), ""),
+            Err(error) if error.kind == Kind::Refused => {
+                (self.transfer.writers.get(name).copied(), "the volume is unchanged")
+            }
+            Err(_) => (
+                Some(Writer::Import),
+                "the volume may be incomplete, so the job cannot start until you repeat the import",
+            ),
+        };
+        let recorded = self.step(Step::Imported(name.to_owned(), writer)).await;
+        result.map_err(|error| error.hint(hint)).and(recorded)
+    }
+}

@@ -1,0 +1,102 @@
+//! Carries out moves, exports and imports of volumes on the leader. See `docs/design/volumes.md`.
+//!
+//! Each runs as a task that outlives its client. A change of the leader ends the transfer in the state, and so the task.
+
+mod agents;
+mod archive;
+mod moving;
+
+use std::time::Duration;
+
+pub use agents::Agents;
+use proto::error::{Error, Kind as ErrorKind};
+use proto::ids::JobKey;
+use proto::model::{Group, Liveness};
+use server_core::state::transfer::{Step, Transfer};
+use server_core::state::{Kind, Outcome, State};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Drives one transfer.
+pub struct Driver {
+    pub agents: Agents,
+    pub key: JobKey,
+    /// The transfer as it was planned.
+    pub transfer: Transfer,
+}
+
+impl Driver {
+    /// Commits a step. It retries while this server is the leader, because the job may be waiting for that step.
+    pub async fn step(&self, step: Step) -> Result<(), Error> {
+        let cluster = &self.agents.cluster;
+        loop {
+            let kind = Kind::TransferVolumes {
+                key: self.key.clone(),
+                id: self.transfer.id,
+                step: Box::new(step.clone()),
+            };
+            match cluster.propose(kind).await {
+                Ok(Outcome::Rejected(rejection)) => return Err(rejection.into()),
+                Err(error) if error.kind == ErrorKind::Unavailable && cluster.leader_epoch().is_some() => {
+                    tokio::time::sleep(RETRY_INTERVAL).await
+                }
+                result => return result.map(drop),
+            }
+        }
+    }
+
+    /// Runs `work` unless the transfer ends or loses one of its nodes first.
+    async fn unless_interrupted(&self, work: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        let mut epochs = self.agents.cluster.leader_epochs();
+        let obstacle = self.until(|state| {
+            let active = state.jobs.get(&self.key).and_then(|record| record.active_transfer());
+            let Some(active) = active.filter(|it| it.id == self.transfer.id) else {
+                return Some("the operation was canceled".to_owned());
+            };
+            let mut nodes = std::iter::once(active.to).chain(active.phase.is_move().then_some(active.from));
+            let down =
+                nodes.find(|node| state.nodes.get(node).is_none_or(|it| it.liveness != Liveness::Up))?;
+            Some(format!("node {} is down", self.agents.name(down)))
+        });
+        let cause = tokio::select! {
+            result = work => return result,
+            cause = obstacle => cause,
+            _ = epochs.wait_for(Option::is_none) => "the leader has changed".to_owned(),
+        };
+        Err(Error::new(ErrorKind::Unavailable, cause))
+    }
+
+    /// Finishes the transfer after a success, and otherwise returns the job to its data.
+    async fn conclude(&self, mut result: Result<(), Error>) -> Result<(), Error> {
+        if result.is_ok() {
+            result = self.step(Step::Finish).await;
+        }
+        if let Err(error) = &result {
+            // This is rejected if the transfer has ended for another reason.
+            self.step(Step::Fail(error.message.clone())).await.ok();
+        }
+        result
+    }
+
+    /// Returns the name of an allocation that uses the volumes, and whose group is selected.
+    fn user(&self, state: &State, is_selected: fn(&Group) -> bool) -> Option<String> {
+        let users = state.allocs_in_transfer(state.jobs.get(&self.key)?, &self.transfer);
+        users.into_iter().find(|(_, spec)| is_selected(spec)).map(|(alloc, _)| alloc.name())
+    }
+
+    async fn until_unused(&self, is_selected: fn(&Group) -> bool) {
+        self.until(|state| self.user(state, is_selected).is_none().then_some(())).await;
+    }
+
+    async fn until<T>(&self, find: impl Fn(&State) -> Option<T>) -> T {
+        let mut state = self.agents.cluster.snapshot();
+        loop {
+            if let Some(found) = find(&state) {
+                return found;
+            }
+            state = self.agents.cluster.wait_for(state.revision, RETRY_INTERVAL).await;
+            // A stopped cluster returns at once.
+            tokio::task::yield_now().await;
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The steps of a move.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::error::{Error, Kind};
+use proto::ids::random_u64;
+use proto::model::Group;
+use proto::text::size;
+use proto::volumes::{Inspection, Operation, Pass, Progress, Ticket};
+use proto::wire::v1;
+use server_core::scheduler::check_target;
+use server_core::state::transfer::{Phase, Step};
+use server_core::state::volumes::Unbound;
+use tokio::sync::oneshot;
+
+use super::Driver;
+use super::agents::Running;
+
+/// After one agent has reported a broken connection, the other has this long to report the cause.
+const CAUSE_WAIT: Duration = Duration::from_secs(1);
+
+struct Ends {
+    sender: Running,
+    receiver: Running,
+}
+
+impl Driver {
+    /// Begins a move, which then goes on in the background. The caller has checked that the unbound copies on the target
+    /// may be replaced.
+    pub async fn start_move(self) -> Result<(), Error> {
+        let (begun, result) = oneshot::channel();
+        tokio::spawn(async move {
+            let result = self.step(Step::Begin(self.transfer.clone())).await;
+            begun.send(result.clone()).ok();
+            let moved = async { self.unless_interrupted(result.map(|()| self.copy())?).await };
+            self.conclude(moved.await).await.ok();
+        });
+        result.await.map_err(|_| Error::new(Kind::Unavailable, "the server is stopping"))?
+    }
+
+    async fn copy(&self) -> Result<(), Error> {
+        let (transfer, to) = (&self.transfer, self.agents.name(self.transfer.to));
+        let total = size(self.check_nodes().await?);
+        self.advance(Phase::Copying, format!("copying {total} to {to}")).await?;
+        let ticket = Ticket { id: random_u64(), secret: [random_u64(), random_u64()] };
+        let mut receiver =
+            self.agents.start(transfer.to, &transfer.volumes, Operation::Receive(ticket)).await?;
+        let send = Operation::Send { to: transfer.to, port: receiver.reply().await?, ticket };
+        let mut ends =
+            Ends { sender: self.agents.start(transfer.from, &transfer.volumes, send).await?, receiver };
+        ends.sender.send(&Pass::Live).await;
+        while let Progress::Read(bytes) = ends.progress().await? {
+            self.advance(Phase::Copying, format!("copied {} of {total} to {to}", size(bytes))).await?;
+        }
+
+        self.advance(Phase::Copying, format!("copied {total}; checking that the job can start on {to}"))
+            .await?;
+        self.prepare_tasks().await?;
+        self.advance(Phase::Waiting, "copying what has changed".to_owned()).await?;
+        ends.pass(Pass::Live).await?;
+        let is_batch = |spec: &Group| spec.kind.is_batch();
+        if let Some(run) = self.user(&self.agents.cluster.snapshot(), is_batch) {
+            self.advance(Phase::Waiting, format!("waiting for {run}, which mounts the volumes")).await?;
+            self.until_unused(is_batch).await;
+        }
+        // The previous pass has waited for the first one to reach the disk, so more has changed.
+        ends.pass(Pass::Live).await?;
+        self.check_target()?;
+
+        self.advance(Phase::Switching, "stopping the job".to_owned()).await?;
+        self.until_unused(|_| true).await;
+        self.advance(Phase::Switching, "copying the last changes and verifying the copy".to_owned()).await?;
+        ends.pass(Pass::Last).await?;
+        self.check_target()
+    }
+
+    async fn advance(&self, phase: Phase, message: String) -> Result<(), Error> {
+        self.step(Step::Advance(phase, message)).await
+    }
+
+    fn check_target(&self) -> Result<(), Error> {
+        let state = self.agents.cluster.snapshot();
+        state.jobs.get(&self.key).map_or(Ok(()), |record| check_target(&state, record, &self.transfer))
+    }
+
+    /// Checks that the target has enough space and no other data. Returns the bytes to copy.
+    async fn check_nodes(&self) -> Result<u64, Error> {
+        let (transfer, to) = (&self.transfer, self.agents.name(self.transfer.to));
+        let inspect = |node| self.agents.ask::<Vec<Inspection>>(node, &transfer.volumes, Operation::Inspect);
+        let (sources, targets) = tokio::try_join!(inspect(transfer.from), inspect(transfer.to))?;
+        let (state, mut needed) = (self.agents.cluster.snapshot(), BTreeMap::<u64, u64>::new());
+        for ((volume, source), target) in transfer.volumes.iter().zip(&sources).zip(targets) {
+            let name = volume.source.name();
+            let needed = needed.entry(target.device).or_default();
+            *needed += source.bytes.saturating_sub(target.bytes);
+            let known =
+                state.unbound_volumes.get(&(name.to_owned(), transfer.to)).filter(|it| it.job == self.key);
+            let obstacle = if target.has_data && known.is_none() {
+                format!(
+                    "{name} on {to} has other data; delete it, or use `--no-copy` if that is the job's data"
+                )
+            } else if target.has_data
+                && !source.has_data
+                && known.is_some_and(|it| it.reason != Unbound::Incomplete)
+            {
+                format!(
+                    "{name} is empty, so the old copy on {to} may be the only data; use it with `--no-copy`, or delete it"
+                )
+            } else if *needed > target.available {
+                format!(
+                    "{to} has too little space for {name}: {} needed, {} available",
+                    size(*needed),
+                    size(target.available)
+                )
+            } else {
+                continue;
+            };
+            return Err(Error::new(Kind::Refused, obstacle));
+        }
+        Ok(sources.iter().map(|it| it.bytes).sum())
+    }
+
+    /// Lets the target pull the images, and check the users, programs and permissions of the tasks.
+    async fn prepare_tasks(&self) -> Result<(), Error> {
+        let (state, to) = (self.agents.cluster.snapshot(), self.transfer.to);
+        let Some(version) = state.jobs.get(&self.key).map(|record| record.current()) else { return Ok(()) };
+        for (group, index) in BTreeMap::from_iter(self.transfer.slots.clone()) {
+            let Some(spec) = version.job.groups.get(&group).filter(|spec| spec.count > 0) else { continue };
+            for task in spec.tasks.keys() {
+                let assignment =
+                    self.agents.hub.one_off_assignment(&state, version, (&group, task), (index, to));
+                let alloc_id = assignment.alloc_id;
+                let one_off = v1::OneOffTask {
+                    assignment: Some(assignment),
+                    prepare_only: true,
+                    is_active: true,
+                    ..Default::default()
+                };
+                let request = v1::OpenExec {
+                    alloc_id,
+                    task: task.clone(),
+                    one_off: Some(one_off),
+                    ..Default::default()
+                };
+                let prepared = self.agents.open(to, request).await?.next().await;
+                prepared.map_err(|error| {
+                    Error::new(error.kind, format!("task `{task}` would not start {error}"))
+                })?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Ends {
+    async fn pass(&mut self, pass: Pass) -> Result<(), Error> {
+        self.sender.send(&pass).await;
+        while self.progress().await? != Progress::PassDone {}
+        Ok(())
+    }
+
+    async fn progress(&mut self) -> Result<Progress, Error> {
+        let (result, other) = tokio::select! {
+            result = self.sender.reply() => (result, &mut self.receiver),
+            Err(error) = self.receiver.next() => (Err(error), &mut self.sender),
+        };
+        if result.as_ref().is_err_and(|error| error.kind == Kind::Unavailable)
+            && let Ok(Err(cause @ Error { kind: Kind::Refused, .. })) =
+                tokio::time::timeout(CAUSE_WAIT, other.next()).await
+        {
+            return Err(cause);
+        }
+        result
+    }
+}
