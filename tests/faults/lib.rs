@@ -10,5 +10,6 @@ pub mod ingress;
 pub mod inject;
 pub mod net;
 pub mod services;
+pub mod storage;
 pub mod systemd_host;
 pub mod user;

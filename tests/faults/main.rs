@@ -1,5 +1,5 @@
 //! Fault tests on the hosts of the `faults` library. [`scenarios`] tests servers and agents, [`names`] tests service names,
-//! and [`routes`] tests the ingress.
+//! [`routes`] tests the ingress, and [`volumes`] tests moves and backups.
 //!
 //! They need root; run them with `tests/run`.
 
@@ -10,4 +10,5 @@ mod names;
 mod routes;
 mod scenarios;
 mod slots;
+mod volumes;
 mod writer;

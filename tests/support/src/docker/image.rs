@@ -95,10 +95,6 @@ fn busybox(root: &Path) {
 /// Creates a reproducible tar archive of a directory.
 fn tar(from: &Path, to: &Path) {
     let mut tar = Command::new("tar");
-    tar.args(["--owner=0", "--group=0", "--mtime=@0", "--sort=name", "-cf"])
-        .arg(to)
-        .arg("-C")
-        .arg(from)
-        .arg(".");
+    tar.args(["--numeric-owner", "--mtime=@0", "--sort=name", "-cf"]).arg(to).arg("-C").arg(from).arg(".");
     assert!(tar.status().expect("there is tar").success(), "{}", from.display());
 }
