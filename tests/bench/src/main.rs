@@ -13,6 +13,7 @@ mod restart;
 mod schedules;
 mod task;
 mod ui;
+mod volumes;
 mod wait;
 
 use std::process::ExitCode;
@@ -37,6 +38,7 @@ const BENCHMARKS: &[(&str, &str, Benchmark)] = &[
     ("schedules", "Start delay of scheduled runs, and CPU time of idle schedules", schedules::run),
     ("runs", "Memory use after many runs of one job", schedules::memory),
     ("history", "Cost of the usage history, and speed of charts and of the log search", history::run),
+    ("volumes", "Move of a 2 GB database, compared with rsync and with a restart", volumes::run),
     ("ui", "Size and rendering time of the web UI's pages, and CPU time of open pages", ui::run),
 ];
 
