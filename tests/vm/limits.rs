@@ -37,6 +37,10 @@ fn limits_are_enforced_and_usage_is_reported() {
         machine.run_ok("systemctl daemon-reload; systemctl daemon-reexec");
         assert_eq!(machine.run_ok(&limits.join("\n")), expected);
         machine.wait_for(&format!("{} | grep 'nr_throttled [1-9]'", read_cgroup(&task["pid"], "cpu.stat")));
+        machine.wait_json(&format!("top {job} --since 5m"), |usage| {
+            let total = &usage["series"][0]["total"];
+            total["peak_bytes"].as_u64() > Some(20 * MIB) && total["throttled_percent"].as_u64() > Some(0)
+        });
     }
     let node = machine.wait_json("node status s1", |node| node.to_string().contains("\"usage\""));
     assert_contains(&node.to_string(), "\"total\"");
