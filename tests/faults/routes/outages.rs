@@ -80,7 +80,11 @@ fn no_request_fails_during_a_stop_first_deployment_and_an_upgrade() {
 fn old_copy_serves_while_a_version_with_a_renamed_port_fails() {
     let cluster = start_pair(|_| {});
     let job = |version| {
-        cluster.web_job("shop", "{host: shop.example.com, tls: none}", &jobs::version(version, "canary: 1"))
+        cluster.web_job(
+            "shop",
+            "{host: shop.example.com, tls: none}",
+            &jobs::version(version, "canary: 1, auto_revert: false"),
+        )
     };
     cluster.deploy(&[job(1)]);
     // The second route shows when the ingress has the new version.

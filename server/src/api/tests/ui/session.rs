@@ -53,10 +53,9 @@ async fn the_cookie_alone_only_reads_pages() {
         ("GET /v1/members", &csrf, 403, "browser session"),
         ("POST /ui/login/redeem", &csrf, 403, "other servers"),
         ("POST /minijob.v1.Control/CreateLoginCode", &csrf, 200, "grpc-status: 7"),
-        ("POST /ui/logout/record", &csrf, 200, ""),
-        // The same holds for any copy of the cookie.
-        ("GET /v1/jobs", &csrf, 403, "log"),
         ("POST /ui/logout", "X: 1", 200, "minijob_session_4650=; Path=/; Max-Age=0"),
+        // This is what a copy of the cookie gets.
+        ("GET /v1/jobs", &csrf, 403, "logged out"),
     ] {
         let body = if request == "POST /v1/jobs" { job.as_str() } else { "" };
         let response = rig.send(request, &[HOST, JSON, &cookie, extra], body).await;
