@@ -128,16 +128,33 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     {
         changed.extend(contexts::path());
     }
-    let readiness = runtime::single_threaded(async {
-        for Diagnosis { message, fix, .. } in check_host(&agent).await {
-            Stderr::new(global).notice(&format!("warning: {message}\n  fix: {fix}"));
-        }
-        Ok(probe.wait().await?)
-    })?;
+    let readiness = runtime::single_threaded(check_and_wait(&agent, &probe, &setup, Stderr::new(global)))?;
     let up = readiness == Readiness::Up;
     let document =
         json!({"changed": !changed.is_empty(), "files": changed, "address": probe.address, "up": up});
     Out::new(global).print(&document, |out| report(&changed, &probe, readiness, &setup, out))
+}
+
+/// Warns about the problems of this host, and waits until the cluster can be used.
+async fn check_and_wait(
+    agent: &agent::Config,
+    probe: &Probe,
+    setup: &Setup,
+    stderr: Stderr,
+) -> Result<Readiness, Failure> {
+    for Diagnosis { message, fix, .. } in check_host(agent).await {
+        stderr.notice(&format!("warning: {message}\n  fix: {fix}"));
+    }
+    let readiness = probe.wait().await?;
+    if readiness == Readiness::Up && matches!(setup, Setup::Cluster { local: Some(_), .. }) {
+        for name in probe.wait_for_peer_agents().await? {
+            stderr.notice(&format!(
+                "warning: the host of server {name} has not joined as a node\n  \
+                     fix: check `journalctl -u minijob-agent` on {name}"
+            ));
+        }
+    }
+    Ok(readiness)
 }
 
 /// Runs the local checks of `minijob doctor`.

@@ -9,6 +9,7 @@ use proto::api::cluster::ListServers;
 use proto::error::{Error, Kind};
 use proto::model::Liveness;
 use proto::time::boottime;
+use proto::view::{NodeView, ServerView};
 
 use crate::address::Address;
 use crate::api_client::{Servers, read, token};
@@ -18,6 +19,9 @@ use crate::config::{self, agent};
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for the servers to find each other before `up` reports which ones are missing.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for the agents of the other servers' hosts to register. They retry every second until the cluster has formed.
+const PEER_AGENTS_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub const CA_FILE: &str = "ca.pem";
 
@@ -104,7 +108,22 @@ impl Probe {
                 let hint = "check their logs with `journalctl -u minijob-server -u minijob-agent`";
                 return Err(Error::new(Kind::Unavailable, message).hint(hint));
             }
-            tokio::time::sleep(Duration::from_millis(250)).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until every server's host has registered as a node, so that the user's next command can refer to it. Returns
+    /// the names of the servers whose hosts are still missing after [`PEER_AGENTS_TIMEOUT`].
+    pub async fn wait_for_peer_agents(&self) -> Result<Vec<String>, Error> {
+        let (servers, start) = (self.servers()?, boottime());
+        loop {
+            let nodes = read::nodes(&servers, None).await?.view.items;
+            let mut missing = read::servers(&servers).await?.view.items;
+            missing.retain(|server| !nodes.iter().any(|node| is_same_host(server, node)));
+            if missing.is_empty() || boottime().since(start) >= PEER_AGENTS_TIMEOUT {
+                return Ok(missing.into_iter().map(|server| server.name).collect());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -151,4 +170,8 @@ impl Probe {
         };
         Servers::with_token(&self.address, &secret, self.ca.as_deref())
     }
+}
+
+fn is_same_host(server: &ServerView, node: &NodeView) -> bool {
+    server.name == node.name || server.address.rsplit_once(':').is_some_and(|(host, _)| host == node.address)
 }
