@@ -21,7 +21,7 @@ pub struct Host<'a> {
 pub async fn check(host: Host<'_>) -> Vec<Diagnosis> {
     let mut attributes = fingerprint::read().attributes;
     let docker = Daemon::new(host.docker_socket);
-    if let Err(error) = docker.client().await {
+    if let Err(error) = docker.probe().await {
         attributes.insert(NodeIdentity::DOCKER_ERROR.to_owned(), error.message);
     }
     if host.wants_names

@@ -65,7 +65,7 @@ impl Diagnosis {
             NodeIdentity::DOCKER_ERROR => Some(Self::warning(
                 Topic::Docker,
                 format!("{node} cannot run containers: {error}"),
-                format!("install Docker 20.10 or later on {node}, and run `systemctl enable --now docker`"),
+                format!("check `systemctl status docker` on {node}; minijob needs Docker 20.10 or later"),
             )),
             NodeIdentity::NAMES_ERROR if error != TURNED_OFF => Some(Self::failure(
                 Topic::Names,

@@ -1,7 +1,7 @@
 //! Problems that an agent detects keep new work off its node if they prevent starts, and always reach the user.
 
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -136,6 +136,20 @@ fn docker_outage_blocks_only_containers() {
     cluster.serve("process", 1, SLEEP);
     docker.ensure_running();
     wait_for_text(&cluster, &["status"], "no new containers", false);
+}
+
+#[test]
+fn slow_docker_blocks_containers_only_once_it_hangs() {
+    let docker = DockerDaemon::start(&[]);
+    let mut cluster = Cluster::start_with_long_timeout(0);
+    cluster.add_agent_with(&["--docker-socket", docker.socket().to_str().expect("valid UTF-8")]);
+    cluster.wait_for_nodes(1);
+    wait_for_text(&cluster, &["node", "status", "n0"], "driver.docker", true);
+    let frozen_at = Instant::now();
+    docker.freeze();
+    wait_for_text(&cluster, &["status"], "the node gets no new containers", true);
+    assert!(frozen_at.elapsed() >= Duration::from_secs(19), "blocked after {:?}", frozen_at.elapsed());
+    docker.kill();
 }
 
 #[test]

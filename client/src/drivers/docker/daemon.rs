@@ -24,6 +24,10 @@ pub const DOCKER_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout of a simple Docker API request. A daemon that is starting 100 containers takes a second or two.
 pub const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the daemon may take to respond before it counts as unavailable. The servers replace the containers that have not
+/// started on such a node, which would only add load to a busy daemon. A stopped daemon is detected at once.
+const HANG_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// How long a start waits for an unavailable Docker daemon, so that a Docker upgrade does not exhaust restart
 /// attempts.
 pub const DOCKER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
@@ -128,7 +132,21 @@ impl Daemon {
         let cached = self.client.lock().clone();
         match cached {
             Some(client) => Ok(client),
-            None => self.connect().await,
+            None => self.connect(DOCKER_TIMEOUT).await,
+        }
+    }
+
+    /// Checks that the daemon responds, and updates its status.
+    ///
+    /// # Errors
+    /// If it refuses the connection, or does not respond within 15 seconds.
+    pub async fn probe(&self) -> Result<(), Unavailable> {
+        let cached = self.client.lock().clone();
+        let Some(client) = cached else { return self.connect(HANG_TIMEOUT).await.map(drop) };
+        match timeout(HANG_TIMEOUT, client.ping()).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) => Err(self.mark_unavailable(&self.describe(&error))),
+            Err(_) => Err(self.mark_unavailable(&format!("timed out after {HANG_TIMEOUT:?}"))),
         }
     }
 
@@ -166,7 +184,7 @@ impl Daemon {
 
     /// Connects and negotiates the API version. Old daemons do not support new versions, and new daemons
     /// reject old ones.
-    async fn connect(&self) -> Result<Docker, Unavailable> {
+    async fn connect(&self, limit: Duration) -> Result<Docker, Unavailable> {
         let handshake = async {
             // Upper limit for any single request. It does not apply to streams.
             let seconds = DOCKER_TIMEOUT.as_secs() * 24;
@@ -176,7 +194,7 @@ impl Daemon {
             let info = client.info().await?;
             Ok::<_, Error>((client, info))
         };
-        match timeout(DOCKER_TIMEOUT, handshake).await {
+        match timeout(limit, handshake).await {
             Ok(Ok((client, info))) => {
                 let mut outage = self.outage.lock();
                 *outage = Outage {
@@ -193,7 +211,7 @@ impl Daemon {
                 Ok(client)
             }
             Ok(Err(error)) => Err(self.mark_unavailable(&self.describe(&error))),
-            Err(_) => Err(self.mark_unavailable(&format!("timed out after {DOCKER_TIMEOUT:?}"))),
+            Err(_) => Err(self.mark_unavailable(&format!("timed out after {limit:?}"))),
         }
     }
 
@@ -241,22 +259,14 @@ impl Daemon {
                 tokio::time::sleep(DOCKER_POLL_INTERVAL).await;
             } else {
                 self.mark_unavailable("the daemon closed the connection");
-                self.connect().await.ok();
+                self.probe().await.ok();
             }
         }
     }
 
     async fn poll(&self) {
         loop {
-            let cached = self.client.lock().clone();
-            match cached {
-                Some(client) => match timeout(DOCKER_TIMEOUT, client.ping()).await {
-                    Ok(Ok(_)) => {}
-                    Ok(Err(error)) => drop(self.mark_unavailable(&self.describe(&error))),
-                    Err(_) => drop(self.mark_unavailable(&format!("timed out after {DOCKER_TIMEOUT:?}"))),
-                },
-                None => drop(self.connect().await),
-            }
+            self.probe().await.ok();
             tokio::time::sleep(DOCKER_POLL_INTERVAL).await;
         }
     }
