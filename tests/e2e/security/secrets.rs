@@ -24,6 +24,12 @@ fn changed_secret_is_deployed_and_a_bad_value_is_rolled_back() {
     let both = format!("{}---\n{web}", job::shell("first", 1, "exec sleep 1000"));
     expect(&cluster.submit_with(&both, &[]), 1, "minijob secret set db");
     assert_eq!(cluster.run(&["status", "first"]).code, 3, "no job of the file was submitted");
+    let other = job::shell("other", 1, "exec sleep 1000") + "secrets: [{name: smtp, env: SMTP}]\n";
+    let two_missing = format!("{other}---\n{web}");
+    let refused = cluster.submit_with(&two_missing, &[]);
+    for name in ["`default`: db", "`default`: smtp"] {
+        expect(&refused, 1, name);
+    }
 
     expect(&set(&cluster, "db", "good-1\n"), 0, "ends with a newline");
     expect(&cluster.submit_with(&web, &[]), 0, "healthy");

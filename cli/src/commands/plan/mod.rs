@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use proto::api::EncodedJob;
 use proto::api::jobs::PlanJob;
-use proto::error::Error;
+use proto::error::{Error, Kind};
 use proto::ids::JobKey;
 use proto::model::Job;
 use proto::view::{Candidate, Change, Choice, GroupPlan, List, Plan, RunsPreview};
@@ -98,7 +98,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         ownership::check(&servers, &mut loaded.jobs, &images, node, args.replace, stderr).await?;
         let mut plans = Vec::new();
         for job in &loaded.jobs {
-            plans.push(fetch_plan(&servers, job, &images).await?);
+            plans.push(plan_one_of(&servers, job, &loaded.jobs, &images).await?);
         }
         Ok((plans, prune::find(&servers, &sets, &loaded.jobs, args.replace, stderr).await?))
     })?;
@@ -125,6 +125,29 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 pub async fn fetch_plan(servers: &Servers, job: &Job, images: &ImageUpdates) -> Result<Plan, Error> {
     let (images, namespaces) = (images.of(&job.key), images.namespaces());
     servers.send(&PlanJob { job: EncodedJob(job.clone()), images, namespaces }).await
+}
+
+/// Plans `job`. If it is refused, the error also lists the refusals of the other `jobs`, so that one run names all missing secrets.
+pub(super) async fn plan_one_of(
+    servers: &Servers,
+    job: &Job,
+    jobs: &[Job],
+    images: &ImageUpdates,
+) -> Result<Plan, Error> {
+    let mut error = match fetch_plan(servers, job, images).await {
+        Err(error) if error.kind == Kind::Refused => error,
+        result => return result,
+    };
+    for other in jobs.iter().filter(|other| other.key != job.key) {
+        match fetch_plan(servers, other, images).await {
+            Ok(_) => {}
+            Err(refusal) if refusal.kind == Kind::Refused => {
+                error.details.push(format!("{}: {}", other.key, refusal.message))
+            }
+            Err(_) => break,
+        }
+    }
+    Err(error)
 }
 
 fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use proto::view::{Health, WriteResult};
 use super::{ImageUpdates, image_lines, report};
 use crate::api_client::{Servers, read};
 use crate::commands::placement::job_placement_lines;
-use crate::commands::plan::fetch_plan;
+use crate::commands::plan::{fetch_plan, plan_one_of};
 use crate::commands::write_result::interrupted_at;
 use crate::output::{Line, Progress, Tone};
 
@@ -55,7 +55,7 @@ pub async fn submit(
     // A missing secret or permission, or any other rejection, must be found before the first job changes.
     check_routes_apart(jobs)?;
     for job in jobs.iter().skip(1) {
-        let plan = fetch_plan(servers, job, images).await;
+        let plan = plan_one_of(servers, job, jobs, images).await;
         plan.map_err(|error| interrupted_at(error, &job.key, &keys, 0, "submitted"))?;
     }
     for job in jobs {
