@@ -56,13 +56,14 @@ const RULES: &[Rule] = &[
     Rule(Only("doctor"), With("--local"), CONNECTION, IS_LOCAL),
     Rule(Only("alert apply"), With("--check"), CONNECTION, IS_LOCAL),
     Rule(Only("operator key retire"), With("--force"), CONNECTION, IS_LOCAL),
-    Rule(Except("status, logs, why, events, audit, plan, history, export, runs, uptime, whoami, alloc *, node, \
+    Rule(Except("status, logs, why, events, audit, plan, history, export, runs, uptime, whoami, doctor, alloc *, node, \
                  node status, deployment list, deployment status, secret list, secret history, secret get, \
                  alert, alert list, alert history, alert status, alert export, join-token list, token list, \
                  service list, ingress status, volume list, server members, operator settings, operator settings get, operator key status, \
                  operator member list, operator snapshot save"),
         Always, "--stale", "applies only to commands that read from a cluster and change nothing"),
     Rule(Only("logs"), Always, "--stale", "has no effect, because only the leader can read logs"),
+    Rule(Only("doctor"), Always, "--stale", "has no effect, because the checks need the current state"),
     Rule(Only("logs"), Without("--grep"), "--ignore-case", "requires `--grep`"),
     Rule(Only("why"), With("--at"), "--stale", "cannot be used with `--at`, because only the leader can read the history"),
     Rule(Only("schema, audit, whoami, node *, join-token *, token *, operator *, server *, agent, registrator, up, \
