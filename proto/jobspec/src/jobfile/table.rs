@@ -1,6 +1,6 @@
 //! A YAML mapping whose keys have been checked against the key tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::keys::{self, Level};
@@ -125,7 +125,9 @@ fn fallback_hint(levels: &[Level], name: &str) -> String {
     if let Some((word, level)) = near.and_then(|word| Some((word, keys::find_other_level(levels, word)?))) {
         return format!("did you mean `{word}`, which belongs to {}?", level.owner());
     }
-    let names: Vec<&str> = levels.iter().flat_map(|level| level.keys()).map(|key| key.name).collect();
+    let mut seen = BTreeSet::new();
+    let keys = levels.iter().flat_map(|level| level.keys());
+    let names: Vec<&str> = keys.map(|key| key.name).filter(|name| seen.insert(*name)).collect();
     format!("valid keys: {}", names.join(", "))
 }
 
