@@ -65,6 +65,9 @@ fn stacks_behave_as_in_a_real_swarm() {
     exec(&cluster, "shop_db", "rm /data/*; echo kept >/data/marker").expect("the volume is writable");
     for host in cluster.hosts.iter().rev() {
         docker(&cluster, host, "docker swarm leave --force").expect("the node leaves");
+        // Docker removes its overlay networks later, and keeps those whose containers stop slowly.
+        let remove = "docker network ls --quiet --filter driver=overlay | xargs -r docker network rm";
+        until(TIMEOUT, "Swarm's networks are gone", || docker(&cluster, host, remove));
     }
 
     for (host, meta) in cluster.hosts.iter_mut().zip(["swarm_role=manager", "swarm_role=worker,zone=b"]) {
