@@ -22,11 +22,16 @@ use crate::raft::storage::durable;
 /// Log entries per sled tree. A purge drops whole trees.
 pub(super) const SLED_TREE_ENTRIES: u64 = 4096;
 
+/// How many extra writes follow each purge. See [`Store::drive_cleaner`].
+const CLEANER_WRITES: u8 = 50;
+
 const META: &str = "meta";
 const TREE_PREFIX: &str = "log-";
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
 const PURGED: &str = "purged";
+/// A key that is written but never read.
+const CLEANER: &str = "cleaner";
 
 /// An open sled log store.
 #[derive(Debug)]
@@ -230,6 +235,14 @@ impl Store {
         Ok(())
     }
 
+    /// Makes sled move the last pages out of old segments, so that it can reuse them and shrink its file.
+    ///
+    /// sled does that in its flusher thread, which is disabled, and otherwise moves one page per ten writes to another page.
+    /// At that rate it never reaches the segments at the end of the file, which then stays at its largest size.
+    fn drive_cleaner(&mut self) -> Result<(), Error> {
+        (0..CLEANER_WRITES).try_for_each(|number| self.put_meta(CLEANER, &[number]))
+    }
+
     /// Syncs and counts sled's blob files. There should be none.
     fn sync_blobs(&mut self) -> std::io::Result<()> {
         let dir = self.locked_dir.data.join("blobs");
@@ -314,7 +327,8 @@ impl LogStore for Store {
         self.state.purged = Some((index, Bytes::copy_from_slice(last_purged)));
         match (self.state.first, self.state.last) {
             (Some(first), Some(last)) if first <= index => {
-                self.guarded(|store| store.purge(index, first, last))
+                self.guarded(|store| store.purge(index, first, last))?;
+                self.drive_cleaner()
             }
             _ => Ok(()),
         }
