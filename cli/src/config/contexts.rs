@@ -5,11 +5,10 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use jobspec::yaml::{Node, Reader, Value, did_you_mean, nearest, pairs, quote};
+use jobspec::yaml::{Decode, Entries, Node, Reader, did_you_mean, nearest, pairs, quote};
 use proto::error::{Error, Kind};
 
 use super::entry;
-use super::table::{Decode, Table};
 use super::values;
 use crate::global::{Context, Credential, Global};
 use crate::host::env_path;
@@ -117,20 +116,19 @@ pub(super) fn decode(reader: &mut Reader<'_>, _path: &str, root: Option<&Node>) 
 }
 
 fn decode_context(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Context> {
-    if !matches!(node.value, Value::Map(_)) {
+    if !node.is_map() {
         let hint = "write `NAME: {address: 10.0.0.1:4650, token_file: FILE}`";
         return reader.expected(node, name, "a context", hint);
     }
-    let table = Table::read(reader, node, name, KEYS);
-    let addresses = table.get(reader, "address", values::servers);
-    let path: Decode<PathBuf> = |reader, node, key| {
-        values::parse_with(reader, node, key, |text| values::parse_absolute_path(&expand_home(text)))
-    };
-    let token = table.get(reader, "token", values::text);
-    let file = table.get(reader, "token_file", path);
-    let ca = table.get(reader, "ca", path);
-    let namespace = table.get(reader, "namespace", |reader, node, key| reader.name(node, key));
-    if table.node("address").is_none() {
+    let table = Entries::read(reader, node, name, KEYS);
+    let addresses = table.decode(reader, "address", values::servers);
+    let path: Decode<PathBuf> =
+        |reader, node, key| reader.parse(node, key, |text| values::parse_absolute_path(&expand_home(text)));
+    let token = table.decode(reader, "token", values::text);
+    let file = table.decode(reader, "token_file", path);
+    let ca = table.decode(reader, "ca", path);
+    let namespace = table.decode(reader, "namespace", |reader, node, key| reader.name(node, key));
+    if table.get("address").is_none() {
         let message = format!("{} has no `address`", quote(name));
         reader.missing(node.at, message, "write `address: 10.0.0.1:4650`");
     }

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use jobspec::yaml::{Node, Reader, Value, pairs};
+use jobspec::yaml::{Entries, Node, Reader, Value, list_items, pairs};
 use proto::error::{Error, Kind};
 use proto::model::{Grant, Namespaces};
 
-use super::table::Table;
 use super::values::parse_name;
 use super::{entry, values};
 
@@ -63,7 +62,7 @@ fn user_name(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn users(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Vec<Grant<String>>> {
-    let items = values::list_items(reader, node, key)?.into_iter();
+    let items = list_items(reader, node, key)?.into_iter();
     items.map(|item| decode(reader, item, key, USER_KEYS, user_name)).collect()
 }
 
@@ -71,7 +70,7 @@ pub(super) fn users(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<V
 pub(super) fn namespaces(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Namespaces> {
     match &node.value {
         Value::List(items) => {
-            let names = items.iter().map(|item| values::parse_with(reader, item, key, parse_name));
+            let names = items.iter().map(|item| reader.parse(item, key, parse_name));
             names.collect::<Option<_>>().map(Namespaces::Only)
         }
         Value::Text { text, .. } if text == "true" => Some(Namespaces::All),
@@ -86,22 +85,22 @@ pub(super) fn decode<T>(
     node: &Node,
     key: &str,
     keys: &[&str],
-    parse: impl FnOnce(&str) -> Result<T, String>,
+    parse: fn(&str) -> Result<T, String>,
 ) -> Option<Grant<T>> {
     if !matches!(node.value, Value::Map(_)) {
-        let value = values::parse_with(reader, node, key, parse)?;
+        let value = reader.parse(node, key, parse)?;
         return Some(Grant { value, namespaces: Namespaces::All });
     }
-    let (table, field) = (Table::read(reader, node, key, keys), keys[0]);
-    let Some((value, list)) = table.node(field).zip(table.node("namespaces")) else {
+    let (table, field) = (Entries::read(reader, node, key, keys), keys[0]);
+    let Some((value, list)) = table.get(field).zip(table.get("namespaces")) else {
         return reader.expected(node, key, &format!("both `{field}` and `namespaces`"), "");
     };
-    let value = values::parse_with(reader, value, field, parse)?;
+    let value = reader.parse(value, field, parse)?;
     Some(Grant { value, namespaces: namespaces(reader, list, "namespaces")? })
 }
 
 pub(super) fn paths(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Vec<Grant<PathBuf>>> {
-    let items = values::list_items(reader, node, key)?.into_iter();
+    let items = list_items(reader, node, key)?.into_iter();
     items.map(|item| decode(reader, item, key, PATH_KEYS, values::parse_absolute_path)).collect()
 }
 

@@ -16,7 +16,6 @@ mod origin;
 mod registrator;
 mod registries;
 mod sources;
-mod table;
 mod values;
 mod watch;
 

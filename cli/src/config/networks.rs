@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use client::node::fingerprint::networks::address;
-use jobspec::yaml::{Node, Reader};
+use jobspec::yaml::{Entries, Node, Reader};
 use proto::error::{Error, Kind};
 
-use super::table::Table;
 use super::{entry, values};
 
 const NAMES: [&str; 2] = ["private", "public"];
@@ -16,8 +15,8 @@ pub type Networks = BTreeMap<String, String>;
 
 /// Decodes `{private: eth1, public: eth0}`.
 pub(super) fn decode(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Networks> {
-    let table = Table::read(reader, node, key, &NAMES);
-    let named = |name: &str| Some((name.to_owned(), table.get(reader, name, values::text)?));
+    let table = Entries::read(reader, node, key, &NAMES);
+    let named = |name: &str| Some((name.to_owned(), table.decode(reader, name, values::text)?));
     Some(NAMES.into_iter().filter_map(named).collect())
 }
 

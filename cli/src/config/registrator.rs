@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use client::discovery::registrator;
 use client_core::registry::registrator::{Policy, validate_tag};
-use jobspec::yaml::{Node, Reader};
+use jobspec::yaml::{Entries, Node, Reader};
 use proto::units::show_duration;
 
 use super::entry;
-use super::table::Table;
 use super::values::{self, boolean};
 use crate::host::host_name;
 
@@ -87,16 +86,16 @@ fn resolve_hostname(hostname: &str) -> Option<String> {
 pub(super) fn decode(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<RegistratorConfig> {
     const KEYS: &[&str] =
         &["containers", "ids", "internal", "explicit", "deregister", "resync", "tags", "ip", "ip_from_label"];
-    let table = Table::read(reader, node, key, KEYS);
-    let mut is_on = |key: &str| table.get(reader, key, boolean).unwrap_or(false);
+    let table = Entries::read(reader, node, key, KEYS);
+    let mut is_on = |key: &str| table.decode(reader, key, boolean).unwrap_or(false);
     let (containers, internal, explicit) = (is_on("containers"), is_on("internal"), is_on("explicit"));
     let mut word = |key: &str, words: &[(&str, bool)]| {
-        table.node(key).and_then(|node| reader.keyword(node, key, words)).unwrap_or(false)
+        table.get(key).and_then(|node| reader.keyword(node, key, words)).unwrap_or(false)
     };
     // `registrator` is the only supported ID scheme, so the value is only validated.
     word("ids", &[(key, true)]);
     let on_success = word("deregister", &[("always", false), ("on_success", true), ("on-success", true)]);
-    let resync = table.node("resync").and_then(|node| reader.duration(node, "resync", MIN_RESYNC));
+    let resync = table.duration(reader, "resync", MIN_RESYNC);
     let tags = table.parse_list(reader, "tags", parse_tag);
     let ip = table.parse(reader, "ip", |text| {
         let ip = text.parse::<std::net::IpAddr>().map(|ip| ip.to_string());
@@ -110,7 +109,7 @@ pub(super) fn decode(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<
         resync: resync.unwrap_or(DEFAULT_RESYNC),
         tags: tags.unwrap_or_default(),
         ip,
-        ip_from_label: table.get(reader, "ip_from_label", values::text).filter(|label| !label.is_empty()),
+        ip_from_label: table.decode(reader, "ip_from_label", values::text).filter(|label| !label.is_empty()),
     })
 }
 

@@ -9,14 +9,13 @@ use client::discovery::http::Endpoint;
 use client::discovery::kv::Kind;
 use client::discovery::{self, kv};
 use client_core::registry::key::Layout;
-use jobspec::yaml::{Node, Reader};
+use jobspec::yaml::{Entries, Node, Reader};
 use pki::tls::ExternalTlsOptions;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::model::service::REGISTRIES;
 
 use super::entry;
-use super::table::Table;
-use super::values::{parse_with, path, text};
+use super::values::{path, text};
 
 const DEFAULT_CONSUL_ADDR: &str = "127.0.0.1:8500";
 
@@ -180,34 +179,34 @@ impl Registries {
 /// [..], api: v3, prefix: /services}, skydns: {endpoints: [..], api: v3, domain: cluster.local}, zookeeper:
 /// {endpoints: [..], prefix: /services}}`.
 pub(super) fn decode(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Registries> {
-    let table = Table::read(reader, node, key, &REGISTRIES);
-    let consul = table.get(reader, "consul", decode_consul);
+    let table = Entries::read(reader, node, key, &REGISTRIES);
+    let consul = table.decode(reader, "consul", decode_consul);
     let mut kv_stores = BTreeMap::new();
     for name in ["consul_kv", "etcd", "skydns", "zookeeper"] {
-        kv_stores.extend(table.get(reader, name, decode_kv_store).map(|store| (name, store)));
+        kv_stores.extend(table.decode(reader, name, decode_kv_store).map(|store| (name, store)));
     }
     Some(Registries { consul, kv_stores })
 }
 
 fn decode_consul(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Consul> {
-    let table = Table::read(reader, node, key, &with_tls(&["address", "token_file"]));
+    let table = Entries::read(reader, node, key, &with_tls(&["address", "token_file"]));
     Some(decode_consul_connection(reader, &table))
 }
 
-fn decode_consul_connection(reader: &mut Reader<'_>, table: &Table<'_>) -> Consul {
+fn decode_consul_connection(reader: &mut Reader<'_>, table: &Entries<'_>) -> Consul {
     let address = table.parse(reader, "address", parse_consul_address);
-    Consul { address, token_file: table.get(reader, "token_file", path), tls: decode_tls(reader, table) }
+    Consul { address, token_file: table.decode(reader, "token_file", path), tls: decode_tls(reader, table) }
 }
 
-fn decode_tls(reader: &mut Reader<'_>, table: &Table<'_>) -> Tls {
+fn decode_tls(reader: &mut Reader<'_>, table: &Entries<'_>) -> Tls {
     let [ca_file, cert_file, key_file] =
-        ["ca_file", "cert_file", "key_file"].map(|key| table.get(reader, key, path));
-    if let Some(node) = table.node("cert_file").or(table.node("key_file"))
+        ["ca_file", "cert_file", "key_file"].map(|key| table.decode(reader, key, path));
+    if let Some(node) = table.get("cert_file").or(table.get("key_file"))
         && cert_file.is_some() != key_file.is_some()
     {
         reader.error(node.at, "`cert_file` and `key_file` must be set together", "set both or neither");
     }
-    Tls { ca_file, cert_file, key_file, server_name: table.get(reader, "server_name", text) }
+    Tls { ca_file, cert_file, key_file, server_name: table.decode(reader, "server_name", text) }
 }
 
 fn decode_kv_store(reader: &mut Reader<'_>, node: &Node, name: &str) -> Option<KvStore> {
@@ -217,10 +216,10 @@ fn decode_kv_store(reader: &mut Reader<'_>, node: &Node, name: &str) -> Option<K
         "zookeeper" => vec!["endpoints", "prefix"],
         _ => with_tls(&["endpoints", "api", "domain"]),
     };
-    let table = Table::read(reader, node, name, &keys);
+    let table = Entries::read(reader, node, name, &keys);
     let prefix = table.parse(reader, "prefix", parse_prefix);
-    let layout = match table.node("domain") {
-        Some(node) => Layout::Dns { domain: parse_with(reader, node, "domain", parse_domain)? },
+    let layout = match table.get("domain") {
+        Some(node) => Layout::Dns { domain: reader.parse(node, "domain", parse_domain)? },
         None if name == "skydns" => {
             reader.error(node.at, "`skydns` has no `domain`", "for example `domain: cluster.local`");
             return None;
@@ -237,7 +236,7 @@ fn decode_kv_store(reader: &mut Reader<'_>, node: &Node, name: &str) -> Option<K
     }
     let words = [("v2", Kind::Etcd2), ("v3", Kind::Etcd3)];
     let default = if name == "zookeeper" { Kind::Zookeeper } else { Kind::Etcd3 };
-    let kind = table.node("api").and_then(|node| reader.keyword(node, "api", &words)).unwrap_or(default);
+    let kind = table.get("api").and_then(|node| reader.keyword(node, "api", &words)).unwrap_or(default);
     let endpoint = if kind == Kind::Zookeeper { parse_zookeeper_address } else { parse_etcd_address };
     let endpoints = table.parse_list(reader, "endpoints", endpoint);
     let endpoints = endpoints.filter(|all| !all.is_empty()).unwrap_or_else(|| {

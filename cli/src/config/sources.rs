@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use jobspec::yaml::Reader;
+use jobspec::yaml::{Decode, Entries, Reader, Reserved};
 
 use super::origin::{ArgOrigins, Origin, Setting};
-use super::table::{Decode, Reserved, Table};
 
 /// The command line and the file of a daemon. The key `raft.heartbeat` is in the file's section `raft`, and belongs
 /// to the argument `raft_heartbeat`. A value in the file is validated even if a flag overrides it.
@@ -13,18 +12,23 @@ pub(super) struct Sources<'a, 'r> {
     reader: &'a mut Reader<'r>,
     path: &'a str,
     origins: &'a ArgOrigins,
-    root: Table<'a>,
-    sections: BTreeMap<&'static str, Table<'a>>,
+    root: Option<Entries<'a>>,
+    sections: BTreeMap<&'static str, Entries<'a>>,
 }
 
 impl<'a, 'r> Sources<'a, 'r> {
-    pub fn new(reader: &'a mut Reader<'r>, path: &'a str, root: Table<'a>, origins: &'a ArgOrigins) -> Self {
+    pub fn new(
+        reader: &'a mut Reader<'r>,
+        path: &'a str,
+        root: Option<Entries<'a>>,
+        origins: &'a ArgOrigins,
+    ) -> Self {
         Self { reader, path, origins, root, sections: BTreeMap::new() }
     }
 
     pub fn add_section(&mut self, name: &'static str, keys: &[&str], reserved: &[Reserved]) {
-        if let Some(node) = self.root.node(name) {
-            self.sections.insert(name, Table::with_reserved(self.reader, node, name, keys, reserved));
+        if let Some(node) = self.root.as_ref().and_then(|root| root.get(name)) {
+            self.sections.insert(name, Entries::with_reserved(self.reader, node, name, keys, reserved));
         }
     }
 
@@ -70,9 +74,9 @@ impl<'a, 'r> Sources<'a, 'r> {
     fn in_file<T>(&mut self, key: &str, decode: Decode<T>) -> Option<Setting<T>> {
         let (table, key) = match key.split_once('.') {
             Some((section, key)) => (self.sections.get(section)?, key),
-            None => (&self.root, key),
+            None => (self.root.as_ref()?, key),
         };
-        let origin = Origin::File { path: self.path.to_owned(), line: table.line(key)? };
-        Some(Setting { value: table.get(self.reader, key, decode)?, origin })
+        let origin = Origin::File { path: self.path.to_owned(), line: table.key_at(key).line };
+        Some(Setting { value: table.decode(self.reader, key, decode)?, origin })
     }
 }

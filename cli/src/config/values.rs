@@ -8,11 +8,10 @@ use std::time::Duration;
 use client::artifacts::Limits;
 use client::drivers::docker;
 use jobspec::validate::META_ENTRIES;
-use jobspec::yaml::{Node, Reader, Value, pairs};
+use jobspec::yaml::{Entries, Node, Reader, Value, list_items, pairs};
 use proto::names;
 use proto::units;
 
-use super::table::Table;
 use crate::address::{self, Address, MAX_SERVERS};
 
 /// Minimum image retention, so that an hourly job does not pull its image on every run.
@@ -33,28 +32,17 @@ pub struct DurationRange {
     pub max: Duration,
 }
 
-/// Decodes a scalar with a string parser, typically that of the corresponding flag.
-pub(super) fn parse_with<T>(
-    reader: &mut Reader<'_>,
-    node: &Node,
-    key: &str,
-    parse: impl FnOnce(&str) -> Result<T, String>,
-) -> Option<T> {
-    let text = reader.text(node, key)?;
-    parse(text).map_err(|reason| reader.error(node.at, format!("`{key}`: {reason}"), "")).ok()
-}
-
 pub(super) fn node_name(reader: &mut Reader<'_>, node: &Node, _key: &str) -> Option<String> {
-    parse_with(reader, node, "name", parse_node_name)
+    reader.parse(node, "name", parse_node_name)
 }
 
 /// Decodes an IP address and a port.
 pub(super) fn socket(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<SocketAddr> {
-    parse_with(reader, node, key, address::parse_listen)
+    reader.parse(node, key, address::parse_listen)
 }
 
 pub(super) fn port_or_address(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<SocketAddr> {
-    parse_with(reader, node, key, parse_port_or_address)
+    reader.parse(node, key, parse_port_or_address)
 }
 
 /// Parses a listen address. A port by itself means all addresses.
@@ -76,7 +64,7 @@ pub(super) fn boolean(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option
 /// Decodes an absolute path. Relative paths are rejected because a daemon has no meaningful working
 /// directory.
 pub(super) fn path(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<PathBuf> {
-    parse_with(reader, node, key, parse_absolute_path)
+    reader.parse(node, key, parse_absolute_path)
 }
 
 /// # Errors
@@ -89,21 +77,12 @@ pub fn parse_absolute_path(text: &str) -> Result<PathBuf, String> {
     Ok(path.components().collect())
 }
 
-/// Returns the items of a list. A single scalar counts as a list of one item.
-pub(super) fn list_items<'n>(reader: &mut Reader<'_>, node: &'n Node, key: &str) -> Option<Vec<&'n Node>> {
-    match &node.value {
-        Value::List(items) => Some(items.iter().map(|item| &**item).collect()),
-        Value::Text { .. } => Some(vec![node]),
-        _ => reader.expected(node, key, "a list such as `[a, b]`", ""),
-    }
-}
-
 /// Decodes a non-empty list of server addresses.
 pub(super) fn servers(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Vec<Address>> {
     let parse = |text: &str| Address::parse_list(text).map_err(|error| error.message);
     let mut addresses = Vec::new();
     for item in list_items(reader, node, key)? {
-        addresses.extend(parse_with(reader, item, key, parse)?);
+        addresses.extend(reader.parse(item, key, parse)?);
     }
     if addresses.is_empty() || addresses.len() > MAX_SERVERS {
         return reader.expected(node, key, &format!("1 to {} servers", MAX_SERVERS), "");
@@ -138,9 +117,9 @@ pub(super) fn meta(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<BT
 
 /// Decodes `{cpu: 500m, memory: 512MiB}`.
 pub(super) fn amounts(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<ResourceAmounts> {
-    let table = Table::read(reader, node, key, &["cpu", "memory"]);
-    let cpu = table.get(reader, "cpu", |reader, node, key| reader.cpu(node, key));
-    let memory = table.get(reader, "memory", |reader, node, key| reader.size(node, key, 0));
+    let table = Entries::read(reader, node, key, &["cpu", "memory"]);
+    let cpu = table.decode(reader, "cpu", |reader, node, key| reader.cpu(node, key));
+    let memory = table.decode(reader, "memory", |reader, node, key| reader.size(node, key, 0));
     Some(ResourceAmounts { cpu, memory })
 }
 
@@ -167,12 +146,11 @@ pub fn parse_amounts(text: &str) -> Result<ResourceAmounts, String> {
 
 /// Decodes `{socket: /var/run/docker.sock, auth_file: /etc/minijob/registries.json, keep_images: 7d}`.
 pub(super) fn docker_config(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<docker::Config> {
-    let table = Table::read(reader, node, key, &["socket", "auth_file", "keep_images"]);
+    let table = Entries::read(reader, node, key, &["socket", "auth_file", "keep_images"]);
     let defaults = docker::Config::default();
     let socket = table.parse(reader, "socket", parse_docker_socket);
-    let auth_file = table.get(reader, "auth_file", path);
-    let keep =
-        table.get(reader, "keep_images", |reader, node, key| reader.duration(node, key, MIN_KEEP_IMAGES));
+    let auth_file = table.decode(reader, "auth_file", path);
+    let keep = table.duration(reader, "keep_images", MIN_KEEP_IMAGES);
     Some(docker::Config {
         socket: socket.unwrap_or(defaults.socket),
         auth_file,
@@ -183,12 +161,12 @@ pub(super) fn docker_config(reader: &mut Reader<'_>, node: &Node, key: &str) -> 
 /// Decodes the `artifacts` section of agent.yml.
 pub(super) fn artifact_limits(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Limits> {
     const KEYS: &[&str] = &["max_download", "max_unpacked", "max_entries", "cache_size"];
-    let table = Table::read(reader, node, key, KEYS);
+    let table = Entries::read(reader, node, key, KEYS);
     let defaults = Limits::default();
     let entries =
-        table.node("max_entries").and_then(|node| reader.integer(node, "max_entries", 1..=u32::MAX.into()));
+        table.get("max_entries").and_then(|node| reader.integer(node, "max_entries", 1..=u32::MAX.into()));
     let mut size =
-        |key, default| table.node(key).and_then(|node| reader.size(node, key, 1)).unwrap_or(default);
+        |key, default| table.get(key).and_then(|node| reader.size(node, key, 1)).unwrap_or(default);
     Some(Limits {
         max_download: size("max_download", defaults.max_download),
         max_unpacked: size("max_unpacked", defaults.max_unpacked),

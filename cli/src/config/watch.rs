@@ -1,13 +1,12 @@
 //! The `watch` section of agent.yml, which lists the systemd units that the agent monitors.
 
-use jobspec::yaml::{Node, Reader};
+use jobspec::yaml::{Entries, Node, Reader};
 
 use super::entry;
-use super::table::Table;
 
 /// Decodes `{systemd: [nginx.service]}`.
 pub(super) fn decode(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Vec<String>> {
-    Table::read(reader, node, key, &["systemd"]).parse_list(reader, "systemd", parse_unit)
+    Entries::read(reader, node, key, &["systemd"]).parse_list(reader, "systemd", parse_unit)
 }
 
 /// Parses a systemd unit name. Like `systemctl`, appends `.service` if the name has no suffix.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use jobspec::validate::TASKS_PER_GROUP;
-use jobspec::yaml::{self, JOB_FILE_BYTES, Mark, PathKind, did_you_mean, nearest, quote};
+use jobspec::yaml::{self, Inputs, JOB_FILE_BYTES, Mark, PathKind, did_you_mean, nearest, quote};
 
 use super::dotenv;
 use super::environment::Environment;
@@ -72,7 +72,7 @@ pub(super) fn name_project(
         return env.clone();
     }
     let name_in = |text: &str| {
-        let read = yaml::read_tagged(file, text, &TAGS, |_, root| {
+        let read = yaml::read_with(file, text, &Inputs::default(), &TAGS, |_, root| {
             Some(from_yaml(root?, 0, &mut |_, _, _| {}).get("name")?.text()?.to_owned())
         });
         let mut names =
@@ -169,7 +169,7 @@ fn parse_file(
     project.count_loaded(text.len() + (16 << 10))?;
     let file = project.add_file(name, text, base);
     let mut errors = Vec::new();
-    let read = yaml::read_tagged(name, text, &TAGS, |_, root| {
+    let read = yaml::read_with(name, text, &Inputs::default(), &TAGS, |_, root| {
         root.map(|root| {
             from_yaml(root, file, &mut |mark, message, hint| errors.push((mark, message, hint.to_owned())))
         })

@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Node {
-        let read = yaml::read_tagged("x.yml", text, &TAGS, |_, root| {
+        let read = yaml::read_with("x.yml", text, &Default::default(), &TAGS, |_, root| {
             from_yaml(root.expect("not empty"), 0, &mut |_, message, _| panic!("{message}"))
         });
         let mut node = read.expect("YAML");

@@ -206,7 +206,7 @@ mod tests {
 
     fn read(text: &str) -> (Node, Vec<String>) {
         let mut errors = Vec::new();
-        let node = yaml::read_tagged("x.yml", text, &TAGS, |_, root| {
+        let node = yaml::read_with("x.yml", text, &Default::default(), &TAGS, |_, root| {
             from_yaml(root.expect("not empty"), 0, &mut |at, message, _| {
                 errors.push(format!("{}: {message}", at.line))
             })

@@ -6,7 +6,7 @@ use std::path::Path;
 use jobspec::alertfile::{self, Alerting};
 use jobspec::notification::NotificationTemplate;
 use jobspec::validate::EMBEDDED_FILE_BYTES;
-use jobspec::yaml::{self, Diagnostic, Diagnostics, Node, Reader, Value, pairs, quote};
+use jobspec::yaml::{self, Diagnostic, Diagnostics, Entries, Reader, Value, pairs, quote};
 use proto::units::show_duration;
 use serde_json::{Map, Value as Json, json};
 
@@ -50,30 +50,31 @@ impl Notifications {
     /// # Errors
     /// The diagnostics of an invalid section.
     pub fn read(file: &str, text: &str, given: &Inputs<'_>) -> Result<Self, Diagnostics> {
-        yaml::read(file, text, |reader, root| {
+        yaml::read_with(file, text, given, &[], |reader, root| {
             let mut all = Self::default();
             for (name, keys) in SECTIONS {
-                let found = root.and_then(|root| Some((root.entry(name)?.0, value(root, name)?)));
-                let Some((key, section)) = found else { continue };
+                let found = root.and_then(|root| root.entry(name)).filter(|(_, node)| !node.is_null());
+                let Some((key, node)) = found else { continue };
                 // The source line may contain a secret.
                 let position = reader.diagnostic(key.at, String::new(), String::new());
                 all.positions.insert(name, Diagnostic { source_line: String::new(), ..position });
-                let unknown =
-                    pairs(reader, section, name, "").into_iter().map(|(key, _)| (key, key_text(key)));
-                for (key, word) in unknown.filter(|(_, it)| !keys.contains(it) && !COMMON_KEYS.contains(it)) {
-                    all.notes.push(Note::new(key.at.line, format!("unknown key {} is ignored", quote(word))));
+                let (section, unknown) =
+                    Entries::split(reader, node, name, &[keys, &COMMON_KEYS].concat(), "");
+                for (key, _) in unknown {
+                    let text = format!("unknown key {} is ignored", quote(key_text(key)));
+                    all.notes.push(Note::new(key.at.line, text));
                 }
                 let mut settings = match name {
-                    "telegram" => all.telegram(reader, section),
-                    "email" => all.email(reader, section),
-                    _ => http(reader, section),
+                    "telegram" => all.telegram(reader, &section),
+                    "email" => all.email(reader, &section),
+                    _ => http(reader, &section),
                 };
-                settings["template"] = json!(template(reader, section, given, &mut all.notes).map(go));
+                settings["template"] = json!(template(reader, &section, &mut all.notes).map(go));
                 let Json::Object(mut settings) = settings else { continue };
                 settings.retain(|_, value| !value.is_null());
                 all.channels.insert(name, settings);
                 all.tasks
-                    .extend(list(reader, section, "services").iter().map(|label| (name, to_name(label))));
+                    .extend(list(reader, &section, "services").iter().map(|label| (name, to_name(label))));
             }
             all
         })
@@ -200,11 +201,11 @@ impl Notifications {
     fn secret(
         &mut self,
         reader: &mut Reader<'_>,
-        section: &Node,
+        section: &Entries<'_>,
         channel: &str,
         key: &str,
     ) -> Option<String> {
-        let (file, line) = (format!("{channel}.{key}"), value(section, key)?.at.line);
+        let (file, line) = (format!("{channel}.{key}"), section.get(key)?.at.line);
         self.secrets.insert(file.clone(), text(reader, section, key)?);
         let text = format!(
             "`{key}` is a secret: put it in a file named {} next to the new alert file, readable only by you",
@@ -214,14 +215,14 @@ impl Notifications {
         Some(file)
     }
 
-    fn telegram(&mut self, reader: &mut Reader<'_>, section: &Node) -> Json {
+    fn telegram(&mut self, reader: &mut Reader<'_>, section: &Entries<'_>) -> Json {
         let chat = |chat: String| chat.parse::<i64>().map_or_else(|_| json!(chat), |id| json!(id));
         let chats: Vec<Json> = list(reader, section, "recipients").into_iter().map(chat).collect();
         let token = self.secret(reader, section, "telegram", "token");
         json!({"token_file": token, "chats": chats, "api_url": text(reader, section, "api_url")})
     }
 
-    fn email(&mut self, reader: &mut Reader<'_>, section: &Node) -> Json {
+    fn email(&mut self, reader: &mut Reader<'_>, section: &Entries<'_>) -> Json {
         let (smtp, password) =
             (text(reader, section, "smtp"), self.secret(reader, section, "email", "password"));
         // monexec sends a password without encryption only to this host.
@@ -233,30 +234,26 @@ impl Notifications {
     }
 }
 
-fn value<'n>(section: &'n Node, key: &str) -> Option<&'n Node> {
-    section.entry(key).map(|(_, value)| value).filter(|node| !matches!(node.value, Value::Null))
+fn text(reader: &mut Reader<'_>, section: &Entries<'_>, key: &str) -> Option<String> {
+    section.nonempty_text(reader, key).map(str::to_owned)
 }
 
-fn text(reader: &mut Reader<'_>, section: &Node, key: &str) -> Option<String> {
-    value(section, key).and_then(|node| reader.text(node, key)).filter(|it| !it.is_empty()).map(str::to_owned)
-}
-
-fn list(reader: &mut Reader<'_>, section: &Node, key: &str) -> Vec<String> {
-    let Some(node) = value(section, key) else { return Vec::new() };
+fn list(reader: &mut Reader<'_>, section: &Entries<'_>, key: &str) -> Vec<String> {
+    let Some(node) = section.get(key) else { return Vec::new() };
     let Value::List(items) = &node.value else {
         return reader.expected(node, key, "a list", "").unwrap_or_default();
     };
     items.iter().filter_map(|item| reader.text(item, key)).map(str::to_owned).collect()
 }
 
-fn http(reader: &mut Reader<'_>, section: &Node) -> Json {
+fn http(reader: &mut Reader<'_>, section: &Entries<'_>) -> Json {
     let method = text(reader, section, "method").map(|method| method.to_uppercase());
-    let timeout = value(section, "timeout").and_then(|node| {
+    let timeout = section.get("timeout").and_then(|node| {
         let time = duration::parse_monexec(reader.text(node, "timeout")?);
         time.or_else(|| reader.expected(node, "timeout", "a duration such as `20s`", ""))
     });
     let timeout = timeout.filter(|time| !time.is_zero()).map(show_duration);
-    let headers = value(section, "headers").map(|node| {
+    let headers = section.get("headers").map(|node| {
         let all = pairs(reader, node, "headers", "").into_iter();
         all.filter_map(|(key, value)| Some((key_text(key).to_owned(), json!(reader.text(value, "headers")?))))
             .collect::<Map<_, _>>()
@@ -265,19 +262,14 @@ fn http(reader: &mut Reader<'_>, section: &Node) -> Json {
 }
 
 /// Returns the contents of `templateFile` if it is readable, otherwise the inline `template`.
-fn template(
-    reader: &mut Reader<'_>,
-    section: &Node,
-    given: &Inputs<'_>,
-    notes: &mut Vec<Note>,
-) -> Option<String> {
+fn template(reader: &mut Reader<'_>, section: &Entries<'_>, notes: &mut Vec<Note>) -> Option<String> {
     let named = text(reader, section, "templateFile");
     let read = named.as_ref().and_then(|path| {
-        let path = given.base.map_or_else(|| Path::new(path).to_owned(), |base| base.join(path));
-        String::from_utf8(given.files?.read(&path, EMBEDDED_FILE_BYTES).ok()??).ok()
+        let path = reader.inputs.base.map_or_else(|| Path::new(path).to_owned(), |base| base.join(path));
+        String::from_utf8(reader.inputs.files?.read(&path, EMBEDDED_FILE_BYTES).ok()??).ok()
     });
     if let (Some(path), None) = (&named, &read) {
-        let line = value(section, "templateFile").map_or(section.at.line, |node| node.at.line);
+        let line = section.value_at("templateFile").line;
         notes.push(Note::new(line, format!("the template {} cannot be read and is ignored", quote(path))));
     }
     read.or_else(|| text(reader, section, "template")).filter(|text| !text.trim().is_empty())

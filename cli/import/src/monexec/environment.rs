@@ -1,28 +1,22 @@
 //! Converts the environment of a service. Environment files override inline variables, and later files
 //! override earlier ones.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use jobspec::validate::{EMBEDDED_FILE_BYTES, ENV_FILES_PER_TASK, ENV_PER_TASK, JOB_STORED_BYTES};
-use jobspec::yaml::{Node, Reader, Value, pairs, quote};
+use jobspec::yaml::{Entries, Node, Reader, Value, pairs, quote};
+use proto::model::Task;
 use proto::units::show_size;
 
 use super::super::escape_interpolation;
-use super::{Inputs, Note, key_text};
+use super::{Note, key_text};
 use crate::normalize::check_variable;
 
-/// Reads `environment` and `envFiles`. Adds the names of the variables from files to `sensitive`.
-pub(super) fn environment(
-    reader: &mut Reader<'_>,
-    inline: Option<&Node>,
-    files: Option<&Node>,
-    given: &Inputs<'_>,
-    notes: &mut Vec<Note>,
-    sensitive: &mut BTreeSet<String>,
-) -> BTreeMap<String, String> {
-    let mut env = BTreeMap::new();
-    let inline = inline.map(|node| pairs(reader, node, "environment", "write `environment: {KEY: value}`"));
+/// Reads `environment` and `envFiles` into the task. The variables from files are marked as sensitive.
+pub(super) fn read(reader: &mut Reader<'_>, service: &Entries<'_>, task: &mut Task, notes: &mut Vec<Note>) {
+    let env = &mut task.env;
+    let hint = "write `environment: {KEY: value}`";
+    let inline = service.get("environment").map(|node| pairs(reader, node, "environment", hint));
     for (key, value) in inline.into_iter().flatten() {
         let name = key_text(key);
         if let Err(reason) = check_variable(name) {
@@ -34,21 +28,22 @@ pub(super) fn environment(
             env.insert(name.to_owned(), escape_interpolation(text));
         }
     }
-    let Some(files) = files else { return env };
+    let Some(files) = service.get("envFiles") else { return };
     let Value::List(items) = &files.value else {
-        return reader.expected(files, "envFiles", "a list of paths", "").unwrap_or_default();
+        reader.expected::<()>(files, "envFiles", "a list of paths", "");
+        return;
     };
     if items.len() > ENV_FILES_PER_TASK {
         let message = format!("{} entries of `envFiles`, at most {}", items.len(), ENV_FILES_PER_TASK);
         reader.error(files.at, message, "");
-        return env;
+        return;
     }
     for item in items {
         let Some(path) = reader.text(item, "envFiles") else { continue };
-        let Some(text) = read_env_file(reader, item, path, given, notes) else { continue };
+        let Some(text) = read_env_file(reader, item, path, notes) else { continue };
         let (variables, rejected) = parse_env_file(&text);
         for (name, value) in variables {
-            sensitive.insert(name.clone());
+            task.sensitive_env.insert(name.clone());
             env.insert(name, value);
         }
         if let Some((first, reason)) = rejected.first() {
@@ -64,19 +59,12 @@ pub(super) fn environment(
         let message = format!("{} variables, at most {}", env.len(), ENV_PER_TASK);
         reader.error(files.at, message, "");
     }
-    env
 }
 
 /// Reads an environment file. As in monexec, a missing or unreadable file is skipped. An oversized or
 /// non-UTF-8 file is an error.
-fn read_env_file(
-    reader: &mut Reader<'_>,
-    node: &Node,
-    path: &str,
-    given: &Inputs<'_>,
-    notes: &mut Vec<Note>,
-) -> Option<String> {
-    let full = match given.base {
+fn read_env_file(reader: &mut Reader<'_>, node: &Node, path: &str, notes: &mut Vec<Note>) -> Option<String> {
+    let full = match reader.inputs.base {
         Some(base) => base.join(path),
         None if path.starts_with('/') => PathBuf::from(path),
         None => {
@@ -90,7 +78,7 @@ fn read_env_file(
         return None;
     }
     let unavailable = || Err("referenced files cannot be read in this context".to_owned());
-    let read = given.files.map_or_else(unavailable, |files| files.read(&full, EMBEDDED_FILE_BYTES));
+    let read = reader.inputs.files.map_or_else(unavailable, |files| files.read(&full, EMBEDDED_FILE_BYTES));
     let Ok(Some(bytes)) = read else {
         let text = match read {
             Err(reason) => format!("{}: {reason}; the file is ignored", quote(path)),

@@ -59,12 +59,12 @@ pub(super) fn marker(root: &Node) -> Option<(Mark, &'static str)> {
 #[must_use]
 pub fn convert(file: &str, text: &str, given: &Inputs<'_>) -> Converted {
     let (mut notes, mut consul) = (Vec::new(), None);
-    let jobs = yaml::read(file, text, |reader, root| {
+    let jobs = yaml::read_with(file, text, given, &[], |reader, root| {
         let Some(root) = root else {
             no_services(reader, Mark::START);
             return Vec::new();
         };
-        let mut parts = read_sections(reader, root, given, &mut notes);
+        let mut parts = read_sections(reader, root, &mut notes);
         let job = job(reader, root, file, &mut parts, &mut notes);
         consul = parts.consul;
         job.into_iter().collect()
@@ -140,17 +140,12 @@ fn job(
     Some(job)
 }
 
-fn read_sections(
-    reader: &mut Reader<'_>,
-    root: &Node,
-    given: &Inputs<'_>,
-    notes: &mut Vec<Note>,
-) -> Sections {
+fn read_sections(reader: &mut Reader<'_>, root: &Node, notes: &mut Vec<Note>) -> Sections {
     let mut parts = Sections::default();
     for (key, value) in pairs(reader, root, "the file", "a monexec file begins with `services:`") {
         match key_text(key) {
             _ if matches!(value.value, Value::Null) => {}
-            "services" => parts.services = read_services(reader, value, given, notes),
+            "services" => parts.services = read_services(reader, value, notes),
             "critical" => parts.critical = labels(reader, value, "critical"),
             "consul" => parts.consul = Some(consul::read(reader, key.at.line, value, notes)),
             other => {
@@ -162,12 +157,7 @@ fn read_sections(
     parts
 }
 
-fn read_services(
-    reader: &mut Reader<'_>,
-    node: &Node,
-    given: &Inputs<'_>,
-    notes: &mut Vec<Note>,
-) -> Vec<Service> {
+fn read_services(reader: &mut Reader<'_>, node: &Node, notes: &mut Vec<Note>) -> Vec<Service> {
     let Value::List(items) = &node.value else {
         let hint = "write each as an entry: `- command: ...`";
         return reader.expected(node, "services", "a list of services", hint).unwrap_or_default();
@@ -177,7 +167,7 @@ fn read_services(
         reader.error(node.at, message, "split the file");
         return Vec::new();
     }
-    items.iter().map(|item| service::service(reader, item, given, notes)).collect()
+    items.iter().map(|item| service::service(reader, item, notes)).collect()
 }
 
 fn labels(reader: &mut Reader<'_>, node: &Node, key: &str) -> Vec<(u32, String)> {

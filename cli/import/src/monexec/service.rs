@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use jobspec::interpolate;
 use jobspec::validate::rules;
-use jobspec::yaml::{Mark, Node, Reader, Value, describe_node, did_you_mean, nearest, pairs, quote};
+use jobspec::yaml::{Entries, Mark, Node, Reader, Value, describe_node, did_you_mean, nearest, quote};
 use proto::model::policy::MIN_DELAY;
 use proto::model::{Backoff, Group, Interval, JobType, OnExhausted, Restart, RestartOn, Task};
 use proto::units::{parse_duration, show_duration};
 
 use super::super::{duration, escape_interpolation};
-use super::{Inputs, Note, environment, key_text};
+use super::{Note, environment, key_text};
 use crate::normalize::clean_path;
 
 /// monexec's default restart delay.
@@ -57,47 +57,21 @@ impl Service {
     }
 }
 
-/// The non-null entries of a service.
-struct Entries<'n> {
-    at: Mark,
-    by_key: BTreeMap<&'n str, &'n Node>,
-    /// Unknown keys, each with the most similar valid key.
-    unknown: Vec<(&'n Node, Option<&'static str>)>,
-}
-
-impl<'n> Entries<'n> {
-    fn get(&self, key: &str) -> Option<&'n Node> {
-        self.by_key.get(key).copied()
-    }
-
-    /// Reads a string. An empty string counts as missing.
-    fn text(&self, reader: &mut Reader<'_>, key: &str) -> Option<&'n str> {
-        self.get(key).and_then(|node| reader.text(node, key)).filter(|text| !text.is_empty())
-    }
-
-    fn at(&self, key: &str) -> Mark {
-        self.get(key).map_or(self.at, |node| node.at)
-    }
-}
-
 /// Converts a service. The result is meaningful only if no error was recorded.
-pub(super) fn service(
-    reader: &mut Reader<'_>,
-    node: &Node,
-    given: &Inputs<'_>,
-    notes: &mut Vec<Note>,
-) -> Service {
-    let entries = entries(reader, node, notes);
-    let workdir = workdir(reader, &entries, given);
-    let command = entries.text(reader, "command").unwrap_or_default();
-    let label = entries.text(reader, "label");
+pub(super) fn service(reader: &mut Reader<'_>, node: &Node, notes: &mut Vec<Note>) -> Service {
+    let (entries, command_typo) = entries(reader, node, notes);
+    let workdir = workdir(reader, &entries);
+    let command = entries.nonempty_text(reader, "command").unwrap_or_default();
+    let label = entries.nonempty_text(reader, "label");
     let name =
         || Path::new(command).file_name().map_or_else(String::new, |name| name.to_string_lossy().into());
+    if command.trim().is_empty() {
+        no_command(reader, node, command_typo);
+    }
     let mut task = Task::new(program(reader, &entries, command, workdir.as_deref()));
     task.args = entries.get("args").map(|node| args(reader, node)).unwrap_or_default();
     task.workdir = workdir.as_deref().map(escape_interpolation);
-    let (inline, files) = (entries.get("environment"), entries.get("envFiles"));
-    task.env = environment::environment(reader, inline, files, given, notes, &mut task.sensitive_env);
+    environment::read(reader, &entries, &mut task, notes);
     task.stop_signal = SIGINT;
     task.stop_timeout = read_duration(reader, &entries, "stop_timeout", Duration::ZERO, notes)
         .unwrap_or(DEFAULT_STOP_TIMEOUT);
@@ -108,36 +82,33 @@ pub(super) fn service(
     Service { at: node.at, label: label.map_or_else(name, str::to_owned), has_label, task, restart }
 }
 
-fn entries<'n>(reader: &mut Reader<'_>, node: &'n Node, notes: &mut Vec<Note>) -> Entries<'n> {
-    let (mut by_key, mut unknown) = (BTreeMap::new(), Vec::new());
-    if matches!(node.value, Value::Null) {
-        reader.expected::<()>(node, "a service", "a mapping (`key: value`)", "write `- command: ...`");
+/// Returns the entries of a service, and the unknown key that resembles `command`, if there is one.
+fn entries<'n>(
+    reader: &mut Reader<'_>,
+    node: &'n Node,
+    notes: &mut Vec<Note>,
+) -> (Entries<'n>, Option<&'n Node>) {
+    const HINT: &str = "write `- command: ...`";
+    if node.is_null() {
+        reader.expected::<()>(node, "a service", "a mapping (`key: value`)", HINT);
     }
-    for (key, value) in pairs(reader, node, "a service", "write `- command: ...`") {
-        let name = key_text(key);
-        if !KEYS.contains(&name) {
-            let suggestion = nearest_key(name);
-            let hint = suggestion.map_or_else(String::new, |word| format!("; {}", did_you_mean(word)));
-            let text = format!("unknown service key {} is ignored{hint}", quote(name));
-            notes.push(Note::new(key.at.line, text));
-            unknown.push((key, suggestion));
-        } else if !matches!(value.value, Value::Null) {
-            by_key.insert(name, value);
+    let (entries, unknown) = Entries::split(reader, node, "a service", &KEYS, HINT);
+    let mut command_typo = None;
+    for (key, _) in unknown {
+        let suggestion = nearest(key_text(key), KEYS.into_iter());
+        let hint = suggestion.map_or_else(String::new, |word| format!("; {}", did_you_mean(word)));
+        let text = format!("unknown service key {} is ignored{hint}", quote(key_text(key)));
+        notes.push(Note::new(key.at.line, text));
+        if suggestion == Some("command") {
+            command_typo.get_or_insert(key);
         }
     }
-    Entries { at: node.at, by_key, unknown }
-}
-
-/// Finds the most similar valid key, ignoring case. `nearest` itself expects lower-case candidates.
-fn nearest_key(name: &str) -> Option<&'static str> {
-    let lower = KEYS.map(str::to_ascii_lowercase);
-    let near = nearest(name, lower.iter().map(String::as_str))?;
-    KEYS.into_iter().find(|key| key.eq_ignore_ascii_case(near))
+    (entries, command_typo)
 }
 
 /// Returns the working directory, which defaults to the directory of the file.
-fn workdir(reader: &mut Reader<'_>, entries: &Entries<'_>, given: &Inputs<'_>) -> Option<String> {
-    let base = match given.base.map(Path::to_str) {
+fn workdir(reader: &mut Reader<'_>, entries: &Entries<'_>) -> Option<String> {
+    let base = match reader.inputs.base.map(Path::to_str) {
         Some(None) => {
             let hint = "move the file to a directory whose path is valid UTF-8";
             reader.error(entries.at, "the path of this file is not valid UTF-8", hint);
@@ -146,17 +117,15 @@ fn workdir(reader: &mut Reader<'_>, entries: &Entries<'_>, given: &Inputs<'_>) -
         Some(Some(base)) => Some(base),
         None => None,
     };
-    let Some(text) = entries.text(reader, "workdir") else { return base.map(str::to_owned) };
-    resolve_path(reader, entries.at("workdir"), "workdir", text, base)
+    let Some(text) = entries.nonempty_text(reader, "workdir") else { return base.map(str::to_owned) };
+    resolve_path(reader, entries.value_at("workdir"), "workdir", text, base)
 }
 
 /// Returns the program. A command that contains `/` is resolved against the working directory. Any other
 /// command is looked up in `PATH` at run time.
 fn program(reader: &mut Reader<'_>, entries: &Entries<'_>, command: &str, workdir: Option<&str>) -> String {
-    let at = entries.at("command");
-    if command.trim().is_empty() {
-        no_command(reader, entries);
-    } else if command.contains("${") {
+    let at = entries.value_at("command");
+    if command.contains("${") {
         let hint = "use `command: /usr/bin/env` and put the program in `args`";
         let message = format!("`command` is {}: a program name cannot contain `${{`", quote(command));
         reader.error(at, message, hint);
@@ -166,20 +135,20 @@ fn program(reader: &mut Reader<'_>, entries: &Entries<'_>, command: &str, workdi
     command.to_owned()
 }
 
-fn no_command(reader: &mut Reader<'_>, entries: &Entries<'_>) {
+fn no_command(reader: &mut Reader<'_>, service: &Node, typo: Option<&Node>) {
     let message = "the service has no `command`";
-    match entries.unknown.iter().find(|(_, suggestion)| *suggestion == Some("command")) {
-        Some((typo, _)) => {
+    match typo {
+        Some(typo) => {
             let message = format!("{message}, and {} is not a valid key", quote(key_text(typo)));
             reader.error(typo.at, message, did_you_mean("command"));
         }
-        None => reader.missing(entries.at, message, "name the program: `command: /usr/bin/my-program`"),
+        None => reader.missing(service.at, message, "name the program: `command: /usr/bin/my-program`"),
     }
 }
 
 fn log_file(reader: &mut Reader<'_>, entries: &Entries<'_>, workdir: Option<&str>) -> Option<String> {
-    let text = entries.text(reader, "logFile")?;
-    let at = entries.at("logFile");
+    let text = entries.nonempty_text(reader, "logFile")?;
+    let at = entries.value_at("logFile");
     let file = resolve_path(reader, at, "logFile", text, workdir)?;
     let is_plain = interpolate::is_plain(&file);
     let error = match rules::absolute(&file) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::artifacts::Limits;
 use client::drivers::docker;
-use jobspec::yaml::{Node, Reader};
+use jobspec::yaml::{Decode, Entries, Node, Reader, Reserved};
 use proto::catalog::DEFAULT_TUNNEL_PORT;
 
 use super::{Config, Flags};
@@ -13,7 +13,6 @@ use crate::config::origin::Setting;
 use crate::config::registrator::{self, RegistratorConfig};
 use crate::config::registries;
 use crate::config::sources::Sources;
-use crate::config::table::{Decode, Reserved, Table};
 use crate::config::values::{self, any, port_or_address};
 use crate::config::{grants, logging, networks, watch};
 use crate::host;
@@ -60,8 +59,8 @@ const RESERVED: &[Reserved] = &[Reserved {
 
 /// Decodes agent.yml and applies the flags, except `--servers` and `--token`. Errors are collected in `reader`.
 pub(super) fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>, flags: &Flags) -> Config {
-    let root = root.map(|root| Table::with_reserved(reader, root, "agent.yml", KEYS, RESERVED));
-    let mut from = Sources::new(reader, path, root.unwrap_or_default(), &flags.origins);
+    let root = root.map(|root| Entries::with_reserved(reader, root, "agent.yml", KEYS, RESERVED));
+    let mut from = Sources::new(reader, path, root, &flags.origins);
     let drain: Decode<_> = |reader, node, key| reader.duration(node, key, MIN_DRAIN_TIMEOUT);
     Config {
         name: from.get("name", flags.name.clone(), values::node_name, host::host_name()),

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use jobspec::yaml::{Node, Reader};
+use jobspec::yaml::{Decode, Entries, Node, Reader, Reserved};
 use pki::tls::OperatorCertificate;
 use proto::error::{Error, Kind};
 use proto::units::show_duration;
@@ -15,7 +15,6 @@ use super::entry::{self, Entry};
 use super::logging;
 use super::origin::{ArgOrigins, Setting};
 use super::sources::Sources;
-use super::table::{Decode, Reserved, Table};
 use super::values::{self, DurationRange};
 use crate::address::{self, Address};
 use crate::host;
@@ -184,17 +183,16 @@ const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net
 
 /// Decodes server.yml and applies the flags, except `--join`. Errors are collected in `reader`.
 fn decode(reader: &mut Reader<'_>, path: &str, root: Option<&Node>, flags: &Flags) -> Config {
-    let root = root.map(|root| Table::with_reserved(reader, root, "server.yml", KEYS, RESERVED));
-    let mut from = Sources::new(reader, path, root.unwrap_or_default(), &flags.origins);
+    let root = root.map(|root| Entries::with_reserved(reader, root, "server.yml", KEYS, RESERVED));
+    let mut from = Sources::new(reader, path, root, &flags.origins);
     from.add_section("raft", &["heartbeat", "election_timeout"], RESERVED_RAFT);
     from.add_section("limits", &[], LIMITS);
     from.add_section("snapshots", &["to", "every", "keep"], &[]);
     let duration: Decode<_> = |reader, node, key| reader.duration(node, key, Duration::from_millis(1));
-    let range: Decode<_> =
-        |reader, node, key| values::parse_with(reader, node, key, values::parse_duration_range);
-    let expect: Decode<_> = |reader, node, key| values::parse_with(reader, node, key, parse_bootstrap_expect);
+    let range: Decode<_> = |reader, node, key| reader.parse(node, key, values::parse_duration_range);
+    let expect: Decode<_> = |reader, node, key| reader.parse(node, key, parse_bootstrap_expect);
     let every: Decode<_> = |reader, node, key| reader.duration(node, key, MIN_SNAPSHOT_INTERVAL);
-    let keep: Decode<_> = |reader, node, key| values::parse_with(reader, node, key, parse_snapshots_keep);
+    let keep: Decode<_> = |reader, node, key| reader.parse(node, key, parse_snapshots_keep);
     let data_dir = host::default_data_dir("server");
     let timings = server::raft::Timings::default();
     let timeout = DurationRange { min: timings.election_min, max: timings.election_max };

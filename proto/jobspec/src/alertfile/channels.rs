@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::entries::Entries;
 use super::secret::{self, Secret};
 use crate::validate::rules::{is_http_token, is_http_value};
-use crate::yaml::{Node, Reader, list_items, pairs, quote};
+use crate::yaml::{Entries, Node, Reader, list_items, pairs, quote};
 
 const TELEGRAM_API_URL: &str = "https://api.telegram.org";
 /// Default timeout of an HTTP notification.
@@ -166,7 +165,7 @@ pub(super) fn channel(reader: &mut Reader<'_>, name: &str, node: &Node) -> Optio
     if !node.is_map() {
         return reader.expected(node, name, "a mapping", HINT);
     }
-    let table = Entries::read(reader, node, KINDS, name);
+    let table = Entries::read(reader, node, name, KINDS);
     let mut present = KINDS.iter().filter(|kind| table.get(kind).is_some());
     let Some(kind) = present.next() else {
         reader.missing(node.at, format!("channel {} has no type", quote(name)), HINT);
@@ -184,7 +183,7 @@ pub(super) fn channel(reader: &mut Reader<'_>, name: &str, node: &Node) -> Optio
         "webhook" => webhook(reader, name, node).map(Channel::Webhook),
         "command" => command(reader, node).map(Channel::Command),
         kind => {
-            let table = Entries::read(reader, node, HTTP_KEYS, kind);
+            let table = Entries::read(reader, node, kind, HTTP_KEYS);
             let web = http_endpoint(reader, &table, name)?;
             Some(if kind == "slack" { Channel::Slack(web) } else { Channel::Alertmanager(web) })
         }
@@ -194,7 +193,7 @@ pub(super) fn channel(reader: &mut Reader<'_>, name: &str, node: &Node) -> Optio
 fn telegram(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Telegram> {
     const KEYS: &[&str] =
         &["token_file", "token_env", "token_secret", "chats", "thread", "users", "api_url", "proxy"];
-    let table = Entries::read(reader, node, KEYS, "telegram");
+    let table = Entries::read(reader, node, "telegram", KEYS);
     let token = secret::required(reader, &table, name, "token");
     let hint = "run `minijob alert add telegram` to find the IDs of chats that have messaged the bot";
     let chats = recipients(reader, &table, "chats", hint);
@@ -203,8 +202,8 @@ fn telegram(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Telegram
     let thread = table.get("thread").and_then(|node| number(reader, node, "thread"));
     let users = table.items(reader, "users");
     let users = users.into_iter().filter_map(|user| number(reader, user, "users")).collect();
-    let api_url = table.get("api_url").and_then(|node| url(reader, node, "api_url"));
-    let proxy = table.get("proxy").and_then(|node| proxy(reader, node));
+    let api_url = table.decode(reader, "api_url", url);
+    let proxy = table.decode(reader, "proxy", proxy);
     let api_url = api_url.as_deref().unwrap_or(TELEGRAM_API_URL).trim_end_matches('/').to_owned();
     Some(Telegram { token: token?, chats, thread, users, api_url, proxy })
 }
@@ -238,7 +237,7 @@ fn email(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Email> {
         ("always", Encryption::Tls),
         ("never", Encryption::None),
     ];
-    let table = Entries::read(reader, node, KEYS, "email");
+    let table = Entries::read(reader, node, "email", KEYS);
     let smtp = table.require(reader, "smtp", "for example `smtp: smtp.example.com:587`");
     let smtp = smtp.and_then(|node| Some((node, reader.text(node, "smtp")?)));
     let (host, port) = match smtp.map(|(node, text)| (node, text, text.rsplit_once(':'))) {
@@ -270,7 +269,7 @@ fn email(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Email> {
 /// Reads a list that must not be empty, because the channel would report success without notifying anyone.
 fn recipients<'n>(reader: &mut Reader<'_>, table: &Entries<'n>, key: &str, hint: &str) -> Vec<&'n Node> {
     let Some(node) = table.require(reader, key, hint) else { return Vec::new() };
-    let items = list_items(reader, node, key);
+    let items = list_items(reader, node, key).unwrap_or_default();
     if items.is_empty() {
         reader.error(node.at, format!("`{key}` is empty"), "list at least one recipient");
     }
@@ -292,7 +291,7 @@ const HTTP_KEYS: &[&str] =
 fn webhook(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Webhook> {
     let webhook_keys = ["method", "headers", "secret_file", "secret_env", "secret_secret"];
     let keys: Vec<&'static str> = HTTP_KEYS.iter().copied().chain(webhook_keys).collect();
-    let table = Entries::read(reader, node, &keys, "webhook");
+    let table = Entries::read(reader, node, "webhook", &keys);
     let mut web = http_endpoint(reader, &table, name);
     if let Some(HttpEndpoint { url: Address::Plain(url), .. }) = &mut web {
         match super::checked_template(reader, url) {
@@ -323,9 +322,9 @@ fn webhook(reader: &mut Reader<'_>, name: &str, node: &Node) -> Option<Webhook> 
 
 fn http_endpoint(reader: &mut Reader<'_>, table: &Entries<'_>, name: &str) -> Option<HttpEndpoint> {
     let url = address(reader, table, name);
-    let timeout = table.get("timeout").and_then(|node| reader.duration(node, "timeout", MIN_TIMEOUT));
+    let timeout = table.duration(reader, "timeout", MIN_TIMEOUT);
     let ca = secret::optional(reader, table, name, "ca");
-    let proxy = table.get("proxy").and_then(|node| proxy(reader, node));
+    let proxy = table.decode(reader, "proxy", proxy);
     Some(HttpEndpoint { url: url?, timeout: timeout.unwrap_or(DEFAULT_TIMEOUT), ca, proxy })
 }
 
@@ -353,18 +352,18 @@ fn url(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
     reader.expected(node, key, "a URL such as `https://example.com/path`", hint)
 }
 
-fn proxy(reader: &mut Reader<'_>, node: &Node) -> Option<String> {
+fn proxy(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
     const SCHEMES: [&str; 4] = ["socks5://", "socks5h://", "http://", "https://"];
-    let text = reader.text(node, "proxy")?;
+    let text = reader.text(node, key)?;
     if SCHEMES.iter().any(|scheme| text.strip_prefix(scheme).is_some_and(|rest| !rest.is_empty())) {
         return Some(text.to_owned());
     }
-    reader.expected(node, "proxy", "a URL such as `socks5h://10.0.0.9:1080`", "")
+    reader.expected(node, key, "a URL such as `socks5h://10.0.0.9:1080`", "")
 }
 
 fn command(reader: &mut Reader<'_>, node: &Node) -> Option<Vec<String>> {
     const HINT: &str = "write `command: [/usr/local/bin/notify, --loud]`";
-    let words = list_items(reader, node, "command").into_iter();
+    let words = list_items(reader, node, "command").unwrap_or_default().into_iter();
     let words: Vec<String> =
         words.filter_map(|word| reader.text(word, "command").map(str::to_owned)).collect();
     let is_unsplit = words.len() == 1 && words.iter().any(|word| word.contains(' '));

@@ -5,7 +5,6 @@
 
 mod channels;
 mod edit;
-mod entries;
 mod quiet;
 mod rules;
 mod secret;
@@ -19,10 +18,9 @@ pub use quiet::QuietHours;
 pub use rules::{Routing, Rule};
 pub use secret::{Secret, SecretSource};
 
-use self::entries::Entries;
 use crate::notification::NotificationTemplate;
 use crate::validate::ALERT_CHANNELS;
-use crate::yaml::{self, Diagnostics, Node, Reader, did_you_mean, list_items, pairs, quote};
+use crate::yaml::{self, Diagnostics, Entries, Node, Reader, did_you_mean, list_items, pairs, quote};
 
 /// Maximum size of a channel secret. Large enough for a few CA certificates.
 pub const ALERT_SECRET_BYTES: usize = 32 << 10;
@@ -106,7 +104,7 @@ pub fn read_stored(text: &str) -> Result<Alerting, Diagnostics> {
 
 fn alerting(reader: &mut Reader<'_>, root: &Node) -> Alerting {
     const KEYS: &[&str] = &["channels", "rules", "quiet_hours", "escalate", "heartbeat", "templates", "link"];
-    let table = Entries::read(reader, root, KEYS, "the file");
+    let table = Entries::read(reader, root, "the file", KEYS);
     let channels = table.get("channels").map(|node| channels(reader, node)).unwrap_or_default();
     let names: BTreeSet<&str> = channels.keys().map(String::as_str).collect();
     Alerting {
@@ -115,7 +113,7 @@ fn alerting(reader: &mut Reader<'_>, root: &Node) -> Alerting {
         escalate: table.get("escalate").and_then(|node| escalate(reader, node, &names)),
         heartbeat: table.get("heartbeat").and_then(|node| heartbeat(reader, node)),
         templates: table.get("templates").map(|node| templates(reader, node)).unwrap_or_default(),
-        link: table.get("link").and_then(|node| template(reader, node, "link")),
+        link: table.decode(reader, "link", template),
         channels,
     }
 }
@@ -144,7 +142,7 @@ fn channel_names(
     known: &BTreeSet<&str>,
 ) -> BTreeSet<String> {
     let mut named = BTreeSet::new();
-    for item in list_items(reader, node, key) {
+    for item in list_items(reader, node, key).unwrap_or_default() {
         let Some(name) = reader.text(item, key) else { continue };
         if !known.contains(name) && !reader.is_full() {
             let near = yaml::nearest(name, known.iter().copied()).map(did_you_mean);
@@ -157,7 +155,7 @@ fn channel_names(
 }
 
 fn escalate(reader: &mut Reader<'_>, node: &Node, names: &BTreeSet<&str>) -> Option<Escalate> {
-    let table = Entries::read(reader, node, &["after", "to"], "escalate");
+    let table = Entries::read(reader, node, "escalate", &["after", "to"]);
     let after = table.require(reader, "after", "for example `after: 15m`")?;
     let after = reader.duration(after, "after", Duration::from_secs(1));
     let to = table.require(reader, "to", "list the channels to notify: `to: [mail]`")?;
@@ -167,16 +165,16 @@ fn escalate(reader: &mut Reader<'_>, node: &Node, names: &BTreeSet<&str>) -> Opt
 
 fn heartbeat(reader: &mut Reader<'_>, node: &Node) -> Option<Heartbeat> {
     let table =
-        Entries::read(reader, node, &["url", "url_file", "url_env", "url_secret", "every"], "heartbeat");
-    let every = table.get("every").and_then(|node| reader.duration(node, "every", MIN_HEARTBEAT_INTERVAL));
+        Entries::read(reader, node, "heartbeat", &["url", "url_file", "url_env", "url_secret", "every"]);
+    let every = table.duration(reader, "every", MIN_HEARTBEAT_INTERVAL);
     let url = channels::address(reader, &table, "heartbeat")?;
     Some(Heartbeat { url, every: every.unwrap_or(DEFAULT_HEARTBEAT_INTERVAL) })
 }
 
 fn templates(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, NotificationTemplate> {
     const KINDS: &[&str] = &["telegram", "email", "webhook", "slack"];
-    let table = Entries::read(reader, node, KINDS, "templates");
-    let read = |kind: &&str| Some(((*kind).to_owned(), template(reader, table.get(kind)?, kind)?));
+    let table = Entries::read(reader, node, "templates", KINDS);
+    let read = |kind: &&str| Some(((*kind).to_owned(), table.decode(reader, kind, template)?));
     KINDS.iter().filter_map(read).collect()
 }
 

@@ -8,8 +8,7 @@ use proto::model::Severity;
 use proto::time::Timestamp;
 use proto::units::parse_duration;
 
-use super::entries::Entries;
-use crate::yaml::{Node, Reader};
+use crate::yaml::{Entries, Node, Reader};
 
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -51,7 +50,7 @@ impl QuietHours {
 /// Reads `{from: 23h, to: 7h, timezone: Europe/Moscow, except: critical}`.
 pub(super) fn quiet_hours(reader: &mut Reader<'_>, node: &Node) -> Option<QuietHours> {
     const EXCEPT: [(&str, Severity); 2] = [("critical", Severity::Critical), ("warning", Severity::Warning)];
-    let table = Entries::read(reader, node, &["from", "to", "timezone", "except"], "quiet_hours");
+    let table = Entries::read(reader, node, "quiet_hours", &["from", "to", "timezone", "except"]);
     let from = table.require(reader, "from", "for example `from: 23h`");
     let from = from.and_then(|node| time_of_day(reader, node, "from"));
     let to =

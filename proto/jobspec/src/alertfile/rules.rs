@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use proto::model::{Alert, AlertKind, JobAlerts, Severity};
 
-use super::entries::Entries;
 use super::{Alerting, DEFAULT_REMINDERS, channel_names};
-use crate::yaml::{Node, Reader, Value};
+use crate::yaml::{Entries, Node, Reader, Value};
 
 /// Maximum number of rules. Every alert is matched against every rule.
 const MAX_RULES: usize = 200;
@@ -125,7 +124,7 @@ pub(super) fn rules(reader: &mut Reader<'_>, node: &Node, names: &BTreeSet<&str>
 fn rule(reader: &mut Reader<'_>, node: &Node, names: &BTreeSet<&str>) -> Rule {
     const KEYS: &[&str] =
         &["on", "namespace", "job", "task", "node", "channels", "severity", "for", "remind"];
-    let table = Entries::read(reader, node, KEYS, "a rule");
+    let table = Entries::read(reader, node, "a rule", KEYS);
     let on = table.items(reader, "on");
     let mut text = |key: &str| table.get(key).and_then(|node| reader.text(node, key)).map(str::to_owned);
     let (namespace, job, task, node_name) = (text("namespace"), text("job"), text("task"), text("node"));
@@ -139,7 +138,7 @@ fn rule(reader: &mut Reader<'_>, node: &Node, names: &BTreeSet<&str>) -> Rule {
         node: node_name,
         channels: channels.map(|node| channel_names(reader, node, "channels", names)).unwrap_or_default(),
         severity: table.get("severity").and_then(|node| reader.keyword(node, "severity", &Severity::WORDS)),
-        wait: table.get("for").and_then(|node| reader.duration(node, "for", Duration::ZERO)),
+        wait: table.duration(reader, "for", Duration::ZERO),
         remind: remind.filter_map(|time| reader.duration(time, "remind", MIN_REMINDER_INTERVAL)).collect(),
     }
 }

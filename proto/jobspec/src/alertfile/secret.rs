@@ -2,8 +2,7 @@
 
 use proto::ids::{DEFAULT_NAMESPACE, JobKey};
 
-use super::entries::Entries;
-use crate::yaml::Reader;
+use crate::yaml::{Entries, Reader};
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Secret {

@@ -140,7 +140,7 @@ fn name(reader: &mut Reader<'_>, table: &Table<'_>) -> String {
 
 fn alerts(reader: &mut Reader<'_>, node: &Node) -> JobAlerts {
     let table = Table::read(reader, node, &[Level::Alerts], "alerts");
-    let mut items = |key| table.get(key).map(|node| list_items(reader, node, key)).unwrap_or_default();
+    let mut items = |key| table.get(key).and_then(|node| list_items(reader, node, key)).unwrap_or_default();
     let channels = items("channels");
     let on = items("on");
     let alerts = JobAlerts {

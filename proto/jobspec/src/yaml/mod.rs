@@ -1,6 +1,7 @@
 //! A bounded YAML reader that keeps source positions and collects diagnostics. Used for job, alert and configuration files.
 
 mod diagnostic;
+mod entries;
 mod error_position;
 mod inputs;
 mod reader;
@@ -9,9 +10,10 @@ mod syntax;
 mod tree;
 
 pub use diagnostic::{Diagnostic, Diagnostics, ERRORS_PER_FILE};
+pub use entries::{Decode, Entries, Reserved};
 pub use inputs::{Assignment, FileSource, Inputs, PathKind};
-pub use reader::{Reader, describe_node, did_you_mean, nearest, pairs, quote};
-pub(crate) use reader::{list_items, one_of};
+pub(crate) use reader::one_of;
+pub use reader::{Reader, describe_node, did_you_mean, list_items, nearest, pairs, quote};
 pub(crate) use source::printable;
 pub use source::{Mark, Source};
 pub(crate) use tree::VAR_PREFIX;
@@ -34,20 +36,20 @@ pub fn read<T>(
     text: &str,
     decode: impl FnOnce(&mut Reader<'_>, Option<&Node>) -> T,
 ) -> Result<T, Diagnostics> {
-    read_tagged(file, text, &[], decode)
+    read_with(file, text, &Inputs::default(), &[], decode)
 }
 
-/// Like [`read`], but also accepts the custom YAML `tags` and exposes them as [`Node::tag`].
-pub fn read_tagged<T>(
+/// Like [`read`], with external `inputs`. Also accepts the custom YAML `tags` and exposes them as [`Node::tag`].
+pub fn read_with<T>(
     file: &str,
     text: &str,
+    inputs: &Inputs<'_>,
     tags: &'static [&'static str],
     decode: impl FnOnce(&mut Reader<'_>, Option<&Node>) -> T,
 ) -> Result<T, Diagnostics> {
     check_size(file, text)?;
     let source = Source::new(file, text);
-    let inputs = Inputs::default();
-    let mut reader = Reader::new(&source, &inputs);
+    let mut reader = Reader::new(&source, inputs);
     let roots = reader.parse_documents(tags);
     if let Some(second) = roots.get(1) {
         let hint = "this file must contain a single document";

@@ -185,6 +185,12 @@ impl<'r> Reader<'r> {
         }
     }
 
+    /// Decodes a scalar with a string parser, such as that of the corresponding flag.
+    pub fn parse<T>(&mut self, node: &Node, key: &str, parse: fn(&str) -> Result<T, String>) -> Option<T> {
+        let text = self.text(node, key)?;
+        parse(text).map_err(|reason| self.error(node.at, format!("`{key}`: {reason}"), "")).ok()
+    }
+
     /// Decodes an unquoted integer within `range`.
     pub fn integer(&mut self, node: &Node, key: &str, range: RangeInclusive<i64>) -> Option<i64> {
         let expected = format!("a whole number from {} to {}", range.start(), range.end());
@@ -404,10 +410,10 @@ pub fn pairs<'n>(
 }
 
 /// Returns the items of a list. A scalar counts as a list of one item.
-pub(crate) fn list_items<'n>(reader: &mut Reader<'_>, node: &'n Node, key: &str) -> Vec<&'n Node> {
+pub fn list_items<'n>(reader: &mut Reader<'_>, node: &'n Node, key: &str) -> Option<Vec<&'n Node>> {
     match &node.value {
-        Value::List(items) => items.iter().map(|item| &**item).collect(),
-        Value::Text { .. } => vec![node],
-        _ => reader.expected(node, key, "a list such as `[a, b]`", "").unwrap_or_default(),
+        Value::List(items) => Some(items.iter().map(|item| &**item).collect()),
+        Value::Text { .. } => Some(vec![node]),
+        _ => reader.expected(node, key, "a list such as `[a, b]`", ""),
     }
 }
