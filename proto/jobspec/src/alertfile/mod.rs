@@ -121,8 +121,7 @@ fn alerting(reader: &mut Reader<'_>, root: &Node) -> Alerting {
 fn channels(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Channel> {
     let mut channels = BTreeMap::new();
     let entries = pairs(reader, node, "channels", "write `channels: {oncall: {telegram: {..}}}`");
-    if entries.len() > ALERT_CHANNELS {
-        reader.error(node.at, format!("too many channels: {} (limit {ALERT_CHANNELS})", entries.len()), "");
+    if !reader.check_count(node.at, "channels", entries.len(), ALERT_CHANNELS, "") {
         return channels;
     }
     for (key, value) in entries {

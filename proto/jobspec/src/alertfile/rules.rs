@@ -114,8 +114,7 @@ pub(super) fn rules(reader: &mut Reader<'_>, node: &Node, names: &BTreeSet<&str>
         reader.expected::<()>(node, "rules", "a list of rules", "write `- {on: [node_lost]}`");
         return Vec::new();
     };
-    if items.len() > MAX_RULES {
-        reader.error(node.at, format!("too many rules: {} (limit {MAX_RULES})", items.len()), "");
+    if !reader.check_count(node.at, "rules", items.len(), MAX_RULES, "") {
         return Vec::new();
     }
     items.iter().map(|item| rule(reader, item, names)).collect()

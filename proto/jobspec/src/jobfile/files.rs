@@ -1,11 +1,11 @@
-//! `volumes`, `mounts`, `files` and `env_files`.
+//! `volumes`, `mounts`, `files`, `secrets` and `env_files`.
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use proto::model::{Mount, NodeEnvFile, TaskFile, Volume, VolumeSource};
+use proto::model::{Mount, NodeEnvFile, SecretRef, TaskFile, Volume, VolumeSource};
 
 use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, Mode, Name, Section, Text};
@@ -56,11 +56,20 @@ keys!(FILE_KEYS: Level::File => TaskFile {
     mode: mode(), "Permission bits in octal (default: 0644)";
 });
 
+keys!(SECRET_KEYS: Level::Secret => SecretRef {
+    name: text().required("the secret has no `name`", SECRETS_HINT), "The name of a secret in the job's namespace";
+    env: text().optional(), "The environment variable that receives the value";
+    file: string(paths::literal).optional(),
+        "The name of the file that receives the value, or an absolute path in a container";
+});
+
 keys!(ENV_FILE_KEYS: Level::EnvFile => () {
     path(manual): Text, "The file's path: relative to the job file, or absolute on the node";
     on_node(manual): Bool, "Read the file on the node before each start";
     optional(manual): Bool, "Ignore the file if it does not exist";
 });
+
+const SECRETS_HINT: &str = "write `secrets: [{name: db-password, env: DB_PASSWORD}]`";
 
 pub(super) fn volumes() -> Syntax<BTreeMap<String, Volume>> {
     Syntax::new(
@@ -125,6 +134,10 @@ pub(super) fn mounts() -> Syntax<Vec<Mount>> {
     let default =
         || Mount { volume: String::new(), to: String::new(), read_only: false, options: Vec::new() };
     sections(&MOUNT_KEYS, "write `mounts: [{volume: data, to: /var/lib/data}]`", default)
+}
+
+pub(super) fn secrets() -> Syntax<Vec<SecretRef>> {
+    sections(&SECRET_KEYS, SECRETS_HINT, || SecretRef { name: String::new(), env: None, file: None })
 }
 
 pub(super) fn files() -> Syntax<Vec<TaskFile>> {

@@ -176,8 +176,7 @@ pub(super) fn children<'n>(
     hint: &str,
 ) -> Vec<(&'n str, &'n Node)> {
     let entries = pairs(reader, node, key, hint);
-    if entries.len() > max {
-        reader.error(node.at, format!("too many {key}: {} (limit {max})", entries.len()), "");
+    if !reader.check_count(node.at, key, entries.len(), max, "") {
         return Vec::new();
     }
     entries.into_iter().filter_map(|(name, value)| Some((reader.text(name, key)?, value))).collect()

@@ -90,7 +90,7 @@ levels! {
     Artifact: "an artifact", artifacts::ARTIFACT_KEYS;
     Header: "a header", artifacts::HEADER_KEYS;
     EnvFile: "an env_file", files::ENV_FILE_KEYS;
-    Secret: "a secret", secrets::SECRET_KEYS;
+    Secret: "a secret", files::SECRET_KEYS;
     Lifecycle: "`lifecycle`", task::LIFECYCLE_KEYS;
     After: "an entry of `after`", depends::AFTER_KEYS;
     Service: "a service", services::SERVICE_KEYS;

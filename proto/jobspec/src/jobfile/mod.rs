@@ -26,7 +26,6 @@ mod routes;
 mod runs;
 mod schema;
 mod scope;
-mod secrets;
 mod services;
 mod signal;
 mod syntax;

@@ -27,9 +27,7 @@ keys!(PORT_KEYS: Level::Port => Port {
 pub(super) fn ports(reader: &mut Reader<'_>, node: &Node) -> BTreeMap<String, Port> {
     let hint = "write `ports: {http: {static: 8080}}`, or `ports: {http: {}}` for a dynamic port";
     let entries = pairs(reader, node, "ports", hint);
-    if entries.len() > PORTS_PER_GROUP {
-        let message = format!("too many ports in a group: {} (limit {})", entries.len(), PORTS_PER_GROUP);
-        reader.error(node.at, message, "");
+    if !reader.check_count(node.at, "ports in a group", entries.len(), PORTS_PER_GROUP, "") {
         return BTreeMap::new();
     }
     by_name(reader, entries, "port", |reader, node, name| Some(port(reader, node, name)))

@@ -64,7 +64,7 @@ impl EnvScope<'_> {
 
     fn hint(&self, member: &str) -> String {
         let names = self.task.into_iter().chain(self.files).flat_map(BTreeMap::keys).map(String::as_str);
-        match nearest_ignore_case(member, names.chain(Self::INHERITED)) {
+        match nearest(member, names.chain(Self::INHERITED)) {
             Some(near) => did_you_mean(&format!("${{env.{near}}}")),
             None if self.task.is_none() => {
                 "`env` can use PATH, HOME, LANG, TZ, MINIJOB_* and variables from `env_files`".to_owned()
@@ -75,13 +75,6 @@ impl EnvScope<'_> {
             }
         }
     }
-}
-
-/// Finds the closest name, ignoring case, and returns it in its original case.
-fn nearest_ignore_case<'w>(text: &str, words: impl Iterator<Item = &'w str>) -> Option<&'w str> {
-    let lower: Vec<(String, &str)> = words.map(|word| (word.to_ascii_lowercase(), word)).collect();
-    let near = nearest(text, lower.iter().map(|(lower, _)| lower.as_str()))?.to_owned();
-    lower.iter().find(|(lower, _)| *lower == near).map(|(_, word)| *word)
 }
 
 const BUILT_IN_NAMES: [&str; 7] =

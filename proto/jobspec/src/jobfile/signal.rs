@@ -16,8 +16,7 @@ pub(super) fn signal(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<
     }
     let upper = text.to_ascii_uppercase();
     let bare = upper.strip_prefix("SIG").unwrap_or(&upper);
-    let lower: Vec<String> = NAMES.iter().map(|name| name.to_ascii_lowercase()).collect();
-    let near = reader.nearest(bare, lower.iter().map(String::as_str));
+    let near = reader.nearest(bare, NAMES.into_iter());
     let hint = near.map(|name| did_you_mean(&format!("SIG{}", name.to_ascii_uppercase())));
     reader.expected(node, key, EXPECTED, &hint.unwrap_or_default())
 }

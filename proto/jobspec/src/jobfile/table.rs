@@ -232,8 +232,5 @@ pub(super) fn strings(reader: &mut Reader<'_>, node: &Node, key: &str, hint: &st
 /// validation limits the others.
 pub(super) fn check_len(reader: &mut Reader<'_>, node: &Node, key: &str, max: usize, hint: &str) -> bool {
     let Value::List(items) = &node.value else { return true };
-    if items.len() > max {
-        reader.error(node.at, format!("too many entries in `{key}`: {} (limit {max})", items.len()), hint);
-    }
-    items.len() <= max
+    reader.check_count(node.at, &format!("entries in `{key}`"), items.len(), max, hint)
 }

@@ -10,7 +10,7 @@ use super::keys::{Level, keys, keywords};
 use super::scope::{EnvScope, Scope};
 use super::syntax::{Syntax, boolean, duration, integer, size, text, text_map};
 use super::table::{Table, is_unset, list, strings};
-use super::{artifacts, container, depends, files, isolation, paths, secrets, signal, templates};
+use super::{artifacts, container, depends, files, isolation, paths, signal, templates};
 use crate::validate::{ENV_PER_TASK, LOG_FILES, NICE, OOM_SCORE};
 use crate::yaml::{Node, Reader, Value, describe_node, pairs, quote};
 
@@ -27,7 +27,7 @@ keys!(TASK_KEYS: Level::Task => Task {
         "Files of NAME=VALUE lines, read at submission or on the node; `env` overrides them";
     sensitive_env(manual): Text.list(),
         "Variables of `env` whose values `plan` does not show; those from `env_files` are always included";
-    secrets: secrets::secrets(), "Secrets to pass as environment variables or files";
+    secrets: files::secrets(), "Secrets to pass as environment variables or files";
     files: files::files().print_only(), "Files embedded in the job and written before each start";
     artifacts: artifacts::artifacts(), "Files and archives to download before the first start";
     templates: templates::templates(),
@@ -241,10 +241,8 @@ fn env(
     let mut env: BTreeMap<String, String> =
         files.variables.iter().map(|(name, text)| (name.clone(), literal(text))).collect();
     let count = entries.len() + env.len();
-    if count > ENV_PER_TASK {
-        let at = node.or(table.get("env_files")).map_or(table.at, |node| node.at);
-        let message = format!("too many environment variables in a task: {count} (limit {})", ENV_PER_TASK);
-        reader.error(at, message, "");
+    let at = node.or(table.get("env_files")).map_or(table.at, |node| node.at);
+    if !reader.check_count(at, "environment variables in a task", count, ENV_PER_TASK, "") {
         return Default::default();
     }
     let mut sensitive: BTreeSet<String> = env.keys().cloned().collect();

@@ -51,9 +51,7 @@ pub(super) fn substitute(reader: &mut Reader<'_>, job: &Node) -> Option<Node> {
 fn declarations<'n>(reader: &mut Reader<'_>, node: &'n Node) -> BTreeMap<String, Variable<'n>> {
     let hint = "for example `variables: {tag: {default: \"1.4\"}, replicas: {required: true}}`";
     let entries = pairs(reader, node, "variables", hint);
-    if entries.len() > VARIABLES_PER_JOB {
-        let message = format!("too many variables in a job: {} (limit {})", entries.len(), VARIABLES_PER_JOB);
-        reader.error(node.at, message, "");
+    if !reader.check_count(node.at, "variables in a job", entries.len(), VARIABLES_PER_JOB, "") {
         return BTreeMap::new();
     }
     let mut variables = BTreeMap::new();

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use proto::model::{Container, Group, NamedNetwork, Subnet};
 
 use super::report::{Path, Report};
@@ -46,14 +47,14 @@ fn check_subnet(report: &mut Report, at: Path<'_>, subnet: &Subnet) {
         report.expected(at.key("subnet"), &subnet.subnet, "CIDR notation, such as `172.29.0.0/24`");
         return;
     };
-    let is_inside = |text: &str| text.parse().is_ok_and(|address| contains(range, address));
+    let is_inside = |text: &str| text.parse().is_ok_and(|address: IpAddr| range.contains(&address));
     let gateway = subnet.gateway.iter().map(|address| ("gateway", address));
     let auxiliary = subnet.aux_addresses.values().map(|address| ("aux_addresses", address));
     for (key, address) in gateway.chain(auxiliary).filter(|(_, address)| !is_inside(address)) {
         report.add(at.key(key), format!("{} is not an address in {}", quote(address), subnet.subnet));
     }
     if let Some(part) = &subnet.ip_range
-        && !parse_cidr(part).is_some_and(|(address, bits)| bits >= range.1 && contains(range, address))
+        && !parse_cidr(part).is_some_and(|part| range.contains(&part))
     {
         report.expected(at.key("ip_range"), part, &format!("a part of {} in CIDR notation", subnet.subnet));
     }
@@ -80,7 +81,7 @@ pub(super) fn check_endpoints(report: &mut Report, at: Path<'_>, container: &Con
         });
         let ranges = || network.subnets.iter().filter_map(|subnet| parse_cidr(&subnet.subnet));
         for address in endpoint.addresses().filter(|_| !network.external) {
-            if !ranges().any(|range| contains(range, address)) {
+            if !ranges().any(|range| range.contains(&address)) {
                 let message = format!("{address} is not in the `subnets` of network {}", quote(name));
                 report.add(at, message).hint("a static address needs a subnet that contains it").at_key();
             }
@@ -88,17 +89,7 @@ pub(super) fn check_endpoints(report: &mut Report, at: Path<'_>, container: &Con
     }
 }
 
-/// Returns the address and the length of its prefix in bits.
-fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
+fn parse_cidr(text: &str) -> Option<IpNet> {
     let (address, bits) = text.split_once('/')?;
-    let (address, bits): (IpAddr, u32) = (address.parse().ok()?, bits.parse().ok()?);
-    (bits <= if address.is_ipv4() { 32 } else { 128 }).then_some((address, bits))
-}
-
-fn contains((base, bits): (IpAddr, u32), address: IpAddr) -> bool {
-    match (base, address) {
-        (IpAddr::V4(base), IpAddr::V4(other)) => (base.to_bits() ^ other.to_bits()).leading_zeros() >= bits,
-        (IpAddr::V6(base), IpAddr::V6(other)) => (base.to_bits() ^ other.to_bits()).leading_zeros() >= bits,
-        _ => false,
-    }
+    IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok()
 }

@@ -120,6 +120,14 @@ impl<'r> Reader<'r> {
         self.error(at, message, hint);
     }
 
+    /// Returns whether `count` is at most `max`, and records an error if it is not.
+    pub(crate) fn check_count(&mut self, at: Mark, noun: &str, count: usize, max: usize, hint: &str) -> bool {
+        if count > max {
+            self.error(at, format!("too many {noun}: {count} (limit {max})"), hint);
+        }
+        count <= max
+    }
+
     /// Suppresses further errors within a node, because an error that was already recorded explains them.
     pub fn mute(&mut self, node: &Node) {
         // Bound the list, so that a hostile file cannot make lookups slow.

@@ -158,13 +158,9 @@ struct OpenCollection {
     at: Mark,
     tag: Option<&'static str>,
     anchor: usize,
-    items: Items,
-}
-
-enum Items {
-    List(Vec<Rc<Node>>),
-    /// The finished pairs, and a key that is waiting for its value.
-    Map(Vec<(Rc<Node>, Rc<Node>)>, Option<Rc<Node>>),
+    is_list: bool,
+    /// The items of a list, or the alternating keys and values of a mapping.
+    items: Vec<Rc<Node>>,
 }
 
 #[derive(Default)]
@@ -203,8 +199,7 @@ impl Builder {
                 let (_, tag) = self.check_tag(tag.as_deref(), tag_at);
                 self.count(at, 1, 0)?;
                 let is_list = matches!(event, Event::SequenceStart(..));
-                let items = if is_list { Items::List(Vec::new()) } else { Items::Map(Vec::new(), None) };
-                self.open.push(OpenCollection { at, tag, anchor: *anchor, items });
+                self.open.push(OpenCollection { at, tag, anchor: *anchor, is_list, items: Vec::new() });
             }
             Event::SequenceEnd | Event::MappingEnd => self.close(mark(&span.end).byte),
             Event::Alias(anchor) => self.alias(*anchor, at)?,
@@ -272,22 +267,17 @@ impl Builder {
         if anchor != 0 {
             self.anchors.insert(anchor, Rc::clone(&node));
         }
-        match self.open.last_mut().map(|open| &mut open.items) {
+        match self.open.last_mut() {
+            Some(open) => open.items.push(node),
             None => self.roots.push(node),
-            Some(Items::List(items)) => items.push(node),
-            Some(Items::Map(pairs, key)) => match key.take() {
-                Some(key) => pairs.push((key, node)),
-                None => *key = Some(node),
-            },
         }
     }
 
     fn close(&mut self, end: usize) {
-        let Some(OpenCollection { at, tag, anchor, items }) = self.open.pop() else { return };
-        let value = match items {
-            Items::List(items) => Value::List(items),
-            Items::Map(pairs, _) => Value::Map(pairs),
-        };
+        let Some(OpenCollection { at, tag, anchor, is_list, items }) = self.open.pop() else { return };
+        // After a syntax error, the last key may have no value. That key is dropped.
+        let pairs = || items.chunks_exact(2).map(|pair| (Rc::clone(&pair[0]), Rc::clone(&pair[1])));
+        let value = if is_list { Value::List(items) } else { Value::Map(pairs().collect()) };
         self.attach(Rc::new(Node { tag, ..Node::new(at, end.max(at.byte), value) }), anchor);
     }
 
