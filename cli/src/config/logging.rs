@@ -34,14 +34,9 @@ pub(super) fn level(sources: &mut Sources<'_, '_>, args: &Args) -> Setting<Strin
 /// Decodes and validates `log_level` in a configuration file.
 fn decode_level(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
     let text = reader.text(node, key)?;
-    match filter(text) {
-        Ok(_) => Some(text.to_owned()),
-        Err(error) => {
-            let hint = "use error, warn, info, debug or trace, optionally per module: `info,server=debug`";
-            reader.error(node.at, error.message, hint);
-            None
-        }
-    }
+    let hint = "use error, warn, info, debug or trace, optionally per module: `info,server=debug`";
+    filter(text).map_err(|error| reader.error(node.at, error.message, hint)).ok()?;
+    Some(text.to_owned())
 }
 
 /// # Errors

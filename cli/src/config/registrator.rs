@@ -10,7 +10,7 @@ use jobspec::yaml::{Entries, Node, Reader};
 use proto::units::show_duration;
 
 use super::entry;
-use super::values::{self, boolean};
+use super::values::boolean;
 use crate::host::host_name;
 
 /// Default interval between full scans of all containers.
@@ -23,34 +23,17 @@ const MIN_RESYNC: Duration = Duration::from_secs(5);
 pub struct RegistratorConfig {
     /// Whether unmanaged containers are registered.
     pub containers: bool,
-    /// Whether to register the container's own address and ports instead of the published ones.
-    pub internal: bool,
-    /// Whether to register only containers that set `SERVICE_NAME`.
-    pub explicit: bool,
+    /// The host name and the host address are empty until [`Self::resolve`] sets them.
+    pub policy: Policy,
     /// Whether a container that fails stays registered until it is removed.
     pub on_success: bool,
     /// Interval between full scans of all containers.
     pub resync: Duration,
-    /// Tags added to every service.
-    pub tags: Vec<String>,
-    /// The address to register for every service. Defaults to this host's address.
-    pub ip: Option<String>,
-    /// The name of a container label whose value is the address to register.
-    pub ip_from_label: Option<String>,
 }
 
 impl Default for RegistratorConfig {
     fn default() -> Self {
-        Self {
-            containers: false,
-            internal: false,
-            explicit: false,
-            on_success: false,
-            resync: DEFAULT_RESYNC,
-            tags: Vec::new(),
-            ip: None,
-            ip_from_label: None,
-        }
+        Self { containers: false, policy: Policy::default(), on_success: false, resync: DEFAULT_RESYNC }
     }
 }
 
@@ -60,15 +43,8 @@ impl RegistratorConfig {
     #[must_use]
     pub fn resolve(&self, socket: &Path, address: &str) -> registrator::Config {
         let hostname = host_name();
-        let policy = Policy {
-            address: resolve_hostname(&hostname).unwrap_or_else(|| address.to_owned()),
-            hostname,
-            ip: self.ip.clone(),
-            ip_from_label: self.ip_from_label.clone(),
-            internal: self.internal,
-            explicit: self.explicit,
-            tags: self.tags.clone(),
-        };
+        let address = resolve_hostname(&hostname).unwrap_or_else(|| address.to_owned());
+        let policy = Policy { hostname, address, ..self.policy.clone() };
         let Self { on_success, resync, .. } = *self;
         registrator::Config { socket: socket.to_owned(), policy, on_success, resync }
     }
@@ -96,21 +72,14 @@ pub(super) fn decode(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<
     word("ids", &[(key, true)]);
     let on_success = word("deregister", &[("always", false), ("on_success", true), ("on-success", true)]);
     let resync = table.duration(reader, "resync", MIN_RESYNC);
-    let tags = table.parse_list(reader, "tags", parse_tag);
+    let tags = table.parse_list(reader, "tags", parse_tag).unwrap_or_default();
     let ip = table.parse(reader, "ip", |text| {
         let ip = text.parse::<std::net::IpAddr>().map(|ip| ip.to_string());
         ip.map_err(|_| format!("`{text}`: expected an address such as `10.0.0.7`"))
     });
-    Some(RegistratorConfig {
-        containers,
-        internal,
-        explicit,
-        on_success,
-        resync: resync.unwrap_or(DEFAULT_RESYNC),
-        tags: tags.unwrap_or_default(),
-        ip,
-        ip_from_label: table.decode(reader, "ip_from_label", values::text).filter(|label| !label.is_empty()),
-    })
+    let ip_from_label = table.nonempty_text(reader, "ip_from_label").map(str::to_owned);
+    let policy = Policy { internal, explicit, tags, ip, ip_from_label, ..Policy::default() };
+    Some(RegistratorConfig { containers, policy, on_success, resync: resync.unwrap_or(DEFAULT_RESYNC) })
 }
 
 /// Validates a tag, which may contain per-container variables such as `${container.name}`.
@@ -128,15 +97,16 @@ pub(super) fn to_yaml(config: &RegistratorConfig) -> Option<String> {
     if *config == RegistratorConfig::default() {
         return None;
     }
+    let policy = &config.policy;
     let all = [
         Some(("containers", config.containers.to_string())),
-        config.internal.then(|| ("internal", "true".into())),
-        config.explicit.then(|| ("explicit", "true".into())),
+        policy.internal.then(|| ("internal", "true".into())),
+        policy.explicit.then(|| ("explicit", "true".into())),
         config.on_success.then(|| ("deregister", "on_success".into())),
         (config.resync != DEFAULT_RESYNC).then(|| ("resync", show_duration(config.resync))),
-        (!config.tags.is_empty()).then(|| ("tags", entry::list(&config.tags))),
-        config.ip.as_deref().map(|ip| ("ip", entry::scalar(ip))),
-        config.ip_from_label.as_deref().map(|label| ("ip_from_label", entry::scalar(label))),
+        (!policy.tags.is_empty()).then(|| ("tags", entry::list(&policy.tags))),
+        policy.ip.as_deref().map(|ip| ("ip", entry::scalar(ip))),
+        policy.ip_from_label.as_deref().map(|label| ("ip_from_label", entry::scalar(label))),
     ];
     Some(entry::mapping(all.into_iter().flatten()))
 }
