@@ -2,16 +2,7 @@
 
 use jobspec::yaml::{self, Diagnostics, Node};
 
-use super::{compose, monexec};
-
-/// A supported file format. The job file parser recognizes some unsupported formats and names them in its
-/// error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Format {
-    Job,
-    Monexec,
-    Compose,
-}
+use super::{Format, compose, monexec};
 
 const JOB_KEYS: [&str; 6] = ["name", "command", "image", "tasks", "groups", "jobs"];
 

@@ -19,25 +19,20 @@ pub mod take_over;
 use std::collections::BTreeSet;
 use std::fmt;
 
-pub use format::{Format, looks_like};
+pub use format::looks_like;
 use jobspec::jobfile;
 use jobspec::yaml::{Diagnostics, ERRORS_PER_FILE, Inputs};
 use proto::error::{Error, Kind};
 use proto::model::Job;
 use serde::Serialize;
 
-/// The result of converting another tool's file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Converted {
-    /// The jobs, or all errors in the file. Each job round-trips through [`jobfile::explain()`] and the job
-    /// file parser.
-    pub jobs: Result<Vec<Job>, Diagnostics>,
-    /// Notes on settings without an equivalent, in file order, even if there are errors. The list is limited
-    /// to [`jobspec::yaml::ERRORS_PER_FILE`] entries; if it is truncated, the last one gives the number of
-    /// omitted notes.
-    pub notes: Vec<Note>,
-    /// The `consul` section, if this is a monexec file that has one.
-    pub consul: Option<monexec::ConsulSection>,
+/// A supported file format. The job file parser recognizes some unsupported formats and names them in its
+/// error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Format {
+    Job,
+    Monexec,
+    Compose,
 }
 
 /// A warning about a setting that has no exact equivalent in a job.
@@ -94,16 +89,24 @@ impl fmt::Display for Note {
 pub struct Imported {
     pub format: Format,
     /// The jobs, or all errors in the file. A job file has at least one job, but another tool's file may have
-    /// none.
+    /// none. Each converted job round-trips through [`jobfile::explain()`] and the job file parser.
     pub jobs: Result<Vec<Job>, Diagnostics>,
     /// The variables that the jobs declare, even if there are errors.
     pub variables: BTreeSet<String>,
-    /// Notes on settings without an equivalent. Always empty for a job file.
+    /// Notes on settings without an equivalent, in file order, even if there are errors. The list is limited
+    /// to [`ERRORS_PER_FILE`] entries; if it is truncated, the last one gives the number of omitted notes.
     pub notes: Vec<Note>,
     /// Project information, if this is a Compose file.
     pub project: Option<compose::ProjectInfo>,
     /// The `consul` section, if this is a monexec file that has one.
     pub consul: Option<monexec::ConsulSection>,
+}
+
+impl Imported {
+    fn new(format: Format, jobs: Result<Vec<Job>, Diagnostics>, notes: Vec<Note>) -> Self {
+        let notes = truncate_notes(notes);
+        Self { format, jobs, variables: BTreeSet::new(), notes, project: None, consul: None }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -120,31 +123,15 @@ pub struct Options {
 /// parser.
 #[must_use]
 pub fn read(file: &str, text: &str, given: &Inputs<'_>, options: &Options) -> Imported {
-    let detected = options.format.map_or_else(|| format::detect(file, text), Ok);
-    let format = *detected.as_ref().unwrap_or(&Format::Job);
-    let with_jobs = |jobs| Imported {
-        format,
-        jobs,
-        variables: BTreeSet::new(),
-        notes: Vec::new(),
-        project: None,
-        consul: None,
-    };
-    match detected {
-        Err(errors) => with_jobs(Err(errors)),
+    match options.format.map_or_else(|| format::detect(file, text), Ok) {
+        Err(errors) => Imported::new(Format::Job, Err(errors), Vec::new()),
         Ok(Format::Job) => {
             let read = jobfile::read(file, text, given);
             let notes = read.warnings.into_iter().map(|(line, text)| Note::new(line, text)).collect();
-            Imported { variables: read.variables, notes: truncate_notes(notes), ..with_jobs(read.jobs) }
+            Imported { variables: read.variables, ..Imported::new(Format::Job, read.jobs, notes) }
         }
-        Ok(Format::Monexec) => {
-            let Converted { jobs, notes, consul } = monexec::convert(file, text, given);
-            Imported { notes, consul, ..with_jobs(jobs) }
-        }
-        Ok(Format::Compose) => {
-            let (Converted { jobs, notes, .. }, info) = compose::convert(file, text, given, &options.compose);
-            Imported { variables: info.variables.clone(), notes, project: Some(info), ..with_jobs(jobs) }
-        }
+        Ok(Format::Monexec) => monexec::convert(file, text, given),
+        Ok(Format::Compose) => compose::convert(file, text, given, &options.compose),
     }
 }
 
@@ -158,7 +145,8 @@ pub fn convert_pasted(text: &str) -> Result<Option<(String, Vec<String>)>, Error
     if format::detect("pasted", text) != Ok(Format::Compose) {
         return Ok(None);
     }
-    let (converted, project) = compose::convert(FILE, text, &Inputs::default(), &compose::Options::default());
+    let converted = compose::convert(FILE, text, &Inputs::default(), &compose::Options::default());
+    let project = converted.project.unwrap_or_default();
     let hint = "the editor has no other files and no variables; `minijob run compose.yml` has both";
     let jobs = converted.jobs.map_err(|errors| Error::from(errors).hint(hint))?;
     if project.has_derived_name {

@@ -30,7 +30,7 @@ impl FileSource for Same<'_> {
 fuzz_target!(|text: &str| {
     let files = Same(text);
     let given = Inputs { base: Some(Path::new("/srv/app")), files: Some(&files), ..Inputs::default() };
-    let (converted, _) = convert("compose.yml", text, &given, &Options::default());
+    let converted = convert("compose.yml", text, &given, &Options::default());
     assert!(converted.notes.iter().all(|note| note.line >= 1));
     match converted.jobs {
         Ok(jobs) => {

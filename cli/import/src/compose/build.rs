@@ -163,11 +163,11 @@ mod tests {
     use proto::model::Program;
 
     use super::super::testing::FakeDir;
-    use super::super::{Options, ProjectInfo, convert};
+    use super::super::{Options, convert};
     use super::*;
-    use crate::Converted;
+    use crate::Imported;
 
-    fn read(text: &str) -> (Converted, ProjectInfo) {
+    fn read(text: &str) -> Imported {
         let given =
             Inputs { base: Some(Path::new("/srv/shop")), files: Some(&FakeDir(&[])), ..Inputs::default() };
         let environment = BTreeMap::from([("TOKEN".to_owned(), "t".to_owned())]);
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn tasks_use_the_names_of_built_images() {
-        let (converted, info) = read(
+        let converted = read(
             "services:\n  Web:\n    build: .\n  api:\n    image: api:1\n    build:\n      context: ./api\n      dockerfile: ../Dockerfile\n      args: [A=1, TOKEN, NONE]\n      target: run\n  worker: {image: api:1, build: {context: api, dockerfile: ../Dockerfile, args: {A: 1, TOKEN: }, target: run}}\n",
         );
         let jobs = converted.jobs.expect("is right");
@@ -190,6 +190,7 @@ mod tests {
             })
             .collect();
         assert_eq!(images, ["api:1", "shop-web", "api:1"]);
+        let info = converted.project.expect("a project");
         assert_eq!(info.name, "shop");
         let [web, api] = info.builds.as_slice() else { panic!("{:?}", info.builds) };
         assert_eq!((web.image.as_str(), web.context.as_path()), ("shop-web", Path::new("/srv/shop")));
@@ -203,7 +204,7 @@ mod tests {
 
     #[test]
     fn unsupported_builds_are_rejected() {
-        let errors = |text: &str| read(text).0.jobs.expect_err(text).to_string();
+        let errors = |text: &str| read(text).jobs.expect_err(text).to_string();
         let message = errors("services:\n  web:\n    build:\n      context: .\n      ssh: [default]\n");
         assert!(
             message.contains("compose.yml:5:7: `ssh` of `build`") && message.contains("buildx"),

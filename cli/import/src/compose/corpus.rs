@@ -65,7 +65,7 @@ fn summarize(path: &Path, corpus: &Path) -> String {
     let corpus = corpus.display().to_string();
     let text = std::fs::read_to_string(path).expect("text");
     let given = Inputs { base: path.parent(), files: Some(&Disk), ..Inputs::default() };
-    let (converted, _) =
+    let converted =
         convert(&name, &text, &given, &Options { hostname: Some("here".into()), ..Options::default() });
     let mut summary = format!("{name}: ");
     match &converted.jobs {

@@ -46,9 +46,9 @@ fn converted(path: &Path) -> Result<(Job, Vec<Note>, String), String> {
     let given = Inputs { base: path.parent(), files: Some(&Disk), ..Inputs::default() };
     let environment = ENVIRONMENT.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let options = Options { environment, builds: true, skip_default_override: true, ..Options::default() };
-    let (converted, info) = convert(&path.display().to_string(), &text, &given, &options);
+    let converted = convert(&path.display().to_string(), &text, &given, &options);
     let mut jobs = converted.jobs.map_err(|errors| errors.to_string())?;
-    Ok((jobs.remove(0), converted.notes, info.name))
+    Ok((jobs.remove(0), converted.notes, converted.project.expect("a project").name))
 }
 
 /// Describes a task with the keys of a Compose service, in the form that [`expected`] returns.

@@ -46,7 +46,7 @@ use jobspec::yaml::{Inputs, Node, Value};
 use project::Project;
 use proto::model::Group;
 
-use super::{Converted, Note, round_trip, truncate_notes};
+use super::{Format, Imported, Note, round_trip};
 use crate::image_build::Build;
 
 #[derive(Clone, Debug, Default)]
@@ -150,7 +150,7 @@ pub(super) fn is_compose(root: &Node) -> bool {
 ///
 /// A setting is an error if Compose would reject it, or if ignoring it would change how the project works.
 #[must_use]
-pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) -> (Converted, ProjectInfo) {
+pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) -> Imported {
     let of_stack = |_| Options { spread: true, skip_default_override: true, ..options.clone() };
     let of_stack = options.stack.as_ref().map(of_stack);
     let mut project = Project::new(given, of_stack.as_ref().unwrap_or(options));
@@ -183,7 +183,8 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>, options: &Options) ->
         ProjectInfo { standby_groups: standby.unwrap_or_default(), ..std::mem::take(&mut project.info) };
     let (errors, notes) = project.finish();
     let jobs = errors.map_or_else(|| Ok(converted.map(|(job, _)| job).into_iter().collect()), Err);
-    (Converted { jobs, notes: truncate_notes(notes), consul: None }, info)
+    let imported = Imported::new(Format::Compose, jobs, notes);
+    Imported { variables: info.variables.clone(), project: Some(info), ..imported }
 }
 
 #[cfg(test)]

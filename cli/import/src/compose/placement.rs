@@ -19,9 +19,7 @@ pub(super) fn placement(project: &mut Project<'_>, node: &Node) -> Placement {
     project.check_keys(node, "`placement`", &["constraints", "preferences", "max_replicas_per_node"]);
     let mut placement = Placement::default();
     if let Some(Node { value: Value::List(items), .. }) = node.get("constraints") {
-        for item in items {
-            placement.constraints.extend(constraint(project, item));
-        }
+        placement.constraints.extend(items.iter().filter_map(|item| constraint(project, item)));
     }
     if let Some(Node { value: Value::List(items), .. }) = node.get("preferences") {
         placement.spread.extend(items.iter().filter_map(|item| spread(project, item)));
@@ -36,12 +34,16 @@ pub(super) fn placement(project: &mut Project<'_>, node: &Node) -> Placement {
     placement
 }
 
-/// Translates a Swarm node attribute or label to a minijob expression.
-fn node_attribute(project: &mut Project<'_>, node: &Node, name: &str) -> Option<String> {
+/// Translates a Swarm node attribute or label to a minijob expression. `hint` follows the note for an unknown one.
+fn node_attribute(project: &mut Project<'_>, node: &Node, name: &str, hint: &str) -> Option<String> {
     if let Some((_, attribute)) = ATTRIBUTES.iter().find(|(swarm_name, _)| *swarm_name == name) {
         return Some((*attribute).to_owned());
     }
-    let label = name.strip_prefix("node.labels.").or_else(|| name.strip_prefix("engine.labels."))?;
+    let Some(label) = name.strip_prefix("node.labels.").or_else(|| name.strip_prefix("engine.labels."))
+    else {
+        project.note(node.at, format!("the unknown node attribute {} is ignored: {hint}", quote(name)));
+        return None;
+    };
     let is_plain = !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     let attribute = if is_plain && !label.starts_with(|c: char| c.is_ascii_digit()) {
         format!("meta.{label}")
@@ -93,14 +95,9 @@ fn constraint(project: &mut Project<'_>, node: &Node) -> Option<String> {
         let text = format!("unlike in Swarm, the comparison with {} is case-sensitive", quote(value));
         project.note(node.at, text);
     }
-    match node_attribute(project, node, name) {
-        Some(attribute) => Some(format!("{attribute} {operator} {}", string_literal(value))),
-        None => {
-            let hint = "use `node.hostname`, `node.platform.os` or `node.labels.NAME`";
-            project.note(node.at, format!("the unknown node attribute {} is ignored: {hint}", quote(name)));
-            None
-        }
-    }
+    let hint = "use `node.hostname`, `node.platform.os` or `node.labels.NAME`";
+    let attribute = node_attribute(project, node, name, hint)?;
+    Some(format!("{attribute} {operator} {}", string_literal(value)))
 }
 
 fn spread(project: &mut Project<'_>, node: &Node) -> Option<Spread> {
@@ -110,11 +107,7 @@ fn spread(project: &mut Project<'_>, node: &Node) -> Option<Spread> {
         project.note(key.at, "`spread` is ignored: the project runs on one node unless you pass `--spread`");
         return None;
     }
-    let Some(attribute) = node_attribute(project, key, name) else {
-        let hint = "use `node.labels.NAME`";
-        project.note(key.at, format!("the unknown node attribute {} is ignored: {hint}", quote(name)));
-        return None;
-    };
+    let attribute = node_attribute(project, key, name, "use `node.labels.NAME`")?;
     Some(Spread { over: attribute, weight: DEFAULT_WEIGHT, targets: Default::default() })
 }
 

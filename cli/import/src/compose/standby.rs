@@ -93,7 +93,8 @@ services:
   copier: {image: pg, profiles: [third], volumes_from: [db]}
 volumes: {data: {}}
 ";
-        let (converted, info) = convert("compose.yml", text, &Inputs::default(), &Options::default());
+        let converted = convert("compose.yml", text, &Inputs::default(), &Options::default());
+        let info = converted.project.expect("a project");
         assert_eq!(Vec::from_iter(converted.jobs.expect("it converts")[0].groups.keys()), ["db"]);
         assert_eq!(Vec::from_iter(info.standby_groups.keys()), ["backup", "cache"]);
         let backup = &info.standby_groups["backup"];

@@ -7,7 +7,7 @@ use jobspec::yaml::{FileSource, Inputs, PathKind};
 use proto::model::{Group, Job, Task};
 
 use super::{Options, convert};
-use crate::Converted;
+use crate::Imported;
 
 /// In-memory files, as pairs of path below `/srv/shop` and contents.
 pub(super) struct FakeDir<'t>(pub &'t [(&'t str, &'t str)]);
@@ -37,14 +37,14 @@ impl FileSource for FakeDir<'_> {
 }
 
 /// Converts a file in a directory that contains `files`.
-pub(super) fn convert_with(text: &str, files: &[(&str, &str)], options: &Options) -> Converted {
+pub(super) fn convert_with(text: &str, files: &[(&str, &str)], options: &Options) -> Imported {
     let (none, dir) = (BTreeMap::new(), FakeDir(files));
     let given = Inputs { base: Some(Path::new("/srv/shop")), variables: &none, files: Some(&dir) };
-    convert("compose.yml", text, &given, options).0
+    convert("compose.yml", text, &given, options)
 }
 
 /// Converts a file in an otherwise empty directory.
-pub(super) fn converted(text: &str) -> Converted {
+pub(super) fn converted(text: &str) -> Imported {
     convert_with(text, &[], &Options { hostname: Some("vm1".into()), ..Options::default() })
 }
 

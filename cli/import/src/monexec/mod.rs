@@ -20,7 +20,7 @@ use proto::ids::{DEFAULT_NAMESPACE, JobKey};
 use proto::model::{Job, JobType};
 use service::Service;
 
-use super::{Converted, Note, round_trip, truncate_notes};
+use super::{Format, Imported, Note, round_trip};
 use crate::normalize::free_name;
 
 const NOTIFICATIONS_NOTE: &str =
@@ -57,7 +57,7 @@ pub(super) fn marker(root: &Node) -> Option<(Mark, &'static str)> {
 ///
 /// A setting is an error if monexec would reject it or if a job cannot express it.
 #[must_use]
-pub fn convert(file: &str, text: &str, given: &Inputs<'_>) -> Converted {
+pub fn convert(file: &str, text: &str, given: &Inputs<'_>) -> Imported {
     let (mut notes, mut consul) = (Vec::new(), None);
     let jobs = yaml::read_with(file, text, given, &[], |reader, root| {
         let Some(root) = root else {
@@ -72,7 +72,7 @@ pub fn convert(file: &str, text: &str, given: &Inputs<'_>) -> Converted {
     notes.extend(consul.iter().flat_map(|consul| &consul.unmatched).map(ConsulEntry::unmatched_note));
     // The sort is stable, because a note may depend on an earlier one for the same line.
     notes.sort_by_key(|note| note.line);
-    Converted { jobs, notes: truncate_notes(notes), consul }
+    Imported { consul, ..Imported::new(Format::Monexec, jobs, notes) }
 }
 
 fn no_services(reader: &mut Reader<'_>, at: Mark) {

@@ -69,7 +69,7 @@ impl FileSource for FakeDir {
     }
 }
 
-fn convert_in(base: Option<&str>, text: &str) -> Converted {
+fn convert_in(base: Option<&str>, text: &str) -> Imported {
     let given = Inputs { base: base.map(Path::new), files: Some(&FakeDir), ..Inputs::default() };
     convert("shop.yaml", text, &given)
 }

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use proto::model::{Backoff, Group, Job, JobType, Network, Order, RestartOn};
 
-use crate::Converted;
+use crate::Imported;
 use crate::compose::Options;
 use crate::compose::testing::{convert_with, converted};
 
@@ -14,7 +14,7 @@ const FILES: [(&str, &str); 4] = [
 ];
 
 /// Converts a stack with the service `web`. `top` has further top-level keys.
-fn convert(keys: &str, top: &str) -> Converted {
+fn convert(keys: &str, top: &str) -> Imported {
     let options = Options { stack: Some("Shop".into()), hostname: Some("vm1".into()), ..Options::default() };
     convert_with(&format!("services:\n  web: {{image: x, {keys}}}\n{top}"), &FILES, &options)
 }

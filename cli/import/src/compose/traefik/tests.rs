@@ -1,6 +1,6 @@
 use proto::model::{Group, Route, RouteTls};
 
-use crate::Converted;
+use crate::Imported;
 use crate::compose::Options;
 use crate::compose::testing::convert_with;
 
@@ -12,12 +12,12 @@ fn list(labels: &[&str]) -> String {
     format!("{:?}", Vec::from_iter(labels.iter().map(|label| format!("traefik.{label}"))))
 }
 
-fn convert(labels: &[&str], keys: &str) -> Converted {
+fn convert(labels: &[&str], keys: &str) -> Imported {
     let text = format!("services:\n  web: {{image: x, deploy: {{labels: {}}}, {keys}}}", list(labels));
     convert_with(&text, &[], &Options { stack: Some("shop".into()), ..Options::default() })
 }
 
-fn group(converted: Converted) -> Group {
+fn group(converted: Imported) -> Group {
     *converted
         .jobs
         .unwrap_or_else(|errors| panic!("{errors}"))
