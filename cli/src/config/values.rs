@@ -32,8 +32,8 @@ pub struct DurationRange {
     pub max: Duration,
 }
 
-pub(super) fn node_name(reader: &mut Reader<'_>, node: &Node, _key: &str) -> Option<String> {
-    reader.parse(node, "name", parse_node_name)
+pub(super) fn node_name(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<String> {
+    reader.parse(node, key, parse_node_name)
 }
 
 /// Decodes an IP address and a port.
