@@ -10,7 +10,7 @@ use super::status;
 use crate::api_client::{Servers, read, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, ago};
+use crate::output::{Cell, Out, Table, ago, cells};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -84,16 +84,11 @@ async fn fetch_allocs(servers: &Servers, namespace: &str) -> Result<AllocList, F
 fn table(out: &Out, allocs: &[AllocView], now: Timestamp) -> Table {
     let mut table = Table::new(out, &["NAMESPACE", "ALLOCATION", "ID", "NODE", "VERSION", "STATE", "SINCE"]);
     for alloc in allocs {
-        let id: String = alloc.id.to_string().chars().take(8).collect();
-        table.row(vec![
-            alloc.namespace.as_str().into(),
-            Cell::toned(Tone::Strong, &alloc.name),
-            id.into(),
-            alloc.node_name.as_str().into(),
-            alloc.version.to_string().into(),
-            status::job::state(alloc, alloc.tasks.first().filter(|_| alloc.tasks.len() == 1)),
-            ago(now, alloc.created_at).into(),
-        ]);
+        let state = status::job::state(alloc, alloc.tasks.first().filter(|_| alloc.tasks.len() == 1));
+        let name = Cell::strong(&alloc.name);
+        let id = format!("{:.8}", alloc.id);
+        let since = ago(now, alloc.created_at);
+        table.row(cells![&alloc.namespace, name, id, &alloc.node_name, alloc.version, state, since]);
     }
     table.show_column_if("NAMESPACE", allocs.iter().any(|alloc| alloc.namespace != DEFAULT_NAMESPACE));
     table

@@ -6,7 +6,7 @@ use crate::address::Address;
 use crate::config::contexts::{self, Contexts};
 use crate::exit::{Exit, Failure};
 use crate::global::{Context, Credential, Global};
-use crate::output::{Out, Table};
+use crate::output::{Out, cells};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -79,18 +79,13 @@ fn list(contexts: &Contexts, global: &Global, out: &mut Out) -> Result<(), Failu
         out.line(&format!("no contexts are defined in {}", contexts::display_path()))?;
         return out.line("add an entry for each cluster: `NAME: {address: 10.0.0.1:4650, token_file: FILE}`");
     }
-    let mut table = Table::new(out, &["CURRENT", "NAME", "NAMESPACE", "TOKEN", "SERVERS"]);
-    for context in all {
+    let rows = all.into_iter().map(|context| {
         let mark = if context.current { "*" } else { "" };
-        table.row(vec![
-            mark.into(),
-            context.name.into(),
-            context.namespace.unwrap_or_default().into(),
-            context.token_file.unwrap_or_default().into(),
-            context.addresses.join(", ").into(),
-        ]);
-    }
-    out.line(&table.render())
+        let namespace = context.namespace.unwrap_or_default();
+        let token_file = context.token_file.unwrap_or_default();
+        cells![mark, context.name, namespace, token_file, context.addresses.join(", ")]
+    });
+    out.table(&["CURRENT", "NAME", "NAMESPACE", "TOKEN", "SERVERS"], rows)
 }
 
 fn to_view(context: &Context, current: Option<&str>) -> ContextView {

@@ -1,14 +1,14 @@
 //! `minijob history`: lists the retained versions of a job.
 
 use proto::model::DeploymentStatus;
-use proto::time::{Timestamp, now};
-use proto::view::{History, VersionView};
+use proto::time::now;
+use proto::view::VersionView;
 
 use super::deployment;
 use crate::api_client::{read, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, ago};
+use crate::output::{Cell, Tone, ago, cells};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,23 +26,14 @@ pub struct Args {
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (namespace, name) = global.qualify(&args.job);
     let history = with_servers(global, async |servers| Ok(read::history(&servers, namespace, name).await?))?;
-    history.print(global, |out, history| out.line(&table(out, history, now()).render()))
+    let headings = ["VERSION", "STATUS", "SUBMITTED", "BY", "CHANGED", "MESSAGE"];
+    history.print(global, |out, history| out.table(&headings, history.items.iter().map(row)))
 }
 
-fn table(out: &Out, history: &History, now: Timestamp) -> Table {
-    let mut table = Table::new(out, &["VERSION", "STATUS", "SUBMITTED", "BY", "CHANGED", "MESSAGE"]);
-    for version in &history.items {
-        let tone = if version.current { Tone::Strong } else { Tone::Plain };
-        table.row(vec![
-            Cell::toned(tone, version.version.to_string()),
-            status(version),
-            ago(now, version.at).into(),
-            version.actor.as_str().into(),
-            changed(version).into(),
-            version.message.as_str().into(),
-        ]);
-    }
-    table
+fn row(version: &VersionView) -> Vec<Cell> {
+    let number = Cell::toned(if version.current { Tone::Strong } else { Tone::Plain }, version.version);
+    let submitted = ago(now(), version.at);
+    cells![number, status(version), submitted, &version.actor, changed(version), &version.message]
 }
 
 fn status(version: &VersionView) -> Cell {

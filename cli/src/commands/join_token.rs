@@ -10,7 +10,7 @@ use proto::view::{JoinTokenList, NewJoinToken};
 use crate::api_client;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Out, Stderr, Table, until};
+use crate::output::{Out, Stderr, cells, until};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -88,14 +88,12 @@ fn list(out: &mut Out, tokens: &JoinTokenList) -> Result<(), Failure> {
     if tokens.items.is_empty() {
         return out.line("no join tokens; create one with `minijob join-token create`");
     }
-    let mut table = Table::new(out, &["ID", "NODE", "USED", "EXPIRES", "CREATED BY"]);
-    for token in tokens.items.iter().cloned() {
+    let rows = tokens.items.iter().map(|token| {
         let used = token.uses.map_or(token.used.to_string(), |uses| format!("{} of {uses}", token.used));
-        let node = token.node.unwrap_or_else(|| "any new node".to_owned());
-        let cells = [token.id, node, used, until(now(), token.expires_at), token.created_by];
-        table.row(cells.map(Into::into).into());
-    }
-    out.line(&table.render())
+        let node = token.node.as_deref().unwrap_or("any new node");
+        cells![&token.id, node, used, until(now(), token.expires_at), &token.created_by]
+    });
+    out.table(&["ID", "NODE", "USED", "EXPIRES", "CREATED BY"], rows)
 }
 
 fn revoke(id: &str, global: &Global) -> Result<Exit, Failure> {

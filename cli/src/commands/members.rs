@@ -6,7 +6,7 @@ use server_core::membership::recovery::RECOVERY_ADVICE;
 use crate::api_client::{read, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone};
+use crate::output::{Cell, Out, Tone, cells};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum ServerCommand {
@@ -25,20 +25,13 @@ pub fn main(global: &Global) -> Result<Exit, Failure> {
 
 fn show(out: &mut Out, servers: &[ServerView], warning: Option<(Tone, String)>) -> Result<(), Failure> {
     let bootstrapping = servers.iter().all(|server| !server.voter);
-    let mut table = Table::new(out, &["SERVER", "ID", "ADDRESS", "ROLE", "LAG", "VERSION"]);
-    for server in servers {
+    let rows = servers.iter().map(|server| {
         let (tone, role) = role(server, bootstrapping);
-        let version = server.version.as_ref().map_or_else(String::new, |version| version.version.clone());
-        table.row(vec![
-            Cell::toned(Tone::Strong, &server.name),
-            server.id.to_string().into(),
-            server.address.as_str().into(),
-            Cell::toned(tone, role),
-            server.lag.map_or_else(String::new, |lag| lag.to_string()).into(),
-            version.into(),
-        ]);
-    }
-    out.line(&table.render())?;
+        let lag = server.lag.map_or_else(String::new, |lag| lag.to_string());
+        let version = server.version.as_ref().map_or("", |version| &version.version);
+        cells![Cell::strong(&server.name), server.id, &server.address, Cell::toned(tone, role), lag, version]
+    });
+    out.table(&["SERVER", "ID", "ADDRESS", "ROLE", "LAG", "VERSION"], rows)?;
     warning.map_or(Ok(()), |(tone, text)| out.toned(tone, &text))
 }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::config::agent::{Flags, load};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone};
+use crate::output::{Cell, Out, Tone, cells};
 use crate::{config, runtime};
 
 const EXAMPLES: &str = "\
@@ -92,18 +92,12 @@ fn show(changes: &[Change], out: &mut Out) -> Result<(), Failure> {
     if changes.is_empty() {
         return out.line("no container publishes a port, and Consul has no container entries");
     }
-    let mut table = Table::new(out, &["CHANGE", "ID", "SERVICE", "ADDRESS"]);
-    for change in changes {
+    let rows = changes.iter().map(|change| {
         let tone = if change.kind == ChangeKind::Unchanged { Tone::Plain } else { Tone::Warn };
         let address = if change.address.is_empty() { "-" } else { &change.address };
-        table.row(vec![
-            Cell::toned(tone, change_label(change.kind)),
-            change.id.as_str().into(),
-            change.name.as_str().into(),
-            address.into(),
-        ]);
-    }
-    out.line(&table.render())?;
+        cells![Cell::toned(tone, change_label(change.kind)), &change.id, &change.name, address]
+    });
+    out.table(&["CHANGE", "ID", "SERVICE", "ADDRESS"], rows)?;
     let same = changes.iter().filter(|change| change.kind == ChangeKind::Unchanged).count();
     out.line(&format!("{same} of {} unchanged; dry run, nothing was changed", changes.len()))
 }

@@ -12,7 +12,7 @@ use proto::view::TokenView;
 use crate::api_client::{self, Servers, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Stderr, Table, Tone, ago, until};
+use crate::output::{Cell, Out, Stderr, Tone, ago, cells, until};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -144,22 +144,19 @@ async fn rotate(servers: &Servers, args: &Rotate, global: &Global) -> Result<Exi
 }
 
 fn show(out: &mut Out, tokens: &[TokenView]) -> Result<(), Failure> {
-    let (mut table, now) = (Table::new(out, &["NAME", "ROLE", "SCOPE", "EXPIRES", "CREATED", "BY"]), now());
-    for token in tokens {
+    let now = now();
+    let rows = tokens.iter().map(|token| {
+        let scopes = if token.scopes.is_empty() { "all namespaces" } else { &show_scopes(&token.scopes) };
         let old = token.old_secret_expires_at.map(|at| format!(" (old secret: {})", until(now, at)));
         let old = old.unwrap_or_default();
-        table.row(vec![
-            Cell::toned(Tone::Strong, &token.name),
-            token.role.as_str().into(),
-            if token.scopes.is_empty() { "all namespaces".into() } else { show_scopes(&token.scopes).into() },
-            match token.expires_at {
-                None => format!("never{old}").into(),
-                Some(at) if at <= now => Cell::toned(Tone::Bad, format!("expired {}", ago(now, at))),
-                Some(at) => format!("{}{old}", until(now, at)).into(),
-            },
-            token.created_at.map_or_else(|| "-".to_owned(), |at| ago(now, at)).into(),
-            token.created_by.as_deref().unwrap_or("-").into(),
-        ]);
-    }
-    out.line(&table.render())
+        let expires = match token.expires_at {
+            None => format!("never{old}").into(),
+            Some(at) if at <= now => Cell::toned(Tone::Bad, format!("expired {}", ago(now, at))),
+            Some(at) => format!("{}{old}", until(now, at)).into(),
+        };
+        let created = token.created_at.map_or_else(|| "-".to_owned(), |at| ago(now, at));
+        let by = token.created_by.as_deref().unwrap_or("-");
+        cells![Cell::strong(&token.name), token.role, scopes, expires, created, by]
+    });
+    out.table(&["NAME", "ROLE", "SCOPE", "EXPIRES", "CREATED", "BY"], rows)
 }

@@ -13,7 +13,7 @@ use super::since::Since;
 use crate::api_client::{Servers, is_transient, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, local_time, terminal};
+use crate::output::{Cell, Out, Table, Tone, cells, local_time, terminal};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -124,13 +124,13 @@ fn row(UsageSeries { name, node, reserved, total, .. }: &UsageSeries) -> Vec<Cel
         |is_high: bool, text: String| Cell::toned(if is_high { Tone::Warn } else { Tone::Plain }, text);
     let sampled = |text: String| if total.sampled_ms > 0 { text } else { "-".to_owned() };
     let is_near_limit = total.limit_bytes.is_some_and(|limit| total.peak_bytes > limit / 10 * 9);
-    vec![
-        Cell::toned(Tone::Strong, if node.is_empty() { name.clone() } else { format!("{name} on {node}") }),
-        sampled(millis(total.cpu_millis)).into(),
-        sampled(millis(total.peak_cpu_millis)).into(),
+    cells![
+        Cell::strong(if node.is_empty() { name.clone() } else { format!("{name} on {node}") }),
+        sampled(millis(total.cpu_millis)),
+        sampled(millis(total.peak_cpu_millis)),
         optional(reserved.map(|it| millis(it.cpu_millis))),
         warn_if(total.throttled_percent >= 10, sampled(format!("{}%", total.throttled_percent))),
-        sampled(size(total.used_bytes)).into(),
+        sampled(size(total.used_bytes)),
         warn_if(is_near_limit, sampled(size(total.peak_bytes))),
         optional(reserved.map(|it| size(it.memory_bytes))),
         optional(total.limit_bytes.map(size)),

@@ -5,12 +5,12 @@ use std::time::Duration;
 use proto::api::jobs::ListUptime;
 use proto::model::HealthInterval;
 use proto::time::{Timestamp, now};
-use proto::view::{UptimeList, UptimeView};
+use proto::view::UptimeView;
 
 use crate::api_client;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, format_duration, health};
+use crate::output::{Cell, Out, Table, Tone, cells, format_duration, health};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -41,26 +41,18 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         } else if list.items.is_empty() {
             out.line("no jobs; submit one with `minijob run FILE`")
         } else {
-            out.line(&table(out, list, now()).render())
+            let headings = ["JOB", "HEALTH", "FOR", "LAST HOUR", "DAY", "WEEK", "90 DAYS", "REASON"];
+            out.table(&headings, list.items.iter().map(row))
         }
     })
 }
 
-fn table(out: &Out, list: &UptimeList, now: Timestamp) -> Table {
-    let headings = ["JOB", "HEALTH", "FOR", "LAST HOUR", "DAY", "WEEK", "90 DAYS", "REASON"];
-    let mut table = Table::new(out, &headings);
-    for uptime in &list.items {
-        let key = proto::ids::JobKey::new(&uptime.namespace, &uptime.name);
-        let mut cells = vec![
-            Cell::from(key.to_string()),
-            health(uptime.health),
-            format_duration(now.since(uptime.since)).into(),
-        ];
-        cells.extend(WINDOWS.map(|span| Cell::from(percent(uptime, span))));
-        cells.push(uptime.intervals.first().map_or_else(String::new, describe_interval).into());
-        table.row(cells);
-    }
-    table
+fn row(uptime: &UptimeView) -> Vec<Cell> {
+    let key = proto::ids::JobKey::new(&uptime.namespace, &uptime.name);
+    let duration = format_duration(now().since(uptime.since));
+    let [hour, day, week, quarter] = WINDOWS.map(|span| percent(uptime, span));
+    let reason = uptime.intervals.first().map_or_else(String::new, describe_interval);
+    cells![key, health(uptime.health), duration, hour, day, week, quarter, reason]
 }
 
 fn history(out: &mut Out, uptime: &UptimeView, now: Timestamp) -> Result<(), Failure> {
@@ -74,12 +66,8 @@ fn history(out: &mut Out, uptime: &UptimeView, now: Timestamp) -> Result<(), Fai
     let mut table = Table::new(out, &["SINCE", "FOR", "HEALTH", "REASON"]);
     let mut end = now;
     for interval in &uptime.intervals {
-        table.row(vec![
-            interval.since.to_string().into(),
-            format_duration(end.since(interval.since)).into(),
-            health(interval.health),
-            describe_interval(interval).into(),
-        ]);
+        let duration = format_duration(end.since(interval.since));
+        table.row(cells![interval.since, duration, health(interval.health), describe_interval(interval)]);
         end = interval.since;
     }
     out.line(&table.render())

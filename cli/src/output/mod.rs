@@ -25,4 +25,5 @@ pub use proto::text::{count, format_duration, sanitize, size};
 pub use sanitize::{escape, printable};
 pub use shell::shell_quote;
 pub use stderr::Stderr;
+pub(crate) use table::cells;
 pub use table::{Cell, Table};

@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write};
 use serde::Serialize;
 
 use super::paragraph::wrap_lines;
-use super::{Paint, Tone, escape, printable};
+use super::{Cell, Paint, Table, Tone, escape, printable};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 
@@ -92,6 +92,16 @@ impl Out {
     pub fn section(&mut self, text: &str) -> Result<(), Failure> {
         self.line("")?;
         self.line(text)
+    }
+
+    pub fn table(
+        &mut self,
+        headings: &[&'static str],
+        rows: impl Iterator<Item = Vec<Cell>>,
+    ) -> Result<(), Failure> {
+        let mut table = Table::new(self, headings);
+        rows.for_each(|row| table.row(row));
+        self.line(&table.render())
     }
 
     /// Writes a JSON or YAML document. Control characters are escaped, so its values stay the same.

@@ -1,5 +1,7 @@
 //! Borderless tables. They are fitted to the line width if there is one, and never truncated.
 
+use std::fmt::Display;
+
 use comfy_table::{Attribute, Color, ColumnConstraint, ContentArrangement, Width};
 
 use super::paragraph::{MIN_TEXT_WIDTH, longest_command, paragraph, protect_commands, restore_spaces};
@@ -11,14 +13,25 @@ const GAP: u16 = 2;
 /// Indentation of text that is moved below its row.
 const INDENT: u16 = 4;
 
+/// Builds a row from cells, and from other values that implement `Display`.
+macro_rules! cells {
+    ($($cell:expr),* $(,)?) => { vec![$($crate::output::Cell::from($cell)),*] };
+}
+pub(crate) use cells;
+
 pub struct Cell {
     text: String,
     tone: Tone,
 }
 
 impl Cell {
-    pub fn toned(tone: Tone, text: impl Into<String>) -> Self {
-        Self { text: sanitize(&text.into()), tone }
+    pub fn toned(tone: Tone, text: impl Display) -> Self {
+        Self { text: sanitize(&text.to_string()), tone }
+    }
+
+    /// Highlights the name of a row's object.
+    pub fn strong(text: impl Display) -> Self {
+        Self::toned(Tone::Strong, text)
     }
 
     /// Returns the colored text, for use outside a table.
@@ -28,7 +41,7 @@ impl Cell {
     }
 }
 
-impl<T: Into<String>> From<T> for Cell {
+impl<T: Display> From<T> for Cell {
     fn from(text: T) -> Self {
         Self::toned(Tone::Plain, text)
     }

@@ -9,7 +9,7 @@ use crate::api_client;
 use crate::commands::events::tone;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, ago, format_duration};
+use crate::output::{Cell, Out, Table, Tone, ago, cells, format_duration};
 
 pub(super) fn firing(global: &Global) -> Result<Exit, Failure> {
     let mut list = api_client::send(global, &ListAlerts {})?;
@@ -22,9 +22,9 @@ fn show_firing(out: &mut Out, list: &AlertList, now: Timestamp) -> Result<(), Fa
     for alert in &list.items {
         let notified = notification_status(list, alert, now);
         let age = format_duration(now.since(alert.since));
-        table.row(vec![id(alert), age.into(), notified.into(), summary(alert)]);
+        table.row(cells![id(alert), age, notified, summary(alert)]);
         for line in &alert.details {
-            table.row(vec!["".into(), "".into(), "".into(), line.as_str().into()]);
+            table.row(cells!["", "", "", line]);
         }
     }
     if !list.items.is_empty() {
@@ -45,8 +45,8 @@ fn summary(alert: &Alert) -> Cell {
     Cell::toned(tone(alert.severity), &alert.summary)
 }
 
-fn id(alert: &Alert) -> Cell {
-    format!("#{}", alert.id).into()
+fn id(alert: &Alert) -> String {
+    format!("#{}", alert.id)
 }
 
 fn notification_status(list: &AlertList, alert: &Alert, now: Timestamp) -> String {
@@ -57,38 +57,25 @@ fn notification_status(list: &AlertList, alert: &Alert, now: Timestamp) -> Strin
 }
 
 pub(super) fn history(global: &Global) -> Result<Exit, Failure> {
-    let mut out = Out::new(global);
     let mut list = api_client::send(global, &ListAlerts {})?;
     list.items.retain(|alert| alert.ended.is_some());
-    let mut table = Table::new(&out, &["ID", "STARTED", "DURATION", "NOTIFIED", "ALERT"]);
-    for alert in &list.items {
-        let Some(ended) = alert.ended else { continue };
-        table.row(vec![
-            id(alert),
-            alert.since.to_string().into(),
-            format_duration(ended.since(alert.since)).into(),
-            alert.channels.keys().cloned().collect::<Vec<_>>().join(", ").into(),
-            summary(alert),
-        ]);
-    }
-    out.print(&list, |out| out.line(&table.render()))
+    let rows = list.items.iter().filter_map(|alert| {
+        let duration = format_duration(alert.ended?.since(alert.since));
+        let channels = alert.channels.keys().cloned().collect::<Vec<_>>().join(", ");
+        Some(cells![id(alert), alert.since, duration, channels, summary(alert)])
+    });
+    Out::new(global).print(&list, |out| out.table(&["ID", "STARTED", "DURATION", "NOTIFIED", "ALERT"], rows))
 }
 
 pub(super) fn channels(global: &Global) -> Result<Exit, Failure> {
     api_client::fetch(global, &ListAlerts {})?.print(global, |out, list| {
         let now = now();
+        let rows = list.channels.iter().map(|channel| {
+            let last = channel.delivered_at.map_or_else(|| "none yet".to_owned(), |at| ago(now, at));
+            cells![Cell::strong(&channel.name), &channel.kind, state(channel, now), channel.waiting, last]
+        });
         if !list.channels.is_empty() {
-            let mut table = Table::new(out, &["CHANNEL", "KIND", "STATE", "QUEUED", "LAST MESSAGE"]);
-            for channel in &list.channels {
-                table.row(vec![
-                    Cell::toned(Tone::Strong, &channel.name),
-                    channel.kind.as_str().into(),
-                    state(channel, now),
-                    channel.waiting.to_string().into(),
-                    channel.delivered_at.map_or_else(|| "none yet".to_owned(), |at| ago(now, at)).into(),
-                ]);
-            }
-            out.line(&table.render())?;
+            out.table(&["CHANNEL", "KIND", "STATE", "QUEUED", "LAST MESSAGE"], rows)?;
         }
         list.warnings.iter().try_for_each(|warning| out.warning(warning))
     })

@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::exit::{Exit, Failure};
 use crate::files::{self, CheckedFile, FileError, ReadOptions, is_hidden, is_yaml};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, count};
+use crate::output::{Cell, Out, Tone, cells, count};
 
 /// Whether a file can run on minijob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -71,12 +71,7 @@ pub(super) fn main(paths: &[PathBuf], reading: &ReadOptions, global: &Global) ->
     if out.json {
         return out.write_json(&JsonOutput { files: found }).map(|()| exit);
     }
-    let mut table = Table::new(&out, &["FILE", "VERDICT", "DETAILS"]);
-    for file in &found {
-        let (outcome, reason) = table_cells(file);
-        table.row(vec![file.file.into(), outcome, reason.into()]);
-    }
-    out.line(&table.render())?;
+    out.table(&["FILE", "VERDICT", "DETAILS"], found.iter().map(row))?;
     for file in checked.iter().filter(|file| file.result.is_ok()) {
         for note in file.notes.iter().filter(|note| note.differs || note.needs.is_some()) {
             out.line(&files::format_note(&file.name, note))?;
@@ -116,9 +111,9 @@ fn matches_format(file: &CheckedFile, format: Option<files::Format>) -> bool {
     }
 }
 
-fn table_cells(file: &FileReport<'_>) -> (Cell, String) {
+fn row(file: &FileReport<'_>) -> Vec<Cell> {
     let needed = Vec::from_iter(file.needs.iter().copied()).join("; ");
-    match file.verdict {
+    let (verdict, details) = match file.verdict {
         Compatibility::Runs => (Cell::toned(Tone::Good, "runs"), String::new()),
         Compatibility::Differs => {
             let differences = count(file.notes.iter().filter(|note| note.differs).count(), "difference");
@@ -134,7 +129,8 @@ fn table_cells(file: &FileReport<'_>) -> (Cell, String) {
             };
             (Cell::toned(Tone::Bad, "refused"), format!("{first}{more}"))
         }
-    }
+    };
+    cells![file.file, verdict, details]
 }
 
 fn file_report(checked: &CheckedFile) -> FileReport<'_> {

@@ -8,7 +8,7 @@ use proto::time::Timestamp;
 use proto::view::{DeploymentView, JobStatus};
 
 use crate::exit::Failure;
-use crate::output::{Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, format_duration, last_lines};
+use crate::output::{Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, cells, format_duration, last_lines};
 
 /// Returns the colored label of a deployment's state.
 pub(in crate::commands) fn state(status: DeploymentStatus) -> Cell {
@@ -31,19 +31,14 @@ pub(super) fn list(out: &mut Out, deployments: &[DeploymentView], now: Timestamp
     if deployments.is_empty() {
         return out.line("no deployments; submit a job with `minijob run FILE`");
     }
-    let mut table = Table::new(out, &["JOB", "VERSION", "STATUS", "STARTED", "MESSAGE"]);
-    for deployment in deployments {
+    let rows = deployments.iter().map(|deployment| {
+        let job = Cell::strong(JobKey::new(&deployment.namespace, &deployment.job));
         let cause =
             deployment.failure.as_ref().map_or_else(String::new, |cause| format!(": {}", cause.message));
-        table.row(vec![
-            Cell::toned(Tone::Strong, JobKey::new(&deployment.namespace, &deployment.job).to_string()),
-            deployment.version.to_string().into(),
-            state(deployment.status),
-            ago(now, deployment.started_at).into(),
-            format!("{}{cause}", deployment.message).into(),
-        ]);
-    }
-    out.line(&table.render())
+        let message = format!("{}{cause}", deployment.message);
+        cells![job, deployment.version, state(deployment.status), ago(now, deployment.started_at), message]
+    });
+    out.table(&["JOB", "VERSION", "STATUS", "STARTED", "MESSAGE"], rows)
 }
 
 pub(super) fn status(out: &mut Out, deployment: &DeploymentView, now: Timestamp) -> Result<(), Failure> {
@@ -75,8 +70,7 @@ fn groups(out: &Out, deployment: &DeploymentView) -> Table {
             (false, 0) => "none".into(),
             (false, _) => Cell::toned(Tone::Warn, time),
         };
-        let [desired, updated] = [group.desired, group.updated].map(|number| number.to_string().into());
-        table.row(vec![name.as_str().into(), desired, updated, canaries.into(), downtime]);
+        table.row(cells![name, group.desired, group.updated, canaries, downtime]);
     }
     table
 }

@@ -4,29 +4,23 @@ use proto::time::now;
 use proto::view::{IngressNode, IngressStatus, RouteView};
 
 use crate::exit::Failure;
-use crate::output::{Cell, Out, Table, Tone, until};
+use crate::output::{Cell, Out, Tone, cells, until};
 
 pub(super) fn show(out: &mut Out, status: &IngressStatus) -> Result<(), Failure> {
     if status.nodes.is_empty() {
         out.line("no ingress nodes; choose them with `minijob ingress enable NODE --email ADDRESS`")?;
     } else {
-        let mut table = Table::new(out, &["NODE", "STATUS"]);
-        for node in &status.nodes {
-            table.row(vec![Cell::toned(Tone::Strong, &node.name), node_status(node)]);
-        }
-        out.line(&table.render())?;
+        let rows = status.nodes.iter().map(|node| cells![Cell::strong(&node.name), node_status(node)]);
+        out.table(&["NODE", "STATUS"], rows)?;
     }
     out.line("")?;
     if status.routes.is_empty() {
         out.line("no routes; add `routes: [shop.example.com]` to a job")?;
     } else {
-        let mut table = Table::new(out, &["URL", "DESTINATION", "CERTIFICATE", "LAST 2 MINUTES"]);
-        for route in &status.routes {
-            let (url, destination) =
-                (Cell::toned(Tone::Strong, &route.url), route.destination.clone().into());
-            table.row(vec![url, destination, certificate(route), route.show_traffic().into()]);
-        }
-        out.line(&table.render())?;
+        let rows = status.routes.iter().map(|route| {
+            cells![Cell::strong(&route.url), &route.destination, certificate(route), route.show_traffic()]
+        });
+        out.table(&["URL", "DESTINATION", "CERTIFICATE", "LAST 2 MINUTES"], rows)?;
     }
     out.line("")?;
     let settings = [

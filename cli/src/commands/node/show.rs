@@ -10,7 +10,7 @@ use proto::view::{DrainView, NodeStatus, NodeView};
 use crate::commands::events;
 use crate::commands::status::{job, monitored};
 use crate::exit::Failure;
-use crate::output::{Cell, Out, Table, Tone, ago, until, with_due_time, wrap_after};
+use crate::output::{Cell, Out, Table, Tone, ago, cells, until, with_due_time, wrap_after};
 
 /// Maximum number of allocation names on one line. The rest are shown as a count.
 const MAX_NAMES: usize = 5;
@@ -19,21 +19,14 @@ pub(super) fn list(out: &mut Out, nodes: &[NodeView], now: Timestamp) -> Result<
     if nodes.is_empty() {
         return out.line("no nodes; run `minijob agent` on a host to add one");
     }
-    let headings = ["NODE", "STATE", "SINCE", "ADDRESS", "VERSION", "CPU", "MEMORY", "ALLOCATIONS"];
-    let mut table = Table::new(out, &headings);
-    for node in nodes {
-        table.row(vec![
-            Cell::toned(Tone::Strong, &node.name),
-            state_cell(node),
-            ago(now, node.since).into(),
-            node.address.as_str().into(),
-            node.version.as_str().into(),
-            cpu(node.used, node.capacity).into(),
-            memory(node.used, node.capacity).into(),
-            node.allocs.to_string().into(),
-        ]);
-    }
-    out.line(&table.render())
+    let rows = nodes.iter().map(|node| {
+        let name = Cell::strong(&node.name);
+        let since = ago(now, node.since);
+        let cpu = cpu(node.used, node.capacity);
+        let memory = memory(node.used, node.capacity);
+        cells![name, state_cell(node), since, &node.address, &node.version, cpu, memory, node.allocs]
+    });
+    out.table(&["NODE", "STATE", "SINCE", "ADDRESS", "VERSION", "CPU", "MEMORY", "ALLOCATIONS"], rows)
 }
 
 /// Prints a node's attributes, allocations, monitored resources and recent events.
@@ -60,14 +53,9 @@ pub(super) fn details(out: &mut Out, status: &NodeStatus, now: Timestamp) -> Res
     if !status.running.is_empty() {
         let mut table = Table::new(out, &["ALLOCATION", "ID", "VERSION", "STATE", "SINCE"]);
         for alloc in &status.running {
-            let id: String = alloc.id.to_string().chars().take(8).collect();
-            table.row(vec![
-                alloc.name.as_str().into(),
-                id.into(),
-                alloc.version.to_string().into(),
-                job::state(alloc, alloc.tasks.first().filter(|_| alloc.tasks.len() == 1)),
-                ago(now, alloc.created_at).into(),
-            ]);
+            let id = format!("{:.8}", alloc.id);
+            let state = job::state(alloc, alloc.tasks.first().filter(|_| alloc.tasks.len() == 1));
+            table.row(cells![&alloc.name, id, alloc.version, state, ago(now, alloc.created_at)]);
         }
         out.section(&table.render())?;
     }

@@ -10,7 +10,7 @@ use proto::view::KeyStatus;
 use crate::api_client;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone};
+use crate::output::{Cell, Out, Tone, cells};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -139,16 +139,15 @@ fn check_can_retire(new: &str, status: &KeyStatus) -> Result<(), Error> {
 
 fn status(global: &Global) -> Result<Exit, Failure> {
     api_client::fetch(global, &GetKeys {})?.print(global, |out, status| {
-        let mut table = Table::new(out, &["SERVER", "KEY", "OLD KEY"]);
-        for server in &status.servers {
+        let rows = status.servers.iter().map(|server| {
             let key = |number: usize| server.keys.get(number).map_or("", String::as_str);
             let newest = match server.reachable {
                 true => key(0).into(),
                 false => Cell::toned(Tone::Bad, "unreachable"),
             };
-            table.row(vec![Cell::toned(Tone::Strong, &server.name), newest, key(1).into()]);
-        }
-        out.line(&table.render())?;
+            cells![Cell::strong(&server.name), newest, key(1)]
+        });
+        out.table(&["SERVER", "KEY", "OLD KEY"], rows)?;
         match &status.sealed_with {
             Some(key) => out.line(&format!("the cluster's CA is sealed with {key}")),
             None => {

@@ -6,7 +6,7 @@ use proto::view::MemberView;
 use crate::api_client;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone};
+use crate::output::{Cell, Out, Tone, cells};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -57,28 +57,19 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 
 fn list(global: &Global) -> Result<Exit, Failure> {
     api_client::fetch(global, &ListMembers {})?.print(global, |out, members| {
-        let mut table = Table::new(out, &["MEMBER", "ROLE", "ID", "STATE"]);
-        for member in &members.items {
-            let (tone, state) = state(member);
-            table.row(vec![
-                Cell::toned(Tone::Strong, &member.name),
-                member.role.as_str().into(),
-                member.id.to_string().into(),
-                Cell::toned(tone, state),
-            ]);
-        }
-        out.line(&table.render())
+        out.table(&["MEMBER", "ROLE", "ID", "STATE"], members.items.iter().map(row))
     })
 }
 
-fn state(member: &MemberView) -> (Tone, &'static str) {
-    match member {
+fn row(member: &MemberView) -> Vec<Cell> {
+    let (tone, state) = match member {
         MemberView { revoked: true, purged: true, .. } => (Tone::Bad, "revoked, purged"),
         MemberView { revoked: true, .. } => (Tone::Bad, "revoked"),
         MemberView { purged: true, .. } => (Tone::Dim, "purged"),
         MemberView { registered: false, .. } => (Tone::Warn, "not registered"),
         _ => (Tone::Plain, "member"),
-    }
+    };
+    cells![Cell::strong(&member.name), &member.role, member.id, Cell::toned(tone, state)]
 }
 
 fn revoke(member: &str, global: &Global) -> Result<Exit, Failure> {

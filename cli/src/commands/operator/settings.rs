@@ -9,7 +9,7 @@ use proto::view::SettingView;
 use crate::api_client;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, wrap_after};
+use crate::output::{Cell, Out, Tone, cells, wrap_after};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -68,16 +68,8 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 
 fn list(global: &Global) -> Result<Exit, Failure> {
     api_client::fetch(global, &ListSettings {})?.print(global, |out, settings| {
-        let mut table = Table::new(out, &["SETTING", "VALUE", "DEFAULT", "DESCRIPTION"]);
-        for setting in &settings.items {
-            table.row(vec![
-                Cell::toned(Tone::Strong, &setting.name),
-                value_cell(setting),
-                setting.default.as_str().into(),
-                setting.about.as_str().into(),
-            ]);
-        }
-        out.line(&table.render())
+        let row = |it: &SettingView| cells![Cell::strong(&it.name), value_cell(it), &it.default, &it.about];
+        out.table(&["SETTING", "VALUE", "DEFAULT", "DESCRIPTION"], settings.items.iter().map(row))
     })
 }
 

@@ -21,7 +21,7 @@ use crate::config::docker_socket::DockerSocket;
 use crate::exit::{Exit, Failure};
 use crate::files;
 use crate::global::Global;
-use crate::output::{Cell, Out, Stderr, Table, Tone, count};
+use crate::output::{Cell, Out, Stderr, Tone, cells, count};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -178,12 +178,8 @@ fn show(out: &mut Out, plan: &Plan) -> Result<(), Failure> {
     if let Some(runs) = &plan.runs {
         return show_runs(out, plan, runs);
     }
-    let mut table =
-        Table::new(out, &["GROUP", "DESIRED", "UNCHANGED", "IN PLACE", "REPLACED", "STOPPED", "PLACEMENTS"]);
-    for (group, plan) in &plan.groups {
-        table.row(row(group, plan));
-    }
-    out.line(&table.render())?;
+    let headings = ["GROUP", "DESIRED", "UNCHANGED", "IN PLACE", "REPLACED", "STOPPED", "PLACEMENTS"];
+    out.table(&headings, plan.groups.iter().map(|(group, plan)| row(group, plan)))?;
     show_preempted(out, plan, "")?;
     for (group, plan) in &plan.groups {
         for line in plan.rollout.iter().flat_map(|rollout| rollout::lines(group, rollout)) {
@@ -272,11 +268,7 @@ fn describe_candidate(scored: &Candidate) -> String {
 
 fn row(group: &str, plan: &GroupPlan) -> Vec<Cell> {
     let nodes: Vec<String> = plan.placed.iter().map(|(node, count)| format!("{node} ({count})")).collect();
-    let mut row: Vec<Cell> = vec![group.into()];
-    let numbers = [plan.desired, plan.unchanged, plan.in_place, plan.replaced, plan.stopped];
-    row.extend(numbers.map(|number| Cell::from(number.to_string())));
-    row.push(nodes.join(", ").into());
-    row
+    cells![group, plan.desired, plan.unchanged, plan.in_place, plan.replaced, plan.stopped, nodes.join(", ")]
 }
 
 /// Number of unchanged lines shown around each change in a diff.

@@ -10,7 +10,7 @@ use proto::view::{RunView, RunsSummary};
 use crate::api_client::{read, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, format_duration, until};
+use crate::output::{Cell, Out, Table, Tone, cells, format_duration, until};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -59,16 +59,16 @@ pub(super) fn table(out: &Out, job: &JobKey, runs: &[Run], now: Timestamp) -> St
             RunStatus::Queued | RunStatus::Pending | RunStatus::Running => Tone::Plain,
         };
         let unrequested = if run.scheduled_at.is_some() { "schedule" } else { "wrong clock" };
-        table.row(vec![
-            run.id.to_string().into(),
-            local_time(run.scheduled_at.unwrap_or(run.created_at)).into(),
-            Cell::toned(tone, run.status.as_str()),
+        table.row(cells![
+            run.id,
+            local_time(run.scheduled_at.unwrap_or(run.created_at)),
+            Cell::toned(tone, run.status),
             or_dash(duration(run, now)),
             or_dash(run.node_name.clone()),
             or_dash(run.exit_code.map(|code| code.to_string())),
-            run.requested_by.as_deref().unwrap_or(unrequested).into(),
-            run.show_parameters(40).into(),
-            run.message.as_str().into(),
+            run.requested_by.as_deref().unwrap_or(unrequested),
+            run.show_parameters(40),
+            &run.message
         ]);
     }
     table.show_column_if("PARAMETERS", runs.iter().any(|run| !run.parameters.is_empty()));

@@ -11,7 +11,7 @@ use proto::view::{SecretList, SecretView};
 use crate::api_client::{self, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone, ago};
+use crate::output::{Cell, Out, Tone, ago, cells};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -98,19 +98,14 @@ fn show(out: &mut Out, list: &SecretList) -> Result<(), Failure> {
     if list.items.is_empty() {
         return out.line("no secrets; set one with `minijob secret set NAME`");
     }
-    let mut table = Table::new(out, &["SECRET", "VERSION", "SET", "BY", "USED BY", "BEHIND"]);
-    list.items.iter().for_each(|secret| table.row(row(secret)));
-    out.line(&table.render())
+    out.table(&["SECRET", "VERSION", "SET", "BY", "USED BY", "BEHIND"], list.items.iter().map(row))
 }
 
 fn row(secret: &SecretView) -> Vec<Cell> {
     let alerts = secret.used_by_alerts.then_some("(alerts)");
-    vec![
-        JobKey::new(&secret.namespace, &secret.name).to_string().into(),
-        format!("{}{}", secret.version, if secret.has_value { "" } else { " (destroyed)" }).into(),
-        ago(now(), secret.at).into(),
-        secret.actor.as_str().into(),
-        secret.jobs.iter().map(String::as_str).chain(alerts).collect::<Vec<_>>().join(", ").into(),
-        Cell::toned(Tone::Warn, secret.behind.join(", ")),
-    ]
+    let name = JobKey::new(&secret.namespace, &secret.name);
+    let version = format!("{}{}", secret.version, if secret.has_value { "" } else { " (destroyed)" });
+    let users = secret.jobs.iter().map(String::as_str).chain(alerts).collect::<Vec<_>>().join(", ");
+    let behind = Cell::toned(Tone::Warn, secret.behind.join(", "));
+    cells![name, version, ago(now(), secret.at), &secret.actor, users, behind]
 }

@@ -6,7 +6,7 @@ use proto::view::{ServiceName, SlotName};
 use crate::api_client;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Table, Tone};
+use crate::output::{Cell, Tone, cells};
 
 pub(super) fn main(global: &Global, job: Option<&str>) -> Result<Exit, Failure> {
     let (namespace, job) = global.filter(job);
@@ -15,14 +15,11 @@ pub(super) fn main(global: &Global, job: Option<&str>) -> Result<Exit, Failure> 
         if list.items.is_empty() {
             return out.line("no service names; only service and system groups have one");
         }
-        let mut table = Table::new(out, &["NAME", "ADDRESS", "PORTS", "HEALTHY", "OPEN TO"]);
-        list.items.iter().for_each(|service| table.row(row(service)));
-        out.line(&table.render())?;
+        out.table(&["NAME", "ADDRESS", "PORTS", "HEALTHY", "OPEN TO"], list.items.iter().map(row))?;
         let slots: Vec<&SlotName> = list.items.iter().flat_map(|service| &service.slots).collect();
         if !slots.is_empty() {
-            let mut table = Table::new(out, &["SLOT NAME", "ADDRESS", "NODE", "HEALTH"]);
-            slots.into_iter().for_each(|slot| table.row(slot_row(slot)));
-            out.section(&table.render())?;
+            out.line("")?;
+            out.table(&["SLOT NAME", "ADDRESS", "NODE", "HEALTH"], slots.into_iter().map(slot_row))?;
         }
         list.warnings.iter().try_for_each(|warning| out.warning(warning))
     })
@@ -35,13 +32,9 @@ fn row(service: &ServiceName) -> Vec<Cell> {
         (healthy, copies) if healthy < copies => Tone::Warn,
         _ => Tone::Good,
     };
-    vec![
-        Cell::toned(Tone::Strong, &service.name),
-        service.address.to_string().into(),
-        service.show_ports().into(),
-        Cell::toned(tone, format!("{} of {}", service.healthy, service.copies)),
-        service.show_callers().into(),
-    ]
+    let healthy = Cell::toned(tone, format!("{} of {}", service.healthy, service.copies));
+    let name = Cell::strong(&service.name);
+    cells![name, service.address, service.show_ports(), healthy, service.show_callers()]
 }
 
 fn slot_row(slot: &SlotName) -> Vec<Cell> {
@@ -50,10 +43,6 @@ fn slot_row(slot: &SlotName) -> Vec<Cell> {
         (_, true) => Cell::toned(Tone::Good, "healthy"),
         (_, false) => Cell::toned(Tone::Warn, "not healthy"),
     };
-    vec![
-        slot.name.clone().unwrap_or_else(|| format!("(none for slot {})", slot.index)).into(),
-        slot.address.to_string().into(),
-        slot.node_name.clone().unwrap_or_default().into(),
-        health,
-    ]
+    let name = slot.name.clone().unwrap_or_else(|| format!("(none for slot {})", slot.index));
+    cells![name, slot.address, slot.node_name.as_deref().unwrap_or_default(), health]
 }

@@ -10,7 +10,7 @@ use super::job::{attempt_text, last_exit_text, phase_tone, ports, show_tail, sta
 use crate::exit::Failure;
 use crate::follow::failed_exit;
 use crate::output::{
-    Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, format_duration, last_lines, size, with_due_time,
+    Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, cells, format_duration, last_lines, size, with_due_time,
 };
 
 pub(in crate::commands) fn show(out: &mut Out, alloc: &AllocView, now: Timestamp) -> Result<(), Failure> {
@@ -58,15 +58,11 @@ fn fields(alloc: &AllocView, now: Timestamp) -> Vec<(&'static str, String)> {
 fn show_tasks(out: &mut Out, tasks: &[TaskView], now: Timestamp) -> Result<(), Failure> {
     let mut table = Table::new(out, &["TASK", "PHASE", "ATTEMPT", "STARTS", "PID", "SINCE", "LAST EXIT"]);
     for task in tasks {
-        table.row(vec![
-            task.name.as_str().into(),
-            Cell::toned(phase_tone(&task.phase), &task.phase),
-            attempt_text(task).into(),
-            task.attempt.to_string().into(),
-            task.pid.map_or_else(String::new, |pid| pid.to_string()).into(),
-            task.started_at.map_or_else(String::new, |at| ago(now, at)).into(),
-            last_exit_text(task, now).into(),
-        ]);
+        let phase = Cell::toned(phase_tone(&task.phase), &task.phase);
+        let pid = task.pid.map_or_else(String::new, |pid| pid.to_string());
+        let since = task.started_at.map_or_else(String::new, |at| ago(now, at));
+        let last_exit = last_exit_text(task, now);
+        table.row(cells![&task.name, phase, attempt_text(task), task.attempt, pid, since, last_exit]);
     }
     out.section(&table.render())
 }
@@ -83,9 +79,8 @@ fn show_checks(out: &mut Out, tasks: &[TaskView], now: Timestamp) -> Result<(), 
             CheckStatus::Failing => Tone::Bad,
             CheckStatus::Starting | CheckStatus::Unknown => Tone::Plain,
         };
-        let word = Cell::toned(tone, checked.status.as_str());
-        let since = ago(now, checked.since);
-        table.row(vec![task.name.as_str().into(), word, since.into(), checked.message.as_str().into()]);
+        let status = Cell::toned(tone, checked.status);
+        table.row(cells![&task.name, status, ago(now, checked.since), &checked.message]);
     }
     out.section(&table.render())
 }
@@ -95,15 +90,13 @@ fn show_usage(out: &mut Out, tasks: &[TaskView]) -> Result<(), Failure> {
     let row = |task: &TaskView| {
         let usage = task.usage.as_ref()?;
         let cpu = usage.cpu_ms.map_or_else(String::new, |ms| format_duration(Duration::from_millis(ms)));
-        let memory = [amount(usage.memory_bytes), amount(usage.memory_peak_bytes)];
-        let cells = [task.name.clone()].into_iter().chain(memory).chain([cpu, usage.processes.to_string()]);
-        Some(cells.map(Cell::from).collect())
+        let peak = amount(usage.memory_peak_bytes);
+        Some(cells![&task.name, amount(usage.memory_bytes), peak, cpu, usage.processes])
     };
     let rows: Vec<Vec<Cell>> = tasks.iter().filter_map(row).collect();
     if rows.is_empty() {
         return Ok(());
     }
-    let mut table = Table::new(out, &["TASK", "MEMORY", "PEAK", "CPU TIME", "PROCESSES"]);
-    rows.into_iter().for_each(|row| table.row(row));
-    out.section(&table.render())
+    out.line("")?;
+    out.table(&["TASK", "MEMORY", "PEAK", "CPU TIME", "PROCESSES"], rows.into_iter())
 }

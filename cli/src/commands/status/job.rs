@@ -13,7 +13,7 @@ use crate::commands::ingress::status::describe as describe_route;
 use crate::exit::Failure;
 use crate::follow::{format_attempt, waiting_line};
 use crate::output::{
-    Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, format_duration, last_lines, until, with_due_time,
+    Cell, FAILURE_TAIL_LINES, Out, Table, Tone, ago, cells, format_duration, last_lines, until, with_due_time,
 };
 
 /// Number of terminal allocations that `status JOB` shows without `--all`.
@@ -128,17 +128,13 @@ fn images(job: &JobStatus) -> String {
 fn show_groups(out: &mut Out, job: &JobStatus, now: Timestamp) -> Result<(), Failure> {
     let mut table = Table::new(out, &["GROUP", "DESIRED", "RUNNING", "HEALTHY", "COMPLETE", "NAME", "NEXT"]);
     for (name, group) in &job.groups {
-        let counts = [group.desired, group.running, group.healthy, group.complete];
-        let mut row: Vec<Cell> = vec![name.as_str().into()];
-        row.extend(counts.map(|number| number.to_string().into()));
-        row.push(group.service_name.as_ref().map(ServiceName::endpoint).unwrap_or_default().into());
+        let endpoint = group.service_name.as_ref().map(ServiceName::endpoint).unwrap_or_default();
         let next = match group.next_at {
             Some(at) => format!("rescheduling {}", until(now, at)),
             None if group.failed > 0 => format!("{} failed, not retried", group.failed),
             None => String::new(),
         };
-        row.push(next.into());
-        table.row(row);
+        table.row(cells![name, group.desired, group.running, group.healthy, group.complete, endpoint, next]);
     }
     table.show_column_if("COMPLETE", job.groups.values().any(|group| group.complete > 0));
     table.show_column_if("NAME", job.groups.values().any(|group| group.service_name.is_some()));
@@ -198,30 +194,23 @@ fn newest_ended(mut ended: Vec<&AllocView>, all: bool) -> Vec<&AllocView> {
 fn add_rows(table: &mut Table, alloc: &AllocView, now: Timestamp) {
     let only_task = alloc.tasks.first().filter(|_| alloc.tasks.len() == 1);
     let started_at = only_task.filter(|_| !alloc.state.is_terminal()).and_then(|task| task.started_at);
-    table.row(vec![
-        alloc.name.as_str().into(),
-        alloc.id.to_string().chars().take(8).collect::<String>().into(),
-        alloc.node_name.as_str().into(),
-        alloc.version.to_string().into(),
+    table.row(cells![
+        &alloc.name,
+        format!("{:.8}", alloc.id),
+        &alloc.node_name,
+        alloc.version,
         state(alloc, only_task),
-        only_task.map_or_else(String::new, attempt_text).into(),
-        ago(now, started_at.or(alloc.ended_at).unwrap_or(alloc.created_at)).into(),
-        ports(alloc).into(),
-        only_task.map_or_else(String::new, |task| last_exit_text(task, now)).into(),
+        only_task.map_or_else(String::new, attempt_text),
+        ago(now, started_at.or(alloc.ended_at).unwrap_or(alloc.created_at)),
+        ports(alloc),
+        only_task.map_or_else(String::new, |task| last_exit_text(task, now))
     ]);
     for task in alloc.tasks.iter().filter(|_| only_task.is_none()) {
         let tone = if is_unhealthy(task) { Tone::Bad } else { phase_tone(&task.phase) };
-        table.row(vec![
-            format!("  {}", task.name).into(),
-            "".into(),
-            "".into(),
-            "".into(),
-            Cell::toned(tone, phase(task, now)),
-            attempt_text(task).into(),
-            task.started_at.map_or_else(String::new, |at| ago(now, at)).into(),
-            "".into(),
-            last_exit_text(task, now).into(),
-        ]);
+        let name = format!("  {}", task.name);
+        let state = Cell::toned(tone, phase(task, now));
+        let since = task.started_at.map_or_else(String::new, |at| ago(now, at));
+        table.row(cells![name, "", "", "", state, attempt_text(task), since, "", last_exit_text(task, now)]);
     }
 }
 

@@ -12,7 +12,7 @@ use crate::api_client::read::{self, Document};
 use crate::api_client::{Servers, is_transient};
 use crate::commands::members;
 use crate::exit::Failure;
-use crate::output::{Cell, Out, Table, Tone, ago, format_duration, with_due_time};
+use crate::output::{Cell, Out, Table, Tone, ago, cells, format_duration, with_due_time};
 
 /// Time between checks for a quorum while the job list is pending. An election takes about as long.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,18 +98,11 @@ pub(super) fn failing_json(jobs: &Document<JobList>) -> Result<Value, Failure> {
 }
 
 fn row(job: &JobSummary, now: Timestamp) -> Vec<Cell> {
-    vec![
-        job.namespace.as_str().into(),
-        Cell::toned(Tone::Strong, &job.name),
-        job.kind.as_str().into(),
-        job.show_version().into(),
-        health(job),
-        job.desired.to_string().into(),
-        job.running.to_string().into(),
-        job.healthy.to_string().into(),
-        job.down_since.map_or_else(String::new, |since| format_duration(now.since(since))).into(),
-        reason(job, now).into(),
-    ]
+    let JobSummary { namespace, kind, desired, running, healthy, .. } = job;
+    let name = Cell::strong(&job.name);
+    let version = job.show_version();
+    let down_for = job.down_since.map_or_else(String::new, |since| format_duration(now.since(since)));
+    cells![namespace, name, kind, version, health(job), desired, running, healthy, down_for, reason(job, now)]
 }
 
 /// Returns the cause of a job's health. For a job with runs, adds the last result and the next time.

@@ -1,12 +1,12 @@
 //! Shows monitored resources: external services and node conditions.
 
 use proto::api::nodes::ListMonitored;
-use proto::model::{MonitoredResource, MonitoredState};
+use proto::model::{MonitoredKind, MonitoredResource, MonitoredState};
 use proto::time::Timestamp;
 
 use crate::api_client::Servers;
 use crate::exit::Failure;
-use crate::output::{Cell, Out, Table, Tone, ago};
+use crate::output::{Cell, Out, Table, Tone, ago, cells};
 
 /// Prints the monitored resources, if there are any. With `failing`, shows only those that are down.
 pub(super) async fn show(
@@ -53,22 +53,14 @@ pub(in crate::commands) fn table<'a>(
 ) -> String {
     let mut table = Table::new(out, &["MONITORED", "KIND", "NODE", "STATE", "SINCE", "REASON"]);
     for (node, resource) in all {
-        let tone = match resource.state {
-            MonitoredState::Running => Tone::Good,
-            MonitoredState::Changing => Tone::Warn,
-            MonitoredState::Down => Tone::Bad,
+        let state = match resource.state {
+            _ if resource.kind == MonitoredKind::Memory => Cell::toned(Tone::Warn, "near limit"),
+            MonitoredState::Running => Cell::toned(Tone::Good, resource.state),
+            MonitoredState::Changing => Cell::toned(Tone::Warn, resource.state),
+            MonitoredState::Down => Cell::toned(Tone::Bad, resource.state),
         };
-        table.row(vec![
-            Cell::toned(Tone::Strong, &resource.name),
-            resource.kind.as_str().into(),
-            node.into(),
-            match resource.kind {
-                proto::model::MonitoredKind::Memory => Cell::toned(Tone::Warn, "near limit"),
-                _ => Cell::toned(tone, resource.state.as_str()),
-            },
-            ago(now, resource.since).into(),
-            resource.reason().into(),
-        ]);
+        let name = Cell::strong(&resource.name);
+        table.row(cells![name, resource.kind, node, state, ago(now, resource.since), resource.reason()]);
     }
     table.render()
 }

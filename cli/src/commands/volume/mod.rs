@@ -14,7 +14,7 @@ use super::{exec, write_result};
 use crate::api_client;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Cell, Out, Table, Tone};
+use crate::output::{Cell, Out, Table, Tone, cells};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -191,13 +191,9 @@ fn list(global: &Global) -> Result<Exit, Failure> {
             let tone = if is_incomplete { Tone::Warn } else { Tone::Plain };
             let names = volume.volumes.iter().map(String::as_str);
             for name in names.chain(volume.volumes.is_empty().then_some("")) {
-                table.row(vec![
-                    Cell::toned(Tone::Strong, job.to_string()),
-                    volume.node_name.as_str().into(),
-                    Cell::toned(tone, &volume.state),
-                    volume.sizes.get(name).map_or("-".to_owned(), |bytes| proto::text::size(*bytes)).into(),
-                    name.into(),
-                ]);
+                let size = volume.sizes.get(name).map_or("-".to_owned(), |bytes| proto::text::size(*bytes));
+                let state = Cell::toned(tone, &volume.state);
+                table.row(cells![Cell::strong(&job), &volume.node_name, state, size, name]);
             }
         }
         out.line(&table.render())
