@@ -66,7 +66,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                     None => format!(" {}", service.group),
                 });
                 let summary = format!("{key}: {action}{what} {pace}, version {}", written.version);
-                args.follow.follow_write(&servers, Submitted { key, written }, &summary, global).await
+                args.follow.follow_write(&servers, Submitted::new(key, written), &summary, global).await
             }
             Target::Alloc(alloc) => {
                 let has_timeout = args.follow.timeout.is_some();

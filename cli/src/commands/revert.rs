@@ -52,7 +52,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                 format!("{key}: {}, as version {version}{started}", action.as_deref().unwrap_or("reverted"))
             }
         };
-        args.follow.follow_write(&servers, Submitted { key: key.clone(), written }, &summary, global).await
+        args.follow.follow_write(&servers, Submitted::new(key.clone(), written), &summary, global).await
     })
 }
 

@@ -58,7 +58,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             }
             (None, None) => format!("{key}: starting, version {version}"),
         };
-        let submission = Submitted { key: key.clone(), written };
-        args.follow.follow_fallback(&servers, submission, failed_version, &summary, global).await
+        let submission = Submitted { key: key.clone(), written, failed_version };
+        args.follow.follow_write(&servers, submission, &summary, global).await
     })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::{Line, Out, Tone, printable};
+use super::{Line, Out, Stderr, Tone, printable};
 use crate::exit::Failure;
 use crate::global::Global;
 
@@ -16,6 +16,7 @@ const MAX_LIVE_LINES: usize = 16;
 /// Prints progress. After a write error it stops printing but does not abort the command, so the exit code
 /// still reflects the job's outcome.
 pub struct Progress {
+    pub stderr: Stderr,
     out: Out,
     live: Option<Live>,
     silent: bool,
@@ -36,7 +37,7 @@ impl Progress {
             multi: MultiProgress::with_draw_target(ProgressDrawTarget::stdout()),
             bars: BTreeMap::new(),
         });
-        Self { silent: out.json, live, out }
+        Self { stderr: Stderr::new(global), silent: out.json, live, out }
     }
 
     /// Prints a permanent line and its task output.

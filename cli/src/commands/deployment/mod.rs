@@ -112,7 +112,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             DeploymentAction::Fail => failure_summary(&servers, &key).await,
         };
         match follow {
-            Some(follow) => follow.follow_write(&servers, Submitted { key, written }, &summary, global).await,
+            Some(follow) => {
+                follow.follow_write(&servers, Submitted::new(key, written), &summary, global).await
+            }
             None => Out::new(global).report(&written, &summary),
         }
     })

@@ -49,7 +49,7 @@ pub(super) async fn run_and_follow(
     servers.send(&ConfigureIngress { localhost: Some(true), ..ConfigureIngress::default() }).await?;
     let text = format!("minijob dev is listening on {url}; press Ctrl-C to stop the cluster and its tasks");
     progress.toned(Tone::Strong, text);
-    let reported = run_all(&servers, jobs, images, progress, stderr).await?;
+    let reported = run_all(&servers, jobs, images, progress).await?;
     match ui::login_link(&servers, None).await {
         Ok(link) => progress.text(&format!("web UI: {}", link.url)),
         Err(error) => stderr.error(&error),
@@ -96,18 +96,17 @@ async fn run_all(
     jobs: &[Job],
     images: &run::ImageUpdates,
     progress: &mut Progress,
-    stderr: Stderr,
 ) -> Result<Revision, Failure> {
     if !jobs.is_empty() && tokio::time::timeout(NODE_TIMEOUT, wait_for_node(servers)).await.is_err() {
-        stderr.notice("the node is not up yet; submitting the jobs anyway");
+        progress.stderr.notice("the node is not up yet; submitting the jobs anyway");
     }
     let submitted =
         run::submit(servers, jobs, images, OnExisting::Update, "minijob dev", pending(), progress).await?;
     let mut reported = Revision(0);
-    for report in run::watch(servers, &submitted, run::FollowOptions::default(), progress, stderr).await? {
+    for report in run::watch(servers, &submitted, run::FollowOptions::default(), progress).await? {
         report.print_success(progress);
         if let Some(error) = report.error() {
-            stderr.error(&error);
+            progress.stderr.error(&error);
         }
         reported = reported.max(report.last.map_or(Revision(0), |status| status.revision));
     }

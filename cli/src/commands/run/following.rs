@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use proto::ids::JobVersion;
 use proto::units::parse_duration;
 
 use super::report::{self, Report};
@@ -12,7 +11,7 @@ use crate::api_client::Servers;
 use crate::commands::placement::job_placement_lines;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Progress, Stderr};
+use crate::output::Progress;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct FollowArgs {
@@ -41,25 +40,12 @@ impl FollowArgs {
         summary: &str,
         global: &Global,
     ) -> Result<Exit, Failure> {
-        self.follow_fallback(servers, submission, None, summary, global).await
-    }
-
-    /// Like [`Self::follow_write`]. For `failed_version`, see [`FollowOptions::failed_version`].
-    pub async fn follow_fallback(
-        &self,
-        servers: &Servers,
-        submission: Submitted,
-        failed_version: Option<JobVersion>,
-        summary: &str,
-        global: &Global,
-    ) -> Result<Exit, Failure> {
-        let options = FollowOptions { failed_version, ..self.options() };
         let mut progress = Progress::new(global);
         progress.text(summary);
         if let Some(placement) = &submission.written.placement {
             job_placement_lines(&submission.key, placement).iter().for_each(|line| progress.line(line));
         }
-        self.follow(servers, &[submission], options, &mut progress, Stderr::new(global)).await
+        self.follow(servers, &[submission], self.options(), &mut progress).await
     }
 
     /// Follows several deployments unless `--detach` is set. One that leaves outdated copies running is a failure.
@@ -70,7 +56,7 @@ impl FollowArgs {
         global: &Global,
     ) -> Result<Exit, Failure> {
         let options = FollowOptions { needs_all_copies: true, ..self.options() };
-        self.follow(servers, submitted, options, &mut Progress::new(global), Stderr::new(global)).await
+        self.follow(servers, submitted, options, &mut Progress::new(global)).await
     }
 
     /// Follows the submissions unless `--detach` is set, and reports the outcomes. Ctrl-C ends only the wait.
@@ -80,20 +66,19 @@ impl FollowArgs {
         submitted: &[Submitted],
         options: FollowOptions,
         progress: &mut Progress,
-        stderr: Stderr,
     ) -> Result<Exit, Failure> {
         if self.detach {
             return report::detached(submitted, progress);
         }
         let reports = tokio::select! {
-            reports = watch(servers, submitted, options, progress, stderr) => reports?,
+            reports = watch(servers, submitted, options, progress) => reports?,
             _ = tokio::signal::ctrl_c() => return report::interrupted(submitted, progress),
         };
-        let exit = report::finish(&reports, options.pass_exit_code, progress, stderr)?;
+        let exit = report::finish(&reports, options.pass_exit_code, progress)?;
         let outdated =
             reports.iter().filter(|_| options.needs_all_copies).filter_map(Report::outdated_copies);
         let errors: Vec<_> = outdated.collect();
-        errors.iter().for_each(|error| stderr.error(error));
+        errors.iter().for_each(|error| progress.stderr.error(error));
         Ok(if errors.is_empty() { exit } else { Exit::FAILED })
     }
 }

@@ -131,8 +131,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let removed = prune::find(&servers, &sets, &jobs, args.replace, stderr).await?;
         if args.docker.take_over || args.docker.build {
             let done =
-                run_docker_steps(args, (&mut jobs, &projects), &images, &servers, &mut progress, stderr)
-                    .await?;
+                run_docker_steps(args, (&mut jobs, &projects), &images, &servers, &mut progress).await?;
             if let Some(exit) = done {
                 return Ok(exit);
             }
@@ -150,7 +149,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
             alert::print_warnings(&servers, &jobs, stderr).await;
         }
         let options = args.follow_options(&jobs, &projects);
-        let result = args.follow.follow(&servers, &submitted, options, &mut progress, stderr).await;
+        let result = args.follow.follow(&servers, &submitted, options, &mut progress).await;
         match result {
             Ok(Exit::SUCCESS) => prune::prune(&servers, &later, &mut progress).await?,
             _ => prune::skip(&later, &mut progress),
@@ -167,7 +166,6 @@ async fn run_docker_steps(
     images: &ImageUpdates,
     servers: &Servers,
     progress: &mut Progress,
-    stderr: Stderr,
 ) -> Result<Option<Exit>, Failure> {
     let (local, _scratch) = args.docker.client()?;
     if args.docker.build {
@@ -184,7 +182,6 @@ async fn run_docker_steps(
         node: &node,
         message: &args.message,
         follow: args.follow.options(),
-        stderr,
     };
     takeover.run(progress).await.map(Some)
 }

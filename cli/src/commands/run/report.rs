@@ -12,9 +12,7 @@ use super::submit::Submitted;
 use crate::commands::runs::schedule_line;
 use crate::exit::{Exit, Failure};
 use crate::follow::{AllocFailure, Outcome};
-use crate::output::{
-    FAILURE_TAIL_LINES, Line, Progress, Stderr, Tone, count, last_lines, until, with_due_time,
-};
+use crate::output::{FAILURE_TAIL_LINES, Line, Progress, Tone, count, last_lines, until, with_due_time};
 
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -172,32 +170,30 @@ impl Report {
     }
 
     fn to_json(&self) -> JsonOutput<'_> {
+        let last = self.last.as_ref().map(|last| &last.summary);
+        let message = || last.map_or_else(String::new, |job| job.message.clone());
         let (outcome, reason, tail) = match &self.result {
-            FollowResult::Finished(Outcome::Healthy) => {
-                let last = self.last.as_ref().filter(|_| self.remaining_problem().is_some());
-                ("healthy", last.map_or_else(String::new, |last| last.summary.message.clone()), "")
-            }
-            FollowResult::Finished(Outcome::Complete) => ("complete", String::new(), ""),
-            FollowResult::Finished(Outcome::Scheduled) => {
-                let runs = self.last.as_ref().and_then(|last| last.summary.runs.as_ref());
-                ("scheduled", runs.map(|runs| schedule_line(&self.key, runs)).unwrap_or_default(), "")
-            }
-            FollowResult::Finished(Outcome::Failed(failure)) => {
-                ("failed", format!("{}: {}", failure.alloc, failure.message), failure.tail.as_str())
-            }
-            FollowResult::Finished(Outcome::AwaitingPromotion) => ("awaiting_promotion", String::new(), ""),
-            FollowResult::Finished(Outcome::Halted(deployment)) => {
-                let is_paused = deployment.status == DeploymentStatus::Paused;
-                with_failure(if is_paused { "paused" } else { "failed" }, deployment)
-            }
-            FollowResult::Finished(Outcome::RolledBack { failed, .. }) => with_failure("rolled_back", failed),
-            FollowResult::Finished(Outcome::Stopped) => ("stopped", String::new(), ""),
-            FollowResult::Finished(Outcome::Superseded(version)) => {
-                ("superseded", format!("version {version}"), "")
-            }
-            FollowResult::TimedOut => {
-                ("timeout", self.last.as_ref().map_or_else(String::new, |s| s.summary.message.clone()), "")
-            }
+            FollowResult::TimedOut => ("timeout", message(), ""),
+            FollowResult::Finished(outcome) => match outcome {
+                Outcome::Healthy if self.remaining_problem().is_some() => ("healthy", message(), ""),
+                Outcome::Healthy => ("healthy", String::new(), ""),
+                Outcome::Complete => ("complete", String::new(), ""),
+                Outcome::Scheduled => {
+                    let runs = last.and_then(|job| job.runs.as_ref());
+                    ("scheduled", runs.map(|runs| schedule_line(&self.key, runs)).unwrap_or_default(), "")
+                }
+                Outcome::Failed(failure) => {
+                    ("failed", format!("{}: {}", failure.alloc, failure.message), failure.tail.as_str())
+                }
+                Outcome::AwaitingPromotion => ("awaiting_promotion", String::new(), ""),
+                Outcome::Halted(deployment) => {
+                    let is_paused = deployment.status == DeploymentStatus::Paused;
+                    with_failure(if is_paused { "paused" } else { "failed" }, deployment)
+                }
+                Outcome::RolledBack { failed, .. } => with_failure("rolled_back", failed),
+                Outcome::Stopped => ("stopped", String::new(), ""),
+                Outcome::Superseded(version) => ("superseded", format!("version {version}"), ""),
+            },
         };
         let version = self.written.version;
         let known =
@@ -266,18 +262,13 @@ fn rolled_back(key: &JobKey, failed: &DeploymentView, rollback: &DeploymentView)
 
 /// Prints each job's outcome and returns the exit code. With `pass_code`, a failure returns the task's exit
 /// code.
-pub(super) fn finish(
-    reports: &[Report],
-    pass_code: bool,
-    progress: &mut Progress,
-    stderr: Stderr,
-) -> Result<Exit, Failure> {
+pub(super) fn finish(reports: &[Report], pass_code: bool, progress: &mut Progress) -> Result<Exit, Failure> {
     for report in reports {
         report.print_success(progress);
         progress.write_json(&report.to_json())?;
     }
     for error in reports.iter().filter_map(Report::error) {
-        stderr.error(&error);
+        progress.stderr.error(&error);
     }
     if let [only] = reports
         && only.is_success()
@@ -293,17 +284,13 @@ pub(super) fn finish(
 }
 
 /// Reports a failed job that is about to be rolled back.
-pub(super) fn before_rollback(
-    report: &Report,
-    progress: &mut Progress,
-    stderr: Stderr,
-) -> Result<(), Failure> {
+pub(super) fn before_rollback(report: &Report, progress: &mut Progress) -> Result<(), Failure> {
     progress.write_json(&report.to_json())?;
     let key = &report.key;
     if let Some(error) = report.error() {
         let hint =
             format!("run `minijob logs --all {key}` for its output and `minijob why {key}` for details");
-        stderr.error(&error.hint(hint));
+        progress.stderr.error(&error.hint(hint));
     }
     Ok(())
 }

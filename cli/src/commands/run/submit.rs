@@ -22,6 +22,14 @@ pub struct Submitted {
     pub key: JobKey,
     /// The server's reply.
     pub written: WriteResult,
+    /// The job's current version, if it has failed and the submission starts its fallback.
+    pub failed_version: Option<JobVersion>,
+}
+
+impl Submitted {
+    pub const fn new(key: JobKey, written: WriteResult) -> Self {
+        Self { key, written, failed_version: None }
+    }
 }
 
 /// How a submission treats an existing job of the same name.
@@ -89,7 +97,7 @@ pub async fn submit(
             }
             interrupted_at(error, &job.key, &keys, submitted.len(), "submitted")
         })?;
-        let submission = Submitted { key: job.key.clone(), written };
+        let submission = Submitted::new(job.key.clone(), written);
         let is_complete = job.kind.is_batch() && is_already_complete(servers, &submission).await;
         print_submission(&submission, is_complete, progress);
         warn_kept_at_zero(job, &submission, progress);
@@ -144,7 +152,7 @@ async fn is_already_complete(servers: &Servers, submission: &Submitted) -> bool 
 }
 
 fn print_submission(submission: &Submitted, is_complete: bool, progress: &mut Progress) {
-    let Submitted { key, written } = submission;
+    let Submitted { key, written, .. } = submission;
     let note = match is_complete {
         true => format!("; the job has already completed, use `minijob restart {key}` to run it again"),
         false => String::new(),
@@ -159,7 +167,7 @@ fn print_submission(submission: &Submitted, is_complete: bool, progress: &mut Pr
 }
 
 /// Warns about each group that stays scaled to 0, because the file sets no `count`.
-fn warn_kept_at_zero(job: &Job, Submitted { key, written }: &Submitted, progress: &mut Progress) {
+fn warn_kept_at_zero(job: &Job, Submitted { key, written, .. }: &Submitted, progress: &mut Progress) {
     for (name, placed) in written.placement.iter().flat_map(|placement| &placement.groups) {
         if placed.desired == 0 && job.groups.get(name).is_some_and(|group| group.keeps_count) {
             let group = proto::names::group_name(&key.to_string(), name);

@@ -28,7 +28,7 @@ use crate::api_client::{ELECTION_TIMEOUT, RETRY_DELAY, Servers, read};
 use crate::commands::{plan, stop};
 use crate::daemon::Signals;
 use crate::exit::{Exit, Failure};
-use crate::output::{Line, Progress, Stderr, Tone};
+use crate::output::{Line, Progress, Tone};
 
 /// How long a rollback waits for the job to stop and for unreachable servers. Longer than tasks may take to
 /// stop.
@@ -46,7 +46,6 @@ pub(super) struct Takeover<'a> {
     pub node: &'a str,
     pub message: &'a str,
     pub follow: FollowOptions,
-    pub stderr: Stderr,
 }
 
 enum Abort {
@@ -75,7 +74,7 @@ impl Takeover<'_> {
         let abort = match self.migrate(is_resumed, &interrupted, progress).await {
             Ok(reports) => {
                 self.local.delete_saved_states(self.project).await?;
-                let exit = report::finish(&reports, false, progress, self.stderr)?;
+                let exit = report::finish(&reports, false, progress)?;
                 self.print_next_steps(progress).await?;
                 return Ok(exit);
             }
@@ -83,9 +82,7 @@ impl Takeover<'_> {
         };
         let outcome = match abort {
             Abort::Interrupted => Ok(Exit::INTERRUPTED),
-            Abort::Unhealthy(report) => {
-                report::before_rollback(&report, progress, self.stderr).map(|()| Exit::FAILED)
-            }
+            Abort::Unhealthy(report) => report::before_rollback(&report, progress).map(|()| Exit::FAILED),
             Abort::Failed(failure) => Err(failure),
         };
         let rolled_back = self.roll_back(is_resumed, outcome.is_err(), progress).await;
@@ -135,7 +132,7 @@ impl Takeover<'_> {
         let Self { servers, images, message, .. } = *self;
         let submitted =
             submit(servers, &jobs, images, OnExisting::Update, message, pending(), progress).await?;
-        let watched = watch(self.servers, &submitted, self.follow, progress, self.stderr);
+        let watched = watch(self.servers, &submitted, self.follow, progress);
         let mut reports = interrupted.run_until_cancelled(watched).await.ok_or(Abort::Interrupted)??;
         if let Some(bad) = reports.iter().position(|report| !report.is_success()) {
             return Err(Abort::Unhealthy(Box::new(reports.swap_remove(bad))));

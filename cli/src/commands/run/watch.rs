@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use proto::error::{Error, Kind};
-use proto::ids::{JobVersion, Revision};
+use proto::ids::Revision;
 use proto::time::{BootTime, boottime, now};
 use proto::view::{Health, JobStatus};
 
@@ -38,20 +38,21 @@ pub async fn watch(
     submitted: &[Submitted],
     follow: FollowOptions,
     progress: &mut Progress,
-    stderr: Stderr,
 ) -> Result<Vec<Report>, Failure> {
+    let stderr = progress.stderr;
     let progress = RefCell::new(progress);
     let (timeout, deadline) = (follow.timeout, follow.timeout.deadline());
     let each = submitted.iter().map(|submission| {
         let goal = Goal {
-            version: follow.failed_version.unwrap_or(submission.written.version),
+            version: submission.failed_version.unwrap_or(submission.written.version),
             revision: submission.written.revision,
             changed: submission.written.changed,
             wait_for_completion: follow.wait_for_completion,
             skip_min_healthy_time: follow.skip_min_healthy_time,
         };
         let follower = Follower::new(goal).with_placement(submission.written.placement.as_ref());
-        let (started_at, follower) = (boottime(), follower.with_fallback(follow.failed_version.is_some()));
+        let follower = follower.with_fallback(submission.failed_version.is_some());
+        let started_at = boottime();
         Watch { servers, submission, progress: &progress, stderr, started_at, timeout, deadline, follower }
             .run()
     });
@@ -126,7 +127,7 @@ impl Watch<'_, '_> {
             let text = format!("{}: warning: {warning}", self.submission.key);
             self.progress.borrow_mut().toned(Tone::Warn, text);
         }
-        let Submitted { key, written } = self.submission.clone();
+        let Submitted { key, written, .. } = self.submission.clone();
         Ok(Report { key, written, result, last: self.follower.last().cloned() })
     }
 
@@ -208,8 +209,6 @@ pub struct FollowOptions {
     pub pass_exit_code: bool,
     /// Whether healthy canaries that wait for a promotion count as a failure.
     pub needs_all_copies: bool,
-    /// The job's current version, if it has failed and the submission starts its fallback.
-    pub failed_version: Option<JobVersion>,
 }
 
 /// The maximum time to follow a job.

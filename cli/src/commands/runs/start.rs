@@ -14,7 +14,7 @@ use super::summary;
 use crate::api_client::{Servers, is_transient, pause_for_outage, read, with_servers};
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
-use crate::output::{Progress, Stderr, Tone};
+use crate::output::{Progress, Tone};
 
 /// Minimum time between two reads of a run, because any change in the cluster wakes a blocking read.
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(50);
@@ -70,7 +70,7 @@ pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
     let JobKey { namespace, name } = key.clone();
     let parameters = parse_parameters(&args.parameters)?;
     let request = StartRun { name, namespace, parameters, idempotency_key: args.idempotency_key.clone() };
-    let (mut progress, stderr) = (Progress::new(global), Stderr::new(global));
+    let mut progress = Progress::new(global);
     // A follower may not have the run yet.
     with_servers(&Global { stale: false, ..global.clone() }, async |servers| {
         let started = servers.send(&request).await?;
@@ -81,9 +81,9 @@ pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
             return progress.write_json(&started).map(|()| Exit::SUCCESS);
         }
         let view = tokio::select! {
-            view = wait_until_ended(&servers, &key, id, &mut progress, stderr) => view?,
+            view = wait_until_ended(&servers, &key, id, &mut progress) => view?,
             _ = tokio::signal::ctrl_c() => {
-                stderr.notice(&format!("{key}: stopped waiting; run {id} continues"));
+                progress.stderr.notice(&format!("{key}: stopped waiting; run {id} continues"));
                 return Ok(Exit::INTERRUPTED);
             }
         };
@@ -95,7 +95,8 @@ pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
         }
         let output = run.tail.lines().map(|line| format!("| {line}")).collect();
         let hint = run.started_at.map(|_| format!("run `minijob logs {key} --run {id}` for the full output"));
-        stderr.error(&Error::new(Kind::Refused, text).details(output).hint(hint.unwrap_or_default()));
+        let error = Error::new(Kind::Refused, text).details(output).hint(hint.unwrap_or_default());
+        progress.stderr.error(&error);
         Ok(Exit::FAILED)
     })
 }
@@ -119,14 +120,14 @@ async fn wait_until_ended(
     job: &JobKey,
     id: u64,
     progress: &mut Progress,
-    stderr: Stderr,
 ) -> Result<RunView, Error> {
     let (mut after, mut shown, mut disconnected) = (None, None, false);
     loop {
         let view = match read::run(servers, job, id, after).await {
             Ok(document) => document.view,
             Err(error) if is_transient(&error) => {
-                pause_for_outage(&mut disconnected, stderr, &format!("{}; retrying", error.message)).await;
+                let notice = format!("{}; retrying", error.message);
+                pause_for_outage(&mut disconnected, progress.stderr, &notice).await;
                 continue;
             }
             Err(error) => return Err(error),

@@ -77,7 +77,7 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
     }
     let submitted = deployments.into_iter().map(|(key, (version, revision))| {
         let written = WriteResult { changed: true, version, revision, ..WriteResult::default() };
-        Submitted { key, written }
+        Submitted::new(key, written)
     });
     let exit = args.follow.follow_all(servers, &submitted.collect::<Vec<_>>(), global).await?;
     Ok(if exit == Exit::SUCCESS && !skipped.is_empty() { Exit::FAILED } else { exit })

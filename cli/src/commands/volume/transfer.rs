@@ -136,5 +136,5 @@ async fn follow_start(
         revision: status.revision,
         ..WriteResult::default()
     };
-    follow.follow_write(servers, Submitted { key, written }, &summary, global).await
+    follow.follow_write(servers, Submitted::new(key, written), &summary, global).await
 }
