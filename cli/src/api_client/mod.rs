@@ -4,7 +4,6 @@ pub mod dev_server;
 pub mod read;
 pub mod token;
 
-mod ca;
 mod failure;
 
 pub use failure::{is_transient, stream_error};
@@ -168,8 +167,8 @@ impl Servers {
         stale: bool,
     ) -> Result<Self, Error> {
         let trust = match ca {
-            Some(file) => Some(ca::load(file)?),
-            None => ca::load_next_to_token(token.as_ref()),
+            Some(file) => Some(token::load_ca(file)?),
+            None => token::ca_next_to(token.as_ref()),
         };
         let addresses: Vec<Address> = match &trust {
             Some(_) => addresses.into_iter().map(Address::prefer_tls).collect(),
@@ -308,7 +307,8 @@ impl Servers {
             (None, Some(trust)) => connect_with_ca(endpoint, trust, address).await?,
             (None, None) => endpoint.connect().await?,
         };
-        let bearer = Bearer { token: self.token.as_ref().map(Token::header), stale: self.stale };
+        let bearer =
+            Bearer { token: self.token.as_ref().map(|token| token.header.clone()), stale: self.stale };
         let client = InterceptedService::new(channel, bearer);
         *self.lock() = Some((index, client.clone()));
         Ok(client)

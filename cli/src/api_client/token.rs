@@ -1,7 +1,8 @@
-//! Finds the bearer token: in a flag or variable, in a context, or in the files of a local server.
+//! Finds the bearer token and the CA of the servers: in the options, a context or the files of a local server.
 
 use std::path::{Path, PathBuf};
 
+use pki::tls::{Credentials, Trust};
 use proto::error::{Error, Kind};
 use tonic::metadata::{Ascii, MetadataValue};
 
@@ -11,6 +12,9 @@ use crate::global::{Context, Credential, Global};
 use crate::host;
 
 const MAX_FILE_BYTES: u64 = 64 << 10;
+
+/// The name of the CA file, which a server keeps in the same directory as its token file.
+const CA_FILE_NAME: &str = "ca.pem";
 
 pub const SYSTEM_SERVER_DIR: &str = "/var/lib/minijob/server";
 
@@ -24,15 +28,8 @@ pub struct Token {
     pub discovered_file: Option<PathBuf>,
     /// The file that the token was read from, whether configured or discovered. `None` for an inline token.
     pub path: Option<PathBuf>,
-    header: MetadataValue<Ascii>,
-}
-
-impl Token {
-    /// Returns the value of the `authorization` header.
-    #[must_use]
-    pub fn header(&self) -> MetadataValue<Ascii> {
-        self.header.clone()
-    }
+    /// The value of the `authorization` header.
+    pub(super) header: MetadataValue<Ascii>,
 }
 
 /// Returns the token given as a string or, failing that, as a file. Returns `None` if neither is given.
@@ -137,6 +134,27 @@ pub fn in_context(global: &Global) -> Result<Global, Error> {
     Ok(global)
 }
 
+/// Loads a CA certificate file.
+///
+/// # Errors
+/// [`Kind::Invalid`] if the file cannot be read or contains no CA certificate.
+pub fn load_ca(file: &Path) -> Result<Credentials, Error> {
+    let shown = file.display();
+    let text = host::read_limited(file, MAX_FILE_BYTES).map_err(|cause| {
+        let hint = "use ca.pem in the data directory of a server; it appears once all initial servers have formed the cluster";
+        Error::new(Kind::Invalid, format!("cannot read the CA in {shown}: {cause}")).hint(hint)
+    })?;
+    let trust = Trust::from_pem(&text);
+    trust.map(Credentials::for_client).map_err(|cause| Error::new(Kind::Invalid, format!("{shown}: {cause}")))
+}
+
+/// Loads the CA file next to the token file of a local server. Returns `None` if there is none, in which case
+/// the client does not use TLS.
+#[must_use]
+pub fn ca_next_to(token: Option<&Token>) -> Option<Credentials> {
+    load_ca(&token?.discovered_file.as_ref()?.with_file_name(CA_FILE_NAME)).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,7 +170,7 @@ mod tests {
     #[test]
     fn explicit_token_wins_and_is_sent_anywhere() {
         let found = find(Some(" abc "), &addresses("10.0.0.1:4650"), Some(&dev_server("http://127.0.0.1:1")));
-        assert_eq!(found.expect("valid").expect("some").header(), "Bearer abc");
+        assert_eq!(found.expect("valid").expect("some").header, "Bearer abc");
         assert!(find(Some("a\nb"), &addresses("h:1"), None).is_err());
     }
 
@@ -169,5 +187,16 @@ mod tests {
         assert_eq!(found.header, "Bearer dev-token");
         let foreign = dev_server("http://10.0.0.1:5000");
         assert!(find(None, &addresses("10.0.0.1:5000"), Some(&foreign)).expect("valid").is_none());
+    }
+
+    #[test]
+    fn missing_or_invalid_ca_file_is_reported() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let missing = load_ca(&dir.path().join("none")).expect_err("missing");
+        assert!(missing.hint.contains("ca.pem in the data directory"), "{missing:?}");
+        let file = dir.path().join("ca");
+        std::fs::write(&file, "nonsense").expect("written");
+        let error = load_ca(&file).expect_err("no certificate");
+        assert!(error.message.contains("no CA certificate found"), "{error:?}");
     }
 }

@@ -53,7 +53,6 @@ mod volume;
 mod why;
 
 // Shared by several commands.
-mod placement;
 mod since;
 mod target;
 mod write_result;
@@ -258,7 +257,7 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         command,
         Command::Server(_) | Command::Agent(_) | Command::Dev(_) | Command::Supervise(_) | Command::Up(_)
     ) {
-        crate::daemon::inherited::reset();
+        crate::daemon::reset_inherited();
     }
     match command {
         Command::Dev(args) => dev::main(&args, global),

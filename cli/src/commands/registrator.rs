@@ -1,5 +1,6 @@
 //! `minijob registrator`: previews how a host's Consul entries would change if an agent replaced Registrator.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use client::discovery::registrator::{self, Change, ChangeKind};
@@ -33,12 +34,6 @@ pub struct Args {
     /// Address of the local Consul agent [default: from the configuration file, or 127.0.0.1:8500]
     #[arg(long, env = "MINIJOB_CONSUL", value_name = "ADDR", hide_env_values = true, value_parser = config::consul_address)]
     pub consul: Option<String>,
-}
-
-/// The `--json` output.
-#[derive(Serialize)]
-struct JsonOutput<'a> {
-    items: Vec<Item<'a>>,
 }
 
 #[derive(Serialize)]
@@ -85,7 +80,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         address: &it.address,
         change: change_label(it.kind),
     });
-    Out::new(global).print(&JsonOutput { items: items.collect() }, |out| show(&changes, out))
+    Out::new(global).print(&BTreeMap::from([("items", items.collect::<Vec<_>>())]), |out| show(&changes, out))
 }
 
 fn show(changes: &[Change], out: &mut Out) -> Result<(), Failure> {

@@ -5,14 +5,13 @@
 
 use std::io::{self, Write};
 use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::{Mutex, PoisonError};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use tracing::Metadata;
+use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
-
-use super::journal::priority_prefix;
 
 /// How long a line waits for a slow reader. Once a line was dropped, the following ones do not wait.
 const READER_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
@@ -21,7 +20,7 @@ const READER_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 pub enum Format {
     Text,
     Json,
-    /// Text with a priority prefix.
+    /// Text with a priority prefix. The journal adds timestamps itself; see sd-daemon(3).
     Journal,
 }
 
@@ -111,6 +110,30 @@ impl Write for Line<'_> {
     }
 }
 
+/// Returns whether standard error is connected directly to the journal.
+#[must_use]
+pub fn stderr_is_journal() -> bool {
+    let stream = std::env::var("JOURNAL_STREAM").unwrap_or_default();
+    std::fs::metadata("/proc/self/fd/2").is_ok_and(|own| is_stream(&stream, own.dev(), own.ino()))
+}
+
+/// Returns whether `JOURNAL_STREAM` refers to this device and inode. The parent process may have redirected
+/// standard error after systemd set the variable.
+fn is_stream(stream: &str, dev: u64, ino: u64) -> bool {
+    stream == format!("{dev}:{ino}")
+}
+
+/// Returns the syslog(3) priority prefix for a level.
+#[must_use]
+fn priority_prefix(level: Level) -> &'static str {
+    match level {
+        Level::ERROR => "<3>",
+        Level::WARN => "<4>",
+        Level::INFO => "<6>",
+        _ => "<7>",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Read as _;
@@ -130,5 +153,11 @@ mod tests {
         drop(writer);
         let text = io::read_to_string(reader).expect("read the pipe");
         assert_eq!(text, "\nWARN dropped 2 log lines because standard error was not writable\nthree\n");
+    }
+
+    #[test]
+    fn journal_stream_must_match_device_and_inode() {
+        assert!(is_stream("8:15", 8, 15));
+        assert!(!is_stream("", 8, 15) && !is_stream("8:16", 8, 15) && !is_stream("8:15 ", 8, 15));
     }
 }

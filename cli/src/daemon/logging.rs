@@ -12,8 +12,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use super::journal;
-use super::log_output::{Format, LogOutput};
+use super::log_output::{Format, LogOutput, stderr_is_journal};
 use crate::config::logging::filter;
 use crate::global::Global;
 use crate::output::{Paint, escape};
@@ -69,7 +68,7 @@ pub fn init(level: &str, json: bool, global: &Global) -> Result<LogLevelHandle, 
         return Ok(LogLevelHandle(Box::new(move |filter| handle.reload(filter).is_ok())));
     }
     let builder = builder.fmt_fields(EscapedFields);
-    if journal::is_stderr() {
+    if stderr_is_journal() {
         let output = LogOutput::new(Format::Journal);
         let builder = builder.without_time().with_ansi(false).with_writer(output).with_filter_reloading();
         let handle = builder.reload_handle();

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use proto::error::{Error, Kind};
 use proto::key::ClusterKey;
 
-use super::files::{File, under_root, write_if_needed};
+use super::files::{AGENT, File, SERVER, under_root, write_if_needed};
 use super::systemd::Systemd;
-use super::units::{AGENT, SERVER};
 
 /// Installs a cluster key file for the services. An installed file is replaced only if the new file contains
 /// its current key, as it does during a key rotation. Returns whether the file changed.

@@ -3,8 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use super::setup::Setup;
-use super::units::{self, AGENT, SERVER};
 use crate::config::SYSTEM_DIR;
+
+pub const SERVER: &str = "minijob-server.service";
+pub const AGENT: &str = "minijob-agent.service";
+
+/// The path of the binary in the unit files, which the packages install unchanged.
+const PACKAGED_PROGRAM: &str = "/usr/bin/minijob";
+
+const SERVER_UNIT: &str = include_str!("minijob-server.service");
+const AGENT_UNIT: &str = include_str!("minijob-agent.service");
 
 /// Both units, in the order in which they start.
 const ALL: [&str; 2] = [SERVER, AGENT];
@@ -37,10 +45,10 @@ pub fn planned_files(program: &Path, setup: &Setup) -> Vec<File> {
     let unit = |name: &str, text| File { path: Path::new(UNIT_DIR).join(name), text, kind: Kind::Unit };
     let config = |path: &str, text: String| File { path: path.into(), text, kind: Kind::Config };
     let server_yml = setup.server_yml();
-    let server_unit = server_yml.as_ref().map(|_| unit(SERVER, units::server(program)));
+    let server_unit = server_yml.as_ref().map(|_| unit(SERVER, for_program(SERVER_UNIT, program)));
     let configs = server_yml.map(|text| config(&server, text)).into_iter();
     let configs = configs.chain([config(&agent, setup.agent_yml())]);
-    configs.chain(server_unit).chain([unit(AGENT, units::agent(program))]).collect()
+    configs.chain(server_unit).chain([unit(AGENT, for_program(AGENT_UNIT, program))]).collect()
 }
 
 /// Writes a file atomically below `root`, unless it is up to date. Returns whether it was written.
@@ -100,6 +108,17 @@ pub fn under_root(root: &Path, path: &Path) -> PathBuf {
     root.join(path.strip_prefix("/").unwrap_or(path))
 }
 
+fn for_program(unit: &str, program: &Path) -> String {
+    unit.replace(PACKAGED_PROGRAM, &quoted(&program.display().to_string()))
+}
+
+/// Quotes a path for `ExecStart=`, escaping `%`, `$`, quotes and backslashes.
+fn quoted(path: &str) -> String {
+    let escaped = path.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$");
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+%".contains(c);
+    if escaped.chars().all(plain) { escaped } else { format!("\"{escaped}\"") }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -150,5 +169,22 @@ mod tests {
         std::fs::create_dir_all(others.join("photos")).expect("writable");
         std::os::unix::fs::symlink(&ours, &link).expect("writable");
         assert_eq!(data_dirs(&[ours.clone(), others, link, root.path().join("none")]), [ours]);
+    }
+
+    #[test]
+    fn special_characters_in_paths_are_quoted() {
+        assert_eq!(quoted("/usr/local/bin/minijob"), "/usr/local/bin/minijob");
+        assert_eq!(quoted("/opt/my tools/100%/$x"), "\"/opt/my tools/100%%/$$x\"");
+    }
+
+    #[test]
+    fn units_restart_always_and_tasks_outlive_the_agent() {
+        let (server, agent) =
+            (for_program(SERVER_UNIT, Path::new("/b")), for_program(AGENT_UNIT, Path::new("/b")));
+        assert!(agent.contains("\nKillMode=process\n") && agent.contains("\nDelegate=yes\n"));
+        for unit in [&server, &agent] {
+            assert!(unit.contains("\nRestart=always\n") && unit.contains("\nOOMScoreAdjust=-900\n"));
+        }
+        assert!(server.contains("\nExecStart=/b server --config /etc/minijob/server.yml\n"));
     }
 }

@@ -1,6 +1,6 @@
 //! `minijob convert --check`: reports whether each file can run on minijob, before a migration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -25,12 +25,6 @@ enum Compatibility {
     Needs,
     /// The file cannot run.
     Refused,
-}
-
-/// The `--json` output.
-#[derive(Serialize)]
-struct JsonOutput<'a> {
-    files: Vec<FileReport<'a>>,
 }
 
 #[derive(Serialize)]
@@ -69,7 +63,7 @@ pub(super) fn main(paths: &[PathBuf], reading: &ReadOptions, global: &Global) ->
     let exit = if refused == 0 { Exit::SUCCESS } else { Exit::FAILED };
     let mut out = Out::new(global);
     if out.json {
-        return out.write_json(&JsonOutput { files: found }).map(|()| exit);
+        return out.write_json(&BTreeMap::from([("files", found)])).map(|()| exit);
     }
     out.table(&["FILE", "VERDICT", "DETAILS"], found.iter().map(row))?;
     for file in checked.iter().filter(|file| file.result.is_ok()) {

@@ -2,6 +2,7 @@
 
 mod check;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use import::{Format, Note};
@@ -43,12 +44,6 @@ pub struct Args {
     pub alerts: bool,
     #[command(flatten)]
     pub reading: ReadOptions,
-}
-
-/// The `--json` output.
-#[derive(Serialize)]
-struct JsonOutput<'a> {
-    files: Vec<FileReport<'a>>,
 }
 
 #[derive(Serialize)]
@@ -100,7 +95,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     let mut out = Out::new(global);
     if out.json {
-        out.write_json(&JsonOutput { files: checked.iter().map(file_report).collect() })?;
+        let reports: Vec<_> = checked.iter().map(file_report).collect();
+        out.write_json(&BTreeMap::from([("files", reports)]))?;
     } else {
         out.document(&validate::to_job_file(&checked, jobspec::jobfile::brief))?;
     }

@@ -21,14 +21,8 @@ A host can enroll again under a new ID while it has a valid join token or the
 cluster key. Check `minijob join-token list`. If the host ran a server, also run
 `minijob operator key rotate`.";
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
-pub struct Args {
-    #[command(subcommand)]
-    pub command: MemberCommand,
-}
-
 #[derive(Debug, clap::Subcommand)]
+#[command(after_help = EXAMPLES)]
 pub enum MemberCommand {
     /// List all servers and agents, including revoked and purged ones
     List,
@@ -47,8 +41,8 @@ pub struct MemberArg {
     pub member: String,
 }
 
-pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    match &args.command {
+pub(super) fn main(command: &MemberCommand, global: &Global) -> Result<Exit, Failure> {
+    match command {
         MemberCommand::List => list(global),
         MemberCommand::Revoke(MemberArg { member }) => revoke(member, global),
         MemberCommand::Reinstate(MemberArg { member }) => reinstate(member, global),

@@ -3,7 +3,6 @@
 mod key;
 mod member;
 mod raft;
-mod recover;
 mod reschedule;
 mod settings;
 mod snapshot;
@@ -37,25 +36,30 @@ pub enum OperatorCommand {
     /// Generate or rotate the cluster key
     Key(key::Args),
     /// Remove servers, or recover from a loss of quorum
-    Raft(raft::Args),
+    #[command(subcommand)]
+    Raft(raft::RaftCommand),
     /// Resume rescheduling after a mass node loss
-    Reschedule(reschedule::Args),
+    #[command(subcommand)]
+    Reschedule(reschedule::RescheduleCommand),
     /// List, revoke and reinstate servers and agents
-    Member(member::Args),
+    #[command(subcommand)]
+    Member(member::MemberCommand),
     /// Rotate the admin token
-    Token(token::Args),
+    #[command(subcommand)]
+    Token(token::TokenCommand),
     /// Save, inspect and restore backups of the cluster state
-    Snapshot(snapshot::Args),
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
 }
 
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match &args.command {
         OperatorCommand::Settings(args) => settings::main(args, global),
         OperatorCommand::Key(args) => key::main(args, global),
-        OperatorCommand::Raft(args) => raft::main(args, global),
-        OperatorCommand::Reschedule(args) => reschedule::main(args, global),
-        OperatorCommand::Member(args) => member::main(args, global),
-        OperatorCommand::Token(args) => token::main(args, global),
-        OperatorCommand::Snapshot(args) => snapshot::main(args, global),
+        OperatorCommand::Raft(command) => raft::main(command, global),
+        OperatorCommand::Reschedule(command) => reschedule::main(command, global),
+        OperatorCommand::Member(command) => member::main(command, global),
+        OperatorCommand::Token(command) => token::main(command, global),
+        OperatorCommand::Snapshot(command) => snapshot::main(command, global),
     }
 }

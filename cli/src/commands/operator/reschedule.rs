@@ -17,21 +17,15 @@ Examples:
   minijob operator reschedule resume  Reschedule all lost allocations now
   minijob operator settings set reschedule_pause=10m";
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
-pub struct Args {
-    #[command(subcommand)]
-    pub command: RescheduleCommand,
-}
-
 #[derive(Debug, clap::Subcommand)]
+#[command(after_help = EXAMPLES)]
 pub enum RescheduleCommand {
     /// End the pause and reschedule all lost allocations now
     Resume,
 }
 
-pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let RescheduleCommand::Resume = &args.command;
+pub(super) fn main(command: &RescheduleCommand, global: &Global) -> Result<Exit, Failure> {
+    let RescheduleCommand::Resume = command;
     let result = api_client::send(global, &ResumeRescheduling {})?;
     let summary = match result.changed {
         true => "rescheduling resumed; replacing the lost allocations",

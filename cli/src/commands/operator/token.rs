@@ -30,14 +30,8 @@ The servers store only a hash of the new token. The previous token stops
 working, as does the one in each server's data directory. Tokens from
 `minijob token create` stay valid.";
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
-pub struct Args {
-    #[command(subcommand)]
-    pub command: TokenCommand,
-}
-
 #[derive(Debug, clap::Subcommand)]
+#[command(after_help = EXAMPLES)]
 pub enum TokenCommand {
     /// Replace the admin token and invalidate the old one
     Rotate {
@@ -55,8 +49,8 @@ pub enum TokenCommand {
 /// [`Kind::Invalid`] if there is no file to store the token in, and [`Kind::Refused`] if a file cannot be
 /// read or written. If the server rejects the request, the old token stays valid. If the outcome is unknown,
 /// the new token is kept in a `.new` file next to the old one.
-pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
-    let TokenCommand::Rotate { out: wanted, key_file } = &args.command;
+pub(super) fn main(command: &TokenCommand, global: &Global) -> Result<Exit, Failure> {
+    let TokenCommand::Rotate { out: wanted, key_file } = command;
     let mut servers = Servers::new(global)?;
     let current_file = servers.token_file().map(Path::to_owned);
     if let Some(file) = key_file {

@@ -8,7 +8,7 @@ use super::report::{self, Report};
 use super::submit::Submitted;
 use super::watch::{FollowOptions, Timeout, watch};
 use crate::api_client::Servers;
-use crate::commands::placement::job_placement_lines;
+use crate::commands::write_result::job_placement_lines;
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
 use crate::output::Progress;

@@ -11,9 +11,8 @@ use proto::view::{Health, WriteResult};
 
 use super::{ImageUpdates, image_lines, report};
 use crate::api_client::{Servers, read};
-use crate::commands::placement::job_placement_lines;
 use crate::commands::plan::{fetch_plan, plan_one_of};
-use crate::commands::write_result::interrupted_at;
+use crate::commands::write_result::{interrupted_at, job_placement_lines};
 use crate::output::{Line, Progress, Tone};
 
 /// A job that the servers have accepted.

@@ -159,13 +159,11 @@ fn archive(
 }
 
 fn rebind(global: &Global, target: &str, node: Option<&str>) -> Result<Exit, Failure> {
-    let (namespace, name) = global.qualify(target);
-    let result = {
-        let JobKey { namespace, name: target } = global.key(target);
-        match node {
-            None => api_client::send(global, &ReleaseVolume { target, namespace })?,
-            Some(node) => api_client::send(global, &MoveVolume { target, namespace, node: node.to_owned() })?,
-        }
+    let JobKey { namespace, name } = global.key(target);
+    let job = JobKey::new(&namespace, name.split('.').next().unwrap_or(&name));
+    let result = match node {
+        None => api_client::send(global, &ReleaseVolume { target: name, namespace })?,
+        Some(node) => api_client::send(global, &MoveVolume { target: name, namespace, node: node.into() })?,
     };
     let summary = match node {
         _ if !result.changed => {
@@ -174,7 +172,6 @@ fn rebind(global: &Global, target: &str, node: Option<&str>) -> Result<Exit, Fai
         None => format!("{target}: volumes released; it can start on any node without its previous data"),
         Some(node) => format!("{target}: volumes are now bound to {node}; it will start there"),
     };
-    let job = JobKey::new(namespace, name.split('.').next().unwrap_or(name));
     write_result::show(&mut Out::new(global), &result, &job, &summary)
 }
 

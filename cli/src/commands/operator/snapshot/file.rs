@@ -4,12 +4,14 @@ use std::path::Path;
 
 use proto::error::{Error, Kind};
 use proto::ids::{ClusterEpoch, Revision};
-use proto::time::Timestamp;
+use proto::time::{Timestamp, now};
 use serde::Serialize;
 use server::backup::ReadError;
 use server_core::state::backup::{self, Backup};
 
-use crate::output::count;
+use crate::exit::{Exit, Failure};
+use crate::global::Global;
+use crate::output::{Out, ago, count, size};
 
 /// A summary of a snapshot file. Also the `--json` output.
 #[derive(Debug, Serialize)]
@@ -77,4 +79,19 @@ pub(super) fn read_error(path: &Path, error: &backup::Error) -> Error {
             Error::new(Kind::Invalid, format!("{file} cannot be used: {error}"))
         }
     }
+}
+
+pub(super) fn inspect(path: &Path, global: &Global) -> Result<Exit, Failure> {
+    let backup = read(path)?;
+    let view = SnapshotSummary::new(path, &backup);
+    let rows = [
+        ("file", format!("{}, {}, verified", view.file, size(view.bytes))),
+        ("cluster", view.cluster.to_string()),
+        ("taken", format!("{} ({})", view.taken_at, ago(now(), view.taken_at))),
+        ("revision", view.revision.0.to_string()),
+        ("content", view.content()),
+        ("secrets", view.secrets_key.as_ref().map_or("none".to_owned(), |key| format!("need the key {key}"))),
+        ("written by", format!("minijob {}, state version {}", view.version, view.state_version)),
+    ];
+    Out::new(global).print(&view, |out| rows.iter().try_for_each(|(key, text)| out.field(key, 12, text)))
 }
