@@ -1,10 +1,8 @@
 //! The supervisor's local state: its allocations, their ids and its position.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use client_core::assignments::{AssignmentUpdate, DesiredStatus, Position};
-use client_core::spec::Spec;
 use client_core::standalone::completion::SupervisedAlloc;
 use client_core::standalone::dependencies;
 use client_core::standalone::reconcile::LocalAlloc;
@@ -120,8 +118,7 @@ impl State {
         self.entries.values().any(|entry| !entry.view.status.state.is_terminal())
     }
 
-    /// Returns each allocation's ID, spec and running attempt numbers by task name.
-    pub(super) fn running(&self) -> impl Iterator<Item = (AllocId, Arc<Spec>, &BTreeMap<String, u32>)> {
-        self.entries.iter().map(|(id, entry)| (*id, entry.view.spec.clone(), &entry.view.running))
+    pub(super) fn views(&self) -> impl Iterator<Item = (AllocId, &View)> {
+        self.entries.iter().map(|(id, entry)| (*id, &entry.view))
     }
 }

@@ -90,7 +90,6 @@ pub struct Supervisor {
     agent: agent::Handle,
     driver: Arc<dyn Driver>,
     config: Config,
-    allocs: PathBuf,
     state: State,
     /// Allocations taken over from a previous supervisor. Their earlier output is not forwarded again.
     recovered: BTreeSet<AllocId>,
@@ -135,7 +134,6 @@ impl Supervisor {
         let (changed, changes) = mpsc::channel(CHANGE_QUEUE);
         let mut supervisor = Self {
             driver,
-            allocs: config.data_dir.join("allocs"),
             config,
             recovered: state.ids(),
             state,
@@ -319,7 +317,7 @@ impl Supervisor {
         self.watchers.spawn(watch_alloc(id, view.clone(), self.changed.clone()));
         let start = if self.recovered.contains(&id) { ReadFrom::Tail(0) } else { ReadFrom::Start };
         for task in spec.group.tasks.keys() {
-            let dir = TaskDirs::new(&self.allocs.join(id.to_string()), task).logs;
+            let dir = TaskDirs::new(&self.config.data_dir.join("allocs").join(id.to_string()), task).logs;
             // Create the directory now, so that it is watched before the first write. If this fails, the
             // task's start reports the error.
             let changes = std::fs::create_dir_all(&dir).ok().and_then(|()| self.log_watcher.subscribe(&dir));
@@ -399,16 +397,13 @@ impl Supervisor {
     }
 
     async fn signal(&mut self, signal: i32) {
-        let running: Vec<_> =
-            self.state.running().map(|(id, spec, tasks)| (id, spec, tasks.clone())).collect();
-        let count: usize = running.iter().map(|(_, spec, _)| spec.group.tasks.len()).sum();
+        let count: usize = self.state.views().map(|(_, view)| view.spec.group.tasks.len()).sum();
         let mut reached = false;
-        for (id, spec, tasks) in running {
-            for (task, attempt) in tasks {
-                let is_critical = spec.group.tasks.get(&task).is_some_and(|task| task.critical);
-                if is_critical || count == 1 {
+        for (id, view) in self.state.views() {
+            for (task, attempt) in &view.running {
+                if count == 1 || view.spec.group.tasks.get(task).is_some_and(|task| task.critical) {
                     reached = true;
-                    let _ = self.driver.signal(attempt_id(id, &task, attempt), signal).await;
+                    let _ = self.driver.signal(attempt_id(id, task, *attempt), signal).await;
                 }
             }
         }

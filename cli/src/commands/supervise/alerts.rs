@@ -9,8 +9,8 @@ use import::monexec::Notifications;
 use jobspec::alertfile::{Alerting, SecretSource};
 use pki::tls::ExternalTls;
 use proto::error::{Error, Kind};
-use proto::ids::JobKey;
 use proto::model::{Job, MonitoredKind, MonitoredResource, MonitoredState};
+use proto::time::now;
 use server::alerts::secrets::{self, Secrets};
 use server::alerts::standalone::{Memory, Standalone};
 
@@ -143,8 +143,7 @@ impl Alerts {
                 Report::Jobs(jobs) => state.record_jobs(jobs, changes),
                 Report::Conditions(conditions) => state.record_conditions(conditions, changes),
                 Report::Alloc(spec, status) => {
-                    let job = JobKey { namespace: spec.namespace.clone(), name: spec.job.clone() };
-                    state.record_alloc((job, &spec.group_name, spec.index), status, changes);
+                    state.record_alloc((spec.job_key(), &spec.group_name, spec.index), status, changes);
                 }
             });
         })
@@ -153,15 +152,11 @@ impl Alerts {
     /// Delivers the last notifications, for at most `limit`. `failure` is an error that ends the supervisor itself.
     pub(super) async fn finish(self, failure: Option<&Error>, limit: Option<Duration>, stderr: Stderr) {
         if let Some(failure) = failure {
-            self.observer()(Report::Conditions(&[MonitoredResource {
-                kind: MonitoredKind::Agent,
-                name: "supervise".to_owned(),
-                state: MonitoredState::Down,
-                message: failure.message.clone(),
-                since: proto::time::now(),
-                blocks: None,
-                allocs: Vec::new(),
-            }]));
+            let name = "supervise".to_owned();
+            let message = failure.message.clone();
+            let down =
+                MonitoredResource::new(MonitoredKind::Agent, name, MonitoredState::Down, message, now());
+            self.observer()(Report::Conditions(&[down]));
         }
         let Some(running) = self.running else { return };
         let limit = limit.unwrap_or_else(|| default_wait(self.stopped_at.get().map(Instant::elapsed)));

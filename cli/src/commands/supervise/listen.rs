@@ -4,8 +4,8 @@
 //! - SIGHUP reloads the job files. With `-- COMMAND`, it is forwarded to the critical task.
 //! - SIGUSR1 and SIGUSR2 are forwarded to the critical task.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use client::standalone::SupervisorCommand;
@@ -38,16 +38,41 @@ pub(super) struct SignalHandler {
 
 impl SignalHandler {
     pub(super) fn spawn(
-        signals: Signals,
+        mut signals: Signals,
         requests: mpsc::Sender<SupervisorCommand>,
         source: Source,
         alerts: &Alerts,
         stderr: Stderr,
     ) -> Self {
         let forced = Arc::new(AtomicU8::new(0));
+        let forced_by = forced.clone();
         let (memory, stopped_at) = (alerts.memory(), alerts.stopped_at.clone());
-        let task =
-            tokio::spawn(listen(signals, requests, source, memory, stderr, forced.clone(), stopped_at));
+        let task = tokio::spawn(async move {
+            loop {
+                let signal = signals.next_any().await;
+                let number = signal.as_raw_value();
+                let is_termination =
+                    [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
+                let request = if is_termination && stopped_at.get().is_some() {
+                    forced_by.store(u8::try_from(number).unwrap_or(1), Ordering::Relaxed);
+                    print_notice(stderr, "killing the remaining tasks");
+                    Some(SupervisorCommand::Kill)
+                } else if is_termination {
+                    stopped_at.get_or_init(Instant::now);
+                    print_notice(stderr, "stopping all tasks; send the signal again to kill them");
+                    Some(SupervisorCommand::Stop)
+                } else if signal == SignalKind::hangup() && source.command.is_none() {
+                    reload(&source, memory.as_deref(), stderr).await
+                } else {
+                    Some(SupervisorCommand::Signal(number))
+                };
+                if let Some(request) = request
+                    && requests.send(request).await.is_err()
+                {
+                    return;
+                }
+            }
+        });
         Self { forced, _task: AbortOnDropHandle::new(task) }
     }
 
@@ -55,41 +80,6 @@ impl SignalHandler {
     pub(super) fn forced(&self) -> Option<Exit> {
         let number = self.forced.load(Ordering::Relaxed);
         (number != 0).then(|| Exit(number.saturating_add(128)))
-    }
-}
-
-async fn listen(
-    mut signals: Signals,
-    requests: mpsc::Sender<SupervisorCommand>,
-    source: Source,
-    alerts: Option<Arc<Memory>>,
-    stderr: Stderr,
-    forced: Arc<AtomicU8>,
-    stopped_at: Arc<OnceLock<Instant>>,
-) {
-    loop {
-        let signal = signals.next_any().await;
-        let number = signal.as_raw_value();
-        let is_termination =
-            [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::quit()].contains(&signal);
-        let request = if is_termination && stopped_at.get().is_some() {
-            forced.store(u8::try_from(number).unwrap_or(1), Ordering::Relaxed);
-            print_notice(stderr, "killing the remaining tasks");
-            Some(SupervisorCommand::Kill)
-        } else if is_termination {
-            stopped_at.get_or_init(Instant::now);
-            print_notice(stderr, "stopping all tasks; send the signal again to kill them");
-            Some(SupervisorCommand::Stop)
-        } else if signal == SignalKind::hangup() && source.command.is_none() {
-            reload(&source, alerts.as_deref(), stderr).await
-        } else {
-            Some(SupervisorCommand::Signal(number))
-        };
-        if let Some(request) = request
-            && requests.send(request).await.is_err()
-        {
-            return;
-        }
     }
 }
 

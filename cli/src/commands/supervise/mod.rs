@@ -108,16 +108,16 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         return Err(error.hint("set the variables in the file").into());
     }
     source.consul_settings = source.consul.settings(&loaded)?;
-    loaded.print_notes(Stderr::new(global), false);
-    warn_ignored_settings(&loaded, Stderr::new(global));
-    consul::warn_unregistered(&loaded, source.consul_settings.as_ref(), Stderr::new(global));
-    let alerts = args.alerting.load(&loaded, Stderr::new(global))?;
+    let stderr = Stderr::new(global);
+    loaded.print_notes(stderr, false);
+    warn_ignored_settings(&loaded, stderr);
+    consul::warn_unregistered(&loaded, source.consul_settings.as_ref(), stderr);
+    let alerts = args.alerting.load(&loaded, stderr)?;
     let data = DataDir::for_supervise(args.data_dir.as_deref())?;
     let executor_handle = daemon::executor_process::ensure(data.path(), Some(data.removals()))?;
     // The failures of alert channels are warnings, and nothing else would show them.
     let level = if args.log_level == "error" { "error,server::alerts=warn" } else { &args.log_level };
     if global.json || args.log_level == "error" {
-        let stderr = Stderr::new(global);
         logging::init_with(level, global.json, move |text| show::notice_line(stderr, text))?;
     } else {
         logging::init(level, false, global)?;
@@ -126,7 +126,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let result = runtime::single_threaded(async {
         let alerts = Alerts::start(alerts).await;
         let result = supervise(args, global, source, &loaded, (&data, executor_handle), &alerts).await;
-        alerts.finish(result.as_ref().err(), args.alerting.alerts_timeout, Stderr::new(global)).await;
+        alerts.finish(result.as_ref().err(), args.alerting.alerts_timeout, stderr).await;
         Ok(result?)
     });
     // Remove the temporary data even after a failure.

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use client::standalone;
+use client_core::standalone::slots::{port_conflicts, slots};
 use proto::error::{Error, Kind};
+use proto::ids::JobVersion;
 use proto::model::Job;
 
 use super::consul;
@@ -61,7 +62,7 @@ impl Source {
                 return Err(Error::new(Kind::Invalid, message).hint(hint));
             }
         }
-        let clashes = standalone::port_conflicts(&loaded.jobs);
+        let clashes = port_conflicts(&slots(&loaded.jobs, JobVersion(1)));
         if clashes.is_empty() {
             return Ok(loaded);
         }
