@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident = $as_str:literal, http $http:literal, grpc $grpc:ident, exit $exit:literal;)*) => {
+    ($($(#[$doc:meta])* $name:ident = $as_str:literal, fn $new:ident, http $http:literal, grpc $grpc:ident, exit $exit:literal;)*) => {
         /// The category of an API error.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
         pub enum Kind {
@@ -36,28 +36,34 @@ macro_rules! kinds {
                 match as_str { $($as_str => Some(Self::$name),)* _ => None }
             }
         }
+
+        impl Error {
+            $(pub fn $new(message: impl Into<String>) -> Self {
+                Self::new(Kind::$name, message)
+            })*
+        }
     };
 }
 
 kinds! {
     /// The request is malformed.
-    Invalid = "invalid", http 400, grpc InvalidArgument, exit 2;
+    Invalid = "invalid", fn invalid, http 400, grpc InvalidArgument, exit 2;
     /// The object does not exist.
-    NotFound = "not_found", http 404, grpc NotFound, exit 3;
+    NotFound = "not_found", fn not_found, http 404, grpc NotFound, exit 3;
     /// The object was modified concurrently, or a request ID was reused with a different body.
-    Conflict = "conflict", http 409, grpc Aborted, exit 1;
+    Conflict = "conflict", fn conflict, http 409, grpc Aborted, exit 1;
     /// The request is valid but not allowed in the current state.
-    Refused = "refused", http 422, grpc FailedPrecondition, exit 1;
+    Refused = "refused", fn refused, http 422, grpc FailedPrecondition, exit 1;
     /// The token is missing, invalid or lacks the required permission.
-    Forbidden = "forbidden", http 403, grpc PermissionDenied, exit 5;
+    Forbidden = "forbidden", fn forbidden, http 403, grpc PermissionDenied, exit 5;
     /// Another server is the leader.
-    NotLeader = "not_leader", http 421, grpc Unavailable, exit 4;
+    NotLeader = "not_leader", fn not_leader, http 421, grpc Unavailable, exit 4;
     /// There is no leader, a queue is full, or the outcome is unknown. The request can be retried.
-    Unavailable = "unavailable", http 503, grpc Unavailable, exit 4;
+    Unavailable = "unavailable", fn unavailable, http 503, grpc Unavailable, exit 4;
     /// The request or response exceeds a size limit.
-    TooLarge = "too_large", http 413, grpc ResourceExhausted, exit 2;
+    TooLarge = "too_large", fn too_large, http 413, grpc ResourceExhausted, exit 2;
     /// A bug in minijob.
-    Internal = "internal", http 500, grpc Internal, exit 1;
+    Internal = "internal", fn internal, http 500, grpc Internal, exit 1;
 }
 
 /// An API error. The format is the same on every transport.

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use pool::Owner;
 use proto::api::Capability;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::DEFAULT_NAMESPACE;
 use proto::model::access::{ADMIN_TOKEN, Role, Scope, only_namespace, show_scopes};
@@ -176,7 +176,7 @@ impl Caller {
             Some(role) => format!("token `{}` ({})", self.actor, role.as_str()),
             None => self.actor.clone(),
         };
-        Error::new(Kind::Forbidden, format!("{who} lacks the permission {permission}"))
+        Error::forbidden(format!("{who} lacks the permission {permission}"))
             .hint("use another token; an admin can create one with `minijob token create`")
     }
 }

@@ -1,10 +1,10 @@
 //! Helpers for creating and formatting errors.
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use server_core::state::Outcome;
 
 pub(crate) fn stopping() -> Error {
-    Error::new(Kind::Unavailable, "the server is stopping")
+    Error::unavailable("the server is stopping")
 }
 
 pub(crate) fn reject_as_error(outcome: Outcome) -> Result<Outcome, Error> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use pki::proof::{Secret, mac};
 use pki::{purpose, seal};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::{AllocId, NodeId, random_u64};
 use proto::key::ClusterKey;
 use proto::model::Group;
@@ -87,7 +87,7 @@ impl SecretStore {
         version: Option<&SecretVersion>,
     ) -> Result<Bytes, Error> {
         let sealed = version.and_then(|version| version.sealed.as_ref()).ok_or_else(|| {
-            Error::new(ErrorKind::NotFound, format!("secret `{id}` has no value"))
+            Error::not_found(format!("secret `{id}` has no value"))
                 .hint(format!("set it with `minijob secret set {id}`"))
         })?;
         self.open(state, &label(id), sealed)
@@ -150,7 +150,7 @@ impl SecretStore {
                 "cannot restore the snapshot: its secrets need the key {:016x}, which the servers do not have",
                 key.wrapped_by
             );
-            return Err(Error::new(ErrorKind::Refused, message).hint(format!(
+            return Err(Error::refused(message).hint(format!(
                 "pass `--key-file` with the cluster key of that time, or with `{KEY_FILE}` from the data directory of a \
                  server without a cluster key; if the key is lost, pass `--discard-secrets`"
             )));
@@ -185,7 +185,7 @@ impl SecretStore {
         *cached = cached.filter(|(id, _)| *id == key.id).or_else(|| Some((key.id, self.unwrap(key, &[])?)));
         cached.ok_or_else(|| {
             let message = format!("cannot decrypt secrets: this server does not have the key {:016x}", key.wrapped_by);
-            Error::new(ErrorKind::Refused, message).hint(format!(
+            Error::refused(message).hint(format!(
                 "put that key into its cluster key file or into `{KEY_FILE}` in its data directory, and restart it"
             ))
         })
@@ -206,9 +206,8 @@ impl SecretStore {
             let shared = certificates.sealed_with(state);
             let key = certificates.wrapping_keys().into_iter().find(|(id, _)| Some(*id) == shared);
             let not_ready = "cannot store secrets, because this server cannot decrypt the cluster CA yet";
-            return key.ok_or_else(|| {
-                Error::new(ErrorKind::Unavailable, not_ready).hint("see `minijob operator key status`")
-            });
+            return key
+                .ok_or_else(|| Error::unavailable(not_ready).hint("see `minijob operator key status`"));
         }
         let _creating = self.cached.lock();
         if !self.key_file.try_exists().map_err(internal)? {
@@ -235,5 +234,5 @@ fn wrap((wrapped_by, wrapping): WrappingKey, id: u64, secret: &Secret) -> Result
 }
 
 fn internal(cause: impl std::fmt::Display) -> Error {
-    Error::new(ErrorKind::Internal, cause.to_string())
+    Error::internal(cause.to_string())
 }

@@ -37,7 +37,7 @@ pub async fn seal_all(
                 stored
             }
             (SecretSource::Cluster(id), Some(_)) => {
-                return Err(Error::new(Kind::Invalid, format!("`{name}` refers to secret `{id}` and takes no value")));
+                return Err(Error::invalid(format!("`{name}` refers to secret `{id}` and takes no value")));
             }
             (_, Some(text)) => {
                 check(name, text)?;
@@ -47,7 +47,7 @@ pub async fn seal_all(
                 }
             }
             (_, None) => before.cloned().ok_or_else(|| {
-                Error::new(Kind::Invalid, format!("the secret `{name}` is missing"))
+                Error::invalid(format!("the secret `{name}` is missing"))
                     .hint("use `minijob alert apply FILE`, which reads the secrets that the file refers to and sends them")
             })?,
         };
@@ -62,7 +62,7 @@ pub async fn seal_all(
 /// `invalid` if the setting cannot use it.
 pub fn check(name: &str, text: &str) -> Result<(), Error> {
     let Some(problem) = problem(name, text) else { return Ok(()) };
-    Err(Error::new(Kind::Invalid, format!("the secret `{name}` {problem}")))
+    Err(Error::invalid(format!("the secret `{name}` {problem}")))
 }
 
 /// Returns why the setting `name` cannot use `text`.
@@ -90,7 +90,7 @@ fn text_of(name: &str, id: &SecretId, value: &[u8]) -> Result<String, Error> {
     let error = |problem: &str| {
         let message =
             format!("the value of secret `{id}` {problem}, so the alert setting `{name}` cannot use it");
-        Error::new(Kind::Invalid, message).hint(format!("set another value with `minijob secret set {id}`"))
+        Error::invalid(message).hint(format!("set another value with `minijob secret set {id}`"))
     };
     // As with a file, a trailing newline is not part of the secret.
     let text = str::from_utf8(value).map_err(|_| error("is not UTF-8 text"))?.trim_end_matches(['\r', '\n']);
@@ -117,7 +117,7 @@ fn open(store: &SecretStore, state: &State, name: &str, stored: &str) -> Result<
     }
     let value = store.open(state, &label(name), &STANDARD.decode(stored).unwrap_or_default())?;
     String::from_utf8(value.into())
-        .map_err(|_| Error::new(Kind::Invalid, format!("the secret `{name}` is not UTF-8 text")))
+        .map_err(|_| Error::invalid(format!("the secret `{name}` is not UTF-8 text")))
 }
 
 fn label(name: &str) -> String {

@@ -139,7 +139,7 @@ fn check_session_request(
     if !matches!(request.uri().path().split('/').nth(2), Some("tokens" | "join-tokens")) {
         let message = "a browser session cannot make requests that need the role admin, except for tokens";
         let hint = "use the CLI, or send a token in the `Authorization` header";
-        return Err(Error::new(Kind::Forbidden, message).hint(hint));
+        return Err(Error::forbidden(message).hint(hint));
     }
     session.check_recent(context.cluster.now())
 }
@@ -263,8 +263,7 @@ fn authenticate(context: &Context, access: Access, request: &Request) -> Result<
         check_not_revoked(context, member)?;
     }
     if headers.contains_key(forward::CALLER) && !peer.is_some_and(|peer| peer.has_role(Role::Server)) {
-        let message = format!("only a server may send the header `{}`", forward::CALLER);
-        return Err(Error::new(Kind::Forbidden, message));
+        return Err(Error::forbidden(format!("only a server may send the header `{}`", forward::CALLER)));
     }
     // A browser has neither a member certificate nor the key, and a member may use a name that this server does not know.
     let check_browser =
@@ -308,7 +307,7 @@ fn authenticate(context: &Context, access: Access, request: &Request) -> Result<
 fn check_not_revoked(context: &Context, member: &Member) -> Result<(), Error> {
     if context.members.as_ref().is_some_and(|members| members.is_revoked(member.id)) {
         let hint = "to undo this, run `minijob operator member reinstate` with the member's name or id";
-        return Err(Error::new(Kind::Forbidden, format!("{member} has been revoked")).hint(hint));
+        return Err(Error::forbidden(format!("{member} has been revoked")).hint(hint));
     }
     Ok(())
 }
@@ -317,7 +316,7 @@ fn by_cluster_key(peer: Option<&Peer>) -> Result<Caller, Error> {
     if peer.ok_or_else(no_key)?.has_cluster_key {
         return Ok(Caller::peer());
     }
-    let error = Error::new(Kind::Forbidden, "the caller does not have the key of this server's cluster");
+    let error = Error::forbidden("the caller does not have the key of this server's cluster");
     Err(error.hint("give all servers of a cluster the same key file"))
 }
 
@@ -326,20 +325,18 @@ fn by_server_certificate(peer: Option<&Peer>) -> Result<Caller, Error> {
     if member.role == Role::Server {
         return Ok(Caller::peer());
     }
-    let error = Error::new(Kind::Forbidden, format!("only a server may make this request, not {member}"));
+    let error = Error::forbidden(format!("only a server may make this request, not {member}"));
     Err(error.hint("use the certificate of a server of this cluster"))
 }
 
 fn no_key() -> Error {
-    let error = Error::new(
-        Kind::Forbidden,
-        "this server has no cluster key, so it does not accept calls from other servers",
-    );
+    let error =
+        Error::forbidden("this server has no cluster key, so it does not accept calls from other servers");
     error.hint("start it with --key-file and the key file of the other servers")
 }
 
 fn certificate_required() -> Error {
-    let error = Error::new(Kind::Forbidden, "this request requires the certificate of a cluster member");
+    let error = Error::forbidden("this request requires the certificate of a cluster member");
     error.hint("start an agent with --join-token and a server with --key-file, so that it can enroll")
 }
 
@@ -349,7 +346,7 @@ fn by_certificate(member: &Member, needed: Capability, headers: &HeaderMap) -> R
     let caller = match (member.role, headers.get(forward::CALLER)) {
         (Role::Agent, _) => Caller::agent(member.to_string()),
         (Role::Server, _) if needed == Capability::Node => {
-            let error = Error::new(Kind::Forbidden, format!("{member} is not an agent"));
+            let error = Error::forbidden(format!("{member} is not an agent"));
             return Err(error.hint("an agent on a server's host must use its own certificate"));
         }
         (Role::Server, Some(value)) => return Ok(Sender::Client(forward::decode_credential(value)?, needed)),
@@ -370,6 +367,5 @@ fn check_body(request: &Request) -> Result<(), Error> {
     if essence.is_some_and(|essence| essence.eq_ignore_ascii_case("application/json")) {
         return Ok(());
     }
-    let error = Error::new(Kind::Invalid, "a POST must be JSON");
-    Err(error.hint("send the header `Content-Type: application/json`"))
+    Err(Error::invalid("a POST must be JSON").hint("send the header `Content-Type: application/json`"))
 }

@@ -15,7 +15,7 @@ use futures::StreamExt as _;
 use http_body::Body as _;
 use parking_lot::Mutex;
 use pool::{Owner, Permit, Pool};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::units::show_duration;
 use proto::wire::MESSAGE_BYTES;
 
@@ -69,7 +69,7 @@ impl Ticket {
             let max = if is_grpc(&parts.uri) { MESSAGE_BYTES + GRPC_PREFIX_BYTES } else { HTTP_BODY_BYTES };
             let timed_out = |_| {
                 let time = show_duration(BODY_TIMEOUT);
-                Error::new(Kind::Unavailable, format!("the request body did not arrive within {time}"))
+                Error::unavailable(format!("the request body did not arrive within {time}"))
             };
             tokio::time::timeout(BODY_TIMEOUT, ticket.read(body, max)).await.map_err(timed_out)??
         };
@@ -93,10 +93,9 @@ impl Ticket {
         let mut chunks = body.into_data_stream();
         let mut all = Vec::new();
         while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|_| Error::new(Kind::Invalid, "cannot read the request body"))?;
+            let chunk = chunk.map_err(|_| Error::invalid("cannot read the request body"))?;
             if all.len() + chunk.len() > max {
-                let message = format!("the request body exceeds the limit of {max} bytes");
-                return Err(Error::new(Kind::TooLarge, message));
+                return Err(Error::too_large(format!("the request body exceeds the limit of {max} bytes")));
             }
             self.reserve(all.len() + chunk.len())?;
             all.extend_from_slice(&chunk);

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use http::{HeaderMap, header};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::time::Timestamp;
 use proto::token::{self, TokenHash};
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ impl Credential {
         source: Option<IpAddr>,
     ) -> Result<Self, Error> {
         let value = headers.get(header::AUTHORIZATION).ok_or_else(|| {
-            Error::new(Kind::Forbidden, "a token is required").hint(
+            Error::forbidden("a token is required").hint(
                 "on a server, run the command with sudo; elsewhere, pass the token with --token or MINIJOB_TOKEN, or over HTTP in the header `Authorization: Bearer TOKEN`; the token `admin` is in the file `token` in a server's data directory",
             )
         })?;
@@ -79,7 +79,7 @@ impl Credential {
         let admin = || Ok(Caller { source: self.source, ..Caller::admin() });
         // The key is enough to become a server, so it already allows everything.
         let Some(hash) = &self.hash else { return admin() };
-        let forbidden = |message: &str, hint: &str| Err(Error::new(Kind::Forbidden, message).hint(hint));
+        let forbidden = |message: &str, hint: &str| Err(Error::forbidden(message).hint(hint));
         let state = cluster.snapshot();
         if self.session_expires_at.is_some_and(|at| state.is_logged_out(hash, at.0)) {
             return Err(login_required("the session was logged out"));

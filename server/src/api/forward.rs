@@ -12,7 +12,7 @@ use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
 use parking_lot::Mutex;
 use proto::api::Mode;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::transport::Channel;
@@ -73,7 +73,7 @@ impl Forwarder {
             return Ok(channel.clone());
         }
         let channel = self.dial.dial(addr, Purpose::Calls);
-        let channel = channel.map_err(|error| Error::new(Kind::Internal, error.to_string()))?;
+        let channel = channel.map_err(|error| Error::internal(error.to_string()))?;
         *leader = Some((addr.to_owned(), channel.clone()));
         Ok(channel)
     }
@@ -81,7 +81,7 @@ impl Forwarder {
 
 pub(super) fn decode_credential(value: &HeaderValue) -> Result<Credential, Error> {
     serde_json::from_slice(value.as_bytes())
-        .map_err(|error| Error::new(Kind::Forbidden, format!("the header `{CALLER}` is invalid: {error}")))
+        .map_err(|error| Error::forbidden(format!("the header `{CALLER}` is invalid: {error}")))
 }
 
 /// Moves the `stale` query parameter into a header, so that endpoints need not handle it.
@@ -133,7 +133,7 @@ pub(super) async fn destination(
     match leadership.leader {
         // Forward at most once, so that servers that disagree about the leader cannot create a loop.
         Some(addr) if headers.contains_key(CALLER) => {
-            Err(Error::new(Kind::NotLeader, "the leader has changed").hint(addr))
+            Err(Error::not_leader("the leader has changed").hint(addr))
         }
         Some(addr) => Ok(Some(addr)),
         None => {
@@ -143,7 +143,7 @@ pub(super) async fn destination(
             };
             let hint =
                 format!("run `minijob server members` to see which servers are down; {RECOVERY_ADVICE}");
-            Err(Error::new(Kind::NotLeader, message).hint(hint))
+            Err(Error::not_leader(message).hint(hint))
         }
     }
 }
@@ -175,7 +175,7 @@ pub(super) async fn to_leader(
         response = send(&context.forward, credential, addr, request) => response,
         () = leader_lost(context.cluster.leadership(), addr) => {
             let message = format!("lost contact with the leader at {addr} before it responded");
-            Err(Error::new(Kind::Unavailable, message).hint(RETRY_HINT).with_unknown_outcome())
+            Err(Error::unavailable(message).hint(RETRY_HINT).with_unknown_outcome())
         }
     }
 }
@@ -217,18 +217,15 @@ pub(super) async fn send(
         request.headers_mut().remove(name);
     }
     let value = serde_json::to_vec(credential).ok().and_then(|json| HeaderValue::from_bytes(&json).ok());
-    let value =
-        value.ok_or_else(|| Error::new(Kind::Internal, "the credential cannot be encoded in a header"))?;
+    let value = value.ok_or_else(|| Error::internal("the credential cannot be encoded in a header"))?;
     request.headers_mut().insert(CALLER, value);
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-    *request.uri_mut() =
-        Uri::try_from(path).map_err(|error| Error::new(Kind::Internal, error.to_string()))?;
+    *request.uri_mut() = Uri::try_from(path).map_err(|error| Error::internal(error.to_string()))?;
     *request.version_mut() = http::Version::HTTP_2;
     let unreachable = |error: tonic::transport::Error| {
         let message =
             std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string);
-        Error::new(Kind::Unavailable, format!("the leader at {addr} is not responding: {message}"))
-            .hint(RETRY_HINT)
+        Error::unavailable(format!("the leader at {addr} is not responding: {message}")).hint(RETRY_HINT)
     };
     let ready = channel.ready().await.map_err(unreachable)?;
     let response = ready.call(request.map(tonic::body::Body::new)).await;

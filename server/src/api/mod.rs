@@ -33,7 +33,7 @@ use axum::{Router, middleware};
 use pki::tls::Credentials;
 use proto::api::grpc::PATH_PREFIX;
 use proto::api::{Access, Capability, Mode};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::wire::MESSAGE_BYTES;
 use proto::wire::v1::control_server::ControlServer;
 use tonic::service::Routes;
@@ -129,14 +129,14 @@ async fn contain_panic(request: axum::extract::Request, next: middleware::Next) 
 async fn unlisted_path(State(context): State<Context>, method: Method, uri: Uri) -> Response {
     let path: String = uri.path().chars().take(200).collect();
     if ui::responses::is_page(&method, &uri) {
-        let error = Error::new(Kind::NotFound, format!("page `{path}` not found"));
+        let error = Error::not_found(format!("page `{path}` not found"));
         return ui::responses::error_page(&context, error);
     }
     let error = if access::is_grpc(&uri) {
-        Error::new(Kind::Forbidden, format!("the method `{path}` is not in this server's route table"))
+        Error::forbidden(format!("the method `{path}` is not in this server's route table"))
             .hint("check that the client and the server have the same version")
     } else {
-        Error::new(Kind::NotFound, format!("path `{path}` not found"))
+        Error::not_found(format!("path `{path}` not found"))
             .hint("docs/reference/api.md and /v1/openapi.json list the paths")
     };
     access::error_response(access::is_grpc(&uri), error)
@@ -144,7 +144,7 @@ async fn unlisted_path(State(context): State<Context>, method: Method, uri: Uri)
 
 async fn unlisted_method(method: Method, uri: Uri) -> Response {
     let path: String = uri.path().chars().take(200).collect();
-    let error = Error::new(Kind::Invalid, format!("method {method} is not supported for `{path}`"));
+    let error = Error::invalid(format!("method {method} is not supported for `{path}`"));
     access::error_response(false, error)
 }
 

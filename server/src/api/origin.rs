@@ -7,7 +7,7 @@ use http::request::Parts;
 use http::uri::Authority;
 use http::{Extensions, HeaderMap, Uri, header};
 use pki::tls::{Credentials, Peer};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use super::Context;
 
@@ -30,7 +30,7 @@ pub(super) fn check(context: &Context, request: &Request) -> Result<(), Error> {
     if allowed.iter().any(|it| !it.is_empty() && it.as_bytes().eq_ignore_ascii_case(origin.as_bytes())) {
         return Ok(());
     }
-    Err(Error::new(Kind::Forbidden, "cross-origin requests are not allowed").hint(PROXY_HINT))
+    Err(Error::forbidden("cross-origin requests are not allowed").hint(PROXY_HINT))
 }
 
 /// Returns the origin that the browser uses, for a request that has passed [`check`].
@@ -51,7 +51,7 @@ fn own(authority: &Authority, connection: &Extensions) -> String {
 fn authority(uri: &Uri, headers: &HeaderMap) -> Result<Authority, Error> {
     let from_header = || headers.get(header::HOST)?.to_str().ok()?.parse().ok();
     let authority = uri.authority().cloned().or_else(from_header);
-    authority.ok_or_else(|| Error::new(Kind::Invalid, "the Host header is missing or invalid"))
+    authority.ok_or_else(|| Error::invalid("the Host header is missing or invalid"))
 }
 
 /// Rejects unknown host names to prevent DNS rebinding, in which a browser sends the attacker's host name.
@@ -63,7 +63,7 @@ fn check_host<'a>(mut allowed: impl Iterator<Item = &'a str>, host: &str) -> Res
         return Ok(());
     }
     let shown: String = host.chars().take(100).collect();
-    let error = Error::new(Kind::Forbidden, format!("`{shown}` is not a known host name of this server"));
+    let error = Error::forbidden(format!("`{shown}` is not a known host name of this server"));
     Err(error.hint(format!(
         "use the server's IP address, or start the server with that name in --advertise or --join; {PROXY_HINT}"
     )))

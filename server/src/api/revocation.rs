@@ -11,7 +11,7 @@ use axum::response::Response;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http_body::Body as _;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use super::access::is_grpc;
 use super::body::{end_with, intercept};
@@ -56,8 +56,7 @@ async fn until_invalid(cluster: Cluster, credential: Credential) -> Error {
     loop {
         revisions.mark_unchanged();
         if let Err(cause) = credential.caller(&cluster) {
-            return Error::new(Kind::Forbidden, format!("the server ended the request: {cause}"))
-                .hint(cause.hint);
+            return Error::forbidden(format!("the server ended the request: {cause}")).hint(cause.hint);
         }
         tokio::time::timeout(CHECK_INTERVAL, revisions.changed()).await.ok();
     }

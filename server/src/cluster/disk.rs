@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use server_core::membership::leadership_transfer::{FREE_DISK_BYTES, accepts_writes};
 
 use crate::raft::free_bytes;
@@ -52,12 +52,14 @@ impl Disk {
             free >> 20,
             FREE_DISK_BYTES >> 20
         );
-        Err(Error::new(Kind::Unavailable, message).hint(format!("free up space in {}", self.path.display())))
+        Err(Error::unavailable(message).hint(format!("free up space in {}", self.path.display())))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proto::error::Kind;
+
     use super::*;
 
     #[test]

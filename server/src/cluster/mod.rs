@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pool::Owner;
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::{JobKey, LeaderEpoch, RequestId, Revision};
 use proto::time::Timestamp;
 use tokio::sync::{broadcast, watch};
@@ -253,7 +253,7 @@ impl Cluster {
         self.shared.raft.read_index().await.map(drop).map_err(|error| match error {
             raft::ReadError::NotLeader { addr } => to_api_error(ProposeError::NotLeader { addr }),
             raft::ReadError::Stopped => stopping(),
-            raft::ReadError::Unconfirmed => Error::new(ErrorKind::Unavailable, error.to_string())
+            raft::ReadError::Unconfirmed => Error::unavailable(error.to_string())
                 .hint(format!("run `minijob server members` to see which servers are down, or use --stale to read this server's local state; {RECOVERY_ADVICE}")),
         })
     }
@@ -312,24 +312,19 @@ impl Cluster {
 fn to_api_error(error: ProposeError) -> Error {
     match error {
         ProposeError::NotLeader { addr: Some(addr) } => {
-            Error::new(ErrorKind::NotLeader, "this server is not the leader").hint(addr)
+            Error::not_leader("this server is not the leader").hint(addr)
         }
-        ProposeError::NotLeader { addr: None } => {
-            Error::new(ErrorKind::NotLeader, "the cluster has no leader")
-        }
+        ProposeError::NotLeader { addr: None } => Error::not_leader("the cluster has no leader"),
         ProposeError::Unavailable => {
-            Error::new(ErrorKind::Unavailable, "too many pending writes").hint("try again in a moment")
+            Error::unavailable("too many pending writes").hint("try again in a moment")
         }
         ProposeError::Unknown => {
             let message = "the write was not confirmed in time and may or may not have been applied";
-            Error::new(ErrorKind::Unavailable, message)
-                .hint("try again with the same request id")
-                .with_unknown_outcome()
+            Error::unavailable(message).hint("try again with the same request id").with_unknown_outcome()
         }
-        ProposeError::TooLarge { bytes, max } => Error::new(
-            ErrorKind::TooLarge,
-            format!("the write is {bytes} bytes, which exceeds the limit of {max}"),
-        ),
+        ProposeError::TooLarge { bytes, max } => {
+            Error::too_large(format!("the write is {bytes} bytes, which exceeds the limit of {max}"))
+        }
         ProposeError::Stopped => stopping(),
     }
 }

@@ -43,14 +43,14 @@ async fn report_address(membership: &Membership) -> Result<(), Error> {
         // Once the leader epoch has started, the local membership is up to date.
         return match shared.cluster.leader_epoch() {
             Some(_) => join::admit(membership, &membership.local_info()).await,
-            None => Err(Error::new(Kind::Unavailable, "this server is still establishing leadership")),
+            None => Err(Error::unavailable("this server is still establishing leadership")),
         };
     }
     let own = &shared.config.own;
     let members = shared.cluster.raft().members();
     let listed = members.iter().filter(|status| status.member.id != own.id).map(|status| &status.member.addr);
     let own_info = || wire::info_to_wire(&membership.local_info());
-    let mut last = Error::new(Kind::Unavailable, "no other server is known");
+    let mut last = Error::unavailable("no other server is known");
     for addr in listed.chain(&shared.config.join).filter(|addr| **addr != own.addr) {
         let result = match shared.clients.join(addr, own_info()).await {
             Ok(response) if response.leader.is_empty() => return Ok(()),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::wire::v1;
 use proto::wire::v1::peer_client::PeerClient;
 use tokio::time::timeout;
@@ -61,7 +61,7 @@ impl PeerClients {
             return Ok(client.clone());
         }
         let channel = self.dial.dial(addr, Purpose::Calls);
-        let channel = channel.map_err(|error| Error::new(Kind::Invalid, error.to_string()))?;
+        let channel = channel.map_err(|error| Error::invalid(error.to_string()))?;
         let client = PeerClient::new(channel);
         if clients.len() >= PEERS_MAX {
             // Evict stale addresses. Clients for live peers are recreated on their next call.
@@ -78,6 +78,6 @@ fn response<T>(addr: &str, response: TimedResponse<T>) -> Result<T, Error> {
     match response {
         Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(Error::from(&status)),
-        Err(_) => Err(Error::new(Kind::Unavailable, format!("request to the server at {addr} timed out"))),
+        Err(_) => Err(Error::unavailable(format!("request to the server at {addr} timed out"))),
     }
 }

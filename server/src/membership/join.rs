@@ -29,14 +29,14 @@ pub(super) async fn admit(membership: &Membership, joiner: &PeerInfo) -> Result<
     let is_ours = |id| id == cluster_id || cluster.snapshot().descends_from(ClusterEpoch(id));
     if !matches!(joiner.intent, Some(RecordIntent::Join(id)) if is_ours(id)) && !belongs {
         let message = format!("server {name} has not agreed to join this cluster, {cluster_id:x}");
-        return Err(Error::new(Kind::Refused, message));
+        return Err(Error::refused(message));
     }
     match bootstrap::admit(&members, &joiner.server, joiner.formed) {
         Admission::Member => return Ok(()),
         Admission::Move(before) => return update_address(membership, &before, &joiner.server).await,
         Admission::Refuse(reason) => {
             tracing::warn!(reason = reason, "rejected a join request");
-            return Err(Error::new(Kind::Refused, reason));
+            return Err(Error::refused(reason));
         }
         Admission::Add => {}
         Admission::Replace(id) => {
@@ -64,7 +64,7 @@ async fn update_address(membership: &Membership, before: &Server, now: &Server) 
             now.name, before.addr, now.addr
         );
         tracing::error!("{reason}");
-        return Err(Error::new(Kind::Refused, reason));
+        return Err(Error::refused(reason));
     }
     let moved = Server { name: before.name.clone(), ..now.clone() };
     membership.shared.cluster.raft().update_address(&moved).await.map_err(to_api_error)?;

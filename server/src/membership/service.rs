@@ -1,6 +1,6 @@
 //! The `Peer` gRPC service: status exchange, probes and join requests.
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::wire::v1;
 use tonic::{Request, Response, Status};
 
@@ -30,14 +30,13 @@ impl v1::peer_server::Peer for Service {
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let from = request.into_inner().from;
-        let from =
-            from.ok_or_else(|| Error::new(Kind::Invalid, "the join request does not identify a server"))?;
+        let from = from.ok_or_else(|| Error::invalid("the join request does not identify a server"))?;
         let joiner = wire::info_from_wire(from)?;
         let leadership = self.membership.shared.cluster.leadership().borrow().clone();
         if !leadership.is_leader {
-            let leader = leadership.leader.ok_or_else(|| {
-                Error::new(Kind::Unavailable, "cannot add a server while the cluster has no leader")
-            })?;
+            let leader = leadership
+                .leader
+                .ok_or_else(|| Error::unavailable("cannot add a server while the cluster has no leader"))?;
             return Ok(Response::new(v1::JoinResponse { leader }));
         }
         join::admit(&self.membership, &joiner).await?;

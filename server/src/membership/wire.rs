@@ -3,7 +3,7 @@
 use crate::membership::PEERS_MAX;
 use pki::tls::KEYS_MAX;
 use proto::encoding::{decode, encode};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::wire::v1;
 use server_core::membership::bootstrap::{PeerInfo, RecordIntent, Server};
 
@@ -13,7 +13,7 @@ pub(super) fn info_to_wire(info: &PeerInfo) -> v1::PeerInfo {
 
 pub(super) fn info_from_wire(info: v1::PeerInfo) -> Result<PeerInfo, Error> {
     let info = decode(&info.msgpack).ok().filter(is_valid);
-    info.ok_or_else(|| Error::new(Kind::Invalid, "invalid peer status message"))
+    info.ok_or_else(|| Error::invalid("invalid peer status message"))
 }
 
 fn is_valid(info: &PeerInfo) -> bool {

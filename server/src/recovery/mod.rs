@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use pki::files::PkiDir;
 use pki::tls::Credentials;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{ClusterEpoch, random_u64};
 use server_core::membership::recovery::{OtherServer, has_quorum_error, may_recover};
 use server_core::state::{self, Command, State, encode_command};
@@ -65,7 +65,7 @@ impl Survivor {
         let (state, mut others) = (cluster.snapshot(), cluster.raft().members());
         let own = others.iter().position(|status| status.member.id == member.server.0);
         let Some(own) = own.filter(|_| state.cluster_id().is_some()).map(|index| others.remove(index)) else {
-            return Err(Error::new(Kind::Refused, "this server is not a member of a cluster")
+            return Err(Error::refused("this server is not a member of a cluster")
                 .hint("run the command on a server that has the cluster's data, or restore a snapshot"));
         };
         if others.is_empty() {
@@ -123,8 +123,7 @@ impl Survivor {
         let encode = |kind| encode_command(&Command::internal(self.state.steady_time(), kind)).into();
         let commands = vec![encode(step), encode(kind)];
         let written = self.log.continue_alone::<StateMachine>(&self.own.member, commands);
-        written
-            .map_err(|error| Error::new(Kind::Refused, format!("cannot write the log: {}", causes(&*error))))
+        written.map_err(|error| Error::refused(format!("cannot write the log: {}", causes(&*error))))
     }
 }
 
@@ -133,15 +132,15 @@ fn check_directory(data_dir: &Path) -> Result<(), Error> {
     let shown = data_dir.display();
     let owner = std::fs::metadata(data_dir).map(|metadata| metadata.uid());
     if let Some(owner) = owner.ok().filter(|owner| *owner != rustix::process::geteuid().as_raw()) {
-        return Err(Error::new(Kind::Refused, format!("the data directory {shown} belongs to another user"))
+        return Err(Error::refused(format!("the data directory {shown} belongs to another user"))
             .hint(format!("run the command as the server's user, with `sudo -u '#{owner}'`")));
     }
     if !data_dir.join("raft").is_dir() {
         let hint = "run the command on the surviving server's host, as the server's user, and pass the server's --data-dir \
                     or --config if it has one";
-        return Err(Error::new(Kind::NotFound, format!("no server data found in {shown}")).hint(hint));
+        return Err(Error::not_found(format!("no server data found in {shown}")).hint(hint));
     }
-    replaced_notice(data_dir).map_or(Ok(()), |notice| Err(Error::new(Kind::Refused, notice)))
+    replaced_notice(data_dir).map_or(Ok(()), |notice| Err(Error::refused(notice)))
 }
 
 fn credentials(data_dir: &Path) -> Result<Credentials, Error> {
@@ -151,12 +150,11 @@ fn credentials(data_dir: &Path) -> Result<Credentials, Error> {
     else {
         let message = "this server has no certificate with which to probe the other servers";
         let hint = "start the server, which issues a new certificate, and run this command again";
-        return Err(Error::new(Kind::Refused, message).hint(hint));
+        return Err(Error::refused(message).hint(hint));
     };
     Ok(Credentials::for_member(identity, trust))
 }
 
 fn failed(data_dir: &Path, error: &dyn std::error::Error) -> Error {
-    let message = format!("cannot use the data directory {}: {}", data_dir.display(), causes(error));
-    Error::new(Kind::Refused, message)
+    Error::refused(format!("cannot use the data directory {}: {}", data_dir.display(), causes(error)))
 }

@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use rustix::fs::{FlockOperation, flock};
 use server_core::membership::recovery::has_quorum_error;
 use tokio::time::{Instant, sleep};
@@ -67,7 +67,7 @@ impl Pause {
         let lock = File::create(&path).map_err(|error| failed(data_dir, &error))?;
         while flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
             if Instant::now() >= deadline {
-                return Err(Error::new(Kind::Conflict, "another `minijob operator raft recover` is running"));
+                return Err(Error::conflict("another `minijob operator raft recover` is running"));
             }
             sleep(RETRY_DELAY).await;
         }
@@ -83,8 +83,7 @@ impl Pause {
             }
             if Instant::now() >= deadline {
                 let message = format!("the server that uses {} does not respond", data_dir.display());
-                return Err(Error::new(Kind::Unavailable, message)
-                    .hint("stop that server and run this command again"));
+                return Err(Error::unavailable(message).hint("stop that server and run this command again"));
             }
             sleep(RETRY_DELAY).await;
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use pool::{Exhausted, Permit, Pool};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::{Generation, NodeId, random_u64};
 use proto::wire::MESSAGE_BYTES;
 use proto::wire::v1::{self, agent_response, agent_server::AgentServer, server_message};
@@ -355,7 +355,7 @@ impl Hub {
 
     fn unavailable(&self, node: NodeId, problem: &str) -> Error {
         let name = self.shared.cluster.snapshot().node_name(node);
-        Error::new(ErrorKind::Unavailable, format!("node {name} {problem}"))
+        Error::unavailable(format!("node {name} {problem}"))
     }
 }
 

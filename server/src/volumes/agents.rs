@@ -89,9 +89,7 @@ impl Running {
 
     pub(super) async fn reply<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
         let reply = encoding::decode(&self.next().await?.unwrap_or_default());
-        reply.map_err(|error| {
-            Error::new(Kind::Internal, format!("cannot decode the reply of {}: {error}", self.node))
-        })
+        reply.map_err(|error| Error::internal(format!("cannot decode the reply of {}: {error}", self.node)))
     }
 
     /// If this fails, [`Self::next`] has the cause.

@@ -56,8 +56,9 @@ impl Driver {
             if stop && state.nodes.get(&self.transfer.to).is_none_or(|node| !node.is_schedulable()) {
                 let message =
                     format!("{user} could not start again, because its node is cordoned or draining");
-                return Err(Error::new(Kind::Refused, message)
-                    .hint("run `minijob node uncordon`, or stop the job yourself"));
+                return Err(
+                    Error::refused(message).hint("run `minijob node uncordon`, or stop the job yourself")
+                );
             }
             let notice = match stop {
                 true => format!("stopping {user} for the export"),
@@ -81,7 +82,7 @@ impl Driver {
         let work = async {
             tokio::select! {
                 result = relay => result,
-                () = client.output.closed() => Err(Error::new(Kind::Unavailable, "the client disconnected")),
+                () = client.output.closed() => Err(Error::unavailable("the client disconnected")),
             }
         };
         if !stop {
@@ -115,7 +116,7 @@ impl Driver {
         let found: Vec<Inspection> = self.agents.ask(node, from_ref(volume), Operation::Inspect).await?;
         if !replace && found.iter().any(|it| it.has_data) {
             let message = format!("{name} on {} is not empty", self.agents.name(node));
-            return Err(Error::new(Kind::Refused, message).hint("pass `--replace` to replace its data"));
+            return Err(Error::refused(message).hint("pass `--replace` to replace its data"));
         }
         let mut agent = self.agents.start(node, from_ref(volume), Operation::Import).await?;
         self.step(Step::Import(name.to_owned())).await?;

@@ -58,7 +58,7 @@ impl Driver {
             cause = obstacle => cause,
             _ = epochs.wait_for(Option::is_none) => "the leader has changed".to_owned(),
         };
-        Err(Error::new(ErrorKind::Unavailable, cause))
+        Err(Error::unavailable(cause))
     }
 
     /// Finishes the transfer after a success, and otherwise returns the job to its data.

@@ -114,7 +114,7 @@ impl Driver {
             } else {
                 continue;
             };
-            return Err(Error::new(Kind::Refused, obstacle));
+            return Err(Error::refused(obstacle));
         }
         Ok(sources.iter().map(|it| it.bytes).sum())
     }

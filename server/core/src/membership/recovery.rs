@@ -1,6 +1,6 @@
 //! Decides whether a server may continue alone after the permanent loss of the quorum.
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 /// The advice in every message about a lost quorum.
 pub const RECOVERY_ADVICE: &str =
@@ -32,7 +32,7 @@ pub struct OtherServer {
 
 #[must_use]
 pub fn has_quorum_error() -> Error {
-    Error::new(Kind::Refused, "nothing to recover: this server can reach a quorum").hint(
+    Error::refused("nothing to recover: this server can reach a quorum").hint(
         "run `minijob server members`; to remove a lost server, run `minijob operator raft remove NAME`",
     )
 }
@@ -40,12 +40,12 @@ pub fn has_quorum_error() -> Error {
 /// Checks that a recovery is necessary and that this server is the best one to run it.
 ///
 /// # Errors
-/// [`Kind::Refused`] if a quorum is reachable, or if another server has a newer log, has a leader or was
+/// `refused` if a quorum is reachable, or if another server has a newer log, has a leader or was
 /// already recovered.
 pub fn may_recover(is_voter: bool, others: &[OtherServer]) -> Result<(), Error> {
     let find =
         |contact: Contact| others.iter().find(|other| other.contact == contact).map(|other| &other.name);
-    let refuse = |message: String, hint: String| Err(Error::new(Kind::Refused, message).hint(hint));
+    let refuse = |message: String, hint: String| Err(Error::refused(message).hint(hint));
     if let Some(name) = find(Contact::Recovered) {
         return refuse(
             format!("the cluster has already been recovered on server {name}"),

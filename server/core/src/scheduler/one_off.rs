@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::NodeId;
 use proto::model::{Group, Volume};
 
@@ -43,7 +43,7 @@ pub fn place_one_off(
         Access::Anywhere => None,
         Access::On(node) => Some(vec![(None, node)]),
         Access::Wait(reason) | Access::Stop(reason) => {
-            return Err(Error::new(Kind::Refused, format!("cannot run a task of {name}: {reason}")));
+            return Err(Error::refused(format!("cannot run a task of {name}: {reason}")));
         }
     };
     let (mut slots, has_data) = match borrowed.unwrap_or_else(|| data_slots(record, group, spec)) {
@@ -61,16 +61,15 @@ pub fn place_one_off(
             true => "a node must be up, meet the group's constraints and allow its volumes".to_owned(),
             false => format!("omit the slot and `--node`, or choose one of these nodes: {suitable}"),
         };
-        return Err(Error::new(Kind::Refused, format!("no node can run this task of {name}")).hint(hint));
+        return Err(Error::refused(format!("no node can run this task of {name}")).hint(hint));
     };
     if has_data && slots.iter().any(|(_, other)| *other != node) {
         let message = format!("the volumes of {name} differ between nodes: {}", names(&slots).join(", "));
-        return Err(Error::new(Kind::Invalid, message).hint("choose one with `--node NAME`"));
+        return Err(Error::invalid(message).hint("choose one with `--node NAME`"));
     }
     if !state.nodes.is_up(node) {
         let node = state.node_name(node);
-        let error =
-            Error::new(Kind::Refused, format!("node {node}, which has the volumes of {name}, is down"));
+        let error = Error::refused(format!("node {node}, which has the volumes of {name}, is down"));
         return Err(error.hint(format!("run `minijob node status {node}`")));
     }
     let index = slot.or(index).unwrap_or(0);
@@ -141,6 +140,7 @@ fn other_slots(state: &State, record: &JobRecord, group: &str, spec: &Group) -> 
 
 #[cfg(test)]
 mod tests {
+    use proto::error::Kind;
     use proto::ids::JobKey;
     use proto::model::{Job, Mount, Volume, VolumeSource};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::NodeId;
 use proto::model::Volume;
 use proto::names::alloc_name;
@@ -28,7 +28,7 @@ pub fn plan_transfer(
     selected: &[BoundVolume],
     (id, phase): (u64, Phase),
 ) -> Result<Transfer, Error> {
-    let first = selected.first().ok_or_else(|| Error::new(Kind::NotFound, "the job has no local volumes"))?;
+    let first = selected.first().ok_or_else(|| Error::not_found("the job has no local volumes"))?;
     let (job, from) = (&record.current().job, first.node);
     let is_tied = |one: &BoundVolume, other: &BoundVolume| {
         let is_pinned = job.groups[&one.slot.0].placement.node.is_some() && one.slot.0 == other.slot.0;
@@ -47,7 +47,7 @@ pub fn plan_transfer(
     if let Some(other) = selected.iter().find(|it| !slots.contains(&it.slot)) {
         let [one, other] = [first, other].map(|it| alloc_name(&job.key.name, &it.slot.0, it.slot.1));
         let message = format!("`{}` has several slots with volumes", job.key);
-        return Err(Error::new(Kind::Invalid, message).hint(format!("name one, such as {one} or {other}")));
+        return Err(Error::invalid(message).hint(format!("name one, such as {one} or {other}")));
     }
     let mut volumes: Vec<Volume> = included.into_iter().map(|it| it.volume).collect();
     for (name, spec) in job.groups.iter().filter(|(_, spec)| job.colocate && !spec.kind.is_per_node()) {
@@ -82,7 +82,7 @@ pub fn check_target(state: &State, record: &JobRecord, transfer: &Transfer) -> R
                 true => format!("a job that mounts the volume with `of: {}` follows it", key.name),
                 false => "choose another node".to_owned(),
             };
-            return Err(Error::new(Kind::Refused, message).hint(hint));
+            return Err(Error::refused(message).hint(hint));
         }
     }
     let (mut after, mut moved, cache) = (state.clone(), record.clone(), &mut FeasibilityCache::default());
@@ -96,7 +96,7 @@ pub fn check_target(state: &State, record: &JobRecord, transfer: &Transfer) -> R
         };
         let misfit = request.and_then(|request| describe_misfit(&request, &capacity, transfer.to));
         if let Some(which) = misfit {
-            let error = Error::new(Kind::Refused, format!("`{key}` cannot run on {which}"));
+            let error = Error::refused(format!("`{key}` cannot run on {which}"));
             return Err(error.hint(format!("run `minijob node status {to}`")));
         }
     }
@@ -114,8 +114,7 @@ pub fn choose_target(state: &State, record: &JobRecord, transfer: &Transfer) -> 
     };
     let mut nodes: Vec<_> = state.nodes.iter().filter(|(id, _)| **id != transfer.from).collect();
     nodes.sort_by_key(|(id, node)| (has_copy(**id), node.alloc_count));
-    let mut error =
-        Error::new(Kind::Refused, format!("no other node can take the volumes of `{}`", record.key));
+    let mut error = Error::refused(format!("no other node can take the volumes of `{}`", record.key));
     for (to, _) in nodes {
         match check_target(state, record, &Transfer { to: *to, ..transfer.clone() }) {
             Ok(()) => return Ok(*to),

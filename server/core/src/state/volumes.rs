@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{JobKey, NodeId};
 use proto::model::{Group, Volume, VolumeSource};
 use proto::names::{alloc_name, group_name};
@@ -82,7 +82,7 @@ impl State {
         });
         if all.is_empty() {
             let message = format!("`{target}` has no local volumes, or has never started");
-            return Err(Error::new(Kind::NotFound, message).hint("run `minijob volume list`"));
+            return Err(Error::not_found(message).hint("run `minijob volume list`"));
         }
         Ok(all)
     }
@@ -109,11 +109,11 @@ impl State {
             Some(first) if matching.all(|it| it.location() == first.location()) => Ok(first.clone()),
             Some(_) => {
                 let message = format!("`{target}` has several volumes, so name one, or its slot: {choices}");
-                Err(Error::new(Kind::Invalid, message))
+                Err(Error::invalid(message))
             }
             None => {
                 let name = name.unwrap_or_default();
-                Err(Error::new(Kind::NotFound, format!("`{target}` has no volume `{name}`, only {choices}")))
+                Err(Error::not_found(format!("`{target}` has no volume `{name}`, only {choices}")))
             }
         }
     }
@@ -129,7 +129,7 @@ impl State {
             let VolumeSource::Of { owner, volume, .. } = &own.source else { return None };
             let key = JobKey::new(namespace, own.source.owner()?);
             let Some(record) = self.jobs.get(&key) else {
-                return Some(Err(Error::new(Kind::NotFound, format!("job `{key}` does not exist"))));
+                return Some(Err(Error::not_found(format!("job `{key}` does not exist"))));
             };
             let found = self.find_volume(record, owner, Some(volume.as_ref().unwrap_or(name)));
             let found = found.or_else(|_| self.find_volume(record, owner, volume.as_deref()));

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::Stream;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::wire::v1::{self, exec_input, exec_request};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -29,10 +29,9 @@ pub(super) async fn run(
     mut inbound: Streaming<v1::ExecRequest>,
 ) -> Result<impl Stream<Item = Result<v1::ExecOutput, Status>> + Send + use<>, Status> {
     let first = timeout(START_TIMEOUT, inbound.message()).await;
-    let first = first
-        .map_err(|_| Error::new(Kind::Invalid, "timed out after 5s waiting for the first message"))??;
+    let first = first.map_err(|_| Error::invalid("timed out after 5s waiting for the first message"))??;
     let Some(exec_request::Kind::Start(start)) = first.and_then(|first| first.kind) else {
-        return Err(Error::new(Kind::Invalid, "the first message must specify the command").into());
+        return Err(Error::invalid("the first message must specify the command").into());
     };
     let v1::ExecStart { namespace, alloc, task, command, one_off, archive } = start;
     let query = TaskQuery { namespace, alloc, task };

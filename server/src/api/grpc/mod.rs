@@ -10,7 +10,7 @@ use axum::routing::{MethodRouter, post};
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use proto::api::grpc::{self, REQUEST_ID, decode, encode};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::wire::v1::{self, Document};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -44,7 +44,7 @@ async fn run<O: Handler>(context: Context, request: Request<Document>) -> Reply<
 /// Returns the caller that the access middleware has added. Denies the request if it is missing.
 fn caller_of<T>(request: &Request<T>) -> Result<&Caller, Error> {
     let caller = request.extensions().get();
-    caller.ok_or_else(|| Error::new(Kind::Forbidden, "the request has no authenticated caller"))
+    caller.ok_or_else(|| Error::forbidden("the request has no authenticated caller"))
 }
 
 /// The methods that `control.proto` declares.

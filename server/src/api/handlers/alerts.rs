@@ -8,7 +8,7 @@ use proto::api::Capability;
 use proto::api::alerts::{
     AcknowledgeAlert, ExportAlerts, ListAlerts, ListChats, MuteAlerts, PutAlerts, TestChannel,
 };
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::{Action, AlertKind, Message};
 use proto::units::parse_duration;
@@ -90,7 +90,7 @@ impl Handler for PutAlerts {
         if text.len() > ALERTS_FILE_BYTES {
             let message =
                 format!("the file has {} bytes, which exceeds the limit of {ALERTS_FILE_BYTES}", text.len());
-            return Err(Error::new(ErrorKind::TooLarge, message));
+            return Err(Error::too_large(message));
         }
         let source = text.clone();
         let file =
@@ -114,7 +114,7 @@ impl Handler for PutAlerts {
 
 fn invalid_config(errors: jobspec::yaml::Diagnostics) -> Error {
     let details = errors.0.iter().map(ToString::to_string).collect();
-    Error::new(ErrorKind::Invalid, "the alert configuration is invalid").details(details)
+    Error::invalid("the alert configuration is invalid").details(details)
 }
 
 /// Sends a test notification to a channel, bypassing its queue.
@@ -132,7 +132,7 @@ impl Handler for TestChannel {
                 [] => "create one with `minijob alert add`".to_owned(),
                 names => format!("available channels: {}", names.join(", ")),
             };
-            Error::new(ErrorKind::NotFound, format!("channel `{name}` not found")).hint(hint)
+            Error::not_found(format!("channel `{name}` not found")).hint(hint)
         })?;
         check_command(caller, name, channel)?;
         let now = cluster.now();
@@ -172,8 +172,7 @@ fn delivery_error(target: &str, error: DeliveryError) -> Error {
         (true, None) => "retrying will not help: fix the reported problem".to_owned(),
         (false, None) => String::new(),
     };
-    Error::new(ErrorKind::Refused, format!("cannot deliver the notification to {target}: {}", error.error))
-        .hint(hint)
+    Error::refused(format!("cannot deliver the notification to {target}: {}", error.error)).hint(hint)
 }
 
 /// Lists the Telegram chats in which a bot received messages.
@@ -188,7 +187,7 @@ impl Handler for ListChats {
                 true => "use the token from @BotFather, such as `110201543:AAHd..`",
                 false => "check that the servers can reach Telegram, directly or through a proxy",
             };
-            Error::new(ErrorKind::Refused, format!("cannot query the bot: {}", error.error)).hint(hint)
+            Error::refused(format!("cannot query the bot: {}", error.error)).hint(hint)
         };
         let bot = Bot::new(api_url, &self.token, Some(self.proxy.as_str()).filter(|proxy| !proxy.is_empty()))
             .map_err(to_api_error)?;
@@ -223,9 +222,9 @@ impl Handler for AcknowledgeAlert {
 impl Handler for MuteAlerts {
     async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
         let time = self.duration.as_deref().map(parse_duration).transpose();
-        let time = time.map_err(|error| Error::new(ErrorKind::Invalid, format!("`for`: {error}")))?;
+        let time = time.map_err(|error| Error::invalid(format!("`for`: {error}")))?;
         if time.is_some_and(|time| time > MAX_MUTE) {
-            let error = Error::new(ErrorKind::Invalid, "a mute cannot last longer than a year");
+            let error = Error::invalid("a mute cannot last longer than a year");
             return Err(error.hint("to silence a job permanently, exclude it with a rule in alerts.yml"));
         }
         let state = call.cluster.snapshot();

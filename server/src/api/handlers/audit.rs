@@ -7,7 +7,7 @@ use futures::{Stream, StreamExt as _, stream};
 use proto::api::Capability;
 use proto::api::cluster::AppendAudit;
 use proto::api::streams::ListAudit;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::time::{Timestamp, millis};
 use proto::view::{AuditEntry, AuditList};
 use server_core::state::{Kind as Command, State};
@@ -39,7 +39,7 @@ pub fn list_audit(
         query.after = state.audit.last_id();
         while state.audit.last_id() == query.after {
             if was_leader && !cluster.leadership().borrow().is_leader {
-                return Some((vec![Err(Error::new(Kind::Unavailable, "the leader has changed"))], None));
+                return Some((vec![Err(Error::unavailable("the leader has changed"))], None));
             }
             state = cluster.wait_for(state.revision, LEADER_CHECK_INTERVAL).await;
         }

@@ -47,7 +47,7 @@ pub async fn save_snapshot(
     caller.require(Capability::Admin)?;
     let (state, now) = (cluster.snapshot(), cluster.now());
     if state.cluster_epoch.is_none() {
-        return Err(Error::new(ErrorKind::Unavailable, "this server is not part of a cluster yet")
+        return Err(Error::unavailable("this server is not part of a cluster yet")
             .hint("run `minijob server members` to see which servers are down"));
     }
     if cluster.confirm_leadership().await.is_ok() {
@@ -63,7 +63,7 @@ pub async fn save_snapshot(
         let end = backup::write(&state, &Meta::new(&state, now), out).and_then(|mut out| out.flush());
         if let Err(error) = end {
             // If the send fails, the client has disconnected and there is nobody to notify.
-            let error = Error::new(ErrorKind::Internal, format!("cannot write the snapshot: {error}"));
+            let error = Error::internal(format!("cannot write the snapshot: {error}"));
             parts.blocking_send(Err(error)).ok();
         }
     });
@@ -119,7 +119,7 @@ pub async fn restore_snapshot(
     let (epoch, upload) = ((request.0 >> 64) as u64, request.0 as u64);
     let bytes = stage(cluster, caller, upload, parts).await?;
     if bytes == 0 {
-        return Err(Error::new(ErrorKind::Invalid, "no snapshot was received"));
+        return Err(Error::invalid("no snapshot was received"));
     }
     let (state, store) = (cluster.snapshot(), context.secret_store.clone());
     let adopt = move || match state.staging.as_ref().map(|staging| backup::read(staging.reader())) {
@@ -147,14 +147,12 @@ async fn stage(
     let mut offset = 0;
     loop {
         let next = timeout(RESTORE_PART_TIMEOUT, parts.next()).await;
-        let next = next.map_err(|_| {
-            Error::new(ErrorKind::Invalid, "timed out waiting for the next part of the snapshot")
-        })?;
+        let next = next.map_err(|_| Error::invalid("timed out waiting for the next part of the snapshot"))?;
         let is_last = next.is_none();
         buffer.extend_from_slice(&next.transpose()?.unwrap_or_default());
         if offset + buffer.len() as u64 > RESTORE_BYTES_MAX {
             let message = format!("the snapshot exceeds the limit of {RESTORE_BYTES_MAX} bytes");
-            return Err(Error::new(ErrorKind::TooLarge, message));
+            return Err(Error::too_large(message));
         }
         while buffer.len() >= RESTORE_PART_BYTES || is_last && !buffer.is_empty() {
             let data = buffer.split_to(buffer.len().min(RESTORE_PART_BYTES)).freeze();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jobspec::sandbox::unavailable_if_host_failed;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use super::Caller;
 use crate::errors::stopping;
@@ -31,6 +31,6 @@ pub async fn run_blocking<T: Send + 'static>(
 
 #[must_use]
 pub fn panicked() -> Error {
-    Error::new(Kind::Internal, "the request failed because of a bug in minijob")
+    Error::internal("the request failed because of a bug in minijob")
         .hint("the server's log has the details; please report them")
 }

@@ -57,9 +57,7 @@ impl<'a> Call<'a> {
             Outcome::Written { changed, version, revision } => {
                 Ok(WriteResult { changed, version, revision, ..WriteResult::default() })
             }
-            other => {
-                Err(Error::new(ErrorKind::Internal, format!("unexpected outcome of a write: {other:?}")))
-            }
+            other => Err(Error::internal(format!("unexpected outcome of a write: {other:?}"))),
         }
     }
 
@@ -92,7 +90,7 @@ impl Context {
 pub(in crate::api) fn parse_request_id(text: Option<&str>) -> Result<RequestId, Error> {
     let Some(text) = text else { return Ok(random_request_id()) };
     let id = u128::from_str_radix(text, 16).ok().filter(|id| *id != 0 && text.len() == 32);
-    let bad = || Error::new(ErrorKind::Invalid, "`request_id` must be 32 hexadecimal digits and not zero");
+    let bad = || Error::invalid("`request_id` must be 32 hexadecimal digits and not zero");
     id.map(RequestId).ok_or_else(bad)
 }
 

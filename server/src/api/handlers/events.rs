@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt as _, stream};
 use proto::api::Capability;
 use proto::api::streams::Events;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{JobKey, NodeId, Revision};
 use proto::model::{Event, EventKind, Severity};
 use proto::names::{did_you_mean, nearest};
@@ -190,7 +190,7 @@ fn unknown(field: &str, word: &str, words: impl Iterator<Item = &'static str> + 
         Some(near) => did_you_mean(near),
         None => format!("valid values: {}", words.collect::<Vec<_>>().join(", ")),
     };
-    Error::new(Kind::Invalid, format!("unknown event {field} `{word}`")).hint(hint)
+    Error::invalid(format!("unknown event {field} `{word}`")).hint(hint)
 }
 
 fn subject(
@@ -210,7 +210,7 @@ fn subject(
             Some(node) => format!("did you mean node `{node}`?"),
             None => resolve::no_job(state, caller, &key).hint,
         };
-        return Err(Error::new(Kind::NotFound, message).hint(hint));
+        return Err(Error::not_found(message).hint(hint));
     }
     Ok((job, node))
 }

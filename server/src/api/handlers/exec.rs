@@ -1,7 +1,7 @@
 //! Validates an `exec` request and opens the connection to the task's agent.
 
 use proto::api::Capability;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::wire::v1;
 
 use super::signal::{TaskQuery, running_task};
@@ -47,23 +47,25 @@ pub async fn exec(
 
 fn check(command: &v1::ExecCommand) -> Result<(), Error> {
     if command.argv.first().is_none_or(String::is_empty) {
-        let error = Error::new(Kind::Invalid, "no command was given");
+        let error = Error::invalid("no command was given");
         return Err(error.hint("put the command after two dashes: `minijob exec ALLOC -- ls -l`"));
     }
     let bytes: usize = command.argv.iter().map(|arg| arg.len() + 1).sum();
     if bytes > EXEC_COMMAND_BYTES {
         let message =
             format!("the command has {bytes} bytes, which exceeds the limit of {EXEC_COMMAND_BYTES}");
-        return Err(Error::new(Kind::TooLarge, message).hint("send data through standard input, with -i"));
+        return Err(Error::too_large(message).hint("send data through standard input, with -i"));
     }
     match command.argv.iter().find(|arg| arg.contains('\0')) {
-        Some(arg) => Err(Error::new(Kind::Invalid, format!("the argument {arg:?} contains a NUL byte"))),
+        Some(arg) => Err(Error::invalid(format!("the argument {arg:?} contains a NUL byte"))),
         None => Ok(()),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proto::error::Kind;
+
     use super::*;
     use crate::caller::Caller;
     use crate::testing::live::LiveCluster;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use proto::api::jobs::{ImageUpdate, RestartJob};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::{AllocId, JobKey, RequestId};
 use proto::model::{Auth, ImageName, Job};
 use proto::view::{ImageNote, ImageState, WriteResult};
@@ -64,8 +64,7 @@ async fn choose(call: Call<'_>, job: &Job, tags: &[Tag]) -> (Pins, ImageReport, 
         let note = match tag.choose(&lookup) {
             Choice::Keep(note) => note,
             Choice::Fail(reason) => {
-                failure =
-                    Some(Error::new(ErrorKind::Refused, format!("cannot resolve image {image}: {reason}")));
+                failure = Some(Error::refused(format!("cannot resolve image {image}: {reason}")));
                 Some((ImageState::Unchecked, format!("cannot check for a newer image: {reason}")))
             }
             Choice::Pin(pin) => {
@@ -157,7 +156,7 @@ pub(super) async fn renew_images(call: Call<'_>, restart: &RestartJob) -> Result
         let message = format!("newer images can be pulled only for the whole job, not for group `{group}`");
         let hint =
             format!("run `minijob restart {key} --pull`; it restarts only the groups whose image changed");
-        return Err(Error::new(ErrorKind::Invalid, message).hint(hint));
+        return Err(Error::invalid(message).hint(hint));
     }
     let key = call.caller.job_key(&restart.namespace, &restart.name)?;
     let job = match resolve::job(&call.cluster.snapshot(), call.caller, &key) {
@@ -175,7 +174,7 @@ pub(super) async fn renew_images(call: Call<'_>, restart: &RestartJob) -> Result
     if tags.is_empty() {
         let message = format!("job `{key}` has no image tag to resolve");
         let hint = "an image named by digest never changes, and with `pull: always` each run pulls its own";
-        return Err(Error::new(ErrorKind::Refused, message).hint(hint));
+        return Err(Error::refused(message).hint(hint));
     }
     let (pins, ImageReport { image_notes, .. }, failure) = choose(call, &job, &tags).await;
     // A plain restart may be urgent, so it keeps the current image if the registry is down.

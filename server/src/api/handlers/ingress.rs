@@ -5,7 +5,7 @@ use pki::tls::ExternalTls;
 use pki::tls::site::SiteCertificate;
 use pki::users::Users;
 use proto::api::ingress::{ConfigureIngress, GetIngress, RetryCertificates};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::route::{is_host_name, parse_network};
 use proto::model::{Job, Route, RouteTls};
@@ -72,8 +72,7 @@ fn changed_settings(state: &State, request: ConfigureIngress) -> Result<IngressS
     set(&mut settings.ui_host, request.ui_host, "a domain name in lowercase", is_domain)?;
     if let Some(proxies) = request.trusted_proxies {
         if proxies.len() > MAX_TRUSTED_PROXIES {
-            let message = format!("more than {MAX_TRUSTED_PROXIES} trusted proxies");
-            return Err(Error::new(ErrorKind::Invalid, message));
+            return Err(Error::invalid(format!("more than {MAX_TRUSTED_PROXIES} trusted proxies")));
         }
         let parse =
             |text: &String| parse_network(text).ok_or_else(|| invalid(text, "an address or a network"));
@@ -82,7 +81,7 @@ fn changed_settings(state: &State, request: ConfigureIngress) -> Result<IngressS
     settings.access_log = request.access_log.unwrap_or(settings.access_log);
     settings.localhost = request.localhost.unwrap_or(settings.localhost);
     if request.localhost == Some(true) && state.authority.is_some() {
-        return Err(Error::new(ErrorKind::Refused, "`localhost` is only for a cluster without TLS"));
+        return Err(Error::refused("`localhost` is only for a cluster without TLS"));
     }
     Ok(settings)
 }
@@ -105,7 +104,7 @@ fn set(
 
 fn invalid(text: &str, expected: &str) -> Error {
     let shown: String = text.lines().next().unwrap_or_default().chars().take(100).collect();
-    Error::new(ErrorKind::Invalid, format!("`{shown}` is not {expected}"))
+    Error::invalid(format!("`{shown}` is not {expected}"))
 }
 
 /// Checks the routes of jobs that are submitted together, before any of them is stored.
@@ -131,8 +130,7 @@ fn check_scope(call: Call<'_>, state: &State, job: &JobKey, route: &Route) -> Re
     }
     let message =
         format!("cannot add the route {}: a job outside the token's scope has that host", route.name());
-    Err(Error::new(ErrorKind::Forbidden, message)
-        .hint("add the route once with a token for the whole namespace"))
+    Err(Error::forbidden(message).hint("add the route once with a token for the whole namespace"))
 }
 
 /// Checks that the routes that use one of these secrets can work with its new value.
@@ -159,7 +157,7 @@ fn check_secrets(
         new.unwrap_or_else(|| call.context.secret_store.value(state, &id, version))
     };
     let unusable = |secrets: &str, reason: &str| {
-        Error::new(ErrorKind::Invalid, format!("the route {} cannot use {secrets}: {reason}", route.name()))
+        Error::invalid(format!("the route {} cannot use {secrets}: {reason}", route.name()))
     };
     if let Some(name) = &route.basic_auth {
         Users::parse(&value(name)?).map_err(|reason| unusable(&format!("secret `{name}`"), &reason))?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::api::jobs::{GetJob, ImageUpdate, ListJobs, PutJob, PutJobFile, StopJob};
 use proto::api::{Capability, EncodedJob};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::{JobKey, RequestId};
 use proto::model::{DEFAULT_NAMESPACE, DEFAULT_PRIORITY, Job};
 use proto::view::{JobList, JobStatus, List, PutItem, WriteResult};
@@ -43,7 +43,7 @@ impl Handler for PutJobFile {
         if expected_version.is_some() && jobs.len() > 1 {
             let message =
                 format!("`expected_version` requires a single job, but the file has {}", jobs.len());
-            return Err(Error::new(ErrorKind::Invalid, message));
+            return Err(Error::invalid(message));
         }
         secrets::check_exist(call.cluster, &jobs)?;
         super::ingress::check_routes(call, &jobs)?;
@@ -92,7 +92,7 @@ async fn put_job(call: Call<'_>, put: PutJob) -> Result<WriteResult, Error> {
     super::ingress::check_routes(call, std::slice::from_ref(&job))?;
     let max = VERSION_MESSAGE_BYTES;
     if put.message.len() > max {
-        return Err(Error::new(ErrorKind::TooLarge, format!("the message is longer than {max} bytes")));
+        return Err(Error::too_large(format!("the message is longer than {max} bytes")));
     }
     let ImageReport { unpinned_images, image_notes } = pin_images(call, &mut job, &put.images).await?;
     let (state, now) = (cluster.snapshot(), cluster.now());

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::api::tokens::{CreateJoinToken, ListJoinTokens, RevokeJoinToken};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::random_request_id;
 use proto::names;
 use proto::units::parse_duration;
@@ -24,28 +24,27 @@ impl Handler for CreateJoinToken {
         let Call { context, cluster, caller, request, .. } = call;
         let Self { ttl, uses, node } = self;
         let ttl = ttl.as_deref().map(parse_duration).transpose();
-        let ttl = ttl.map_err(|error| Error::new(ErrorKind::Invalid, format!("invalid `ttl`: {error}")))?;
+        let ttl = ttl.map_err(|error| Error::invalid(format!("invalid `ttl`: {error}")))?;
         let (ttl, uses) = (ttl.unwrap_or(DEFAULT_TTL), uses.or(node.as_ref().map(|_| 1)));
         if ttl.is_zero() || ttl > MAX_TTL || uses == Some(0) {
             let message = "a join token needs at least one use, and a TTL above zero and of at most 365d";
-            return Err(Error::new(ErrorKind::Invalid, message));
+            return Err(Error::invalid(message));
         }
         if node.as_deref().is_some_and(|name| !names::is_host_name(name)) {
-            return Err(Error::new(ErrorKind::Invalid, "invalid node name").hint(names::HOST_RULE));
+            return Err(Error::invalid("invalid node name").hint(names::HOST_RULE));
         }
         let certificates = context.enrollment.as_ref().ok_or_else(|| {
-            Error::new(ErrorKind::Refused, "this server has no cluster key, so other hosts cannot join it")
+            Error::refused("this server has no cluster key, so other hosts cannot join it")
                 .hint("create a key with `minijob operator key FILE`, and start the server with --key-file")
         })?;
         let request = if request.is_none() { random_request_id() } else { request };
         let token = certificates.join_token(&cluster.snapshot(), request);
-        let token = token.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the cluster has no CA yet"))?;
+        let token = token.ok_or_else(|| Error::unavailable("the cluster has no CA yet"))?;
         let (id, hash) = (token.id(), token.hash());
         let change = EnrollmentChange::CreateToken { id: id.clone(), hash, node, uses, ttl };
         cluster.write(caller, request, Kind::Enrollment(change)).await?;
         let view = cluster.snapshot().join_tokens.get(&id).map(|record| view((&id, record)));
-        let view =
-            view.ok_or_else(|| Error::new(ErrorKind::Conflict, format!("join token `{id}` was revoked")))?;
+        let view = view.ok_or_else(|| Error::conflict(format!("join token `{id}` was revoked")))?;
         let mut servers: Vec<String> =
             cluster.raft().members().into_iter().map(|it| it.member.addr).collect();
         servers.sort();
@@ -71,7 +70,7 @@ impl Handler for RevokeJoinToken {
         // The command is logged, so it must not contain the token, or a part of one.
         let id = self.id.parse::<pki::JoinToken>().map_or(self.id, |token| token.id());
         if id.len() > 16 {
-            return Err(Error::new(ErrorKind::Invalid, "expected a join token or its ID"));
+            return Err(Error::invalid("expected a join token or its ID"));
         }
         call.write(Kind::Enrollment(EnrollmentChange::RevokeToken { id })).await
     }

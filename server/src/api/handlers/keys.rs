@@ -2,7 +2,7 @@
 
 use proto::api::cluster::GetKeys;
 use proto::api::tokens::SetOperatorToken;
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::view::{KeyHolder, KeyStatus, WriteResult};
 use server_core::state::{Kind, OperatorToken};
 
@@ -15,8 +15,7 @@ use super::{Call, Handler};
 impl Handler for GetKeys {
     async fn handle(self, Call { context, cluster, .. }: Call<'_>) -> Result<KeyStatus, Error> {
         let membership = context.membership.as_ref();
-        let membership =
-            membership.ok_or_else(|| Error::new(ErrorKind::Refused, "this cluster has no key"))?;
+        let membership = membership.ok_or_else(|| Error::refused("this cluster has no key"))?;
         let fingerprint = |fingerprint: &u64| format!("{fingerprint:016x}");
         let holder = |(name, keys): (String, Option<Vec<u64>>)| KeyHolder {
             name,
@@ -41,7 +40,7 @@ impl Handler for SetOperatorToken {
             let message = "cannot rotate the token: a server without a cluster key reads it from the file `token` in its data directory";
             let hint =
                 "stop the server, delete that file, and start the server again to generate a new token";
-            return Err(Error::new(ErrorKind::Refused, message).hint(hint));
+            return Err(Error::refused(message).hint(hint));
         }
         let token = OperatorToken { hash: self.hash, initial: false };
         call.write(Kind::PutOperatorToken(token)).await

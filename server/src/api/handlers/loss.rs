@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::api::nodes::{GetLoss, PlanLoss};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::NodeId;
 use proto::model::Liveness;
 use proto::view::LossView;
@@ -51,7 +51,7 @@ fn nodes_of(state: &State, names: &[String], domains: &[String]) -> Result<BTree
         let name = &node.identity.name;
         if node.liveness == Liveness::Down {
             let hint = "run `minijob status --failing` to see the jobs that are waiting for placement";
-            return Err(Error::new(Kind::Refused, format!("node `{name}` is already down")).hint(hint));
+            return Err(Error::refused(format!("node `{name}` is already down")).hint(hint));
         }
         nodes.insert(node.identity.id);
     }
@@ -61,15 +61,12 @@ fn nodes_of(state: &State, names: &[String], domains: &[String]) -> Result<BTree
             let fallback =
                 "`minijob node status NODE` shows a node's failure domain, which is set in agent.yml";
             let hint = resolve::suggestion(domain, known, fallback);
-            return Err(
-                Error::new(Kind::NotFound, format!("no node is in failure domain `{domain}`")).hint(hint)
-            );
+            return Err(Error::not_found(format!("no node is in failure domain `{domain}`")).hint(hint));
         }
         nodes.extend(state.nodes.of_domain(domain).filter(|node| node.is_up()).map(|node| node.identity.id));
     }
     if nodes.is_empty() {
-        let error = Error::new(Kind::Invalid, "no node was specified");
-        return Err(error.hint("`minijob node status` lists all nodes"));
+        return Err(Error::invalid("no node was specified").hint("`minijob node status` lists all nodes"));
     }
     Ok(nodes)
 }

@@ -43,14 +43,14 @@ impl Handler for RevokeMember {
         if call.context.membership.is_none() {
             let message = "this cluster has no key, so its members have no certificates to revoke";
             let hint = "anyone with the token counts as a member: change the server's `token` file instead";
-            return Err(Error::new(ErrorKind::Refused, message).hint(hint));
+            return Err(Error::refused(message).hint(hint));
         }
         let (state, servers) = (call.cluster.snapshot(), call.cluster.raft().members());
         let found = find(&all_members(&state, &servers), &self.name, false)?;
         if let Some(status) = servers.iter().find(|status| status.member.id == found.id.0) {
             if found.id == call.cluster.member().server {
                 let message = format!("server {} is the leader and cannot revoke itself", found.name);
-                return Err(Error::new(ErrorKind::Refused, message)
+                return Err(Error::refused(message)
                 .hint("stop it so that another server becomes the leader, then try again; the only server of a cluster cannot be revoked"));
             }
             servers::remove(call, &servers, &status.member).await?;
@@ -80,8 +80,7 @@ impl Handler for ReinstateMember {
         let state = call.cluster.snapshot();
         let found = find(&all_members(&state, &call.cluster.raft().members()), &self.name, true)?;
         if found.purged && !found.revoked {
-            let error =
-                Error::new(ErrorKind::Refused, format!("node {} was purged, not revoked", found.name));
+            let error = Error::refused(format!("node {} was purged, not revoked", found.name));
             return Err(error.hint("restart its agent with a new token from `minijob join-token create`"));
         }
         if !found.revoked {
@@ -143,14 +142,13 @@ fn find(
         ([one], _, _) | ([], [one, ..], _) => Ok((*one).clone()),
         ([], [], Some(id)) => Ok(unregistered(id.0, UNKNOWN, &id.to_string())),
         ([], [], None) => {
-            let error = Error::new(ErrorKind::NotFound, format!("member `{name_or_id}` not found"));
+            let error = Error::not_found(format!("member `{name_or_id}` not found"));
             Err(error.hint("run `minijob operator member list` to see all members and their ids"))
         }
         (several, _, _) => {
             let ids = several.iter().map(|one| format!("{} {}", one.role, one.id));
             let ids = ids.collect::<Vec<_>>().join(", ");
-            let error =
-                Error::new(ErrorKind::Invalid, format!("several members are named `{name_or_id}`: {ids}"));
+            let error = Error::invalid(format!("several members are named `{name_or_id}`: {ids}"));
             Err(error.hint("specify the member by its id"))
         }
     }

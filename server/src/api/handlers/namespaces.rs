@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::model::{DEFAULT_NAMESPACE, Job};
 use proto::names::{did_you_mean, nearest};
 use server_core::state::State;
@@ -43,7 +43,7 @@ pub(super) fn check_allow_from(
         || format!("first create a job, a secret or a token in `{name}`, or submit both jobs with one `minijob run`"),
         did_you_mean,
     );
-    Err(Error::new(ErrorKind::Invalid, message).hint(hint))
+    Err(Error::invalid(message).hint(hint))
 }
 
 /// Returns each entry of `allow_from` with the name of its group.

@@ -7,7 +7,7 @@ use proto::api::nodes::{
     CancelDrain, CordonNode, DrainNode, GetNode, ListNodes, PurgeNode, ResumeRescheduling, StopUnknown,
     UncordonNode,
 };
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::{DEFAULT_NAMESPACE, JobKey, NodeId};
 use proto::model::Eligibility;
 use proto::units::show_duration;
@@ -134,18 +134,18 @@ impl Handler for DrainNode {
         let Self { deadline_ms, no_deadline, maintenance_timeout_ms, message, .. } = self;
         let deadline = deadline_ms.map(Duration::from_millis);
         if no_deadline && deadline.is_some() {
-            let error = Error::new(ErrorKind::Invalid, "a drain cannot have both a deadline and no deadline");
+            let error = Error::invalid("a drain cannot have both a deadline and no deadline");
             return Err(error.hint("set only one of `deadline_ms` and `no_deadline`"));
         }
         if deadline.is_some_and(|length| length > DRAIN_DEADLINE_MAX) {
             let max = show_duration(DRAIN_DEADLINE_MAX);
-            let error = Error::new(ErrorKind::Invalid, format!("the drain deadline must be at most {max}"));
+            let error = Error::invalid(format!("the drain deadline must be at most {max}"));
             return Err(error.hint("use `--no-deadline` to wait indefinitely"));
         }
         if message.len() > DRAIN_MESSAGE_BYTES {
             let (bytes, max) = (message.len(), DRAIN_MESSAGE_BYTES);
             let message = format!("the message has {bytes} bytes, which exceeds the limit of {max}");
-            return Err(Error::new(ErrorKind::Invalid, message));
+            return Err(Error::invalid(message));
         }
         let deadline = Some(deadline.unwrap_or(DRAIN_DEADLINE)).filter(|_| !no_deadline);
         let maintenance_timeout = maintenance_timeout_ms.map(Duration::from_millis);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::{Group, Lifecycle};
 use proto::wire::v1;
 use server_core::format::node_name;
@@ -104,5 +104,5 @@ fn check_fences(
     let message =
         format!("{key}/{name} is fenced so that it never runs twice, and the task would run beside it");
     let hint = format!("pass `--yes` to confirm, or first run `minijob stop --wait {key}`");
-    Err(Error::new(Kind::Conflict, message).hint(hint))
+    Err(Error::conflict(message).hint(hint))
 }

@@ -35,8 +35,7 @@ impl Handler for ListRuns {
 impl Handler for GetRun {
     async fn handle(self, Call { cluster, caller, .. }: Call<'_>) -> Result<RunView, Error> {
         let id = self.id.parse::<u64>();
-        let id =
-            id.map_err(|_| Error::new(ErrorKind::Invalid, format!("`{}` is not a run number", self.id)))?;
+        let id = id.map_err(|_| Error::invalid(format!("`{}` is not a run number", self.id)))?;
         let key = caller.job_key(&self.namespace, &self.name)?;
         let state = wait_for(cluster, self.revision, self.wait).await;
         let record = resolve::job(&state, caller, &key)?;
@@ -63,9 +62,7 @@ impl Handler for StartRun {
         let kind = Kind::StartRun { key: key.clone(), parameters, idempotency_key };
         match cluster.write(caller, request, kind).await {
             Ok(Outcome::Run { id, is_new }) => Ok(StartedRun { id, is_new }),
-            Ok(other) => {
-                Err(Error::new(ErrorKind::Internal, format!("unexpected outcome of a write: {other:?}")))
-            }
+            Ok(other) => Err(Error::internal(format!("unexpected outcome of a write: {other:?}"))),
             Err(error) if error.kind == ErrorKind::NotFound => {
                 Err(resolve::job(&cluster.snapshot(), caller, &key).err().unwrap_or(error))
             }
@@ -88,7 +85,7 @@ pub(super) fn find(record: &JobRecord, id: u64) -> Result<&Run, Error> {
             }
             false => format!("job `{key}` has no run {id}"),
         };
-        Error::new(ErrorKind::NotFound, message).hint(format!("`minijob runs {key}` lists the runs"))
+        Error::not_found(message).hint(format!("`minijob runs {key}` lists the runs"))
     })
 }
 
@@ -98,5 +95,5 @@ fn require_runs(record: &JobRecord) -> Result<(), Error> {
     }
     let key = &record.key;
     let message = format!("job `{key}` has no runs, because it has neither `schedule` nor `parameters`");
-    Err(Error::new(ErrorKind::Invalid, message).hint(format!("`minijob status {key}` shows its allocations")))
+    Err(Error::invalid(message).hint(format!("`minijob status {key}` shows its allocations")))
 }

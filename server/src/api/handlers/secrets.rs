@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use proto::api::Capability;
 use proto::api::secrets::{GetSecret, ListSecrets, RemoveSecret, SecretHistory, SetSecret, SetSecrets};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::model::Job;
 use proto::names;
 use proto::view::{SECRET_BYTES, SecretList, SecretValueView, SecretView, SecretWrite, WriteResult};
@@ -46,8 +46,7 @@ impl Handler for SetSecrets {
     async fn handle(self, call: Call<'_>) -> Result<Vec<SecretWrite>, Error> {
         let namespace = writable(call.caller, SecretId::new(self.namespace, ""))?.namespace;
         if !(1..=SECRETS_PER_REQUEST).contains(&self.values_base64.len()) {
-            let message = format!("a request must set 1 to {SECRETS_PER_REQUEST} secrets");
-            return Err(Error::new(ErrorKind::Invalid, message));
+            return Err(Error::invalid(format!("a request must set 1 to {SECRETS_PER_REQUEST} secrets")));
         }
         let (mut plain, mut values) = (Vec::new(), Vec::new());
         for (name, encoded) in self.values_base64 {
@@ -71,15 +70,15 @@ impl Handler for SetSecrets {
 async fn seal(call: &Call<'_>, id: &SecretId, value: &[u8]) -> Result<SealedValue, Error> {
     if let Some(bad) = [&id.namespace, &id.name].into_iter().find(|it| !names::is_name(it)) {
         let bad: String = bad.chars().take(100).collect();
-        return Err(Error::new(ErrorKind::Invalid, format!("`{bad}` is not a valid name"))
-            .hint(names::rule_hint(names::RULE, &bad)));
+        return Err(
+            Error::invalid(format!("`{bad}` is not a valid name")).hint(names::rule_hint(names::RULE, &bad))
+        );
     }
     if value.is_empty() {
-        return Err(Error::new(ErrorKind::Invalid, format!("the value of secret `{id}` is empty")));
+        return Err(Error::invalid(format!("the value of secret `{id}` is empty")));
     }
     if value.len() > SECRET_BYTES {
-        let message = format!("the value of secret `{id}` exceeds {SECRET_BYTES} bytes");
-        return Err(Error::new(ErrorKind::TooLarge, message));
+        return Err(Error::too_large(format!("the value of secret `{id}` exceeds {SECRET_BYTES} bytes")));
     }
     crate::alerts::secrets::check_value(&call.cluster.snapshot(), id, value)?;
     call.context.secret_store.seal(call.cluster, &label(id), value).await
@@ -117,7 +116,7 @@ fn decode_value(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>,
         (None, Some(encoded)) => STANDARD.decode(encoded).map_err(|_| "`value_base64` is not valid base64"),
         (Some(_), Some(_)) => Err("`value` and `value_base64` are mutually exclusive"),
     };
-    value.map_err(|message| Error::new(ErrorKind::Invalid, message))
+    value.map_err(Error::invalid)
 }
 
 /// Removes a secret and all its versions.
@@ -182,7 +181,7 @@ impl Handler for GetSecret {
         let found = found.ok_or_else(|| {
             let message = format!("the value of version {number} of secret `{id}` is not stored");
             let hint = format!("list the versions with `minijob secret history {id}`");
-            Error::new(ErrorKind::NotFound, message).hint(hint)
+            Error::not_found(message).hint(hint)
         })?;
         cluster.audit(caller, "secret get", format!("{}/{} version {number}", id.namespace, id.name)).await?;
         Ok(SecretValueView::new(number, &context.secret_store.value(&state, &id, Some(found))?))
@@ -210,7 +209,7 @@ fn writable(caller: &Caller, id: SecretId) -> Result<SecretId, Error> {
 
 fn find<'s>(state: &'s State, id: &SecretId) -> Result<&'s SecretRecord, Error> {
     state.secrets.get(&id.namespace, &id.name).ok_or_else(|| {
-        Error::new(ErrorKind::NotFound, format!("secret `{id}` not found"))
+        Error::not_found(format!("secret `{id}` not found"))
             .hint("list the secrets with `minijob secret list`")
     })
 }

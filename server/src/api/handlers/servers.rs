@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use proto::api::cluster::{GetVersion, ListServers, RemoveServer};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::ServerId;
 use proto::view::{ServerList, Version, WriteResult};
 use server_core::membership::bootstrap::may_remove;
@@ -46,7 +46,7 @@ impl Handler for RemoveServer {
         } else if name_or_id.parse::<ServerId>().is_err() {
             let mut names: Vec<&str> = members.iter().map(|status| status.member.name.as_str()).collect();
             names.sort_unstable();
-            let error = Error::new(Kind::NotFound, format!("server `{name_or_id}` not found"));
+            let error = Error::not_found(format!("server `{name_or_id}` not found"));
             return Err(error.hint(format!("the servers are {}", names.join(", "))));
         }
         let revision = call.cluster.snapshot().revision;
@@ -64,10 +64,9 @@ pub(super) async fn remove(call: Call<'_>, members: &[MemberStatus], target: &Me
     let voters =
         voters.map(|(status, probe)| (status.member.id, probe.is_some() || status.member.id == own.0));
     let voters: BTreeMap<u64, bool> = voters.collect();
-    let refused =
-        |reason| Error::new(Kind::Refused, format!("cannot remove server {}: {reason}", target.name));
+    let refused = |reason| Error::refused(format!("cannot remove server {}: {reason}", target.name));
     may_remove(&voters, target.id).map_err(refused)?;
-    let membership = membership.ok_or_else(|| Error::new(Kind::Refused, "this is the only server"))?;
+    let membership = membership.ok_or_else(|| Error::refused("this is the only server"))?;
     cluster.audit(caller, "server remove", &target.name).await?;
     membership.remove(target.id).await
 }

@@ -2,7 +2,7 @@
 //! the names of groups, and the services for Prometheus HTTP service discovery.
 
 use proto::api::jobs::{ListScrapeTargets, ListServiceNames, SetService};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::ServiceOverlay;
 use proto::view::{ScrapeGroup, ServiceNameList, ServiceView};
 use proto::wire::v1::{self, agent_request};
@@ -23,7 +23,7 @@ impl Handler for SetService {
     async fn handle(self, call @ Call { cluster, caller, .. }: Call<'_>) -> Result<ServiceView, Error> {
         let overlay = ServiceOverlay { tags: self.tags, meta: self.meta };
         if let Some(problem) = overlay.error() {
-            return Err(Error::new(Kind::Invalid, problem));
+            return Err(Error::invalid(problem));
         }
         logs::require_leader(cluster, "task operations")?;
         let state = cluster.snapshot();
@@ -72,7 +72,7 @@ fn find_service(state: &State, alloc: &Alloc, requested: &str) -> Result<(String
     let mut services: Vec<(String, String)> = services.collect();
     services.sort_unstable();
     if services.is_empty() {
-        let error = Error::new(Kind::Refused, format!("{} has no services", alloc.name()));
+        let error = Error::refused(format!("{} has no services", alloc.name()));
         return Err(error.hint("add one to the job file, for example `services: [{port: http}]`"));
     }
     let names: Vec<&str> = services.iter().map(|(name, _)| name.as_str()).collect();
@@ -85,6 +85,7 @@ fn find_service(state: &State, alloc: &Alloc, requested: &str) -> Result<(String
 
 #[cfg(test)]
 mod tests {
+    use proto::error::Kind;
     use proto::model::{Port, Service};
 
     use super::*;

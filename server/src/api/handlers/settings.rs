@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::api::cluster::{GetSetting, ListSettings, NewValue, SetSettings};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::Revision;
 use proto::names::{did_you_mean, nearest};
 use proto::time::millis;
@@ -62,7 +62,7 @@ fn view(setting: Setting, settings: &Settings) -> SettingView {
 fn find_setting(name: &str) -> Result<Setting, Error> {
     Setting::from_name(name).ok_or_else(|| {
         let shown: String = name.chars().take(100).collect();
-        let error = Error::new(ErrorKind::NotFound, format!("unknown setting `{}`", shown.escape_debug()));
+        let error = Error::not_found(format!("unknown setting `{}`", shown.escape_debug()));
         let near = nearest(name, Setting::ALL.into_iter().map(Setting::name));
         error.hint(near.map_or_else(|| LIST_HINT.to_owned(), did_you_mean))
     })
@@ -70,7 +70,7 @@ fn find_setting(name: &str) -> Result<Setting, Error> {
 
 fn parse_changes(settings: BTreeMap<String, NewValue>) -> Result<Vec<SettingChange>, Error> {
     if settings.is_empty() {
-        return Err(Error::new(ErrorKind::Invalid, "no setting was specified").hint(LIST_HINT));
+        return Err(Error::invalid("no setting was specified").hint(LIST_HINT));
     }
     let mut changes = Vec::new();
     for (name, value) in settings {
@@ -105,13 +105,15 @@ fn parse_value(setting: Setting, text: &str) -> Result<SettingValue, Error> {
     };
     parsed.map_err(|reason| {
         let message = format!("{}: {reason}", setting.name());
-        Error::new(ErrorKind::Invalid, message).hint(format!("expected {}, or `{DEFAULT}`", setting.rule()))
+        Error::invalid(message).hint(format!("expected {}, or `{DEFAULT}`", setting.rule()))
     })
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use proto::error::Kind as ErrorKind;
 
     use super::*;
 

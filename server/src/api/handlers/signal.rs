@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::api::jobs::Signal;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{AllocId, NodeId};
 use proto::model::TaskPhase;
 use proto::signals;
@@ -78,15 +78,15 @@ impl Handler for Signal {
 pub(super) fn running_task(state: &State, caller: &Caller, query: &TaskQuery) -> Result<RunningTask, Error> {
     let alloc = resolve::running_alloc(state, caller, &query.namespace, &query.alloc)?;
     let (name, id) = (alloc.name(), alloc.id);
-    let refused = |message: String| Error::new(Kind::Refused, message);
     if alloc.is_terminal() {
-        let error = refused(format!("allocation {id} ({name}) has ended and has no running tasks"));
+        let error = Error::refused(format!("allocation {id} ({name}) has ended and has no running tasks"));
         return Err(error.hint(format!("run `minijob status {}` to see the running allocations", alloc.job)));
     }
     let task = task_of(state, alloc, &query.task)?;
     let node = node_name(state, alloc.node);
     if alloc.lost || !state.nodes.is_up(alloc.node) {
-        let error = refused(format!("node {node}, which runs allocation {id} ({name}), is not responding"));
+        let error =
+            Error::refused(format!("node {node}, which runs allocation {id} ({name}), is not responding"));
         return Err(
             error.hint("check the agent on that node; its allocations will be rescheduled on other nodes")
         );
@@ -97,7 +97,7 @@ pub(super) fn running_task(state: &State, caller: &Caller, query: &TaskQuery) ->
     }
     let phase = phase.map_or("waiting", TaskPhase::as_str);
     let message = format!("task `{task}` of {name} on node {node} is not running: its phase is {phase}");
-    Err(refused(message).hint(format!("run `minijob status {id}` to see why, and when it will start")))
+    Err(Error::refused(message).hint(format!("run `minijob status {id}` to see why, and when it will start")))
 }
 
 fn task_of(state: &State, alloc: &Alloc, requested: &str) -> Result<String, Error> {
@@ -115,7 +115,7 @@ fn task_of(state: &State, alloc: &Alloc, requested: &str) -> Result<String, Erro
 }
 
 fn no_signal(text: &str) -> Error {
-    let error = Error::new(Kind::Invalid, format!("`{text}` is not a valid signal"));
+    let error = Error::invalid(format!("`{text}` is not a valid signal"));
     let upper = text.to_ascii_uppercase();
     let bare = upper.strip_prefix("SIG").unwrap_or(&upper);
     match resolve::nearest(bare, signals::NAMES.into_iter()) {
@@ -126,6 +126,7 @@ fn no_signal(text: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use proto::error::Kind;
     use proto::model::{AllocState, TaskStatus};
 
     use super::*;

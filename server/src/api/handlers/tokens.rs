@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::api::tokens::{CreateLoginCode, CreateToken, ListTokens, RevokeToken, RotateToken, WhoAmI};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::model::access::{ADMIN_TOKEN, Role, only_namespace};
 use proto::time::Timestamp;
 use proto::view::{LoginCode, NewToken, TokenList, TokenView, WriteResult};
@@ -31,9 +31,8 @@ impl Handler for CreateToken {
         let Self { name, role, scopes, ttl, token } = self;
         let spec = TokenSpec { name, role, scopes, ttl: ttl.map(|ttl| ttl.0) };
         let secret = token.unwrap_or_else(|| token::generate(only_namespace(&spec.scopes)));
-        check(&spec, &secret).map_err(|problem| {
-            Error::new(ErrorKind::Invalid, format!("cannot create the token: {problem}"))
-        })?;
+        check(&spec, &secret)
+            .map_err(|problem| Error::invalid(format!("cannot create the token: {problem}")))?;
         let name = spec.name.clone();
         let hash = token::hash(secret.as_bytes());
         cluster.write(caller, request, Kind::CreateToken { hash, spec }).await?;
@@ -49,18 +48,18 @@ impl Handler for RotateToken {
     async fn handle(self, Call { cluster, caller, request, .. }: Call<'_>) -> Result<NewToken, Error> {
         let Self { name, ttl, grace, token } = self;
         if name == ADMIN_TOKEN {
-            let error = Error::new(ErrorKind::Refused, "the token `admin` has its own command for this");
+            let error = Error::refused("the token `admin` has its own command for this");
             return Err(error.hint("run `minijob operator token rotate`"));
         }
         let state = cluster.snapshot();
         let old =
             state.tokens.values().find(|it| !it.is_replaced && it.spec.name == name).ok_or_else(|| {
-                Error::new(ErrorKind::NotFound, format!("token `{name}` not found"))
+                Error::not_found(format!("token `{name}` not found"))
                     .hint("`minijob token list` lists all tokens")
             })?;
         let spec = TokenSpec { ttl: ttl.map(|ttl| ttl.0).or(old.spec.ttl), ..old.spec.clone() };
         let secret = token.unwrap_or_else(|| token::generate(only_namespace(&spec.scopes)));
-        let invalid = |problem| Error::new(ErrorKind::Invalid, format!("cannot rotate the token: {problem}"));
+        let invalid = |problem| Error::invalid(format!("cannot rotate the token: {problem}"));
         check(&spec, &secret).map_err(invalid)?;
         let grace = grace.map_or(DEFAULT_GRACE, |grace| grace.0);
         if grace > MAX_TTL {
@@ -110,8 +109,7 @@ impl Handler for WhoAmI {
 
 impl Handler for CreateLoginCode {
     async fn handle(self, call: Call<'_>) -> Result<LoginCode, Error> {
-        let credential =
-            call.credential.ok_or_else(|| Error::new(ErrorKind::Forbidden, "a token is required"))?;
+        let credential = call.credential.ok_or_else(|| Error::forbidden("a token is required"))?;
         Ok(login::create_code(call.context, credential.clone()))
     }
 }
@@ -122,7 +120,7 @@ impl Handler for CreateLoginCode {
 /// `forbidden` if the token has been revoked since the caller learned its name.
 pub fn find(cluster: &Cluster, name: &str) -> Result<TokenView, Error> {
     let found = all(&cluster.snapshot(), cluster.now()).find(|token| token.name == name);
-    found.ok_or_else(|| Error::new(ErrorKind::Forbidden, format!("token `{name}` has been revoked")))
+    found.ok_or_else(|| Error::forbidden(format!("token `{name}` has been revoked")))
 }
 
 /// Revokes a token, which also ends its open requests.
@@ -132,7 +130,7 @@ pub fn find(cluster: &Cluster, name: &str) -> Result<TokenView, Error> {
 impl Handler for RevokeToken {
     async fn handle(self, call: Call<'_>) -> Result<WriteResult, Error> {
         if self.name == ADMIN_TOKEN {
-            let error = Error::new(ErrorKind::Refused, "the token `admin` cannot be revoked");
+            let error = Error::refused("the token `admin` cannot be revoked");
             return Err(error.hint("replace it with `minijob operator token rotate`"));
         }
         call.write(Kind::RevokeToken { name: self.name }).await

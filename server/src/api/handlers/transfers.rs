@@ -2,7 +2,7 @@
 
 use proto::api::Capability;
 use proto::api::jobs::{CancelTransfer, CopyVolume, FinishRestore, GetTransfer, RestoreVolume};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{JobKey, random_u64};
 use proto::model::{Liveness, Volume, VolumeSource, is_anonymous_volume_name};
 use proto::view::TransferView;
@@ -51,7 +51,7 @@ impl Handler for CopyVolume {
             let copy = state.unbound_volumes.get(&(name.to_owned(), driver.transfer.to));
             if copy.is_some_and(|it| it.job == driver.key && it.reason != Unbound::Incomplete) {
                 let message = format!("{to} has an old copy of {name}, which the move would replace");
-                return Err(Error::new(Kind::Conflict, message).hint("pass `--yes` to confirm"));
+                return Err(Error::conflict(message).hint("pass `--yes` to confirm"));
             }
         }
         driver.transfer.message = format!("moving the volumes from {from} to {to}");
@@ -83,14 +83,14 @@ impl Handler for RestoreVolume {
                     "delete that data, or use it with `minijob volume move {} {node} --no-copy`",
                     self.target
                 );
-                return Err(Error::new(Kind::Refused, format!("{name} on {node} is not empty")).hint(hint));
+                return Err(Error::refused(format!("{name} on {node} is not empty")).hint(hint));
             }
             let is_declared =
                 record.current().job.groups.values().any(|spec| spec.volumes.values().any(|it| it == volume));
             if !is_declared && !is_anonymous_volume_name(name) {
                 let message =
                     format!("only the previous node knows where the adopted volume {name} is mounted");
-                return Err(Error::new(Kind::Refused, message)
+                return Err(Error::refused(message)
                     .hint("add a Docker volume with that name and its mount to the job"));
             }
         }
@@ -108,9 +108,7 @@ impl Handler for FinishRestore {
         let found = inspect(&driver).await?;
         if let Some((empty, _)) = found.iter().find(|(_, it)| !it.has_data && !self.allow_empty) {
             let hint = "fill it with a restore job or `minijob volume import`, or pass `--allow-empty`";
-            return Err(
-                Error::new(Kind::Refused, format!("{} is still empty", empty.source.name())).hint(hint)
-            );
+            return Err(Error::refused(format!("{} is still empty", empty.source.name())).hint(hint));
         }
         audit(&driver, call.caller, "volume restore --finish").await?;
         commit(&driver, Step::Finish).await
@@ -197,8 +195,7 @@ fn active(
 ) -> Result<Driver, Error> {
     let state = call.cluster.snapshot();
     let record = find_job(&state, call.caller, namespace, target)?;
-    let none =
-        || Error::new(Kind::Refused, format!("no {noun} of the volumes of `{}` is in progress", record.key));
+    let none = || Error::refused(format!("no {noun} of the volumes of `{}` is in progress", record.key));
     let transfer = record.active_transfer().filter(|it| is_selected(it.phase)).ok_or_else(none)?;
     driver(call, record, transfer.clone())
 }
@@ -211,11 +208,11 @@ fn check_idle(state: &State, record: &JobRecord, transfer: &Transfer) -> Result<
         let message = format!("node {}, which has the volumes of `{key}`, is down", node.identity.name);
         let hint =
             format!("if it will not return, run `minijob volume restore {key} NODE` and restore a backup");
-        return Err(Error::new(Kind::Refused, message).hint(hint));
+        return Err(Error::refused(message).hint(hint));
     }
     if transfer.phase.is_move() && !record.stopped && record.current().deployment.keeps_fallback() {
         let hint = format!("let it finish, or run `minijob revert {key}`");
-        return Err(Error::new(Kind::Refused, format!("a deployment of `{key}` has not finished")).hint(hint));
+        return Err(Error::refused(format!("a deployment of `{key}` has not finished")).hint(hint));
     }
     Ok(())
 }
@@ -255,7 +252,7 @@ async fn commit(driver: &Driver, step: Step) -> Result<TransferView, Error> {
 
 fn latest(state: &State, key: &JobKey) -> Result<TransferView, Error> {
     let transfer = state.jobs.get(key).and_then(|record| record.transfer.as_ref());
-    transfer.map(|it| views::transfer(state, key, it)).ok_or_else(|| {
-        Error::new(Kind::NotFound, format!("the volumes of `{key}` have never been moved or restored"))
-    })
+    transfer
+        .map(|it| views::transfer(state, key, it))
+        .ok_or_else(|| Error::not_found(format!("the volumes of `{key}` have never been moved or restored")))
 }

@@ -66,7 +66,7 @@ fn prefixes(state: &State, caller: &Caller, request: &GetUsage) -> Result<Vec<St
             routes(state).into_iter().filter(|it| it.job().map_or(!caller.is_scoped(), &is_listed));
         if !visible.any(|entry| entry.route.name() == request.route) {
             let message = format!("route `{:.300}` not found", request.route);
-            return Err(Error::new(Kind::NotFound, message).hint("see `minijob ingress status`"));
+            return Err(Error::not_found(message).hint("see `minijob ingress status`"));
         }
         return Ok(vec![route_key(&request.route)]);
     }
@@ -92,8 +92,9 @@ fn range(request: &GetUsage, now: u64) -> Result<ReadHistory, Error> {
         return query(now - SAMPLE_SECONDS, now, 0);
     }
     let Some(since) = since.filter(|since| *since > until.unwrap_or(0)) else {
-        return Err(Error::new(Kind::Invalid, "the range is empty")
-            .hint("`since` must be in the past, and before `until`"));
+        return Err(
+            Error::invalid("the range is empty").hint("`since` must be in the past, and before `until`")
+        );
     };
     let stored = Tier::for_age(since + step.unwrap_or(0)).step;
     let unit = step.unwrap_or(0).clamp(1, COARSE.retention).next_multiple_of(stored);

@@ -6,7 +6,7 @@ use proto::api::jobs::{
     ExportJob, ImageUpdate, JobHistory, PlanJob, PlanJobFile, RestartJob, RevertJob, ScaleJob, StartJob,
 };
 use proto::api::{Capability, EncodedJob};
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::view::{Export, History, List, Plan, WriteResult};
 use server_core::job_diff::SENSITIVE;
@@ -81,7 +81,7 @@ impl Handler for RevertJob {
         let current = record.current().version;
         if let Some(expected) = self.expected_version.filter(|expected| *expected != current) {
             let message = format!("job `{}` is at version {current}, not {expected}", key.name);
-            return Err(Error::new(ErrorKind::Conflict, message).hint("review the current version first"));
+            return Err(Error::conflict(message).hint("review the current version first"));
         }
         if let Some(target) = self.version.map_or_else(|| record.revert_target(), |to| record.version(to)) {
             check_priority(call.caller, &target.job)?;
@@ -101,7 +101,7 @@ impl Handler for ScaleJob {
         let Self { name, namespace, group, count } = self;
         if count > ALLOCATIONS_PER_GROUP {
             let message = format!("`count` is {count}, at most {ALLOCATIONS_PER_GROUP} are allowed");
-            return Err(Error::new(ErrorKind::Invalid, message));
+            return Err(Error::invalid(message));
         }
         let key = call.caller.job_key(&namespace, &name)?;
         check_priority(

@@ -149,7 +149,7 @@ fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId
         node => [resolve::node(state, node)?.identity.id].into(),
     };
     let Some(node) = candidates.first().copied().filter(|_| candidates.len() == 1) else {
-        let error = Error::new(ErrorKind::Invalid, format!("cannot determine which node has volume {name}"));
+        let error = Error::invalid(format!("cannot determine which node has volume {name}"));
         return Err(error.hint(format!("run `minijob volume rm {name} --node NODE`")));
     };
     // Docker protects a volume only while a container exists, and none exists during a replacement.
@@ -164,9 +164,9 @@ fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId
     };
     if user.is_none() && name.starts_with('/') && unbound.is_none() {
         let message = format!("{name} is neither an old copy nor the volume of a purged job");
-        return Err(Error::new(ErrorKind::Refused, message).hint("run `minijob volume list`"));
+        return Err(Error::refused(message).hint("run `minijob volume list`"));
     }
     let Some(user) = user else { return Ok(node) };
-    Err(Error::new(ErrorKind::Refused, format!("volume {name} is in use by {user}"))
+    Err(Error::refused(format!("volume {name} is in use by {user}"))
         .hint("first stop its job with `minijob stop JOB`; for a directory, add `--purge`"))
 }

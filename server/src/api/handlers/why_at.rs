@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::api::DurationParam;
 use proto::api::jobs::{GetUsage, Why};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::history::COARSE;
 use proto::model::{Event, Severity};
 use proto::text::{count, size};
@@ -31,8 +31,9 @@ const MAX_NEIGHBORS: usize = 3;
 pub(super) async fn explain(call: Call<'_>, why: &Why, at: Timestamp) -> Result<Explanation, Error> {
     let (state, now) = (call.cluster.snapshot(), call.cluster.now());
     if at > now.plus(MARGIN / 2) || now.since(at).as_secs() > COARSE.retention {
-        return Err(Error::new(Kind::Invalid, format!("there is no history for {at}"))
-            .hint("choose a time in the past 30 days"));
+        return Err(
+            Error::invalid(format!("there is no history for {at}")).hint("choose a time in the past 30 days")
+        );
     }
     // An allocation stands for its job. The name of a node can have dots too.
     let is_node = resolve::node(&state, &why.target).is_ok();

@@ -6,7 +6,7 @@ use axum::extract::{FromRequest, FromRequestParts as _, Path, Query, Request};
 use axum::response::{IntoResponse as _, Response};
 use http::{Method, Uri};
 use proto::api::Operation;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::RequestId;
 use serde::de::DeserializeOwned;
 
@@ -39,7 +39,7 @@ fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Error> {
     Query::try_from_uri(uri).map(|Query(params)| params).map_err(|rejection| {
         let text = rejection.body_text();
         let reason = text.strip_prefix("Failed to deserialize query string: ").unwrap_or(&text);
-        Error::new(Kind::Invalid, format!("invalid query string: {reason}"))
+        Error::invalid(format!("invalid query string: {reason}"))
     })
 }
 
@@ -50,10 +50,10 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
 
     async fn from_request(request: Request, state: &S) -> Result<Self, HttpError> {
         let bytes = Bytes::from_request(request, state).await;
-        let bytes = bytes.map_err(|rejection| Error::new(Kind::Invalid, rejection.body_text()))?;
+        let bytes = bytes.map_err(|rejection| Error::invalid(rejection.body_text()))?;
         // Many writes need no body, so treat an empty body as an empty object.
         let text = if bytes.is_empty() { b"{}" } else { bytes.as_ref() };
         let parsed = serde_json::from_slice(text);
-        Ok(Self(parsed.map_err(|error| Error::new(Kind::Invalid, format!("invalid request body: {error}")))?))
+        Ok(Self(parsed.map_err(|error| Error::invalid(format!("invalid request body: {error}")))?))
     }
 }

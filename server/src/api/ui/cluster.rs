@@ -9,7 +9,7 @@ use proto::api::jobs::ListVolumes;
 use proto::api::secrets::ListSecrets;
 use proto::api::streams::ListAudit;
 use proto::api::tokens::ListTokens;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use serde::Deserialize;
 use ui::Page;
 use ui::pages::{access, alerts, cluster};
@@ -94,7 +94,7 @@ impl Source for Alerts {
         let alerts = alerts::Alerts { viewer: viewer(call.caller), list, search: self.q.clone() };
         let Some(id) = self.id else { return Ok(alerts.page()) };
         alerts.page_of(id).ok_or_else(|| {
-            Error::new(Kind::NotFound, format!("alert {id} not found"))
+            Error::not_found(format!("alert {id} not found"))
                 .hint("it may have been resolved long ago, or concern a job outside your token's scope")
         })
     }

@@ -80,7 +80,7 @@ pub(in crate::api) async fn plan(
 async fn plan_file(call: Call<'_>, text: String) -> Result<Plan, Error> {
     let all = handlers::parse_jobs(call.caller, None, text).await?;
     let [job] = <[_; 1]>::try_from(all).map_err(|all| {
-        Error::new(Kind::Invalid, format!("the file has {} jobs, but the editor submits only one", all.len()))
+        Error::invalid(format!("the file has {} jobs, but the editor submits only one", all.len()))
             .hint("submit the jobs one at a time, or use `minijob run FILE`")
     })?;
     call.run(PlanJob { job: EncodedJob(job), images: Default::default(), namespaces: Default::default() })

@@ -73,7 +73,7 @@ impl Codes {
 }
 
 fn invalid_code() -> Error {
-    Error::new(Kind::Forbidden, "this login link has expired or has already been used")
+    Error::forbidden("this login link has expired or has already been used")
         .hint("run `minijob ui` for a new one")
 }
 
@@ -225,7 +225,7 @@ async fn ask<T: DeserializeOwned>(
         Ok(Ok(response)) => Err(read_json(response.into_body()).await?),
         _ => {
             let message = format!("cannot verify the login: the server at {addr} is not responding");
-            Err(Error::new(Kind::Unavailable, message).hint("try again, or run `minijob ui` for a new link"))
+            Err(Error::unavailable(message).hint("try again, or run `minijob ui` for a new link"))
         }
     }
 }
@@ -234,7 +234,7 @@ async fn ask<T: DeserializeOwned>(
 async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Error> {
     let bytes = axum::body::to_bytes(body, BODY_BYTES).await.ok();
     let value = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    value.ok_or_else(|| Error::new(Kind::Invalid, "the body is not the expected JSON document"))
+    value.ok_or_else(|| Error::invalid("the body is not the expected JSON document"))
 }
 
 #[cfg(test)]

@@ -137,8 +137,7 @@ impl Logs {
             live.flat_map(|alloc| &alloc.tasks).filter(|it| self.task.is_empty() || it.name == self.task);
         let tasks = tasks.count().max(1);
         if tasks >= MAX_TASKS {
-            let message = "this job has too many tasks to follow: select an allocation";
-            return Err(Error::new(Kind::Refused, message));
+            return Err(Error::refused("this job has too many tasks to follow: select an allocation"));
         }
         let stored = streams::Logs { tail: Some((STORED_LINES / tasks) as u32), ..self.query() };
         let left = self.away.filter(|_| is_whole_job).map(|away| Timestamp(now.0.saturating_sub(away)));

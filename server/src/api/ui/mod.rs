@@ -24,7 +24,7 @@ use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderMap, StatusCode, Uri};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::api::Capability;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::access::show_scopes;
 use serde::de::DeserializeOwned;
 use ui::layout::Document;
@@ -72,7 +72,7 @@ pub(super) async fn serve<S: Source>(
 fn parse<S: Source>(path: &RawPathParams, uri: &Uri) -> Result<S, Error> {
     let pair = |(name, value)| format!("{name}={}&", utf8_percent_encode(value, NON_ALPHANUMERIC));
     let all = format!("/?{}{}", path.iter().map(pair).collect::<String>(), uri.query().unwrap_or_default());
-    let invalid = |reason: String| Error::new(Kind::Invalid, format!("the URL is invalid: {reason}"));
+    let invalid = |reason: String| Error::invalid(format!("the URL is invalid: {reason}"));
     let all: Uri = all.parse().map_err(|error| invalid(format!("{error}")))?;
     Query::try_from_uri(&all).map(|Query(source)| source).map_err(|error| invalid(error.body_text()))
 }

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::{HeaderMap, HeaderName, header};
 use pki::proof::Secret;
 use pki::{purpose, seal};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::key::ClusterKey;
 use proto::time::Timestamp;
 use proto::token::{self, TokenHash};
@@ -94,7 +94,7 @@ impl Session {
         // During a key rotation, all servers have the older key.
         let parts = logins.keys().pop().zip(serde_json::to_vec(self).ok());
         let sealed = parts.and_then(|(key, json)| seal::seal(&key, purpose::SESSION, &json).ok());
-        let sealed = sealed.ok_or_else(|| Error::new(Kind::Internal, "cannot encrypt the session cookie"))?;
+        let sealed = sealed.ok_or_else(|| Error::internal("cannot encrypt the session cookie"))?;
         Ok(URL_SAFE_NO_PAD.encode(sealed))
     }
 
@@ -141,6 +141,5 @@ impl Session {
 }
 
 pub(in crate::api) fn login_required(message: &str) -> Error {
-    Error::new(Kind::Forbidden, message)
-        .hint("log in again: run `minijob ui`, or open /ui/login in a new tab")
+    Error::forbidden(message).hint("log in again: run `minijob ui`, or open /ui/login in a new tab")
 }

@@ -7,7 +7,7 @@ use proto::api::DurationParam;
 use proto::api::ingress::GetIngress;
 use proto::api::jobs::GetUsage;
 use proto::api::streams::Events;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::view::UsageView;
 use serde::Deserialize;
@@ -54,7 +54,7 @@ impl Usage {
             (_, "") => {
                 let routes = call.run(GetIngress::default()).await?.routes;
                 let route = routes.into_iter().find(|it| it.name == self.route);
-                Subject::Route(Box::new(route.ok_or_else(|| Error::new(Kind::NotFound, "route not found"))?))
+                Subject::Route(Box::new(route.ok_or_else(|| Error::not_found("route not found"))?))
             }
             ("", node) => Subject::Node(node.to_owned()),
             (namespace, name) => Subject::Job(Box::new(job::header(call, namespace, name, "Usage")?)),

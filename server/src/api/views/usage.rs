@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::api::jobs::GetUsage;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::history::TaskKey;
 use proto::time::Timestamp;
 use proto::view::{UsagePoint, UsageSeries, UsageView};
@@ -31,7 +31,7 @@ impl UsageSums {
             }
         }
         if self.0.values().map(BTreeMap::len).sum::<usize>() > MAX_POINTS {
-            let error = Error::new(Kind::TooLarge, format!("the result has more than {MAX_POINTS} points"));
+            let error = Error::too_large(format!("the result has more than {MAX_POINTS} points"));
             return Err(error.hint("select one job, a shorter range or a longer step"));
         }
         Ok(())

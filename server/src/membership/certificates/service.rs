@@ -4,7 +4,7 @@ use pki::ca::CERTIFICATE_VALIDITY;
 use pki::enroll::{EnrollRequest, Grant};
 use pki::tls::Peer;
 use pki::{CertificateInfo, JoinToken, Member, Role};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{NodeId, RequestId};
 use proto::time::now;
 use proto::wire::v1;
@@ -35,7 +35,7 @@ impl Service {
             state.authority.as_ref().ok_or_else(|| to_api_error(CertificateError::NotReady))?.trust.clone();
         let ca = self.certificates.authority(&state).map_err(to_api_error)?;
         let certificate = ca.issue(request, member, &[], now());
-        let certificate = certificate.map_err(|error| Error::new(Kind::Invalid, error.to_string()))?;
+        let certificate = certificate.map_err(|error| Error::invalid(error.to_string()))?;
         let key = read(&certificate)?.key;
         let is_renewal = matches!(credential, AgentCredential::Certificate { is_expired: false, .. });
         let request = Certification { node: NodeId(member.id), name: member.name.clone(), key, credential };
@@ -56,13 +56,12 @@ impl Service {
         }
         // Servers and agents share the IDs of the revocation list.
         if self.cluster.raft().members().iter().any(|status| status.member.id == member.id) {
-            return Err(Error::new(Kind::Forbidden, format!("the ID of {member} belongs to a server")));
+            return Err(Error::forbidden(format!("the ID of {member} belongs to a server")));
         }
         self.check_unambiguous(state, member)?;
         let is_expired = matches!(request.credential, AgentCredential::Certificate { is_expired: true, .. });
         if is_expired && !was_recently_connected(state, member) {
-            let message = "the node is not registered, or has been down for too long";
-            return Err(Error::new(Kind::Forbidden, message));
+            return Err(Error::forbidden("the node is not registered, or has been down for too long"));
         }
         self.check_not_revoked(member)
     }
@@ -77,7 +76,7 @@ impl Service {
     fn check_not_revoked(&self, member: &Member) -> Result<(), Error> {
         if self.certificates.credentials().is_revoked(member.id) {
             let hint = "to undo the revocation, run `minijob operator member reinstate` with its name or id";
-            return Err(Error::new(Kind::Forbidden, format!("{member} is revoked")).hint(hint));
+            return Err(Error::forbidden(format!("{member} is revoked")).hint(hint));
         }
         Ok(())
     }
@@ -93,14 +92,14 @@ impl v1::enrollment_server::Enrollment for Service {
         let enrollment = parse_request(request.into_inner())?;
         let secrets = self.certificates.shared.keys.enroll_secrets();
         let secret = enrollment.check(&secrets, &binding);
-        let secret = secret.map_err(|error| Error::new(Kind::Forbidden, error.to_string()))?;
+        let secret = secret.map_err(|error| Error::forbidden(error.to_string()))?;
         self.check_not_revoked(&enrollment.member)?;
         let state = self.cluster.snapshot();
         self.check_unambiguous(&state, &enrollment.member)?;
         let ca = self.certificates.authority(&state).map_err(to_api_error)?;
         let granted = self.certificates.authority_for_grant(&state, &ca).map_err(to_api_error)?;
         let certificate = ca.issue(&enrollment.request, &enrollment.member, &enrollment.hosts, now());
-        let certificate = certificate.map_err(|error| Error::new(Kind::Invalid, error.to_string()))?;
+        let certificate = certificate.map_err(|error| Error::invalid(error.to_string()))?;
         tracing::info!(member = %enrollment.member, "enrolled");
         // There may be no leader yet.
         self.cluster.audit_later(actor.entry("server enroll", &enrollment.member.name));
@@ -127,7 +126,7 @@ impl v1::enrollment_server::Enrollment for Service {
         peer(&request)?;
         let join = request.get_ref();
         let token = join.token.parse::<JoinToken>();
-        let token = token.map_err(|error| Error::new(Kind::Forbidden, error.to_string()))?;
+        let token = token.map_err(|error| Error::forbidden(error.to_string()))?;
         let (id, hash) = (token.id(), token.hash());
         let of_servers = self.certificates.server_join_tokens(&self.cluster.snapshot());
         let (name, credential) = match of_servers.iter().any(|known| known.hash() == hash) {
@@ -152,9 +151,8 @@ impl v1::enrollment_server::Enrollment for Service {
         peer(&request)?;
         let renewal = request.get_ref();
         let member = self.certificates.credentials().member_ignoring_expiry(&renewal.certificate);
-        let member = member.ok_or_else(|| {
-            Error::new(Kind::Forbidden, "the certificate is revoked or belongs to another cluster")
-        })?;
+        let member = member
+            .ok_or_else(|| Error::forbidden("the certificate is revoked or belongs to another cluster"))?;
         let actor = actor_of(&request, "expired certificate".to_owned());
         let expiry = read(&renewal.certificate)?.expires_at.0;
         let credential = AgentCredential::Certificate { expiry, is_expired: true };
@@ -179,13 +177,13 @@ fn actor_of<T>(request: &Request<T>, name: String) -> Actor {
 }
 
 fn read(certificate: &[u8]) -> Result<CertificateInfo, Error> {
-    pki::certificate::read(certificate).map_err(|error| Error::new(Kind::Invalid, error.to_string()))
+    pki::certificate::read(certificate).map_err(|error| Error::invalid(error.to_string()))
 }
 
 /// Returns the client's certificate, which must be that of an agent.
 fn agent<T>(request: &Request<T>) -> Result<&CertificateInfo, Error> {
     let identity = peer(request)?.identity.as_ref().filter(|it| it.member.role == Role::Agent);
-    identity.ok_or_else(|| Error::new(Kind::Forbidden, "this request requires the certificate of an agent"))
+    identity.ok_or_else(|| Error::forbidden("this request requires the certificate of an agent"))
 }
 
 /// Returns whether a member is an agent whose certificate could still be valid if all clocks had been right.
@@ -196,7 +194,7 @@ fn was_recently_connected(state: &State, member: &Member) -> bool {
 
 fn peer<T>(request: &Request<T>) -> Result<&Peer, Error> {
     let peer = request.extensions().get::<Peer>();
-    peer.ok_or_else(|| Error::new(Kind::Refused, "certificate requests require TLS"))
+    peer.ok_or_else(|| Error::refused("certificate requests require TLS"))
 }
 
 fn parse_request(message: v1::EnrollRequest) -> Result<EnrollRequest, Error> {
@@ -205,7 +203,7 @@ fn parse_request(message: v1::EnrollRequest) -> Result<EnrollRequest, Error> {
         member: Member { role: Role::Server, name: message.name, id: message.id },
         hosts: message.hosts,
         request: message.request.to_vec(),
-        proof: message.proof.as_ref().try_into().map_err(|_| Error::new(Kind::Invalid, reason))?,
+        proof: message.proof.as_ref().try_into().map_err(|_| Error::invalid(reason))?,
     })
 }
 
@@ -216,5 +214,5 @@ fn to_api_error(error: CertificateError) -> Error {
     if !is_early {
         tracing::error!(error = message, "this server cannot enroll members");
     }
-    Error::new(Kind::Unavailable, message)
+    Error::unavailable(message)
 }

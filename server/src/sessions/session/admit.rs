@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::{ClusterEpoch, NodeId, Revision};
 use proto::model::{AllocStatus, NodeIdentity};
 use proto::view::{AuditEntry, AuditResult};
@@ -76,7 +76,7 @@ pub(super) async fn admit(hub: &Hub, applicant: &Applicant<'_>, out: &Outgoing) 
             Admission::Wait(node) => {
                 let message = format!("node {node} has the same ID or name and is not responding");
                 let hint = "this agent registers when the lease of that node has expired";
-                return Err(Error::new(ErrorKind::Unavailable, message).hint(hint).into());
+                return Err(Error::unavailable(message).hint(hint).into());
             }
             Admission::Refuse { node, duplicate, is_confirmed } => {
                 let refused = refusal(&state, applicant, node, duplicate, is_confirmed);

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::pin::pin;
 
 use pki::CertificateInfo;
-use proto::error::{Error, Kind as ErrorKind};
+use proto::error::Error;
 use proto::ids::{Generation, LeaderEpoch, NodeId, Revision};
 use proto::model::MonitoredResource;
 use proto::wire::monitored;
@@ -151,7 +151,7 @@ impl Session {
                 self.hub.shared.calls.complete(self.node, self.generation, answer)
             }
             Some(agent_message::Kind::Register(_)) => {
-                return Err(Error::new(ErrorKind::Invalid, "an agent registers once per session").into());
+                return Err(Error::invalid("an agent registers once per session").into());
             }
             Some(agent_message::Kind::Monitored(report)) => self.handle_monitored(report, clock),
             Some(agent_message::Kind::Traffic(report)) => self.handle_traffic(&report),
@@ -185,7 +185,9 @@ impl Session {
         }
         self.hub.shared.leases.renew(&state, self.node, self.generation);
         if state.must_register_again(self.node, self.hub.cluster().now()) {
-            return Err(conflict("the fence of the previous boot has expired; registering again").into());
+            return Err(
+                Error::conflict("the fence of the previous boot has expired; registering again").into()
+            );
         }
         if let Some(usage) = heartbeat.usage {
             self.hub.cluster().usage().record(self.node, usage);
@@ -215,17 +217,17 @@ impl Session {
 
     fn handle_status(&mut self, batch: v1::StatusBatch, clock: NodeClock) -> Result<(), SessionEnd> {
         let reports: Result<Vec<_>, _> = batch.statuses.into_iter().map(inbox::read).collect();
-        let mut reports = reports.map_err(|bad| Error::new(ErrorKind::Invalid, bad.to_string()))?;
+        let mut reports = reports.map_err(|bad| Error::invalid(bad.to_string()))?;
         for (status, _) in &mut reports {
             clock.convert_status(status);
             self.desired.record_report(status.id, status.state.is_terminal());
         }
         if self.desired.reported_count() > inbox::STATUSES_PENDING {
             let message = "the agent reports more allocations than a node can have";
-            return Err(Error::new(ErrorKind::Invalid, message).into());
+            return Err(Error::invalid(message).into());
         }
         let taken = self.inbox.accept(batch.batch, reports);
-        taken.map_err(|overflow| Error::new(ErrorKind::Unavailable, overflow.to_string()).into())
+        taken.map_err(|overflow| Error::unavailable(overflow.to_string()).into())
     }
 
     fn acknowledge(&mut self, outcome: ReportOutcome) -> Result<(), SessionEnd> {
@@ -295,7 +297,7 @@ impl Session {
         check_key(state, self.node, self.key)?;
         match state.nodes.get(&self.node).filter(|node| node.generation == self.generation) {
             Some(node) if node.is_up() => Ok(()),
-            Some(_) => Err(conflict(
+            Some(_) => Err(Error::conflict(
                 "this node missed its heartbeats and was marked as lost; it must register again",
             )
             .into()),
@@ -319,9 +321,5 @@ fn check_key(state: &State, node: NodeId, key: Option<[u8; 32]>) -> Result<(), E
 }
 
 fn superseded() -> Error {
-    conflict("a newer session of this node has started")
-}
-
-fn conflict(message: &str) -> Error {
-    Error::new(ErrorKind::Conflict, message)
+    Error::conflict("a newer session of this node has started")
 }

@@ -58,10 +58,10 @@ pub(super) async fn open(
         return Err(SessionEnd::Disconnected);
     }
     let first = timeout(FIRST_MESSAGE_TIMEOUT, inbound.message()).await;
-    let first = first.map_err(|_| invalid("an agent must register first, within 5s"))?;
+    let first = first.map_err(|_| Error::invalid("an agent must register first, within 5s"))?;
     let Ok(Some(v1::AgentMessage { kind: Some(agent_message::Kind::Register(register)), wall_ms })) = first
     else {
-        return Err(invalid("an agent must register first").into());
+        return Err(Error::invalid("an agent must register first").into());
     };
     let (position, seen) = (register.position, Revision(register.hello_revision));
     let claim = register.claim.clone().unwrap_or_default();
@@ -128,7 +128,7 @@ fn check_identity(claimed: &NodeIdentity, certified: &Member) -> Result<(), Erro
     let message =
         format!("node {} ({}) does not match the certificate of {certified}", claimed.name, claimed.id);
     let hint = "start the agent with a new join token, so that it enrolls under its own name";
-    Err(Error::new(ErrorKind::Forbidden, message).hint(hint))
+    Err(Error::forbidden(message).hint(hint))
 }
 
 /// Rejects an agent of another cluster before anything is written to the log. Such an agent would reject
@@ -143,7 +143,7 @@ fn check_cluster(state: &State, agent_epoch: Option<ClusterEpoch>) -> Result<(),
     let hint = "if a snapshot is about to be restored onto these servers, leave the agent running: it reconnects \
                 after the restore. Otherwise, point it at its own cluster's servers. Only if that cluster will never be \
                 restored, stop the agent and its tasks, and start it with an empty data directory";
-    Err(Error::new(ErrorKind::Refused, message).hint(hint))
+    Err(Error::refused(message).hint(hint))
 }
 
 /// Returns this server's leader epoch, waiting briefly for one to start. Returns `None` immediately if
@@ -178,9 +178,7 @@ async fn register_node(
     match hub.cluster().propose(Kind::RegisterNode { identity, reported: allocs, seen: Some(seen) }).await {
         Ok(Outcome::Registered { generation }) => Ok(generation),
         Ok(Outcome::Rejected(refusal)) => Err(Error::from(refusal).into()),
-        Ok(_) => {
-            Err(Error::new(ErrorKind::Internal, "the registration returned no session generation").into())
-        }
+        Ok(_) => Err(Error::internal("the registration returned no session generation").into()),
         Err(error) if error.kind == ErrorKind::NotLeader => Err(SessionEnd::NotLeader),
         Err(error) => Err(error.into()),
     }
@@ -208,18 +206,18 @@ fn read(register: v1::Register) -> Result<Registration, Error> {
             "this agent speaks wire version {}, these servers understand {WIRE_OLDEST} and newer: update the agent",
             register.wire
         );
-        return Err(Error::new(ErrorKind::Refused, message));
+        return Err(Error::refused(message));
     }
     let v1::Register { identity, mut allocs, .. } = register;
     shorten_all(&mut allocs);
-    let bad = |bad: BadMessage| invalid(&bad.to_string());
-    let identity = identity.ok_or_else(|| invalid("the registration has no node identity"))?;
+    let bad = |bad: BadMessage| Error::invalid(bad.to_string());
+    let identity = identity.ok_or_else(|| Error::invalid("the registration has no node identity"))?;
     let identity = agent::identity_from_wire(identity).map_err(bad)?;
     let allocs: Vec<_> =
         allocs.into_iter().map(reported_alloc_from_wire).collect::<Result<_, _>>().map_err(bad)?;
     let is_plausible = |resources: Resources| RESOURCES_MAX.minus(resources).is_some();
     if !is_plausible(identity.capacity) || !allocs.iter().all(|(_, _, resources)| is_plausible(*resources)) {
-        return Err(invalid("the node reports more than a million cores or 1 PiB of memory"));
+        return Err(Error::invalid("the node reports more than a million cores or 1 PiB of memory"));
     }
     let leaving = identity.leaving.map(|deadline| deadline.min(FUTURE_MAX));
     Ok(Registration { identity: NodeIdentity { leaving, ..identity }, allocs })
@@ -240,8 +238,4 @@ fn reported_alloc_from_wire(
     let report = held.status.ok_or(BadMessage { field: "status" })?;
     let resources = held.resources.map(job::resources_from_wire).unwrap_or_default();
     Ok((ClusterEpoch(held.cluster_epoch), status::from_wire(report)?, resources))
-}
-
-fn invalid(message: &str) -> Error {
-    Error::new(ErrorKind::Invalid, message)
 }

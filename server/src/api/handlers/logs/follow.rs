@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::StreamExt;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{AllocId, NodeId};
 use proto::model::Liveness;
 use proto::time::now;
@@ -150,7 +150,7 @@ impl Follow {
         let new = |source: &&Source<'_>| !self.progress.contains_key(&source.key()) && is_down(&source.node);
         for source in sources.iter().filter(new) {
             self.notified_down.insert(source.node);
-            let error = Error::new(Kind::Unavailable, "the node is down");
+            let error = Error::unavailable("the node is down");
             unreadable.record(source.node, source.name(), &error, source.superseded);
         }
         self.notify_unreadable(unreadable, state).await;

@@ -239,7 +239,7 @@ pub(super) fn require_leader(cluster: &Cluster, operations: &str) -> Result<(), 
         return Ok(());
     }
     let message = format!("{operations} must go through the leader, and this server is not the leader");
-    Err(Error::new(Kind::NotLeader, message).hint(leadership.leader.unwrap_or_default()))
+    Err(Error::not_leader(message).hint(leadership.leader.unwrap_or_default()))
 }
 
 fn omitted_notice(allocs: usize) -> Option<String> {

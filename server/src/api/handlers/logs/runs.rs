@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use proto::api::streams::Logs;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::Run;
 use server_core::state::{Alloc, JobRecord, State};
@@ -27,8 +27,7 @@ impl RunSelector {
         let record = if let Target::Job(key) = target { state.jobs.get(key) } else { None };
         let (record, ids) = match (record, query.run) {
             (None, Some(_)) => {
-                let message = "a run can be selected only for a job, not for an allocation";
-                return Err(Error::new(Kind::Invalid, message));
+                return Err(Error::invalid("a run can be selected only for a job, not for an allocation"));
             }
             (Some(record), Some(id)) => {
                 let run = find(record, id)?;
@@ -37,7 +36,7 @@ impl RunSelector {
                     let message =
                         format!("run {id} of job `{key}` has not started ({status}), so it has no logs");
                     let hint = format!("see `minijob runs {key} {id}`");
-                    return Err(Error::new(Kind::NotFound, message).hint(hint));
+                    return Err(Error::not_found(message).hint(hint));
                 }
                 (record, id..=id)
             }

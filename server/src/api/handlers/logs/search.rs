@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use futures::future::join_all;
 use proto::api::streams::Logs;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::NodeId;
 use proto::search::{LogSearch, MAX_TAIL_LINES, Tail};
 use proto::time::{Timestamp, millis};
@@ -91,7 +91,7 @@ fn to_search(state: &State, caller: &Caller, query: &Logs) -> Result<LogSearch, 
 }
 
 fn check(query: &Logs, search: &LogSearch) -> Result<(), Error> {
-    let invalid = |message: &str, hint: &str| Err(Error::new(Kind::Invalid, message).hint(hint));
+    let invalid = |message: &str, hint: &str| Err(Error::invalid(message).hint(hint));
     if let Err(reason) = search.regex() {
         let hint = "write a regular expression as for `grep -E`, with a backslash before a literal `(`, `[`, `*` or `?`";
         return invalid(&format!("cannot use the pattern `{:.100}`: {reason}", search.pattern), hint);

@@ -85,7 +85,7 @@ mod tests {
             [(1, 0, "node x is not connected"), (1, 1, "it did not dial"), (2, 2, "busy")]
         {
             let superseded = index != 1;
-            let error = Error::new(Kind::Unavailable, reason);
+            let error = Error::unavailable(reason);
             unreadable.record(NodeId(node), format!("web.{index}"), &error, superseded);
         }
         let now = since.plus(std::time::Duration::from_secs(180));

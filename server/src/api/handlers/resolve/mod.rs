@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proto::api::Capability;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
 use proto::model::{Desired, StopReason, TaskPhase};
 use server_core::format::node_name;
@@ -44,7 +44,7 @@ pub fn version(record: &JobRecord, requested: Option<JobVersion>) -> Result<&Arc
         let (key, retained) = (&record.key, retained.join(", "));
         let message = format!("version {requested} of job `{key}` not found; available versions: {retained}");
         let hint = format!("run `minijob history {key}` to see what each version changed");
-        Error::new(Kind::NotFound, message).hint(hint)
+        Error::not_found(message).hint(hint)
     })
 }
 
@@ -55,7 +55,7 @@ pub fn no_job(state: &State, caller: &Caller, key: &JobKey) -> Error {
     if let Err(refusal) = caller.require_job(Capability::Read, key) {
         return refusal;
     }
-    let error = Error::new(Kind::NotFound, format!("job `{key}` not found"));
+    let error = Error::not_found(format!("job `{key}` not found"));
     let visible = || state.jobs.iter().map(|(known, _)| known).filter(|known| caller.can_see(known));
     if let Some(other) = visible().find(|known| known.name == key.name) {
         return error.hint(format!("namespace `{}` has a job `{}`", other.namespace, other.name));
@@ -67,8 +67,8 @@ pub fn no_job(state: &State, caller: &Caller, key: &JobKey) -> Error {
 /// Returns the error for a name that selects none of the `available` tasks, groups or services of `owner`.
 pub(super) fn no_choice(owner: &str, noun: &str, requested: &str, available: &[&str]) -> Error {
     let error = match requested {
-        "" => Error::new(Kind::Invalid, format!("{owner} has several {noun}s: name one")),
-        _ => Error::new(Kind::NotFound, format!("{owner} has no {noun} `{requested}`")),
+        "" => Error::invalid(format!("{owner} has several {noun}s: name one")),
+        _ => Error::not_found(format!("{owner} has no {noun} `{requested}`")),
     };
     error.hint(format!("available {noun}s: {}", available.join(", ")))
 }
@@ -95,7 +95,7 @@ pub fn target(state: &State, caller: &Caller, namespace: &str, text: &str) -> Re
     // An allocation ID needs no namespace, so one outside the caller's scope is not refused yet.
     let namespace = caller.namespace(namespace).unwrap_or_else(|_| namespace.to_owned());
     if text.is_empty() {
-        let error = Error::new(Kind::Invalid, "no job or allocation was specified");
+        let error = Error::invalid("no job or allocation was specified");
         return Err(error.hint("specify a job, an allocation name such as `web.0`, or an allocation ID"));
     }
     let known = text.parse().ok().and_then(|id: AllocId| state.allocs.get(id));
@@ -137,9 +137,7 @@ pub(super) fn slots(
 /// closest name if nothing matches.
 pub fn node<'s>(state: &'s State, text: &str) -> Result<&'s NodeRecord, Error> {
     if text.is_empty() {
-        return Err(
-            Error::new(Kind::Invalid, "no node was specified").hint("`minijob node status` lists all nodes")
-        );
+        return Err(Error::invalid("no node was specified").hint("`minijob node status` lists all nodes"));
     }
     if let Some(node) = exact_node(state, text)? {
         return Ok(node);
@@ -153,13 +151,13 @@ pub fn node<'s>(state: &'s State, text: &str) -> Result<&'s NodeRecord, Error> {
         [] => {
             let names = nodes().map(|node| node.identity.name.as_str());
             let hint = suggestion(text, names, "`minijob node status` lists all nodes");
-            Err(Error::new(Kind::NotFound, format!("node `{text}` not found")).hint(hint))
+            Err(Error::not_found(format!("node `{text}` not found")).hint(hint))
         }
         several => {
             let line = |node: &&NodeRecord| format!("{} {}", node.identity.id, node.identity.name);
             let message = format!("{} nodes have an id that begins with `{prefix}`", several.len());
             let lines = several.iter().take(CANDIDATES).map(line).collect();
-            Err(Error::new(Kind::Invalid, message).details(lines))
+            Err(Error::invalid(message).details(lines))
         }
     }
 }
@@ -203,7 +201,7 @@ pub(super) fn check_unambiguous<'m>(
     let (id, other_id) = (NodeId(*id), NodeId(*other_id));
     let message =
         format!("`{text}` is the name of {id}, and also matches the ID of {other_name} ({other_id})");
-    Err(Error::new(Kind::Invalid, message).hint(format!("specify `{id}` or `{other_name}` instead")))
+    Err(Error::invalid(message).hint(format!("specify `{id}` or `{other_name}` instead")))
 }
 
 /// Resolves `text` to a single allocation. A slot resolves to its occupant, or else its most recent one. A job
@@ -252,7 +250,7 @@ pub fn running_alloc<'s>(
     match if running.is_empty() { &live } else { &running }.as_slice() {
         [one] => Ok(one),
         [] => {
-            let error = Error::new(Kind::Refused, format!("job `{key}` has no running allocations"));
+            let error = Error::refused(format!("job `{key}` has no running allocations"));
             Err(error.hint(format!("run `minijob status {key}` to see why")))
         }
         several => Err(ambiguous_job(state, &key, several)),
@@ -261,7 +259,7 @@ pub fn running_alloc<'s>(
 
 fn ambiguous_job(state: &State, key: &JobKey, several: &[&Alloc]) -> Error {
     let message = format!("job `{key}` has {} allocations: name one", several.len());
-    Error::new(Kind::Invalid, message).details(candidates(state, several))
+    Error::invalid(message).details(candidates(state, several))
 }
 
 fn only_one<'s>(state: &'s State, key: &JobKey) -> Result<&'s Alloc, Error> {
@@ -270,7 +268,7 @@ fn only_one<'s>(state: &'s State, key: &JobKey) -> Result<&'s Alloc, Error> {
     match (live.as_slice(), all.as_slice()) {
         ([one], _) | ([], [one]) => Ok(one),
         ([], []) => {
-            let error = Error::new(Kind::NotFound, format!("job `{key}` has no allocation"));
+            let error = Error::not_found(format!("job `{key}` has no allocation"));
             Err(error.hint(format!("run `minijob status {key}` to see why")))
         }
         ([], several) | (several, _) => Err(ambiguous_job(state, key, several)),
@@ -299,7 +297,7 @@ fn live_allocs<'s>(state: &'s State, key: &JobKey) -> Vec<&'s Alloc> {
 }
 
 fn no_alloc(text: &str) -> Error {
-    Error::new(Kind::NotFound, format!("allocation `{text}` not found"))
+    Error::not_found(format!("allocation `{text}` not found"))
 }
 
 /// Parses `job.group.index`, or `job.index` for the group that is named after the job or is its only group.
@@ -331,7 +329,7 @@ fn slot(state: &State, caller: &Caller, namespace: &str, text: &str) -> Option<R
         return Some(Ok(Target::Slot(key, group.to_owned(), index)));
     }
     let names: Vec<&str> = groups.keys().map(String::as_str).collect();
-    let error = Error::new(Kind::NotFound, format!("job `{key}` has no group `{group}`"));
+    let error = Error::not_found(format!("job `{key}` has no group `{group}`"));
     Some(Err(error.hint(format!("available groups: {}", names.join(", ")))))
 }
 
@@ -348,7 +346,7 @@ fn by_prefix(state: &State, caller: &Caller, key: &JobKey) -> Result<Target, Err
         }
         several => {
             let message = format!("{} allocations have an id that begins with `{prefix}`", several.len());
-            Err(Error::new(Kind::Invalid, message).details(candidates(state, several)))
+            Err(Error::invalid(message).details(candidates(state, several)))
         }
     }
 }

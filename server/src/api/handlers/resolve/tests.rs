@@ -1,3 +1,5 @@
+use proto::error::Kind;
+
 use super::*;
 use crate::testing::{World, job};
 

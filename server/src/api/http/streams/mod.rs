@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, TryStreamExt as _, stream};
 use http::{HeaderMap, header};
 use proto::api::streams::{Events, ListAudit, Logs};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::Revision;
 use proto::time::Timestamp;
 use proto::view::{AuditList, List};
@@ -49,7 +49,7 @@ pub(crate) async fn events(
         return Ok(streamed("application/x-ndjson", lists.map(|list| lines(&list))));
     }
     let list = std::pin::pin!(lists).next().await;
-    let none = || HttpError(Error::new(Kind::Internal, "the event stream ended without a list"));
+    let none = || HttpError(Error::internal("the event stream ended without a list"));
     list.map(|list| Json(list).into_response()).ok_or_else(none)
 }
 
