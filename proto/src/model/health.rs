@@ -3,26 +3,28 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::named::named_enum;
 use crate::time::Timestamp;
 
-/// The overall health of a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Health {
-    /// An allocation failed and has no running replacement, or a task is in a crash loop.
-    Failing,
-    /// An allocation cannot be placed.
-    Waiting,
-    /// A health check that last passed is overdue, because its node cannot run it.
-    Unknown,
-    /// Allocations are being placed, started or replaced.
-    Pending,
-    /// All desired allocations are running and healthy. For a job with runs: no run has failed since the last success.
-    Healthy,
-    /// The batch job has completed.
-    Complete,
-    /// An operator stopped the job.
-    Stopped,
+named_enum! {
+    /// The overall health of a job.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+    pub enum Health {
+        /// An allocation failed and has no running replacement, or a task is in a crash loop.
+        Failing = "failing",
+        /// An allocation cannot be placed.
+        Waiting = "waiting",
+        /// A health check that last passed is overdue, because its node cannot run it.
+        Unknown = "unknown",
+        /// Allocations are being placed, started or replaced.
+        Pending = "pending",
+        /// All desired allocations are running and healthy. For a job with runs: no run has failed since the last success.
+        Healthy = "healthy",
+        /// The batch job has completed.
+        Complete = "complete",
+        /// An operator stopped the job.
+        Stopped = "stopped",
+    }
 }
 
 impl Health {

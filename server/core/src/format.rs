@@ -1,7 +1,5 @@
 //! Formats durations, names and causes for messages.
 
-use std::borrow::Cow;
-
 use proto::ids::NodeId;
 
 pub use crate::duration::approx_duration;
@@ -36,15 +34,6 @@ pub const fn runner_up_reason(score: DecidingScore) -> &'static str {
     }
 }
 
-/// Returns the name of a node, or its id when the node is not known.
-#[must_use]
-pub fn node_name(state: &State, id: NodeId) -> Cow<'_, str> {
-    match state.nodes.get(&id) {
-        Some(node) => Cow::Borrowed(&node.identity.name),
-        None => Cow::Owned(id.to_string()),
-    }
-}
-
 /// Names the node of a colocated job, and says whether the job can leave it. Returns `None` if it has no node.
 #[must_use]
 pub fn colocation(state: &State, record: &JobRecord) -> Option<String> {
@@ -52,12 +41,12 @@ pub fn colocation(state: &State, record: &JobRecord) -> Option<String> {
     data.dedup();
     if let Some((_, node)) = data.first() {
         let groups = data.iter().map(|(group, _)| *group).collect::<Vec<_>>().join(", ");
-        let node = node_name(state, *node);
+        let node = state.node_name(*node);
         return Some(format!(
             "the job stays on {node} and does not fail over: the volumes of {groups} are there"
         ));
     }
-    let node = node_name(state, record.node.filter(|_| !record.stopped)?);
+    let node = state.node_name(record.node.filter(|_| !record.stopped)?);
     let is_pinned = record.current().job.groups.values().any(|group| group.placement.node.is_some());
     Some(match () {
         () if state.is_moving(record) => format!("the job moves to {node} when its allocations have stopped"),

@@ -15,7 +15,7 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
-use proto::model::{AllocState, Eligibility};
+use proto::model::Eligibility;
 use proto::time::Timestamp;
 use proto::view::Health;
 use server_core::health;
@@ -127,17 +127,18 @@ fn state(registry: &mut Registry, state: &State, now: Timestamp) {
     let help = "Commands applied since the cluster was created, equal to the state revision";
     registry.register("fsm_commands_applied", help, ConstCounter::new(state.revision.0));
     let jobs: Gauges<1> = Family::default();
-    for health in HEALTHS {
-        drop(jobs.get_or_create(&[("health", health_label(health))]));
+    for health in Health::ALL {
+        drop(jobs.get_or_create(&[("health", health.as_str())]));
     }
     for record in state.jobs.values() {
         let health = health::job_health(state, record, &health::group_counts(state, record), now).health;
-        jobs.get_or_create(&[("health", health_label(health))]).inc();
+        jobs.get_or_create(&[("health", health.as_str())]).inc();
     }
     registry.register("jobs", "Jobs by health", jobs);
     let allocs: Gauges<1> = Family::default();
     for (_, alloc) in state.allocs.iter() {
-        allocs.get_or_create(&[("state", state_label(alloc.state, alloc.lost))]).inc();
+        let label = if alloc.lost && !alloc.state.is_terminal() { "lost" } else { alloc.state.as_str() };
+        allocs.get_or_create(&[("state", label)]).inc();
     }
     registry.register("allocations", "Allocations by the state that their agents reported", allocs);
     nodes(registry, state);
@@ -170,30 +171,4 @@ fn nodes(registry: &mut Registry, state: &State) {
         nodes.get_or_create(&[("liveness", liveness), ("eligibility", eligibility)]).inc();
     }
     registry.register("nodes", "Nodes by liveness and eligibility", nodes);
-}
-
-const HEALTHS: [Health; 7] = [
-    Health::Failing,
-    Health::Waiting,
-    Health::Unknown,
-    Health::Pending,
-    Health::Healthy,
-    Health::Complete,
-    Health::Stopped,
-];
-
-const fn health_label(health: Health) -> &'static str {
-    match health {
-        Health::Failing => "failing",
-        Health::Waiting => "waiting",
-        Health::Unknown => "unknown",
-        Health::Pending => "pending",
-        Health::Healthy => "healthy",
-        Health::Complete => "complete",
-        Health::Stopped => "stopped",
-    }
-}
-
-const fn state_label(state: AllocState, lost: bool) -> &'static str {
-    if lost && !state.is_terminal() { "lost" } else { state.as_str() }
 }

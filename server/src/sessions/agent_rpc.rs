@@ -5,35 +5,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{AllocId, Generation, NodeId, RequestId};
-use proto::wire::v1::{self, agent_request, agent_response};
+use proto::ids::{Generation, NodeId};
+use proto::wire::v1::{self, agent_response};
 use tokio::sync::oneshot;
-
-/// A request to an agent about one allocation.
-#[derive(Clone, Debug, PartialEq)]
-pub struct AgentRequest {
-    pub alloc: AllocId,
-    /// The idempotency key. The agent executes a repeated id only once. The default id disables this.
-    pub request: RequestId,
-    pub kind: agent_request::Kind,
-    pub requester: v1::Requester,
-}
-
-impl AgentRequest {
-    pub(super) fn to_wire(&self, number: u64) -> v1::AgentRequest {
-        let request_id = match self.request {
-            id if id == RequestId::default() => bytes::Bytes::new(),
-            RequestId(id) => bytes::Bytes::copy_from_slice(&id.to_be_bytes()),
-        };
-        v1::AgentRequest {
-            number,
-            request_id,
-            alloc_id: self.alloc.0,
-            kind: Some(self.kind.clone()),
-            requester: Some(self.requester.clone()),
-        }
-    }
-}
 
 /// Calls that are waiting for an agent's response. Clones share them.
 #[derive(Clone, Default)]

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::agent_rpc::{self, AgentRequest, PendingCalls};
+use super::agent_rpc::{self, PendingCalls};
 use super::catalog::CatalogFeed;
 use super::duplicates::Duplicates;
 use super::exec::{ExecAgentSide, ExecChannels};
@@ -186,7 +186,7 @@ impl Hub {
         Ok(ExecChannels { input, output })
     }
 
-    /// Sends a request to an agent and returns its response.
+    /// Sends a request to an agent and returns its response. The request's number is ignored.
     ///
     /// # Errors
     /// The agent's error, or `unavailable` if the agent is not connected, disconnects or exceeds
@@ -194,13 +194,13 @@ impl Hub {
     pub async fn call(
         &self,
         node: NodeId,
-        request: &AgentRequest,
+        request: v1::AgentRequest,
         time_limit: Duration,
     ) -> Result<agent_response::Kind, Error> {
-        let _permit = acquire(&self.shared.requests, request.requester.clone())?;
+        let _permit = acquire(&self.shared.requests, request.requester.clone().unwrap_or_default())?;
         let (generation, out) = self.wait_for_session(node, time_limit).await?;
         let mut pending = self.shared.calls.register(node, generation, random_u64());
-        let message = server_message::Kind::Request(request.to_wire(pending.number));
+        let message = server_message::Kind::Request(v1::AgentRequest { number: pending.number, ..request });
         self.send(node, &out, message, time_limit).await?;
         match timeout(time_limit, &mut pending.response).await {
             Ok(Ok(agent_response::Kind::Error(refused))) => Err(agent_rpc::to_api_error(refused)),

@@ -20,7 +20,6 @@ pub(crate) mod testing;
 
 use std::time::Duration;
 
-pub use agent_rpc::AgentRequest;
 pub use exec::ExecChannels;
 pub use hub::Hub;
 pub use leases::LeaseTable;

@@ -208,7 +208,8 @@ impl State {
 }
 
 /// Joins the first `max` names and counts the others, such as `n1, n2 and 3 more`.
-pub(crate) fn list_some(names: &[impl Borrow<str>], max: usize) -> String {
+#[must_use]
+pub fn list_some(names: &[impl Borrow<str>], max: usize) -> String {
     match names.len().saturating_sub(max) {
         0 => names.join(", "),
         more => format!("{} and {more} more", names[..max].join(", ")),

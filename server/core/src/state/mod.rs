@@ -75,8 +75,8 @@ pub use deployment::{
 pub use disruption::{Disruption, DisruptionKind};
 pub use drain::{Drain, DrainAction};
 pub use enrollment::{AgentCredential, Certification, EnrolledAgent, EnrollmentChange, JoinTokenRecord};
-pub use events::{EventLog, RecentEvents};
-pub(crate) use events::{list_some, truncate_tail};
+pub(crate) use events::truncate_tail;
+pub use events::{EventLog, RecentEvents, list_some};
 pub use exit_series::{ExitHistory, ExitSeries};
 pub use group_state::{FailedSlot, GroupState, Restarting, Wait};
 pub use interruption::Interruption;

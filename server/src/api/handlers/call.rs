@@ -7,6 +7,7 @@ use proto::api::{Access, Capability, DurationParam, Operation};
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::{JobKey, RequestId, Revision, random_request_id};
 use proto::view::WriteResult;
+use proto::wire::v1::{self, agent_request};
 use server_core::state::{Kind, Outcome, State};
 
 use super::{Caller, resolve};
@@ -49,6 +50,17 @@ impl<'a> Call<'a> {
             self.caller.require(capability)?;
         }
         operation.handle(self).await
+    }
+
+    /// Returns a request to an agent without an idempotency key.
+    pub(super) fn agent_read(self, kind: agent_request::Kind) -> v1::AgentRequest {
+        v1::AgentRequest { kind: Some(kind), requester: Some(self.caller.requester()), ..Default::default() }
+    }
+
+    /// Returns a request that an agent executes only once per request ID, unless that ID is the default.
+    pub(super) fn agent_write(self, kind: agent_request::Kind) -> v1::AgentRequest {
+        let id = if self.request.is_none() { Vec::new() } else { self.request.0.to_be_bytes().to_vec() };
+        v1::AgentRequest { request_id: id.into(), ..self.agent_read(kind) }
     }
 
     /// Writes a command with the caller's name and the request ID.

@@ -180,8 +180,8 @@ fn severity(word: &str) -> Result<Severity, Error> {
     if word.is_empty() {
         return Ok(Severity::Info);
     }
-    let found = Severity::ALL.into_iter().find(|severity| severity.as_str() == word);
-    found.ok_or_else(|| unknown("severity", word, Severity::ALL.into_iter().map(Severity::as_str)))
+    Severity::from_name(word)
+        .ok_or_else(|| unknown("severity", word, Severity::ALL.into_iter().map(Severity::as_str)))
 }
 
 /// Returns the error for a filter value that is not in `words`.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use proto::api::jobs::{ImageUpdate, RestartJob};
 use proto::error::Error;
-use proto::ids::{AllocId, JobKey, RequestId};
+use proto::ids::JobKey;
 use proto::model::{Auth, ImageName, Job};
 use proto::view::{ImageNote, ImageState, WriteResult};
 use proto::wire::v1::{self, agent_request, agent_response, read_digests};
@@ -14,7 +14,6 @@ use server_core::state::{Kind, passwords};
 
 use super::jobs::with_placement;
 use super::{Call, resolve};
-use crate::sessions::AgentRequest;
 
 /// How long a submission waits for image digests. Slightly longer than the agent's own timeout.
 const DIGEST_TIMEOUT: Duration = Duration::from_millis(4500);
@@ -111,10 +110,8 @@ async fn look_up(call: Call<'_>, job: &Job, tags: &[Tag]) -> Vec<Lookup> {
             local_only: lookup.registry.is_none(),
         });
         let kind = agent_request::Kind::Digests(v1::ReadDigests { images: requested.collect() });
-        let requester = call.caller.requester();
-        let request = AgentRequest { alloc: AllocId(0), request: RequestId::default(), kind, requester };
-        let response =
-            tokio::time::timeout(remaining, call.context.hub.call(node, &request, remaining)).await;
+        let request = call.agent_read(kind);
+        let response = tokio::time::timeout(remaining, call.context.hub.call(node, request, remaining)).await;
         for (tag, lookup) in open {
             match (&response, &mut lookup.registry) {
                 (Ok(Ok(agent_response::Kind::Digests(found))), _) => {

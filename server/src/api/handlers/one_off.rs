@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use proto::error::Error;
 use proto::model::{Group, Lifecycle};
 use proto::wire::v1;
-use server_core::format::node_name;
 use server_core::scheduler::{active_groups, place_one_off};
 use server_core::state::{JobRecord, State};
 
@@ -31,7 +30,7 @@ pub(super) async fn start(
     }
     let writable = if options.writable { " with writable volumes" } else { "" };
     let argv: Vec<&String> = options.entrypoint.iter().chain(&command.argv).collect();
-    let node = node_name(&state, placed.node);
+    let node = state.node_name(placed.node);
     cluster.audit(caller, "exec", format!("{name} one-off task {task} on {node}{writable} {argv:?}")).await?;
 
     let hub = &context.hub;

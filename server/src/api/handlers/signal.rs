@@ -8,12 +8,10 @@ use proto::ids::{AllocId, NodeId};
 use proto::model::TaskPhase;
 use proto::signals;
 use proto::view::SignalResult;
-use proto::wire::v1::agent_request;
-use server_core::format::node_name;
+use proto::wire::v1::{self, agent_request};
 use server_core::state::{Alloc, State};
 
 use super::{Call, Caller, Handler, logs, resolve};
-use crate::sessions::AgentRequest;
 
 /// Time for an agent to deliver a signal. Its executor may be blocked on a slow disk.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,9 +42,8 @@ impl RunningTask {
 
     /// Sends a request about the task to its agent.
     pub(super) async fn send(&self, call: Call<'_>, kind: agent_request::Kind) -> Result<(), Error> {
-        let requester = call.caller.requester();
-        let request = AgentRequest { alloc: self.alloc, request: call.request, kind, requester };
-        call.context.hub.call(self.node, &request, SIGNAL_TIMEOUT).await.map(drop)
+        let request = v1::AgentRequest { alloc_id: self.alloc.0, ..call.agent_write(kind) };
+        call.context.hub.call(self.node, request, SIGNAL_TIMEOUT).await.map(drop)
     }
 }
 
@@ -63,8 +60,7 @@ impl Handler for Signal {
         let query = TaskQuery { namespace: self.namespace, alloc: self.id, task: self.task };
         let target = running_task(&cluster.snapshot(), caller, &query)?;
         cluster.audit(caller, "signal", target.describe(&cluster.snapshot(), &signals::show(number))).await?;
-        let payload =
-            proto::wire::v1::SendSignal { task: target.task.clone(), signal: number.unsigned_abs() };
+        let payload = v1::SendSignal { task: target.task.clone(), signal: number.unsigned_abs() };
         target.send(call, agent_request::Kind::Signal(payload)).await?;
         Ok(SignalResult { alloc: target.alloc, task: target.task, signal: signals::show(number) })
     }
@@ -83,7 +79,7 @@ pub(super) fn running_task(state: &State, caller: &Caller, query: &TaskQuery) ->
         return Err(error.hint(format!("run `minijob status {}` to see the running allocations", alloc.job)));
     }
     let task = task_of(state, alloc, &query.task)?;
-    let node = node_name(state, alloc.node);
+    let node = state.node_name(alloc.node);
     if alloc.lost || !state.nodes.is_up(alloc.node) {
         let error =
             Error::refused(format!("node {node}, which runs allocation {id} ({name}), is not responding"));

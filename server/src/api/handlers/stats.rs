@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use proto::ids::{JobKey, RequestId};
+use proto::ids::JobKey;
 use proto::view::{AllocView, ImagePull, JobStatus, TaskUsage};
 use proto::wire::v1::{self, agent_request, agent_response};
 
 use super::Call;
-use crate::sessions::AgentRequest;
 
 /// How long a status request waits for resource usage before it omits it.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,9 +72,8 @@ fn add_pulls(view: &mut AllocView, report: &v1::Usage) {
 
 async fn usage(call: Call<'_>, view: &AllocView, timeout: Duration) -> Option<v1::Usage> {
     let kind = agent_request::Kind::Usage(v1::ReadUsage {});
-    let requester = call.caller.requester();
-    let request = AgentRequest { alloc: view.id, request: RequestId::default(), kind, requester };
-    match call.context.hub.call(view.node, &request, timeout).await {
+    let request = v1::AgentRequest { alloc_id: view.id.0, ..call.agent_read(kind) };
+    match call.context.hub.call(view.node, request, timeout).await {
         Ok(agent_response::Kind::Usage(usage)) => Some(usage),
         _ => None,
     }

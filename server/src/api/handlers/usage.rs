@@ -7,7 +7,6 @@ use futures::stream::FuturesUnordered;
 use proto::api::jobs::GetUsage;
 use proto::error::{Error, Kind};
 use proto::history::{COARSE, DISK, NODE, SAMPLE_SECONDS, Tier, job_prefix, route_key};
-use proto::ids::{AllocId, RequestId};
 use proto::view::UsageView;
 use proto::wire::v1::{ReadHistory, agent_request, agent_response};
 use server_core::catalog::ingress::routes;
@@ -16,7 +15,6 @@ use server_core::state::State;
 use super::logs::require_leader;
 use super::{Call, Caller, Handler, resolve};
 use crate::api::views::UsageSums;
-use crate::sessions::AgentRequest;
 
 /// How long a node has to answer. After that, its part is a gap.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -26,19 +24,16 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 /// # Errors
 /// `invalid` for an empty range, `too_large` for too many points, or `not_leader`.
 impl Handler for GetUsage {
-    async fn handle(self, Call { context, cluster, caller, .. }: Call<'_>) -> Result<UsageView, Error> {
+    async fn handle(self, call: Call<'_>) -> Result<UsageView, Error> {
+        let Call { context, cluster, caller, .. } = call;
         let state = cluster.snapshot();
         let prefixes = prefixes(&state, caller, &self)?;
         let query = ReadHistory { prefixes, ..range(&self, cluster.now().0 / 1000)? };
         let nodes = resolve::node_or_all(&state, &self.node)?;
         require_leader(cluster, "usage queries")?;
-        let request = &AgentRequest {
-            alloc: AllocId(0),
-            request: RequestId::default(),
-            kind: agent_request::Kind::History(query.clone()),
-            requester: caller.requester(),
-        };
-        let ask = |(id, name)| async move { (name, context.hub.call(id, request, NODE_TIMEOUT).await) };
+        let request = &call.agent_read(agent_request::Kind::History(query.clone()));
+        let ask =
+            |(id, name)| async move { (name, context.hub.call(id, request.clone(), NODE_TIMEOUT).await) };
         let mut answers: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
         let (mut sums, mut warnings) = (UsageSums::default(), Vec::new());
         while let Some((name, answer)) = answers.next().await {

@@ -5,19 +5,17 @@ use std::time::Duration;
 
 use proto::api::jobs::{ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
 use proto::error::{Error, Kind as ErrorKind};
-use proto::ids::{AllocId, NodeId};
+use proto::ids::NodeId;
 use proto::model::Volume;
 use proto::view::{VolumeList, WriteResult};
 use proto::volumes::Operation;
 use proto::wire::v1::agent_request;
-use server_core::format::node_name;
 use server_core::state::volumes::Unbound;
 use server_core::state::{Kind, State};
 
 use super::jobs::with_placement;
 use super::{Call, Handler, logs, resolve, transfers};
 use crate::api::views;
-use crate::sessions::AgentRequest;
 
 /// Time for an agent to delete a volume. The deletion continues after a timeout.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -111,11 +109,12 @@ async fn rebind(
 /// `invalid` if the node is ambiguous, `refused` if a job or a container uses the volume, or `unavailable` if
 /// the agent does not respond.
 impl Handler for RemoveVolume {
-    async fn handle(self, Call { context, cluster, caller, request, .. }: Call<'_>) -> Result<String, Error> {
+    async fn handle(self, call: Call<'_>) -> Result<String, Error> {
+        let Call { context, cluster, caller, .. } = call;
         let Self { name, node } = self;
         logs::require_leader(cluster, "volume removals")?;
         let node = node_of_unused_volume(&cluster.snapshot(), &name, &node)?;
-        let target = format!("{name} on {}", node_name(&cluster.snapshot(), node));
+        let target = format!("{name} on {}", cluster.snapshot().node_name(node));
         cluster.audit(caller, "volume rm", target).await?;
         let unbound = cluster.snapshot().unbound_volumes.get(&(name.clone(), node)).cloned();
         match &unbound {
@@ -124,10 +123,8 @@ impl Handler for RemoveVolume {
                 agents.run(node, std::slice::from_ref(&unbound.volume), Operation::Remove).await?;
             }
             _ => {
-                let kind = agent_request::Kind::RemoveVolume(name.clone());
-                let request =
-                    AgentRequest { alloc: AllocId(0), request, kind, requester: caller.requester() };
-                let error = context.hub.call(node, &request, REMOVE_TIMEOUT).await.err();
+                let request = call.agent_write(agent_request::Kind::RemoveVolume(name.clone()));
+                let error = context.hub.call(node, request, REMOVE_TIMEOUT).await.err();
                 error.filter(|it| it.kind != ErrorKind::NotFound || unbound.is_none()).map_or(Ok(()), Err)?;
             }
         }

@@ -14,7 +14,6 @@ use proto::text::{count, size};
 use proto::time::{Timestamp, millis};
 use proto::view::{Explanation, ExplanationLine, UsagePoint, UsageSeries, UsageView};
 use server_core::catalog::ingress::routes;
-use server_core::format::node_name;
 use server_core::state::{JobRecord, State};
 
 use super::{Call, Caller, resolve};
@@ -113,7 +112,7 @@ fn events<'s>(
     at: Timestamp,
 ) -> Vec<&'s Event> {
     let is_related = |event: &Event| {
-        let is_on_node = event.subject.node.map(|node| nodes.contains(&*node_name(state, node)));
+        let is_on_node = event.subject.node.map(|node| nodes.contains(&state.node_name(node)));
         match (event.subject.job_key(), job) {
             (Some(key), Some(job)) => key == *job.key,
             (Some(key), None) => is_on_node == Some(true) && caller.can_see(&key),

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use proto::ids::JobKey;
-use proto::model::{Job, NodeIdentity};
+use proto::model::Job;
 use server_core::state::State;
+
+use super::conditions::has_registry;
 
 /// Maximum number of warnings for one job.
 const COLLISIONS_SHOWN: usize = 10;
@@ -14,10 +16,7 @@ const COLLISIONS_SHOWN: usize = 10;
 #[must_use]
 pub fn service_collisions(state: &State, job: &Job, can_see: impl Fn(&JobKey) -> bool) -> Vec<String> {
     let own: BTreeMap<String, &str> = service_names(job).collect();
-    let mut nodes = state.nodes.iter();
-    if own.is_empty()
-        || !nodes.any(|(_, node)| node.identity.attributes.contains_key(NodeIdentity::REGISTRIES))
-    {
+    if own.is_empty() || !state.nodes.values().any(|node| has_registry(node)) {
         return Vec::new();
     }
     let others = state.jobs.iter().filter(|(key, record)| **key != job.key && !record.stopped);
@@ -50,7 +49,7 @@ fn service_names(job: &Job) -> impl Iterator<Item = (String, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use proto::model::Service;
+    use proto::model::{NodeIdentity, Service};
     use server_core::state::Kind;
 
     use super::*;

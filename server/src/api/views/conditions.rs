@@ -6,7 +6,7 @@ use proto::ids::NodeId;
 use proto::model::{BlockedStarts, Group, MonitoredResource, NodeIdentity};
 use proto::time::Timestamp;
 use proto::view::ExplanationLine;
-use server_core::format::{approx_duration, node_name};
+use server_core::format::approx_duration;
 use server_core::state::{Alloc, JobRecord, NodeRecord, OomSeries, State};
 
 /// Maximum number of conditions listed for a job.
@@ -30,7 +30,7 @@ pub(super) fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Vec<E
 /// Describes the OOM kills that are recent or happened in an allocation that still runs, latest first.
 fn oom_kills(state: &State, record: &JobRecord, now: Timestamp) -> Vec<ExplanationLine> {
     let describe = |series: &OomSeries| {
-        let (text, age) = (series.describe(&node_name(state, series.node)), now.since(series.last_at));
+        let (text, age) = (series.describe(&state.node_name(series.node)), now.since(series.last_at));
         ExplanationLine::new(None, format!("{text}; last reported {} ago", approx_duration(age)))
     };
     let shown =
@@ -96,7 +96,7 @@ pub(super) fn of_allocs<'s>(
     found.into_values().take(MAX_LISTED).map(describe).chain(more).chain(unregistered).collect()
 }
 
-fn has_registry(node: &NodeRecord) -> bool {
+pub(super) fn has_registry(node: &NodeRecord) -> bool {
     node.identity.attributes.contains_key(NodeIdentity::REGISTRIES)
 }
 

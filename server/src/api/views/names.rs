@@ -8,9 +8,8 @@ use proto::model::{Group, NodeIdentity, Protocol};
 use proto::names::{MAX_NAME_LEN, group_name};
 use proto::view::{ExplanationLine, ServiceName, ServiceNameList, SlotName};
 use server_core::catalog::copy_entry;
-use server_core::format::node_name;
 use server_core::scheduler::desired_slots;
-use server_core::state::{Alloc, JobRecord, NodeRecord, State};
+use server_core::state::{Alloc, JobRecord, NodeRecord, State, list_some};
 
 /// Maximum number of nodes that one warning names, and of warnings of one kind.
 const MAX_LISTED: usize = 3;
@@ -132,10 +131,7 @@ fn node_errors<'s>(nodes: impl Iterator<Item = &'s NodeRecord>, includes_turned_
         }
     }
     let describe = |(error, nodes): (&str, BTreeSet<&str>)| {
-        let omitted = nodes.len().saturating_sub(MAX_LISTED);
-        let more = if omitted > 0 { format!(" and {omitted} more") } else { String::new() };
-        let listed: Vec<&str> = nodes.into_iter().take(MAX_LISTED).collect();
-        format!("service names do not work on {}{more}: {error}", listed.join(", "))
+        format!("service names do not work on {}: {error}", list_some(&Vec::from_iter(nodes), MAX_LISTED))
     };
     by_error.into_iter().take(MAX_LISTED).map(describe).collect()
 }
@@ -166,7 +162,7 @@ pub(super) fn problems(state: &State, record: &JobRecord) -> Vec<ExplanationLine
     texts.extend(long_slot_names(record).filter(|_| are_provided));
     let mut lines: Vec<_> = texts.into_iter().map(|text| ExplanationLine::new(None, text)).collect();
     let destinations = active().filter(|alloc| record.spec_of(alloc).is_some_and(is_destination));
-    let names: BTreeSet<_> = destinations.map(|alloc| node_name(state, alloc.node)).collect();
+    let names: BTreeSet<_> = destinations.map(|alloc| state.node_name(alloc.node)).collect();
     // The conditions of the job's own nodes are listed with their other conditions.
     let own: BTreeSet<_> = active().map(|alloc| alloc.node).collect();
     let others = up_nodes(state).filter(|node| !own.contains(&node.identity.id));

@@ -16,15 +16,6 @@ use crate::viewer::Viewer;
 const PER_PAGE: usize = 50;
 const ORDERS: [(&str, &str); 4] =
     [("", "health"), ("name", "name"), ("copies", "copies"), ("down", "latest failure")];
-const HEALTHS: [Health; 7] = [
-    Health::Failing,
-    Health::Waiting,
-    Health::Unknown,
-    Health::Pending,
-    Health::Healthy,
-    Health::Complete,
-    Health::Stopped,
-];
 
 /// The query parameters. An empty one matches every job.
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,7 +7,7 @@ use proto::ids::NodeId;
 use proto::model::Liveness;
 use proto::time::Timestamp;
 use server_core::format;
-use server_core::state::State;
+use server_core::state::{State, list_some};
 
 use super::{LogChunk, notice_chunk};
 
@@ -45,7 +45,7 @@ impl Unreadable {
         for ((node, reason), named) in self.nodes {
             let reason = down(&node).map_or(reason, |record| {
                 let length = format::approx_duration(now.since(record.since));
-                format!("node {} has been down for {length}", format::node_name(state, node))
+                format!("node {} has been down for {length}", state.node_name(node))
             });
             let all = by_reason.entry(reason).or_default();
             all.names.extend(named.names);
@@ -55,18 +55,10 @@ impl Unreadable {
         let notice = |(reason, Affected { names, missing, is_refused })| {
             let until =
                 if is_refused { "other log streams have ended" } else { "the node is available again" };
-            let text = format!("{reason}: the output of {} cannot be read until {until}", list(&names));
-            notice_chunk(text, missing)
+            let names = list_some(&Vec::from_iter(names), MAX_LISTED);
+            notice_chunk(format!("{reason}: the output of {names} cannot be read until {until}"), missing)
         };
         by_reason.into_iter().map(notice).collect()
-    }
-}
-
-fn list(names: &BTreeSet<String>) -> String {
-    let shown = names.iter().take(MAX_LISTED).map(String::as_str).collect::<Vec<_>>().join(", ");
-    match names.len().saturating_sub(MAX_LISTED) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
     }
 }
 
@@ -105,7 +97,8 @@ mod tests {
 
     #[test]
     fn long_lists_are_truncated() {
-        let names: BTreeSet<String> = (10..30).map(|index| format!("w.{index}")).collect();
-        assert!(list(&names).ends_with("w.17 and 12 more"), "{}", list(&names));
+        let names: Vec<String> = (10..30).map(|index| format!("w.{index}")).collect();
+        let list = list_some(&names, MAX_LISTED);
+        assert!(list.ends_with("w.17 and 12 more"), "{list}");
     }
 }

@@ -8,7 +8,6 @@ use proto::api::Capability;
 use proto::error::Error;
 use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
 use proto::model::{Desired, StopReason, TaskPhase};
-use server_core::format::node_name;
 use server_core::state::{Alloc, JobRecord, NodeRecord, Role, State, VersionRecord};
 
 use super::Caller;
@@ -353,7 +352,7 @@ fn by_prefix(state: &State, caller: &Caller, key: &JobKey) -> Result<Target, Err
 
 fn candidates(state: &State, allocs: &[&Alloc]) -> Vec<String> {
     let line = |alloc: &&Alloc| {
-        let node = node_name(state, alloc.node);
+        let node = state.node_name(alloc.node);
         format!("{} {} on {node}", alloc.id, alloc.name())
     };
     let mut lines: Vec<String> = allocs.iter().take(CANDIDATES).map(line).collect();

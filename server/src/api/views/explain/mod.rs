@@ -12,7 +12,7 @@ use proto::model::{AllocState, Desired, Event, EventKind, ExitReason, StopReason
 use proto::names::group_name;
 use proto::time::Timestamp;
 use proto::view::{Explanation, ExplanationLine, Health};
-use server_core::format::{approx_duration, node_name, runner_up_reason};
+use server_core::format::{approx_duration, runner_up_reason};
 use server_core::health::{RescheduleInfo, failing_check, group_counts, job_health};
 use server_core::state::{Alloc, JobRecord, State};
 
@@ -31,12 +31,10 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
     let name = record.key.name.clone();
     let counts = group_counts(state, record);
     let health_info = job_health(state, record, &counts, now);
-    let word = serde_json::to_value(health_info.health).ok();
-    let word = word.as_ref().and_then(|word| word.as_str()).unwrap_or_default();
     let has_runs = record.current().job.has_runs();
     let is_scaled_to_zero =
         health_info.health == Health::Healthy && !has_runs && counts.values().all(|count| count.desired == 0);
-    let word = if is_scaled_to_zero { "scaled to 0" } else { word };
+    let word = if is_scaled_to_zero { "scaled to 0" } else { health_info.health.as_str() };
     let detail =
         if health_info.message.is_empty() { String::new() } else { format!(": {}", health_info.message) };
     let mut present = vec![version(record)];
@@ -81,7 +79,7 @@ pub fn of_job(state: &State, record: &JobRecord, now: Timestamp) -> Explanation 
 #[must_use]
 pub fn of_alloc(state: &State, alloc: &Alloc) -> Explanation {
     let name = alloc.name();
-    let node = node_name(state, alloc.node);
+    let node = state.node_name(alloc.node);
     let mut present = vec![placed(state, alloc)];
     present.extend(replaced(state, alloc));
     present.extend(status_lines(state, alloc));
@@ -181,7 +179,7 @@ fn version(record: &JobRecord) -> ExplanationLine {
 
 /// Explains why an allocation was placed on its node.
 fn placed(state: &State, alloc: &Alloc) -> ExplanationLine {
-    let node = node_name(state, alloc.node);
+    let node = state.node_name(alloc.node);
     let reason = alloc.reason;
     let of = match (reason.feasible, reason.nodes) {
         _ if state.spec_of(alloc).is_some_and(|group| group.kind.is_per_node()) => {
@@ -198,7 +196,7 @@ fn placed(state: &State, alloc: &Alloc) -> ExplanationLine {
             let ranking = match reason.runner_up {
                 Some(next) => {
                     let reason = runner_up_reason(next.deciding_score);
-                    format!("; the runner-up was {}: {reason}", node_name(state, next.node))
+                    format!("; the runner-up was {}: {reason}", state.node_name(next.node))
                 }
                 // No runner-up was recorded, so give the default reason for choosing among several nodes.
                 None => " and was the best fit".to_owned(),
@@ -222,7 +220,7 @@ fn placed(state: &State, alloc: &Alloc) -> ExplanationLine {
 /// Describes the allocation that this one replaces.
 fn replaced(state: &State, alloc: &Alloc) -> Option<ExplanationLine> {
     let before = state.allocs.get(alloc.previous?)?;
-    let node = node_name(state, before.node);
+    let node = state.node_name(before.node);
     let how = match (before.desired, before.state) {
         _ if before.lost => format!("was lost with node {node}"),
         (Desired::Run, _) if !before.is_terminal() => {

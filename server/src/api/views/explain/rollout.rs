@@ -3,7 +3,6 @@
 use proto::model::{Desired, Event, EventKind, Severity, StopReason};
 use proto::time::Timestamp;
 use proto::view::ExplanationLine;
-use server_core::format::node_name;
 use server_core::health::deployment_view;
 use server_core::state::{Alloc, JobRecord, Role, State};
 
@@ -73,7 +72,7 @@ pub(super) fn next_in_slot(state: &State, record: &JobRecord, alloc: &Alloc) -> 
         );
     }
     let new = state.allocs.get(record.replacement_of(&alloc.group, alloc.index)?)?;
-    let (node, awaited) = (node_name(state, new.node), awaited_state(new));
+    let (node, awaited) = (state.node_name(new.node), awaited_state(new));
     Some(match new.id == alloc.id {
         true => format!("it will take over the slot when it is {awaited}"),
         false => format!("it will stop when its replacement {} on {node} is {awaited}", new.id),
