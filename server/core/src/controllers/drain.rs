@@ -16,10 +16,7 @@ impl Controller for DrainController {
         let mut step = Step::default();
         for node in state.nodes.draining() {
             match state.next_drain_action(*node, now) {
-                DrainAction::Wait(None) => {}
-                DrainAction::Wait(Some(at)) => {
-                    step.wake_at = Some(step.wake_at.map_or(at, |wake| wake.min(at)))
-                }
+                DrainAction::Wait(until) => step.wake_at = step.wake_at.into_iter().chain(until).min(),
                 DrainAction::Stop { .. } | DrainAction::Complete => {
                     step.proposals.push(Kind::DrainNode { node: *node, step: DrainStep::Advance });
                 }

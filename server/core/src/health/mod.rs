@@ -273,7 +273,7 @@ fn failed_slot(
         }
     };
     let Some(next) = next else { return cause };
-    if next.is_final() {
+    if next.is_final {
         // Each final failure needs an operator, and stays the same when its allocation is garbage collected.
         (cause.kind, cause.id) = (AlertKind::RetriesExhausted, format!("{group}: allocation {}", slot.last));
     }

@@ -15,17 +15,13 @@ use crate::state::{Alloc, FailedSlot, GroupState, JobRecord, State, Wait};
 pub struct NextAttempt {
     /// When the slot is rescheduled, if known.
     pub at: Option<Timestamp>,
-    is_final: bool,
+    /// Whether the slot stays failed until an operator intervenes.
+    pub is_final: bool,
     /// Must end so that the CLI can append `in 5s` if `at` is set.
     text: String,
 }
 
 impl NextAttempt {
-    /// Returns whether the slot stays failed until an operator intervenes.
-    pub fn is_final(&self) -> bool {
-        self.is_final
-    }
-
     /// Returns the step without advice, for lists.
     pub fn summary(&self) -> &'static str {
         if self.is_final { "will not be retried" } else { "rescheduling" }

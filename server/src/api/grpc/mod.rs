@@ -1,7 +1,6 @@
 //! The gRPC `Control` service, which the CLI uses: one method for each operation of [`proto::api`], and the streams.
 
 mod exec;
-mod restore;
 
 use std::pin::Pin;
 
@@ -11,11 +10,14 @@ use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use proto::api::grpc::{self, REQUEST_ID, decode, encode};
 use proto::error::Error;
+use proto::key::ClusterKey;
+use proto::view::WriteResult;
 use proto::wire::v1::{self, Document};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Context;
-use crate::api::handlers::{self, Call, Caller, Handler, parse_request_id};
+use crate::api::handlers::{self, Call, Caller, Handler, RESTORE_PART_TIMEOUT, parse_request_id};
 
 type Reply<T> = Result<Response<T>, Status>;
 type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -89,6 +91,31 @@ impl v1::control_server::Control for Streams {
         request: Request<Streaming<v1::RestoreSnapshotRequest>>,
     ) -> Reply<Document> {
         let caller = caller_of(&request)?.clone();
-        Ok(Response::new(encode(&restore::restore(&self.0, &caller, request.into_inner()).await?)?))
+        Ok(Response::new(encode(&restore(&self.0, &caller, request.into_inner()).await?)?))
     }
+}
+
+/// Restores a backup. The first message carries the options, and every message carries a part of the backup.
+///
+/// # Errors
+/// The errors of [`handlers::restore_snapshot`], or `invalid` if no message arrives.
+async fn restore(
+    context: &Context,
+    caller: &Caller,
+    mut inbound: Streaming<v1::RestoreSnapshotRequest>,
+) -> Result<WriteResult, Status> {
+    let first = timeout(RESTORE_PART_TIMEOUT, inbound.message()).await;
+    let no_snapshot = || Error::invalid("no snapshot was received");
+    let first = first.map_err(|_| no_snapshot())??.ok_or_else(no_snapshot)?;
+    let old_keys = first.old_keys.iter().map(|line| ClusterKey::parse(line)).collect::<Option<_>>();
+    let old_keys = old_keys.ok_or_else(|| Error::invalid("`old_keys` contains an invalid key"))?;
+    let options =
+        handlers::RestoreOptions { force: first.force, old_keys, discard_secrets: first.discard_secrets };
+    let id = parse_request_id(first.request_id.as_deref())?;
+    // A broken stream is an error, so that a partial upload is never treated as complete.
+    let broken =
+        |status: Status| Error::invalid(format!("the snapshot upload was interrupted: {}", status.message()));
+    let rest = inbound.map(|part| part.map(|part| part.data).map_err(broken));
+    let parts = futures::stream::once(async { Ok(first.data) }).chain(rest);
+    Ok(handlers::restore_snapshot(Call::new(context, caller, id), options, parts).await?)
 }

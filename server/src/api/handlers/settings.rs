@@ -16,7 +16,6 @@ use super::{Call, Handler};
 const DEFAULT: &str = "default";
 const LIST_HINT: &str = "run `minijob operator settings` to list all settings";
 
-/// Lists all settings.
 impl Handler for ListSettings {
     async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<SettingList, Error> {
         let state = cluster.snapshot();
@@ -24,7 +23,6 @@ impl Handler for ListSettings {
     }
 }
 
-/// Returns one setting.
 impl Handler for GetSetting {
     async fn handle(self, Call { cluster, .. }: Call<'_>) -> Result<SettingView, Error> {
         Ok(view(find_setting(&self.name)?, &cluster.snapshot().settings))

@@ -298,14 +298,6 @@ impl Certificates {
         Ok(ca)
     }
 
-    /// Returns the trusted CA certificates and the encrypted CA key, for an enrolling member.
-    fn authority_for_grant(&self, state: &State, ca: &Ca) -> Result<Authority, Error> {
-        match state.authority.as_deref() {
-            Some(authority) => Ok(authority.clone()),
-            None => self.sealed(ca),
-        }
-    }
-
     fn sealed(&self, ca: &Ca) -> Result<Authority, Error> {
         // A server with certificates always has a cluster key.
         let keys = self.shared.keys.current();

@@ -97,7 +97,10 @@ impl v1::enrollment_server::Enrollment for Service {
         let state = self.cluster.snapshot();
         self.check_unambiguous(&state, &enrollment.member)?;
         let ca = self.certificates.authority(&state).map_err(to_api_error)?;
-        let granted = self.certificates.authority_for_grant(&state, &ca).map_err(to_api_error)?;
+        let granted = match state.authority.as_deref() {
+            Some(authority) => authority.clone(),
+            None => self.certificates.sealed(&ca).map_err(to_api_error)?,
+        };
         let certificate = ca.issue(&enrollment.request, &enrollment.member, &enrollment.hosts, now());
         let certificate = certificate.map_err(|error| Error::invalid(error.to_string()))?;
         tracing::info!(member = %enrollment.member, "enrolled");

@@ -137,23 +137,13 @@ fn backoff_delays() -> impl Iterator<Item = Duration> {
     std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)))
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum CallError {
     /// The connection or the other server failed. Triggers a backoff.
-    Transport(Box<Status>),
-    Decode(DecodeError),
-}
-
-impl From<Status> for CallError {
-    fn from(status: Status) -> Self {
-        CallError::Transport(Box::new(status))
-    }
-}
-
-impl From<DecodeError> for CallError {
-    fn from(error: DecodeError) -> Self {
-        CallError::Decode(error)
-    }
+    #[error(transparent)]
+    Transport(#[from] Status),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
 }
 
 impl CallError {
@@ -161,7 +151,7 @@ impl CallError {
         match self {
             CallError::Transport(status) => {
                 link.log_rejection(&status);
-                RPCError::Unreachable(Unreachable::new(&*status))
+                RPCError::Unreachable(Unreachable::new(&status))
             }
             CallError::Decode(error) => RPCError::Network(NetworkError::new(&to_any_error(&error))),
         }

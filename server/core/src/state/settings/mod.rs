@@ -275,33 +275,26 @@ impl Setting {
 
     /// Returns `settings` with this setting changed, or a rejection if the value is out of range.
     fn put(self, mut settings: Settings, value: &SettingValue) -> Result<Settings, Rejection> {
+        use SettingValue::{Count, Time};
         let reject =
             || Rejection::invalid(format!("{} cannot be {value}: expected {}", self.name(), self.rule()));
         if !self.allowed().contains(value) {
             return Err(reject());
         }
         match (self, value.clone()) {
-            (Self::Heartbeat, SettingValue::Time(time)) => settings.heartbeat = time,
-            (Self::NodeTimeout, SettingValue::Time(time)) => settings.node_timeout = time,
-            (Self::EventsPerSubject, SettingValue::Count(count)) => {
-                settings.events_per_subject = count as usize
-            }
-            (Self::AllocHistoryLimit, SettingValue::Count(count)) => {
-                settings.alloc_history_limit = count as usize
-            }
-            (Self::AllocGcThreshold, SettingValue::Time(time)) => settings.alloc_gc_threshold = time,
-            (Self::JobHistoryLimit, SettingValue::Count(count)) => {
-                settings.job_history_limit = count as usize
-            }
+            (Self::Heartbeat, Time(time)) => settings.heartbeat = time,
+            (Self::NodeTimeout, Time(time)) => settings.node_timeout = time,
+            (Self::EventsPerSubject, Count(count)) => settings.events_per_subject = count as usize,
+            (Self::AllocHistoryLimit, Count(count)) => settings.alloc_history_limit = count as usize,
+            (Self::AllocGcThreshold, Time(time)) => settings.alloc_gc_threshold = time,
+            (Self::JobHistoryLimit, Count(count)) => settings.job_history_limit = count as usize,
             (Self::Placement, SettingValue::Strategy(strategy)) => settings.placement = strategy,
             (Self::Preemption, SettingValue::Switch(is_on)) => settings.preemption = is_on,
-            (Self::MassLossThreshold, SettingValue::Count(count)) => {
-                settings.mass_loss_threshold = count as usize
-            }
-            (Self::ReschedulePause, SettingValue::Time(time)) => settings.reschedule_pause = time,
-            (Self::LostRunTimeout, SettingValue::Time(time)) => settings.lost_run_timeout = time,
-            (Self::MaintenanceTimeout, SettingValue::Time(time)) => settings.maintenance_timeout = time,
-            (Self::DeadServerTimeout, SettingValue::Time(time)) => settings.dead_server_timeout = time,
+            (Self::MassLossThreshold, Count(count)) => settings.mass_loss_threshold = count as usize,
+            (Self::ReschedulePause, Time(time)) => settings.reschedule_pause = time,
+            (Self::LostRunTimeout, Time(time)) => settings.lost_run_timeout = time,
+            (Self::MaintenanceTimeout, Time(time)) => settings.maintenance_timeout = time,
+            (Self::DeadServerTimeout, Time(time)) => settings.dead_server_timeout = time,
             (Self::PublicUrl, SettingValue::Url(url)) => settings.public_url = url,
             (Self::ServiceRange, SettingValue::Network(range)) => settings.service_range = range,
             _ => return Err(reject()),
