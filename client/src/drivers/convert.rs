@@ -4,11 +4,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use client_core::oom::AttemptKills;
-use executor::protocol::{self, ExitKind, Id};
+use executor::protocol::{self, ExitKind};
 
-use super::{
-    AttemptId, Bind, ExitCause, Exited, Isolation, Limits, Program, Refused, StartFailure, StartSpec, Usage,
-};
+use super::{Bind, ExitCause, Exited, Isolation, Limits, Program, Refused, StartFailure, StartSpec};
 
 /// Converts a spec to the executor's start request.
 ///
@@ -36,7 +34,7 @@ pub(super) fn to_start_request(spec: StartSpec) -> Result<protocol::Start, Start
     };
     Ok(protocol::Start {
         extra_output: (also != protocol::ExtraOutput::default()).then_some(also),
-        id: spec.id.into(),
+        id: spec.id,
         command,
         args: spec.args,
         env: spec.env.into_iter().map(|(name, value)| protocol::Variable { name, value }).collect(),
@@ -88,32 +86,9 @@ pub(crate) const fn to_attempt_kills(kills: protocol::OomKills) -> AttemptKills 
     AttemptKills { count: kills.count, node_exhausted: kills.node_exhausted }
 }
 
-impl From<AttemptId> for Id {
-    fn from(id: AttemptId) -> Id {
-        Id { alloc: id.alloc, task: id.task, attempt: id.attempt }
-    }
-}
-
-impl From<Id> for AttemptId {
-    fn from(id: Id) -> AttemptId {
-        AttemptId { alloc: id.alloc, task: id.task, attempt: id.attempt }
-    }
-}
-
 impl From<protocol::Refused> for Refused {
     fn from(rejected: protocol::Refused) -> Refused {
         Refused { kind: rejected.kind(), message: rejected.message }
-    }
-}
-
-impl From<protocol::Usage> for Usage {
-    fn from(usage: protocol::Usage) -> Usage {
-        Usage {
-            memory_bytes: usage.memory_bytes,
-            memory_peak_bytes: usage.memory_peak_bytes,
-            cpu_us: usage.cpu_us,
-            processes: usage.processes,
-        }
     }
 }
 
@@ -129,7 +104,7 @@ impl From<protocol::Exited> for Exited {
             Ok(ExitKind::Lost) | Err(_) => ExitCause::Lost,
         };
         Exited {
-            id: ended.id.into(),
+            id: ended.id,
             cause,
             stop_requested: ended.stopped,
             at_ms: ended.at_wall_ms,

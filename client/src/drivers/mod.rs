@@ -32,7 +32,7 @@ use docker::foreign::ForeignContainers;
 pub use executor::credentials::UserIds;
 use executor::leftovers::TaskFacts;
 pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
-pub use executor::protocol::RefusalKind;
+pub use executor::protocol::{Id as AttemptId, RefusalKind, Usage};
 pub use exits::{ExitCause, ExitStream, Exited};
 pub use isolation::{Bind, Isolation};
 use proto::error::{Error, Kind};
@@ -49,20 +49,6 @@ pub(crate) const DRIVER_RETRY_FIRST: Duration = Duration::from_millis(100);
 
 pub(crate) const DRIVER_RETRY_MAX: Duration = Duration::from_secs(5);
 
-/// Identifies one attempt to run one task of one allocation.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct AttemptId {
-    pub alloc: u64,
-    pub task: String,
-    pub attempt: u32,
-}
-
-impl fmt::Display for AttemptId {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}/{}#{}", AllocId(self.alloc), self.task, self.attempt)
-    }
-}
-
 #[derive(Debug, Clone, PartialEq)]
 pub struct StartSpec {
     pub id: AttemptId,
@@ -77,7 +63,6 @@ pub struct StartSpec {
     pub user: Option<UserIds>,
     /// Absolute path of the log directory.
     pub log_dir: PathBuf,
-    /// Log rotation limits.
     pub logs: LogPolicy,
     pub log_sinks: LogSinks,
     /// The file with the secrets to redact in the output. See [`executor::logs::redact`].
@@ -222,21 +207,6 @@ pub enum AttemptState {
     Running { stopping: bool },
     /// Exited but not yet collected. The output tail may be missing here; the exit stream always includes it.
     Exited(Box<Exited>),
-}
-
-/// Resource usage of all processes of an attempt.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Usage {
-    /// Memory in bytes, excluding reclaimable page cache. `None` if unknown. Without a cgroup, this is the
-    /// sum of the resident set sizes, which counts shared pages once per process.
-    pub memory_bytes: Option<u64>,
-    /// Peak memory in bytes. With a cgroup, this includes the page cache. Without one, it covers only live
-    /// processes.
-    pub memory_peak_bytes: Option<u64>,
-    /// CPU time in µs since the start.
-    pub cpu_us: Option<u64>,
-    /// Number of live processes. 0 after the exit.
-    pub processes: u32,
 }
 
 /// The result of a container's Docker health check, defined by its image or its job.

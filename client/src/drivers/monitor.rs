@@ -42,7 +42,7 @@ pub(super) async fn run(driver: &ProcessDriver) -> Infallible {
                 let responses = driver.responses();
                 match driver.items(true).await {
                     Ok(items) => {
-                        let dropped = items.into_iter().map(|item| (item.id.into(), item.dropped_bytes));
+                        let dropped = items.into_iter().map(|item| (item.id, item.dropped_bytes));
                         let dropped: HashMap<AttemptId, u64> = dropped.collect();
                         conditions.clear("executor");
                         dropped.iter().filter(|_| known.is_some()).for_each(|(id, bytes)| report(id, *bytes));

@@ -209,12 +209,12 @@ impl Driver for ProcessDriver {
     }
 
     async fn signal(&self, id: AttemptId, signal: i32) -> Reply<()> {
-        self.command(RequestBody::Signal(protocol::Signal { id: id.into(), signal }), false).await
+        self.command(RequestBody::Signal(protocol::Signal { id, signal }), false).await
     }
 
     async fn stop(&self, id: AttemptId, signal: i32, timeout: Duration) -> Reply<()> {
         let timeout_ms = timeout.as_millis() as u64;
-        self.command(RequestBody::Stop(protocol::Stop { id: id.into(), signal, timeout_ms }), true).await
+        self.command(RequestBody::Stop(protocol::Stop { id, signal, timeout_ms }), true).await
     }
 
     async fn list(&self) -> Result<Vec<AttemptInfo>, Unavailable> {
@@ -223,7 +223,7 @@ impl Driver for ProcessDriver {
     }
 
     async fn oom_kills(&self) -> Result<Vec<(AttemptId, AttemptKills)>, Unavailable> {
-        let of_item = |item: protocol::Item| Some((item.id.into(), to_attempt_kills(item.oom_kills?)));
+        let of_item = |item: protocol::Item| Some((item.id, to_attempt_kills(item.oom_kills?)));
         Ok(self.items(true).await?.into_iter().filter_map(of_item).collect())
     }
 
@@ -244,7 +244,7 @@ impl Driver for ProcessDriver {
     }
 
     async fn collect(&self, id: AttemptId) -> Reply<()> {
-        let collect = protocol::Collect { id: id.clone().into() };
+        let collect = protocol::Collect { id: id.clone() };
         let reply = self.command(RequestBody::Collect(collect), true).await?;
         if reply.is_ok() {
             self.exits.queue(self.externals).remove(&id);
@@ -253,13 +253,13 @@ impl Driver for ProcessDriver {
     }
 
     async fn set_deadline(&self, id: AttemptId, boot_ms: Option<u64>) -> Reply<()> {
-        let fence = protocol::SetDeadline { id: id.into(), boot_ms: boot_ms.unwrap_or(0) };
+        let fence = protocol::SetDeadline { id, boot_ms: boot_ms.unwrap_or(0) };
         self.command(RequestBody::SetDeadline(fence), true).await
     }
 
     async fn stats(&self, id: AttemptId) -> Reply<Usage> {
-        match self.call(RequestBody::Stats(protocol::Stats { id: id.into() }), true).await? {
-            ResponseBody::Usage(usage) => Ok(Ok(usage.into())),
+        match self.call(RequestBody::Stats(protocol::Stats { id }), true).await? {
+            ResponseBody::Usage(usage) => Ok(Ok(usage)),
             ResponseBody::Refused(refused) => Ok(Err(refused.into())),
             other => Err(unexpected(&other)),
         }
@@ -283,7 +283,7 @@ impl ProcessDriver {
     }
 
     fn attempt_info(&self, item: protocol::Item) -> AttemptInfo {
-        let id = AttemptId::from(item.id);
+        let id = item.id;
         let state = match item.exit {
             None => AttemptState::Running { stopping: item.stopping },
             // Prefer the exit from the event stream, which includes the output tail.

@@ -7,8 +7,11 @@ mod exit;
 pub mod frame;
 pub mod isolation;
 
+use std::fmt;
+
 pub use exit::{ExitKind, Exited, OomKills};
 pub use isolation::{Bind, Isolation, Rlimit};
+use proto::ids::AllocId;
 
 /// Bytes of final output reported with an exit. They are replicated through Raft, so the limit is small.
 pub const TAIL_BYTES_MAX: usize = 4 << 10;
@@ -31,6 +34,12 @@ pub struct Id {
     pub attempt: u32,
 }
 
+impl fmt::Display for Id {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}/{}#{}", AllocId(self.alloc), self.task, self.attempt)
+    }
+}
+
 /// A frame from the agent to the executor.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
@@ -41,7 +50,6 @@ pub struct Request {
     pub body: Option<RequestBody>,
 }
 
-/// The operation that the agent requests.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum RequestBody {
     /// The first request on every connection.
@@ -50,13 +58,11 @@ pub enum RequestBody {
     /// Starts an attempt. Repeating the request starts nothing.
     #[prost(message, boxed, tag = "3")]
     Start(Box<Start>),
-    /// Sends one signal.
     #[prost(message, tag = "4")]
     Signal(Signal),
     /// Stops an attempt, and kills it after a timeout.
     #[prost(message, tag = "5")]
     Stop(Stop),
-    /// Lists attempts.
     #[prost(message, tag = "6")]
     List(List),
     /// Discards an attempt that has exited.
@@ -73,7 +79,6 @@ pub enum RequestBody {
     Stats(Stats),
 }
 
-/// The handshake that opens a connection.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hello {
     /// The agent's [`VERSION`].
@@ -84,7 +89,6 @@ pub struct Hello {
     pub watch: bool,
 }
 
-/// An environment variable.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Variable {
     #[prost(string, tag = "1")]
@@ -93,7 +97,6 @@ pub struct Variable {
     pub value: String,
 }
 
-/// The user and groups that a task runs as.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct User {
     #[prost(uint32, tag = "1")]
@@ -105,7 +108,6 @@ pub struct User {
     pub groups: Vec<u32>,
 }
 
-/// A request to start an attempt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Start {
     /// The attempt ID. A second request with the same ID starts nothing.
@@ -159,7 +161,6 @@ pub struct Start {
     /// isolation are ignored.
     #[prost(message, optional, tag = "32")]
     pub external: Option<ExternalProcess>,
-    /// The path of the file with the secrets to redact in the output.
     #[prost(string, optional, tag = "40")]
     pub secrets_file: Option<String>,
 }
@@ -173,7 +174,6 @@ pub struct ExternalProcess {
     /// The start time in clock ticks since boot, which guards against PID reuse.
     #[prost(uint64, tag = "2")]
     pub start_ticks: u64,
-    /// The wall-clock start time.
     #[prost(uint64, tag = "3")]
     pub started_wall_ms: u64,
 }
@@ -198,7 +198,6 @@ pub struct Signal {
     pub signal: i32,
 }
 
-/// Stops an attempt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Stop {
     #[prost(message, required, tag = "1")]
@@ -229,7 +228,6 @@ pub struct Collect {
     pub id: Id,
 }
 
-/// Sets the fence deadline of an attempt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetDeadline {
     #[prost(message, required, tag = "1")]
@@ -260,10 +258,8 @@ pub struct Response {
     pub body: Option<ResponseBody>,
 }
 
-/// The content of a response.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum ResponseBody {
-    /// The response to `Hello`.
     #[prost(message, tag = "2")]
     Welcome(Welcome),
     /// The attempt is running or has already run.
@@ -275,21 +271,17 @@ pub enum ResponseBody {
     /// The request succeeded or had nothing to do.
     #[prost(message, tag = "5")]
     Done(Done),
-    /// One page of attempts.
     #[prost(message, tag = "6")]
     Listing(Listing),
     /// An attempt has exited and has not been collected.
     #[prost(message, tag = "7")]
     Exited(Exited),
-    /// The executor rejected the request.
     #[prost(message, tag = "8")]
     Refused(Refused),
-    /// The resource usage of an attempt.
     #[prost(message, tag = "9")]
     Usage(Usage),
 }
 
-/// The executor's handshake response.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Welcome {
     /// The executor's [`VERSION`].
@@ -313,13 +305,11 @@ pub struct Welcome {
     pub name: String,
 }
 
-/// The result of a successful start.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Started {
     /// The PID of the main process.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// The wall-clock start time.
     #[prost(uint64, tag = "2")]
     pub at_wall_ms: u64,
 }
@@ -341,11 +331,9 @@ pub struct StartFailed {
     pub job_fault: bool,
 }
 
-/// An empty success response.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Done {}
 
-/// One page of attempts.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Listing {
     #[prost(message, repeated, tag = "1")]
@@ -355,7 +343,6 @@ pub struct Listing {
     pub next: u64,
 }
 
-/// One attempt in a listing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Item {
     #[prost(message, required, tag = "1")]
@@ -363,13 +350,11 @@ pub struct Item {
     /// The PID of the main process.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
-    /// The wall-clock start time.
     #[prost(uint64, tag = "3")]
     pub started_wall_ms: u64,
     /// The exit without its output tail, if the attempt has exited.
     #[prost(message, optional, tag = "4")]
     pub exit: Option<Exited>,
-    /// Whether a stop was requested.
     #[prost(bool, tag = "5")]
     pub stopping: bool,
     /// Whether another program started the process.
@@ -391,12 +376,10 @@ pub enum RefusalKind {
     Unavailable = 0,
     /// The attempt does not exist.
     Unknown = 1,
-    /// The attempt is still running.
     Running = 2,
     Invalid = 3,
 }
 
-/// The response to a rejected request.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Refused {
     #[prost(enumeration = "RefusalKind", tag = "1")]
@@ -406,19 +389,20 @@ pub struct Refused {
     pub message: String,
 }
 
-/// The resource usage of an attempt. A field is `None` if it could not be measured.
-#[derive(Clone, Copy, PartialEq, prost::Message)]
+/// The resource usage of all processes of an attempt. A field is `None` if it could not be measured.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Usage {
-    /// The current memory usage in bytes.
+    /// Excludes reclaimable page cache. Without a cgroup, this is the sum of the resident set sizes, which counts
+    /// shared pages once per process.
     #[prost(uint64, optional, tag = "1")]
     pub memory_bytes: Option<u64>,
-    /// The peak memory usage in bytes.
+    /// With a cgroup, this includes the page cache. Without one, it covers only live processes.
     #[prost(uint64, optional, tag = "2")]
     pub memory_peak_bytes: Option<u64>,
-    /// The CPU time in microseconds.
+    /// The CPU time in microseconds since the start.
     #[prost(uint64, optional, tag = "3")]
     pub cpu_us: Option<u64>,
-    /// The number of running processes.
+    /// The number of live processes. 0 after the exit.
     #[prost(uint32, tag = "4")]
     pub processes: u32,
 }

@@ -344,7 +344,7 @@ fn supervise_request(
     external: ExternalProcess,
 ) -> Start {
     Start {
-        id: id.clone().into(),
+        id: id.clone(),
         log_dir: target.dir.display().to_string(),
         log_files: target.policy.files,
         log_file_bytes: target.policy.file_bytes,
