@@ -7,9 +7,8 @@ use std::path::Path;
 use rustix::fs::{CWD, Gid, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, Uid};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid, getgroups};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use rustix::thread::{CapabilitySet, set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-/// A user and its groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserIds {
     pub uid: u32,
@@ -70,6 +69,11 @@ pub fn open(user: Option<&UserIds>, path: &Path, flags: OFlags) -> io::Result<Fi
         return Err(Errno::ACCESS.into());
     }
     Ok(file.into())
+}
+
+/// Splits a bit mask into single capabilities, in ascending order.
+pub fn capabilities(mask: u64) -> impl Iterator<Item = CapabilitySet> {
+    (0..64).map(|number| 1 << number).filter(move |bit| mask & bit != 0).map(CapabilitySet::from_bits_retain)
 }
 
 #[cfg(test)]

@@ -23,7 +23,6 @@ use crate::{leftovers, process, reaper};
 /// How long the agent waits for the executor that holds the lock to answer.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Settings for a new executor.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The agent's data directory, created if missing. Each directory has its own executor.
@@ -83,7 +82,8 @@ pub enum EnsureError {
 /// Fails if the process has threads, the data directory is unusable, or no executor can be reached
 /// or started. See [`EnsureError`].
 pub fn ensure(config: &Config) -> Result<Connector, EnsureError> {
-    let count = process::threads().map_err(cannot("read", Path::new("/proc/self/task")))?;
+    let threads = Path::new("/proc/self/task");
+    let count = fs::read_dir(threads).map_err(cannot("read", threads))?.count();
     if count != 1 {
         return Err(EnsureError::Threads { count });
     }

@@ -4,7 +4,7 @@
 //! before `exec`, so the reaper can attribute the exit even if the executor dies at that moment.
 
 use std::io::{self, IoSlice, IoSliceMut};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 use nix::errno::Errno;
 use nix::sys::socket::{
@@ -12,12 +12,9 @@ use nix::sys::socket::{
     socketpair,
 };
 
-use crate::process::pidfd::{self, STATUS_LOST};
-
 /// Maximum size of a message: a record with two paths of `PATH_MAX` bytes and an output tail.
 const MESSAGE_BYTES_MAX: usize = 32 << 10;
 
-/// The reaper's state for one attempt.
 #[derive(Debug)]
 pub(crate) struct ReaperEntry {
     /// The number that the executor assigned to the attempt.
@@ -28,27 +25,12 @@ pub(crate) struct ReaperEntry {
     pub(crate) pipes: Vec<OwnedFd>,
     /// The PID of the main process, or 0 until the process has reported it.
     pub(crate) pid: u32,
-    /// The wait status once the main process has exited, or [`STATUS_LOST`] if the status is unavailable.
+    /// The wait status once the main process has exited, or `STATUS_LOST` if the status is unavailable.
     pub(crate) status: Option<i32>,
     /// A pidfd that signals the exit of a main process that is not a child of this reaper.
     pub(crate) pidfd: Option<OwnedFd>,
     /// Whether the exit status was sent to the executor.
     pub(crate) reported: bool,
-}
-
-impl ReaperEntry {
-    /// Creates an entry for an attempt whose previous reaper died, from the executor's state.
-    pub(crate) fn inherited(
-        slot: u64,
-        record: Vec<u8>,
-        pipes: Vec<OwnedFd>,
-        pid: u32,
-        ended: bool,
-    ) -> ReaperEntry {
-        let pidfd = if ended { None } else { pidfd::open(pid) };
-        let status = (!ended && pidfd.is_none()).then_some(STATUS_LOST);
-        ReaperEntry { slot, record, pipes, pid, status, pidfd, reported: false }
-    }
 }
 
 /// The size of the message header: one byte for the kind and eight for the slot.
@@ -62,7 +44,6 @@ const KIND_FORGET: u8 = 4;
 const KIND_REAPED: u8 = 5;
 const KIND_WATCH: u8 = 6;
 
-/// A message between the reaper and the executor.
 #[derive(Debug)]
 pub(crate) enum Message {
     /// To the reaper: store this record and these pipes (stdout, stderr).
@@ -80,7 +61,6 @@ pub(crate) enum Message {
     Reaped { pid: u32, status: i32 },
 }
 
-/// One end of the link.
 #[derive(Debug)]
 pub(crate) struct Link {
     socket: OwnedFd,
@@ -93,9 +73,7 @@ impl Link {
         Ok((Link { socket: a }, Link { socket: b }))
     }
 
-    /// Returns the descriptor to poll.
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {
-        use std::os::fd::AsFd;
         self.socket.as_fd()
     }
 
@@ -111,23 +89,14 @@ impl Link {
 
     fn send_with(&self, message: &Message, flags: MsgFlags) -> io::Result<()> {
         let mut head = [0u8; HEADER_BYTES];
-        let mut small = [0u8; 8];
         let (kind, slot, body, pipes): (u8, u64, &[u8], &[OwnedFd]) = match message {
             Message::Keep { slot, record, pipes } => (KIND_KEEP, *slot, record, pipes),
-            Message::Pid { slot, pid } => {
-                small[..4].copy_from_slice(&pid.to_le_bytes());
-                (KIND_PID, *slot, &small[..4], &[])
-            }
-            Message::Watch { slot, pid } => {
-                small[..4].copy_from_slice(&pid.to_le_bytes());
-                (KIND_WATCH, *slot, &small[..4], &[])
-            }
+            Message::Pid { slot, pid } => (KIND_PID, *slot, &pid.to_le_bytes(), &[]),
+            Message::Watch { slot, pid } => (KIND_WATCH, *slot, &pid.to_le_bytes(), &[]),
             Message::Update { slot, record } => (KIND_UPDATE, *slot, record, &[]),
             Message::Forget { slot } => (KIND_FORGET, *slot, &[], &[]),
             Message::Reaped { pid, status } => {
-                small[..4].copy_from_slice(&pid.to_le_bytes());
-                small[4..].copy_from_slice(&status.to_le_bytes());
-                (KIND_REAPED, 0, &small, &[])
+                (KIND_REAPED, 0, &[pid.to_le_bytes(), status.to_le_bytes()].concat(), &[])
             }
         };
         head[0] = kind;

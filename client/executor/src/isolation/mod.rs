@@ -8,11 +8,13 @@ mod mounts;
 pub(crate) mod pid_namespace;
 pub(crate) mod unix_sockets;
 
-use std::ffi::CString;
-
 use mounts::Mounts;
 use proto::model::{CAPABILITIES, RLIMITS};
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+use rustix::thread::{self, CapabilitySet, CapabilitySets};
 
+use crate::credentials::capabilities;
 use crate::protocol::{Isolation, Start, StartFailed, User, failed};
 
 /// The setup step in which a child failed.
@@ -45,7 +47,6 @@ pub(crate) enum Step {
     Exec,
 }
 
-/// The error that prevented a child from executing its program.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ChildError {
     pub(crate) step: Step,
@@ -55,6 +56,10 @@ pub(crate) struct ChildError {
 /// Converts a system call's return value to a `Result`, reading `errno` on failure.
 pub(crate) fn check(result: i64, step: Step) -> Result<(), ChildError> {
     if result >= 0 { Ok(()) } else { Err(ChildError { step, errno: nix::errno::Errno::last_raw() }) }
+}
+
+fn at(step: Step) -> impl Fn(Errno) -> ChildError {
+    move |errno| ChildError { step, errno: errno.raw_os_error() }
 }
 
 /// An [`Isolation`] converted to system call arguments.
@@ -68,7 +73,7 @@ pub(crate) struct PreparedIsolation {
     pub(crate) mounts: Option<Mounts>,
     rlimits: Vec<(u32, libc::rlimit)>,
     nice: Option<i32>,
-    oom_score: Option<CString>,
+    oom_score: Option<String>,
     capabilities: Option<u64>,
     no_new_privileges: bool,
 }
@@ -91,7 +96,6 @@ impl PreparedIsolation {
             }
             rlimits.push((limit.resource, libc::rlimit { rlim_cur, rlim_max }));
         }
-        let score = isolation.oom_score_adj.map(|score| CString::new(score.to_string()).unwrap_or_default());
         Ok(PreparedIsolation {
             pid: isolation.pid,
             ipc: isolation.ipc,
@@ -100,7 +104,7 @@ impl PreparedIsolation {
             mounts: Mounts::new(isolation)?,
             rlimits,
             nice: isolation.nice,
-            oom_score: score,
+            oom_score: isolation.oom_score_adj.map(|score| score.to_string()),
             capabilities: isolation.capabilities,
             no_new_privileges: !isolation.new_privileges,
         })
@@ -109,19 +113,11 @@ impl PreparedIsolation {
     /// Sets the OOM score adjustment in the child. If the task specifies none, the child restores the agent's
     /// value and ignores errors.
     pub(crate) fn set_oom_score(&self, inherited: &[u8]) -> Result<(), ChildError> {
-        let requested = self.oom_score.as_ref().map(CString::as_bytes);
-        let text = requested.unwrap_or(inherited);
-        // SAFETY: The path is a static C string, the pointer and length come from one slice, and only the
-        // descriptor that was just opened is closed.
-        let result = unsafe {
-            let file = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
-            let written =
-                if file >= 0 { libc::write(file, text.as_ptr().cast(), text.len()) as i64 } else { -1 };
-            let outcome = check(written, Step::OomScore);
-            libc::close(file);
-            outcome
-        };
-        if requested.is_some() { result } else { Ok(()) }
+        let requested = self.oom_score.as_ref().map(String::as_bytes);
+        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+        let file = rustix::fs::open(c"/proc/self/oom_score_adj", flags, Mode::empty());
+        let written = file.and_then(|file| rustix::io::write(file, requested.unwrap_or(inherited)));
+        if requested.is_some() { written.map(drop).map_err(at(Step::OomScore)) } else { Ok(()) }
     }
 
     /// Creates the IPC, network and mount namespaces in the child, and installs its seccomp filter. The child is
@@ -166,34 +162,33 @@ impl PreparedIsolation {
     /// Uses raw system calls, because the libc wrappers would signal all threads of the executor, whose
     /// memory the child shares.
     pub(crate) fn set_credentials(&self, user: Option<&User>, is_root: bool) -> Result<(), ChildError> {
-        // SAFETY: `groups` points to `count` group ids. The other calls, including these `prctl` options,
-        // take only integers.
-        unsafe {
-            if let Some(set) = self.capabilities {
-                bound_capabilities(set)?;
-                if !is_root {
-                    check(prctl(libc::PR_SET_KEEPCAPS, 1, 0), Step::Capabilities)?;
-                }
+        if let Some(set) = self.capabilities {
+            bound_capabilities(set).map_err(at(Step::Capabilities))?;
+            if !is_root {
+                thread::set_keep_capabilities(true).map_err(at(Step::Capabilities))?;
             }
-            if let Some(user) = user {
-                let (groups, count) = (user.groups.as_ptr(), user.groups.len());
-                let (uid, gid) = (user.uid, user.gid);
-                check(libc::syscall(libc::SYS_setgroups, count, groups), Step::User)?;
-                check(libc::syscall(libc::SYS_setresgid, gid, gid, gid), Step::User)?;
-                check(libc::syscall(libc::SYS_setresuid, uid, uid, uid), Step::User)?;
+        }
+        if let Some(User { uid, gid, groups }) = user {
+            // SAFETY: The pointer and the length come from one vector. The other calls take only integers.
+            unsafe {
+                check(libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr()), Step::User)?;
+                check(libc::syscall(libc::SYS_setresgid, *gid, *gid, *gid), Step::User)?;
+                check(libc::syscall(libc::SYS_setresuid, *uid, *uid, *uid), Step::User)?;
             }
-            if let Some(set) = self.capabilities {
-                set_capabilities(set)?;
-                // Root regains its bounding set on `exec`. Other users keep only ambient capabilities.
-                let raised = (0..64).filter(|number| !is_root && set >> number & 1 == 1);
-                for number in raised {
-                    let raise = libc::PR_CAP_AMBIENT_RAISE as u64;
-                    check(prctl(libc::PR_CAP_AMBIENT, raise, number), Step::Capabilities)?;
-                }
+        }
+        if let Some(mask) = self.capabilities {
+            let set = CapabilitySet::from_bits_retain(mask);
+            let sets = CapabilitySets { effective: set, permitted: set, inheritable: set };
+            thread::set_capabilities(None, sets).map_err(at(Step::Capabilities))?;
+            // Root regains its bounding set on `exec`. Other users keep only ambient capabilities.
+            if !is_root {
+                capabilities(mask)
+                    .try_for_each(|capability| thread::configure_capability_in_ambient_set(capability, true))
+                    .map_err(at(Step::Capabilities))?;
             }
-            if self.no_new_privileges {
-                check(prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0), Step::Privileges)?;
-            }
+        }
+        if self.no_new_privileges {
+            thread::set_no_new_privs(true).map_err(at(Step::Privileges))?;
         }
         Ok(())
     }
@@ -269,54 +264,24 @@ fn capability_names(set: u64) -> String {
     format!("[{}]", names.join(", "))
 }
 
-/// # Safety
-/// `option` must take only integer arguments.
-unsafe fn prctl(option: i32, second: u64, third: u64) -> i64 {
-    // SAFETY: The caller guarantees that no argument is interpreted as a pointer.
-    unsafe { libc::syscall(libc::SYS_prctl, option, second, third, 0u64, 0u64) }
-}
-
 /// Drops all capabilities except `set` from the bounding set.
-fn bound_capabilities(set: u64) -> Result<(), ChildError> {
-    for number in (0..64).filter(|number| set >> number & 1 == 0) {
-        // SAFETY: `PR_CAPBSET_DROP` takes only an integer.
-        match check(unsafe { prctl(libc::PR_CAPBSET_DROP, number, 0) }, Step::Capabilities) {
-            // The number is past the last capability that the kernel knows.
-            Err(ChildError { errno: libc::EINVAL, .. }) => break,
-            outcome => outcome?,
-        }
+fn bound_capabilities(set: u64) -> Result<(), Errno> {
+    match capabilities(!set).try_for_each(thread::remove_capability_from_bounding_set) {
+        // The number is past the last capability that the kernel knows.
+        Err(Errno::INVAL) => Ok(()),
+        outcome => outcome,
     }
-    Ok(())
-}
-
-/// Sets the effective, permitted and inheritable capabilities to `set`.
-fn set_capabilities(set: u64) -> Result<(), ChildError> {
-    /// `_LINUX_CAPABILITY_VERSION_3`, which uses two 32-bit words per set.
-    const VERSION: u32 = 0x2008_0522;
-    let mut head = [VERSION, 0];
-    let (low, high) = (set as u32, (set >> 32) as u32);
-    let sets = [[low, low, low], [high, high, high]];
-    // SAFETY: Version 3 of `capset` reads a header of two words and two sets of three words. The kernel
-    // writes to the header only if it does not support the version.
-    check(unsafe { libc::syscall(libc::SYS_capset, head.as_mut_ptr(), sets.as_ptr()) }, Step::Capabilities)
 }
 
 /// Brings up `lo`, which is down in a new network namespace.
 fn raise_loopback() -> Result<(), ChildError> {
-    /// The kernel's `struct ifreq`.
-    #[repr(C)]
-    struct Request {
-        name: [u8; 16],
-        flags: i16,
-        rest: [u8; 22],
-    }
-    let mut request =
-        Request { name: [0; 16], flags: (libc::IFF_UP | libc::IFF_RUNNING) as i16, rest: [0; 22] };
-    request.name[0] = b'l';
-    request.name[1] = b'o';
-    // SAFETY: `request` has the size and layout of `struct ifreq`, and only the socket that was just opened
-    // is closed.
+    // SAFETY: All zeros are a valid `ifreq`, which is the argument that the `ioctl` expects. Only the socket that
+    // was just opened is closed.
     unsafe {
+        let mut request: libc::ifreq = std::mem::zeroed();
+        request.ifr_name[0] = b'l' as libc::c_char;
+        request.ifr_name[1] = b'o' as libc::c_char;
+        request.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as i16;
         let socket = libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0);
         check(socket.into(), Step::Loopback)?;
         let outcome =

@@ -6,6 +6,7 @@
 
 use std::ffi::{CStr, CString, OsStr};
 use std::fs::File;
+use std::io::Write as _;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -16,10 +17,8 @@ use proto::model::JOB_UIDS;
 use super::{ChildError, Step, check, id_map};
 use crate::protocol::{Bind, Isolation, StartFailed, failed};
 
-/// The mounts of one task.
 #[derive(Debug)]
 pub(crate) struct Mounts {
-    /// Whether the task gets a private `/tmp`.
     tmp: bool,
     proc: bool,
     /// The hidden directories, each with whether a volume that contains it shows its real contents.
@@ -345,15 +344,8 @@ struct FdPath([u8; 32]);
 impl FdPath {
     fn new(fd: i32) -> FdPath {
         let mut bytes = [0u8; 32];
-        let (mut at, mut scale) = (0, 1_000_000_000);
-        while scale > 1 && fd / scale == 0 {
-            scale /= 10;
-        }
-        while scale > 0 {
-            bytes[at] = b'0' + (fd / scale % 10) as u8;
-            at += 1;
-            scale /= 10;
-        }
+        // Any descriptor fits, so this cannot fail.
+        let _ = write!(&mut bytes[..], "{fd}");
         FdPath(bytes)
     }
 

@@ -16,7 +16,6 @@ use nix::sys::signal::{SigSet, Signal};
 use crate::process;
 use crate::process::tree;
 
-/// The init process of a pid namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Init {
     /// The PID in the executor's namespace.
@@ -86,7 +85,6 @@ impl Drop for PidNsGuard {
 }
 
 impl Init {
-    /// Returns whether the init is still running.
     pub(crate) fn is_alive(self) -> bool {
         self.pid != 0 && namespace_of(self.pid) == Some(self.namespace)
     }

@@ -19,7 +19,6 @@ const LOG_BYTES_MAX: u64 = 1 << 20;
 /// The agent's original process settings, which are restored for each task.
 #[derive(Debug, Clone)]
 pub(crate) struct Inherited {
-    /// The soft and hard limits for open files.
     pub(crate) nofile: libc::rlimit,
     /// The value for `oom_score_adj`.
     pub(crate) oom_score: String,
@@ -60,11 +59,6 @@ pub(crate) fn log_line(line: &str) {
 pub(crate) fn is_host_shutting_down() -> bool {
     // The kernel truncates process names to 15 bytes.
     fs::read_to_string("/proc/1/comm").is_ok_and(|name| name.trim_end() == "systemd-shutdow")
-}
-
-/// Returns the number of threads in this process.
-pub(crate) fn threads() -> io::Result<usize> {
-    Ok(fs::read_dir("/proc/self/task")?.count())
 }
 
 /// Starts a new session, changes to `/` and redirects the standard streams. Standard error goes to `log`.
@@ -108,7 +102,6 @@ pub(crate) fn inherited() -> Inherited {
     Inherited { nofile, oom_score: oom_score.to_string() }
 }
 
-/// Returns the soft limit for open files.
 pub(crate) fn files_max() -> usize {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft as usize)
 }
@@ -153,7 +146,6 @@ pub(crate) fn rename(name: &std::ffi::CStr) {
     }
 }
 
-/// Returns the address and length of this process's argument strings.
 fn argument_area() -> Option<(usize, usize)> {
     let stat = Stat::from_file("/proc/self/stat").ok()?;
     let (start, end) = (stat.arg_start? as usize, stat.arg_end? as usize);

@@ -129,6 +129,7 @@ struct Executor {
     timer: OwnedFd,
     signals: SignalFd,
     buffer: Box<[u8]>,
+    /// The standard input of every task.
     null: File,
     stack: Stack,
     journal: Journal,
@@ -216,7 +217,7 @@ impl Executor {
             timer,
             signals,
             buffer: vec![0; COPY_BYTES].into_boxed_slice(),
-            null: crate::spawn::open_null()?,
+            null: File::open("/dev/null")?,
             stack: Stack::new(),
             journal,
             attempts: BTreeMap::new(),

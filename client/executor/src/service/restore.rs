@@ -8,6 +8,7 @@ use super::{Executor, Shared, journal};
 use crate::clock;
 use crate::link::{Message, ReaperEntry};
 use crate::process::log_line;
+use crate::process::pidfd::{self, STATUS_LOST};
 
 impl Executor {
     /// Restores the attempts that the reaper holds, and any others that the journal records.
@@ -108,11 +109,11 @@ impl Executor {
         let entries = self.attempts.into_values().map(|mut attempt| {
             attempt.record.foreign = true;
             let Attempt { record, pipes, main_alive, .. } = attempt;
-            let bytes = record.encode_to_vec();
+            let Record { slot, pid, .. } = record;
             let pipes = pipes.into_iter().flatten().collect();
-            let mut entry = ReaperEntry::inherited(record.slot, bytes, pipes, record.pid, !main_alive);
-            entry.status = entry.status.or(record.wait_status);
-            entry
+            let pidfd = if main_alive { pidfd::open(pid) } else { None };
+            let status = if main_alive && pidfd.is_none() { Some(STATUS_LOST) } else { record.wait_status };
+            ReaperEntry { slot, record: record.encode_to_vec(), pipes, pid, status, pidfd, reported: false }
         });
         (self.shared, entries.collect())
     }

@@ -18,14 +18,6 @@ pub(crate) struct Stack {
     memory: Box<[u128]>,
 }
 
-/// A newly created child.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Spawned {
-    pub(crate) pid: u32,
-    /// Whether the child was created directly in its cgroup.
-    pub(crate) in_cgroup: bool,
-}
-
 const STACK_BYTES: usize = 64 << 10;
 
 impl Stack {
@@ -34,7 +26,7 @@ impl Stack {
         Stack { memory: vec![0u128; STACK_BYTES / 16].into_boxed_slice() }
     }
 
-    /// Runs `body(argument)` in a new child and returns once the child has called `exec` or exited.
+    /// Runs `body(argument)` in a new child and returns its PID once the child has called `exec` or exited.
     ///
     /// `before_fallback` is called if the child cannot be created in `cgroup`, so that `body` can join the
     /// cgroup itself.
@@ -48,10 +40,10 @@ impl Stack {
         argument: *mut c_void,
         cgroup: Option<RawFd>,
         before_fallback: impl FnOnce(),
-    ) -> io::Result<Spawned> {
+    ) -> io::Result<u32> {
         // SAFETY: `clone3` has the same requirements as this function.
         match unsafe { self.clone3(body, argument, cgroup) } {
-            Ok(pid) => return Ok(Spawned { pid, in_cgroup: cgroup.is_some() }),
+            Ok(pid) => return Ok(pid),
             Err(error) if may_be_unsupported(&error) => {}
             Err(error) => return Err(error),
         }
@@ -63,41 +55,20 @@ impl Stack {
             let top = self.memory.as_mut_ptr_range().end.cast::<c_void>();
             libc::clone(body, top, flags, argument)
         };
-        if pid < 0 {
-            Err(io::Error::last_os_error())
-        } else {
-            Ok(Spawned { pid: pid as u32, in_cgroup: false })
-        }
+        if pid < 0 { Err(io::Error::last_os_error()) } else { Ok(pid as u32) }
     }
 
     /// # Safety
     /// Same requirements as [`Stack::run`].
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     unsafe fn clone3(&mut self, body: Body, argument: *mut c_void, cgroup: Option<RawFd>) -> io::Result<u32> {
-        /// Version 2 of the kernel's `struct clone_args` (88 bytes).
-        #[repr(C)]
-        #[derive(Default)]
-        struct Arguments {
-            flags: u64,
-            pidfd: u64,
-            child_tid: u64,
-            parent_tid: u64,
-            exit_signal: u64,
-            stack: u64,
-            stack_size: u64,
-            tls: u64,
-            set_tid: u64,
-            set_tid_size: u64,
-            cgroup: u64,
-        }
         const INTO_CGROUP: u64 = 0x2_0000_0000;
+        // SAFETY: All fields are integers.
+        let mut arguments: libc::clone_args = unsafe { std::mem::zeroed() };
         // With CLONE_PARENT the child inherits the caller's exit signal, and `exit_signal` must be 0.
-        let mut arguments = Arguments {
-            flags: (libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_PARENT) as u64,
-            stack: self.memory.as_mut_ptr() as u64,
-            stack_size: (self.memory.len() * 16) as u64,
-            ..Arguments::default()
-        };
+        arguments.flags = (libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_PARENT) as u64;
+        arguments.stack = self.memory.as_mut_ptr() as u64;
+        arguments.stack_size = (self.memory.len() * 16) as u64;
         if let Some(fd) = cgroup {
             arguments.flags |= INTO_CGROUP;
             arguments.cgroup = fd as u64;
@@ -105,7 +76,7 @@ impl Stack {
         // SAFETY: `arguments` is a valid `clone_args` with `CLONE_VM`, `CLONE_VFORK` and an exclusively
         // borrowed, aligned stack. The caller guarantees that `argument` suits `body`.
         let result =
-            unsafe { raw_clone3(&raw mut arguments as usize, size_of::<Arguments>(), body, argument) };
+            unsafe { raw_clone3(&raw mut arguments as usize, size_of::<libc::clone_args>(), body, argument) };
         if result < 0 { Err(io::Error::from_raw_os_error(-result as i32)) } else { Ok(result as u32) }
     }
 

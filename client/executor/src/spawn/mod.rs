@@ -9,10 +9,9 @@ pub(crate) mod clone;
 
 use std::ffi::{CString, c_char, c_void};
 use std::fs::File;
-use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 
-use clone::{Spawned, Stack};
+use clone::Stack;
 
 use crate::isolation::{ChildError, PreparedIsolation, Step, check, root_hint};
 use crate::link::{HEADER_BYTES, KIND_PID};
@@ -22,7 +21,6 @@ use crate::protocol::{Start, StartFailed, User, failed};
 
 const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The file descriptors that a child needs.
 #[derive(Debug)]
 pub(crate) struct ChildFds<'a> {
     pub(crate) stdin: BorrowedFd<'a>,
@@ -149,7 +147,7 @@ impl Prepared {
                 let errno = error.raw_os_error().unwrap_or(0);
                 Err(failed("fork", errno, &format!("fork: {}", describe(errno))))
             }
-            Ok(Spawned { pid, .. }) if child_error.step == Step::None => Ok(pid),
+            Ok(pid) if child_error.step == Step::None => Ok(pid),
             Ok(_) => Err(self.explain(start, child_error)),
         }
     }
@@ -320,9 +318,4 @@ unsafe fn execute(child: &mut Child) -> ChildError {
         }
     }
     ChildError { step: Step::Exec, errno: last_errno }
-}
-
-/// Opens `/dev/null` for reading. It is the standard input of every task.
-pub(crate) fn open_null() -> io::Result<std::fs::File> {
-    std::fs::File::open("/dev/null")
 }
