@@ -263,23 +263,14 @@ impl DesiredServices {
             if let Status::Unavailable { message, .. } = &status { Some(message.as_str()) } else { None };
         self.report_outage(registry, error);
         let changed = self.registries.send_if_modified(|all| {
-            let progress = all.get_mut(registry);
-            progress.is_some_and(|progress| {
-                progress.status != status && {
-                    progress.status = status;
-                    true
-                }
-            })
+            let Some(progress) = all.get_mut(registry) else { return false };
+            std::mem::replace(&mut progress.status, status) != progress.status
         });
         if changed {
             let all = self.registries.borrow();
             let worst = all.values().map(|progress| &progress.status).find(|status| **status != Status::Up);
             let worst = worst.cloned().unwrap_or(Status::Up);
-            self.status.send_if_modified(|current| {
-                let differs = *current != worst;
-                *current = worst;
-                differs
-            });
+            self.status.send_if_modified(|current| std::mem::replace(current, worst) != *current);
         }
         changed
     }

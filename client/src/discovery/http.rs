@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt as _, Collected, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{Connection, SendRequest, handshake};
-use hyper::{HeaderMap, Method, Request, StatusCode, header};
+use hyper::{Method, Request, Response, header};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use pki::tls::{ExternalTls, ExternalTlsOptions, TlsStream};
@@ -18,10 +18,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{MAX_RESPONSE_BYTES, REGISTRY_TIMEOUT};
+use super::MAX_RESPONSE_BYTES;
 
 pub(super) struct HttpClient {
     endpoint: Endpoint,
+    /// The time limit of each request.
+    timeout: Duration,
     conn: Option<OpenConnection>,
 }
 
@@ -55,15 +57,9 @@ pub(super) struct HttpRequest<'a> {
     pub body: String,
 }
 
-pub(super) struct HttpResponse {
-    pub status: StatusCode,
-    pub headers: HeaderMap,
-    pub body: Bytes,
-}
-
 impl HttpClient {
-    pub(super) const fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint, conn: None }
+    pub(super) const fn new(endpoint: Endpoint, timeout: Duration) -> Self {
+        Self { endpoint, timeout, conn: None }
     }
 
     /// Closes the connection. The next request opens a new one.
@@ -76,20 +72,8 @@ impl HttpClient {
     /// # Errors
     /// If no response arrives. The request may or may not have been processed. The next request opens a new
     /// connection.
-    pub(super) async fn send(&mut self, request: HttpRequest<'_>) -> Result<(StatusCode, Bytes), String> {
-        self.send_with_timeout(REGISTRY_TIMEOUT, request).await.map(|reply| (reply.status, reply.body))
-    }
-
-    /// Sends a request with a custom timeout, for blocking queries.
-    ///
-    /// # Errors
-    /// See [`HttpClient::send`].
-    pub(super) async fn send_with_timeout(
-        &mut self,
-        limit: Duration,
-        request: HttpRequest<'_>,
-    ) -> Result<HttpResponse, String> {
-        let response = timeout(limit, self.exchange(request)).await;
+    pub(super) async fn send(&mut self, request: HttpRequest<'_>) -> Result<Response<Bytes>, String> {
+        let response = timeout(self.timeout, self.exchange(request)).await;
         let response = response.unwrap_or_else(|_| Err("timed out".into()));
         if response.is_err() {
             self.conn = None;
@@ -97,7 +81,7 @@ impl HttpClient {
         response.map_err(|message| format!("{}: {message}", self.endpoint.address))
     }
 
-    async fn exchange(&mut self, spec: HttpRequest<'_>) -> Result<HttpResponse, String> {
+    async fn exchange(&mut self, spec: HttpRequest<'_>) -> Result<Response<Bytes>, String> {
         let OpenConnection { mut sender, mut connection } = match self.conn.take() {
             Some(open) => open,
             None => dial(self.endpoint.clone()).await?,
@@ -111,9 +95,8 @@ impl HttpClient {
         let mut is_closed = false;
         let response = {
             let mut exchange = std::pin::pin!(async {
-                let response = sender.send_request(request).await.map_err(describe_error)?;
-                let (status, headers) = (response.status(), response.headers().clone());
-                Ok::<_, String>(HttpResponse { status, headers, body: read(response.into_body()).await? })
+                let (head, body) = sender.send_request(request).await.map_err(describe_error)?.into_parts();
+                Ok::<_, String>(Response::from_parts(head, read(body).await?))
             });
             loop {
                 tokio::select! {

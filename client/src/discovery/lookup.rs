@@ -10,6 +10,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use client_core::names::lookup::Call;
+use hyper::http::response::Parts;
 use hyper::{Method, StatusCode};
 use jobspec::template::{Instance, Lookup, LookupResult, ServiceQuery};
 use parking_lot::Mutex;
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::consul::Config;
-use super::http::{HttpClient, HttpRequest, HttpResponse, percent_encode};
+use super::http::{HttpClient, HttpRequest, percent_encode};
 use super::{REGISTRY_RETRY_FIRST, REGISTRY_RETRY_MAX, RegistryError, Result};
 use crate::node::limits::Limits;
 
@@ -203,7 +204,7 @@ impl Shared {
 
     async fn watch_consul(&self, need: &ConsulQuery, owner: &Owner, sender: &watch::Sender<LookupState>) {
         let Some(consul) = self.consul.clone() else { return };
-        let client = HttpClient::new(consul.endpoint.clone());
+        let client = HttpClient::new(consul.endpoint.clone(), LOOKUP_TIMEOUT);
         let mut query = BlockingQuery { client, consul, index: 0, poll_at: Instant::now() };
         let mut backoff = REGISTRY_RETRY_FIRST;
         loop {
@@ -279,8 +280,8 @@ impl BlockingQuery {
         let headers = self.consul.token.header().await?;
         let request =
             HttpRequest { method: Method::GET, path: &path, headers: &headers, body: String::new() };
-        let response = self.client.send_with_timeout(LOOKUP_TIMEOUT, request).await;
-        let HttpResponse { status, headers, body } = response.map_err(RegistryError::Unavailable)?;
+        let response = self.client.send(request).await.map_err(RegistryError::Unavailable)?;
+        let (Parts { status, headers, .. }, body) = response.into_parts();
         let is_missing_key = status == StatusCode::NOT_FOUND && matches!(need, ConsulQuery::Key(_));
         if !status.is_success() && !is_missing_key {
             self.index = 0;

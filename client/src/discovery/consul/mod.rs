@@ -25,7 +25,7 @@ use proto::time::BootTime;
 use tokio::time::Instant;
 
 use super::http::{Endpoint, HttpClient, HttpRequest};
-use super::{KEEPALIVE_INTERVAL, LIVENESS_TTL, Registry, RegistryError, Result};
+use super::{KEEPALIVE_INTERVAL, LIVENESS_TTL, REGISTRY_TIMEOUT, Registry, RegistryError, Result};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -92,7 +92,7 @@ impl Consul {
         let Config { endpoint, token, expiry } = config;
         Self {
             node,
-            client: HttpClient::new(endpoint),
+            client: HttpClient::new(endpoint, REGISTRY_TIMEOUT),
             token,
             expiry,
             headers: Vec::new(),
@@ -108,11 +108,12 @@ impl Consul {
     /// failure status.
     async fn request(&mut self, method: Method, path: &str, body: String) -> Result<Bytes> {
         let request = HttpRequest { method, path, headers: &self.headers, body };
-        let (status, response) = self.client.send(request).await.map_err(RegistryError::Unavailable)?;
+        let response = self.client.send(request).await.map_err(RegistryError::Unavailable)?;
+        let status = response.status();
         if status.is_success() {
-            return Ok(response);
+            return Ok(response.into_body());
         }
-        let message = String::from_utf8_lossy(&response);
+        let message = String::from_utf8_lossy(response.body());
         let message = message.lines().next().unwrap_or_default().trim();
         match status {
             // The Consul servers are unavailable or overloaded, so a retry may succeed.

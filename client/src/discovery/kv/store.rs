@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::Store;
 use crate::discovery::consul::Token;
 use crate::discovery::http::{Endpoint, HttpClient, HttpRequest, percent_encode};
-use crate::discovery::{LIVENESS_TTL, RegistryError, Result};
+use crate::discovery::{LIVENESS_TTL, REGISTRY_TIMEOUT, RegistryError, Result};
 
 /// TTL of a key in the etcd v2 API.
 const KEY_TTL: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ pub(super) struct HttpStore {
 #[async_trait]
 impl Store for HttpStore {
     fn set_endpoint(&mut self, endpoint: &Endpoint) {
-        self.client = HttpClient::new(endpoint.clone());
+        self.client = HttpClient::new(endpoint.clone(), REGISTRY_TIMEOUT);
     }
 
     async fn ensure_lease(&mut self) -> Result<()> {
@@ -174,7 +174,7 @@ impl Store for HttpStore {
 
 impl HttpStore {
     pub(super) fn new(api: Api, endpoint: Endpoint, token: Token) -> Self {
-        let client = HttpClient::new(endpoint);
+        let client = HttpClient::new(endpoint, REGISTRY_TIMEOUT);
         Self { api, client, token, headers: Vec::new(), lease: None, renew_at: Instant::now() }
     }
 
@@ -213,11 +213,12 @@ impl HttpStore {
             headers.push(("content-type", "application/x-www-form-urlencoded".to_owned()));
         }
         let request = HttpRequest { method, path, headers: &headers, body };
-        let (status, response) = self.client.send(request).await.map_err(RegistryError::Unavailable)?;
+        let response = self.client.send(request).await.map_err(RegistryError::Unavailable)?;
+        let status = response.status();
         if status.is_success() {
-            return Ok(response);
+            return Ok(response.into_body());
         }
-        let message = format!("{status}: {}", String::from_utf8_lossy(&response).trim());
+        let message = format!("{status}: {}", String::from_utf8_lossy(response.body()).trim());
         let is_transient = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
         Err(if is_transient { RegistryError::Unavailable(message) } else { RegistryError::Rejected(message) })
     }

@@ -1,5 +1,7 @@
 //! Jute, the serialization format of Zookeeper: big-endian numbers and length-prefixed strings.
 
+use bytes::Buf as _;
+
 use crate::discovery::{RegistryError, Result};
 
 #[derive(Debug, Default)]
@@ -52,18 +54,12 @@ impl<'a> Reader<'a> {
         Self(message)
     }
 
-    fn take<const N: usize>(&mut self) -> Result<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or_else(truncated)?;
-        self.0 = rest;
-        Ok(*taken)
-    }
-
     pub(super) fn int(&mut self) -> Result<i32> {
-        self.take().map(i32::from_be_bytes)
+        self.0.try_get_i32().map_err(|_| truncated())
     }
 
     pub(super) fn long(&mut self) -> Result<i64> {
-        self.take().map(i64::from_be_bytes)
+        self.0.try_get_i64().map_err(|_| truncated())
     }
 
     /// Reads a byte string. A null value, encoded as length -1, is returned as empty.
