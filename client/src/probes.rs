@@ -13,7 +13,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use pool::{Owner, Pool};
-use prometheus_client::encoding::{EncodeLabelSet, text};
+use prometheus_client::encoding::text;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -32,11 +32,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type U64Gauge = Gauge<u64, AtomicU64>;
 type TextResponse = Response<String>;
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct StateLabels {
-    state: &'static str,
-}
 
 /// Serves `GET /health` without authentication and `GET /metrics` with `token` in the background, until
 /// `stop` is canceled.
@@ -160,13 +155,13 @@ fn render(status: &Status, history: History) -> String {
         let is_up = *registry_status == registries::Status::Up;
         set("registries_up", "1 if all registries are in sync", is_up.into());
     }
-    let mut counts: BTreeMap<&'static str, u64> = STATES.iter().map(|state| (state.as_str(), 0)).collect();
+    let mut counts: BTreeMap<&str, u64> = AllocState::ALL.map(|state| (state.as_str(), 0)).into();
     for view in status.allocs.values() {
         *counts.entry(view.status.state.as_str()).or_default() += 1;
     }
-    let allocs: Family<StateLabels, U64Gauge> = Family::default();
+    let allocs: Family<[(&str, &str); 1], U64Gauge> = Family::default();
     for (state, count) in counts {
-        allocs.get_or_create(&StateLabels { state }).set(count);
+        allocs.get_or_create(&[("state", state)]).set(count);
     }
     registry.register("allocations", "Allocations on this node, by state", allocs);
     let mut out = String::new();
@@ -175,17 +170,6 @@ fn render(status: &Status, history: History) -> String {
     }
     out
 }
-
-const STATES: [AllocState; 8] = [
-    AllocState::Pending,
-    AllocState::Prepared,
-    AllocState::Starting,
-    AllocState::Running,
-    AllocState::Stopping,
-    AllocState::Complete,
-    AllocState::Failed,
-    AllocState::Stopped,
-];
 
 #[cfg(test)]
 mod tests {

@@ -65,10 +65,7 @@ async fn query_units(units: &[String]) -> Result<Vec<Unit>, String> {
     let output = output.map_err(|_| "timed out".to_owned())?.map_err(|error| error.to_string())?;
     let output = output.map_err(|error| format!("systemctl: {error}"))?;
     let found = parse(&String::from_utf8_lossy(&output.stdout), proto::time::monotonic(), proto::time::now());
-    match found.is_empty() {
-        true => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
-        false => Ok(found),
-    }
+    if found.is_empty() { Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()) } else { Ok(found) }
 }
 
 /// Waits until the main process of any unit exits.

@@ -6,7 +6,6 @@
 
 mod attach;
 mod body;
-mod config;
 mod containers;
 mod cpu;
 mod cursor;
@@ -52,12 +51,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-pub use config::{Config, DEFAULT_SOCKET};
 pub(crate) use daemon::Daemon;
 pub use daemon::Status;
 use exec::{Exec, ExecRequest};
 use executor::leftovers::TaskFacts;
-use images::Images;
+use images::{IMAGE_RETENTION, Images};
 pub use network_settings::difference as network_difference;
 use networks::Networks;
 use parking_lot::Mutex;
@@ -81,6 +79,30 @@ const COLLECT_OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long the end of an allocation waits for Docker to rename its containers.
 const RENAME_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    pub socket: PathBuf,
+    /// Registry credentials in the format of Docker's `config.json`. Takes precedence over that file.
+    pub auth_file: Option<PathBuf>,
+    /// How long an unused image that the agent pulled is kept.
+    pub keep_images: Duration,
+}
+
+impl Config {
+    #[must_use]
+    pub fn at(socket: &Path) -> Self {
+        Self { socket: socket.to_owned(), ..Self::default() }
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self { socket: DEFAULT_SOCKET.into(), auth_file: None, keep_images: IMAGE_RETENTION }
+    }
+}
 
 /// The Docker driver. Dropping it does not affect any container.
 #[derive(Debug)]
@@ -110,7 +132,6 @@ struct Shared {
     networks: Networks,
     images: Images,
     volume_claims: volumes::Claims,
-    /// Serializes the creation of sandbox containers.
     sandbox_lock: tokio::sync::Mutex<()>,
     /// Serializes the checks of containers, which share one container name.
     preflight_lock: tokio::sync::Mutex<()>,

@@ -17,12 +17,10 @@ use crate::drivers::UserIds;
 pub enum ExecContextError {
     #[error("the task's main process {pid} has exited")]
     Exited { pid: u32 },
-    /// The process belongs to another user, and the agent is not root.
     #[error("process {pid} belongs to another user; entering it requires an agent that runs as root")]
     PermissionDenied { pid: u32 },
     #[error("cannot read {resource} of process {pid}: {source}")]
     Read { resource: &'static str, pid: u32, source: io::Error },
-    /// The process's cgroup hierarchy is not mounted.
     #[error("cannot enter cgroup `{group}`: its hierarchy is not mounted in the agent's mount namespace")]
     Cgroup {
         /// The line from `/proc/PID/cgroup`.

@@ -8,6 +8,7 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
+use executor::credentials::capabilities;
 use nix::sched::CloneFlags;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, Mode, OFlags, RawDir};
@@ -37,46 +38,28 @@ pub(super) enum Step {
     Agent,
 }
 
+/// Each step, with the text that follows "cannot" in an error message.
+const STEPS: [(Step, &str); 14] = [
+    (Step::Session, "create a session"),
+    (Step::Terminal, "acquire a controlling terminal"),
+    (Step::Cgroup, "enter the task's cgroup"),
+    (Step::Limits, "apply the task's limits"),
+    (Step::Ipc, "enter the task's ipc namespace"),
+    (Step::Network, "enter the task's network namespace"),
+    (Step::Mounts, "enter the task's mount namespace"),
+    (Step::Workdir, "change to the task's working directory"),
+    (Step::Descriptors, "close the agent's file descriptors"),
+    (Step::UnixSockets, "apply the task's seccomp filter"),
+    (Step::Capabilities, "apply the task's capabilities"),
+    (Step::User, "switch user"),
+    (Step::Privileges, "set no_new_privs"),
+    (Step::Agent, "start the command because the agent has exited"),
+];
+
 impl Step {
-    const ALL: [Self; 14] = [
-        Self::Session,
-        Self::Terminal,
-        Self::Cgroup,
-        Self::Limits,
-        Self::Ipc,
-        Self::Network,
-        Self::Mounts,
-        Self::Workdir,
-        Self::Descriptors,
-        Self::UnixSockets,
-        Self::Capabilities,
-        Self::User,
-        Self::Privileges,
-        Self::Agent,
-    ];
-
-    pub(super) fn from_number(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|step| *step as u8 == number)
-    }
-
-    /// Returns the text that follows "cannot" in an error message.
-    pub(super) const fn description(self) -> &'static str {
-        match self {
-            Self::Session => "create a session",
-            Self::Terminal => "acquire a controlling terminal",
-            Self::Cgroup => "enter the task's cgroup",
-            Self::Limits => "apply the task's limits",
-            Self::Ipc => "enter the task's ipc namespace",
-            Self::Network => "enter the task's network namespace",
-            Self::Mounts => "enter the task's mount namespace",
-            Self::Workdir => "change to the task's working directory",
-            Self::Descriptors => "close the agent's file descriptors",
-            Self::UnixSockets => "apply the task's seccomp filter",
-            Self::Capabilities => "apply the task's capabilities",
-            Self::User => "switch user",
-            Self::Privileges => "set no_new_privs",
-            Self::Agent => "start the command because the agent has exited",
-        }
+    /// Returns the description of the step with this number.
+    pub(super) fn describe(number: u8) -> Option<&'static str> {
+        STEPS.into_iter().find(|(step, _)| *step as u8 == number).map(|(_, description)| description)
     }
 
     fn for_namespace(flag: CloneFlags) -> Self {
@@ -237,19 +220,15 @@ fn check(result: i32) -> Result<(), Errno> {
     if result >= 0 { Ok(()) } else { Err(Errno::from_raw_os_error(nix::errno::Errno::last_raw())) }
 }
 
-/// Splits a bit mask into single capabilities, in ascending order.
-fn capabilities(mask: u64) -> impl Iterator<Item = CapabilitySet> {
-    (0..64).map(|number| 1 << number).filter(move |bit| mask & bit != 0).map(CapabilitySet::from_bits_retain)
-}
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn step_numbers_round_trip() {
-        for step in Step::ALL {
-            assert_eq!(Step::from_number(step as u8), Some(step));
+        for (step, description) in STEPS {
+            assert_eq!(Step::describe(step as u8), Some(description));
         }
-        assert_eq!((Step::from_number(0), Step::from_number(200)), (None, None));
+        assert_eq!((Step::describe(0), Step::describe(200)), (None, None));
     }
 }

@@ -7,7 +7,6 @@
 pub mod context;
 #[expect(unsafe_code, reason = "some system calls have no suitable safe wrapper")]
 mod enter;
-mod hang_up;
 pub mod pipe;
 pub(super) mod proc;
 pub mod spawn;

@@ -5,7 +5,6 @@
 
 pub mod additions;
 pub mod artifacts;
-mod cleanup;
 pub mod container;
 pub mod dirs;
 pub mod env_files;

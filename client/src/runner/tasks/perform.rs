@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_core::retention::{DISK_FREE_ENOUGH, WORK_DIRS_MAX};
 use client_core::spec::Spec;
 use client_core::task_machine::{AttemptExit, TaskEvent};
 use executor::protocol::TAIL_BYTES_MAX;
@@ -21,7 +22,7 @@ use tokio_util::task::TaskTracker;
 use super::node_settings::NodeSettings;
 use super::prepare::prepare;
 use super::secrets::{self, TaskSecrets};
-use super::{artifacts, cleanup, one_off, templates};
+use super::{artifacts, one_off, templates};
 use crate::artifacts::Cache;
 use crate::discovery::lookup::Resolver;
 use crate::drivers::convert::to_attempt_kills;
@@ -31,9 +32,13 @@ use crate::drivers::{
 };
 use crate::names::LocalAllocs;
 use crate::names::catalog::SharedCatalog;
+use crate::node::disk_usage::DiskUsage;
 use crate::node::limits::Limits;
 use crate::node::problems::{Conditions, Problem};
 use crate::store::allocs::AllocStore;
+
+/// The longest time that the removal of an ended allocation's files delays starts on a nearly full disk.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Context {
     pub driver: Arc<dyn Driver>,
@@ -151,7 +156,7 @@ pub async fn start(
         }
     }
     let slow_steps = async {
-        let has_waited = cleanup::wait_for_space(&context, spec.job_key()).await;
+        let has_waited = wait_for_space(&context, spec.job_key()).await;
         let has_waited = artifacts::install(&context, &spec, &id).await? || has_waited;
         Ok(one_off::wait_for_volumes(&context, &spec, AllocId(id.alloc), &id.task).await || has_waited)
     };
@@ -224,6 +229,24 @@ async fn request_start(context: &Context, start: &StartSpec, cancel: &Cancellati
             }
         }
     }
+}
+
+/// Waits for the current [`Context::cleanups`], unless the disk has plenty of space. Returns whether it had to wait.
+async fn wait_for_space(context: &Context, job: JobKey) -> bool {
+    let (mut cleanups, root) = (context.cleanups.subscribe(), context.store.root());
+    let awaited = cleanups.borrow().clone();
+    let is_scarce = move || {
+        DiskUsage::Host.read(&root).is_some_and(|space| space.total > 0 && space.free < DISK_FREE_ENOUGH)
+            || DiskUsage::free_inodes(&root).is_some_and(|free| free < WORK_DIRS_MAX.inodes)
+    };
+    if awaited.is_empty() || !context.run_for(job, is_scarce).await.unwrap_or(false) {
+        return false;
+    }
+    let finished = cleanups.wait_for(|pending| pending.is_disjoint(&awaited));
+    if tokio::time::timeout(CLEANUP_TIMEOUT, finished).await.is_err() {
+        context.cleanups.send_modify(|pending| pending.retain(|id| !awaited.contains(id)));
+    }
+    true
 }
 
 /// Runs blocking work with the node's settings for a job, and with the allocation's directory.

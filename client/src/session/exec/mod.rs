@@ -177,27 +177,20 @@ async fn start(ops: &TaskOps, request: OpenExec) -> Result<(AsyncFd<OwnedFd>, Ru
         spawn(CommandSpec { argv, stdin, terminal }, context).await
     };
     let running = started.map_err(|error| {
-        let (kind, hint) = match &error {
-            SpawnError::Exec { .. } => {
-                (Kind::Refused, "the program is looked up in the task's file system and PATH")
-            }
-            SpawnError::Enter { .. } => {
-                (Kind::Refused, "run the agent as root so that it can enter any task")
-            }
-            SpawnError::Container(_) => {
-                (Kind::Refused, "the program and the user must exist in the container")
-            }
-            SpawnError::DockerUnavailable(_) => {
-                (Kind::Unavailable, "run `docker info` on the node, and try again")
-            }
+        let hint = match &error {
+            SpawnError::Exec { .. } => "the program is looked up in the task's file system and PATH",
+            SpawnError::Enter { .. } => "run the agent as root so that it can enter any task",
+            SpawnError::Container(_) => "the program and the user must exist in the container",
+            SpawnError::DockerUnavailable(_) => "run `docker info` on the node, and try again",
         };
+        let is_unavailable = matches!(error, SpawnError::DockerUnavailable(_));
+        let kind = if is_unavailable { Kind::Unavailable } else { Kind::Refused };
         not_started(error.code(), Error::new(kind, error.to_string()).hint(hint))
     })?;
     tracing::info!(alloc = %id, task, pid = running.pid(), "exec command started");
     Ok((task_exit, running))
 }
 
-/// Returns the value of `TERM` for a command with a terminal.
 fn term(command: &ExecCommand) -> Option<&str> {
     command.terminal.as_ref().map(|terminal| if terminal.term.is_empty() { "xterm" } else { &terminal.term })
 }

@@ -15,15 +15,15 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getsid};
 use rustix::pipe::PipeFlags;
 use tokio::io::Interest;
 use tokio::sync::oneshot;
 
 use super::context::ExecContext;
 use super::enter::{Entry, Step};
-use super::hang_up::{hang_up, kill_session};
 use super::pipe::Pipe;
 use crate::drivers::docker::exec::ExecProcess;
 
@@ -150,7 +150,6 @@ impl Running {
         self.pid
     }
 
-    /// Returns the handle of a command that runs in a container.
     #[must_use]
     pub fn in_container(&self) -> Option<Arc<ExecProcess>> {
         if let Process::Container(process) = &self.process { Some(process.clone()) } else { None }
@@ -162,7 +161,7 @@ impl Running {
             return process.signal(rustix::process::Signal::KILL);
         }
         // The PID still identifies the group, because the command is reaped only after `release` or a drop.
-        let _ = nix::sys::signal::killpg(Pid::from_raw(self.pid as i32), nix::sys::signal::Signal::SIGKILL);
+        let _ = killpg(Pid::from_raw(self.pid as i32), Signal::SIGKILL);
     }
 
     /// Releases an exited command without killing its session, so its background processes keep running with
@@ -182,7 +181,8 @@ impl Drop for Running {
             Process::Released => return,
         };
         let pid = self.pid;
-        hang_up(pid);
+        // Closing a terminal would do the same. The command may already have exited.
+        let _ = killpg(Pid::from_raw(pid as i32), Signal::SIGHUP);
         // The PID cannot be reused until `reap_guard` is dropped, which happens after its last use here.
         let kill_later = move || {
             std::thread::sleep(HANGUP_GRACE);
@@ -192,6 +192,17 @@ impl Drop for Running {
         if std::thread::Builder::new().name("hang-up".into()).spawn(kill_later).is_err() {
             kill_session(pid);
         }
+    }
+}
+
+/// Sends SIGKILL to every process in the command's session, including those in other process groups.
+///
+/// The command must not have been reaped yet, because its PID only identifies its session until then.
+fn kill_session(leader: u32) {
+    let leader = Pid::from_raw(leader as i32);
+    let pids = executor::processes().map(|pid| Pid::from_raw(pid as i32));
+    for member in pids.filter(|candidate| getsid(Some(*candidate)) == Ok(leader)) {
+        let _ = kill(member, Signal::SIGKILL);
     }
 }
 
@@ -243,7 +254,7 @@ fn start(spec: &CommandSpec, context: ExecContext) -> Result<(Child, StdioFds), 
     let mut command = Command::new(program);
     command.args(args).env_clear().envs(context.env.iter().map(|(name, value)| (name, value)));
     let streams = match spec.terminal {
-        Some(size) => terminal(&mut command, size, &context),
+        Some(size) => terminal(&mut command, size, context.user.uid),
         None => pipes(&mut command, spec.stdin),
     };
     let fds = streams.map_err(fail("create the standard streams"))?;
@@ -262,9 +273,9 @@ fn start(spec: &CommandSpec, context: ExecContext) -> Result<(Child, StdioFds), 
 fn explain(report: BorrowedFd<'_>, program: &str, search_paths: &[PathBuf], source: io::Error) -> SpawnError {
     let mut number = [0u8];
     if rustix::io::read(report, &mut number) == Ok(1)
-        && let Some(step) = Step::from_number(number[0])
+        && let Some(step) = Step::describe(number[0])
     {
-        return SpawnError::Enter { step: step.description(), source };
+        return SpawnError::Enter { step, source };
     }
     // An unsearchable `PATH` directory causes `EACCES` even if the program does not exist anywhere.
     let is_hidden = source.kind() == io::ErrorKind::PermissionDenied;
@@ -297,11 +308,7 @@ fn pipes(command: &mut Command, has_stdin: bool) -> io::Result<StdioFds> {
     Ok(StdioFds { stdin, stdout, stderr: Some(stderr) })
 }
 
-fn terminal(
-    command: &mut Command,
-    (rows, columns): (u16, u16),
-    context: &ExecContext,
-) -> io::Result<StdioFds> {
+fn terminal(command: &mut Command, (rows, columns): (u16, u16), uid: u32) -> io::Result<StdioFds> {
     let size = nix::pty::Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     let pair = nix::pty::openpty(Some(&size), None)?;
     // openpty(3) cannot set close-on-exec. A command that another thread starts must not keep this terminal
@@ -311,7 +318,7 @@ fn terminal(
     }
     if nix::unistd::geteuid().is_root() {
         // Programs open `/dev/tty` and `/proc/self/fd/0` by path, so the user must own the terminal.
-        nix::unistd::fchown(&pair.slave, Some(nix::unistd::Uid::from_raw(context.user.uid)), None)?;
+        nix::unistd::fchown(&pair.slave, Some(nix::unistd::Uid::from_raw(uid)), None)?;
     }
     command.stdin(pair.slave.try_clone()?).stdout(pair.slave.try_clone()?).stderr(pair.slave);
     Ok(StdioFds { stdin: Some(pair.master.try_clone()?), stdout: pair.master, stderr: None })
