@@ -19,12 +19,9 @@ pub struct ForeignContainer {
     pub writes: Vec<Storage>,
 }
 
-/// The source of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Storage {
-    /// A Docker volume with this name.
     Volume(String),
-    /// A path on the node.
     Path(PathBuf),
 }
 

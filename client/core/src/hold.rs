@@ -22,7 +22,6 @@ pub struct PrepareFailure {
     pub reason: ExitReason,
 }
 
-/// Returns whether the allocation is waiting for the result of a preparation.
 #[must_use]
 pub fn needs_preparation(flags: AllocLifecycle, states: &BTreeMap<String, TaskState>) -> bool {
     flags.hold == Hold::Preparing

@@ -10,7 +10,6 @@ use crate::retention::DiskSpace;
 /// Minimum retention of an image when the disk is nearly full. Its container may be about to be created.
 pub const IMAGE_MIN_AGE: Duration = Duration::from_secs(600);
 
-/// An image that this agent has pulled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PulledImage {
     /// The Docker image ID.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use proto::model::{DYNAMIC_PORTS, Group, Lifecycle, Network, Port};
 
-/// All dynamic ports are in use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no free port in the range {}-{} on this host", DYNAMIC_PORTS.start(), DYNAMIC_PORTS.end())]
 pub struct NoFreePortError;

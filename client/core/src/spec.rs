@@ -9,18 +9,15 @@ use proto::time::{Timestamp, millis};
 use proto::wire::{BadMessage, job, v1};
 use serde::{Deserialize, Serialize};
 
-/// One assigned instance of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     pub namespace: String,
     pub job: String,
     pub version: JobVersion,
     pub group_name: String,
-    /// The index of the allocation within its group.
     pub index: u32,
     /// The job type, which decides whether exit code 0 completes a task.
     pub kind: JobType,
-    /// The job's user-defined metadata.
     pub meta: BTreeMap<String, String>,
     /// The group to run. Its `count` is ignored here.
     pub group: Group,
@@ -50,7 +47,6 @@ pub struct OneOff {
     pub network_of: Option<AllocId>,
 }
 
-/// The run that an allocation performs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunSpec {
     pub id: u64,

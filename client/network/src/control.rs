@@ -42,7 +42,6 @@ pub struct Settings {
     pub ingress: Option<IngressAddresses>,
 }
 
-/// The addresses on which an ingress node listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IngressAddresses {
     pub http: SocketAddr,
@@ -96,7 +95,6 @@ pub enum Condition {
     Drained(AllocId, Duration),
 }
 
-/// A message from a network process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     Attached {
@@ -106,7 +104,6 @@ pub enum Event {
         ready: BTreeSet<AllocId>,
     },
     Done(u64),
-    /// All current problems, by name.
     Problems(BTreeMap<String, String>),
     /// The responses of an ingress process since its last report.
     Traffic(TrafficByRoute),

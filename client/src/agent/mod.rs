@@ -74,7 +74,6 @@ pub enum StartError {
 pub struct Status {
     pub node: NodeId,
     pub name: String,
-    /// State of the connection to the servers.
     pub link: LinkStatus,
     pub allocs: BTreeMap<AllocId, View>,
     /// Allocations whose tasks the agent is stopping because no record describes them.
@@ -407,7 +406,6 @@ impl Handle {
         self.observer.services.as_ref().map(|services| services.status())
     }
 
-    /// Returns the node identity that is reported to the servers.
     #[must_use]
     pub fn identity(&self) -> NodeIdentity {
         self.identity.borrow().clone()

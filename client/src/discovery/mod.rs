@@ -81,7 +81,6 @@ trait Registry: Send {
     /// for its containers count as ours.
     async fn fetch(&mut self, host: Option<&str>) -> Result<BTreeMap<String, Registered>>;
 
-    /// Renews the agent's liveness.
     async fn renew(&mut self) -> Result<()>;
 
     /// Returns the time between two calls of [`Self::renew`].

@@ -13,7 +13,6 @@ use tokio::sync::Notify;
 pub(super) struct Outcomes {
     /// By service ID and registry. A missing service is pending.
     services: BTreeMap<String, BTreeMap<&'static str, Registration>>,
-    /// The errors of the unavailable registries.
     errors: BTreeMap<&'static str, String>,
     subscribers: BTreeMap<AllocId, Weak<Notify>>,
 }

@@ -52,7 +52,6 @@ impl Store {
         self.error.clone()
     }
 
-    /// Writes the unfinished periods.
     pub fn flush(&mut self) {
         self.add(UsagePeriod::default());
     }

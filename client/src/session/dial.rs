@@ -54,7 +54,6 @@ impl Dialer {
         Self { token, membership }
     }
 
-    /// Returns whether the agent authenticates with a TLS client certificate.
     pub(super) fn uses_tls(&self) -> bool {
         self.membership.is_some()
     }

@@ -100,7 +100,6 @@ pub(super) fn admit(pool: &Pool, requester: Option<&Requester>) -> Result<Permit
     pool.try_acquire(&owner_of(requester), 1).map_err(pool::Exhausted::into_refusal)
 }
 
-/// Returns the error for a task that is not currently running on this node.
 pub(super) fn not_running(task: &str, id: AllocId) -> Error {
     let error = Error::new(Kind::Refused, format!("task `{task}` of allocation {id} is not running"));
     error.hint(format!("run `minijob status {id}` for details"))

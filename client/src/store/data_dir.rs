@@ -16,7 +16,6 @@ const ID_FILE_BYTES: u64 = 64;
 pub enum DataDirError {
     #[error("cannot create the data directory {}", path.display())]
     Create { path: PathBuf, source: io::Error },
-    /// Another agent holds the lock.
     #[error("another agent is using the data directory {}; stop it, or choose a different directory with --data-dir", path.display())]
     InUse { path: PathBuf },
     #[error("cannot lock the data directory {}", path.display())]

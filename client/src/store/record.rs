@@ -42,7 +42,6 @@ pub enum RecordError {
     /// The header is missing or truncated.
     #[error("missing or invalid record header")]
     BadHeader,
-    /// A newer agent wrote the record.
     #[error("the record has format {0}, but this agent supports only formats up to {VERSION}")]
     TooNew(u32),
     #[error("checksum mismatch")]

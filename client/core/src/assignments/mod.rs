@@ -66,10 +66,8 @@ pub fn accept_position(
     }
 }
 
-/// The status that the servers request for an allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DesiredStatus {
-    /// Run the allocation with this spec.
     Run(Box<Spec>),
     /// Stop the allocation. Holds the shutdown delay for a group that sets none.
     Stop(Duration),
@@ -100,19 +98,15 @@ pub struct Secrets {
     pub errors: BTreeMap<String, String>,
 }
 
-/// An allocation that exists on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalAlloc {
     pub spec: Arc<Spec>,
     pub has_ended: bool,
 }
 
-/// An action for the agent to perform on one allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Start a new allocation.
     Start(AllocId, Box<Spec>),
-    /// Update a running allocation in place.
     Update(AllocId, Box<Spec>),
     /// Stop an allocation. Holds the shutdown delay for a group that sets none.
     Stop(AllocId, Duration),

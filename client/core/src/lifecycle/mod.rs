@@ -127,7 +127,6 @@ pub fn has_ended(states: &BTreeMap<String, TaskState>) -> bool {
     states.values().all(|state| matches!(state.phase, Phase::Ended(_)))
 }
 
-/// The progress of an allocation through its lifecycle.
 #[allow(clippy::struct_excessive_bools, reason = "each is one condition of the module's diagram")]
 struct Stage {
     must_end: bool,
@@ -201,7 +200,6 @@ enum Wait {
     Indefinite,
 }
 
-/// The tasks of an allocation, each with its state.
 #[derive(Clone, Copy)]
 pub(super) struct Tasks<'a> {
     pub(super) group: &'a Group,

@@ -123,7 +123,6 @@ const NO_PUBLIC_ADDRESS: &str =
 const NO_CONTAINER_ADDRESS: &str =
     "the container has no IP address; containers with `network: host` or `none` do not get one";
 
-/// The node that registers the services.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalNode<'a> {
     pub node: NodeId,

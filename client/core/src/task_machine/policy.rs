@@ -17,7 +17,6 @@ pub struct TaskPolicy<'a> {
     pub restart: &'a Restart,
     /// Whether the task exceeded `max_run`, in which case a stop counts as a failure.
     pub timed_out: bool,
-    /// The memory limit in bytes.
     pub memory_limit: Option<u64>,
 }
 

@@ -12,7 +12,6 @@ use crate::protocol::Isolation;
 pub(crate) enum LimitError {
     #[error("cannot create cgroup: {0}")]
     Group(#[source] io::Error),
-    /// No usable hierarchy on this node has the controller.
     #[error(
         "this node cannot limit {}: {reason}; run the task without this limit, or on a node that has the controller",
         .controller.name()

@@ -167,7 +167,6 @@ impl Cgroups {
         }
     }
 
-    /// Returns the slots that have a cgroup.
     pub(crate) fn slots(&self) -> BTreeSet<u64> {
         let slot =
             |name: &str| u64::from_str_radix(name.strip_prefix(&self.name)?.strip_prefix(".t")?, 16).ok();

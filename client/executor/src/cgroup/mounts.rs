@@ -5,7 +5,6 @@ use std::{fs, io};
 
 use super::{CgroupMode, TASK_SLICE, delegated};
 
-/// A cgroup controller that enforces a resource limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Controller {
     Memory,

@@ -45,7 +45,6 @@ pub(crate) fn container_cgroup(memberships: &str) -> Option<String> {
     Some(format!("/sys/fs/cgroup{mount}{}", Path::new(path).ancestors().find(is_container)?.display()))
 }
 
-/// The OOM counters of a memory cgroup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Counters {
     /// The killed processes, whatever the cause.
@@ -74,7 +73,6 @@ pub(crate) fn host_kills() -> Option<u64> {
     field(&fs::read_to_string("/proc/vmstat").ok()?, "oom_kill")
 }
 
-/// An OOM kill in the kernel log.
 #[derive(Debug)]
 pub(crate) struct LoggedKill {
     /// The path of the victim's cgroup within its hierarchy.

@@ -6,7 +6,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// An output stream of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Stream {
     Stdout,
@@ -17,7 +16,6 @@ impl Stream {
     /// Both streams, in file descriptor order.
     pub const ALL: [Stream; 2] = [Stream::Stdout, Stream::Stderr];
 
-    /// Returns the name used in log file names.
     pub fn name(self) -> &'static str {
         match self {
             Stream::Stdout => "stdout",

@@ -78,7 +78,6 @@ impl Redactor {
         }
     }
 
-    /// Redacts a complete text.
     #[must_use]
     pub fn text(&self, text: &str) -> String {
         String::from_utf8_lossy(&self.push(&mut Vec::new(), text.as_bytes(), true)).into_owned()

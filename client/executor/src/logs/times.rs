@@ -71,7 +71,6 @@ pub fn path(log: &Path) -> PathBuf {
     name.into()
 }
 
-/// Writes the timestamp index of one log file.
 #[derive(Debug, Default)]
 pub struct IndexWriter {
     file: Option<File>,

@@ -15,7 +15,6 @@ use procfs::process::Stat;
 /// the stop signal and the stop timeout in milliseconds.
 pub(crate) const MARK: &str = "MINIJOB_MARK";
 
-/// Identifies the process tree of an attempt.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Root<'a> {
     /// The PID of the main process, which is also its session and process group ID.
@@ -118,7 +117,6 @@ pub fn start_ticks(pid: u32) -> Option<u64> {
     stat(pid).map(|stat| stat.starttime)
 }
 
-/// Returns the PIDs of all processes.
 pub fn all() -> impl Iterator<Item = u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten();
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())

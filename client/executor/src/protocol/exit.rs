@@ -2,17 +2,14 @@
 
 use super::Id;
 
-/// Why the main process exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum ExitKind {
     /// The status is unknown, because the executor and the reaper both died or the host went down.
     Lost = 0,
-    /// The process exited, and `code` is its exit code.
     Exit = 1,
     /// The process died of a signal other than the executor's SIGKILL, and `code` is the signal number.
     Signal = 2,
-    /// The OOM killer killed the process.
     Oom = 3,
     /// The executor sent SIGKILL after the stop timeout.
     Killed = 4,
@@ -34,10 +31,8 @@ pub struct Exited {
     /// Whether a stop was requested before the main process exited.
     #[prost(bool, tag = "4")]
     pub stopped: bool,
-    /// The wall-clock time of the exit.
     #[prost(uint64, tag = "5")]
     pub at_wall_ms: u64,
-    /// The boot time of the exit.
     #[prost(uint64, tag = "6")]
     pub at_boot_ms: u64,
     /// The run time, measured on the boot clock.

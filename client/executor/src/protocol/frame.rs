@@ -9,7 +9,6 @@ pub const FRAME_BYTES_MAX: usize = 4 << 20;
 /// An error that makes the rest of a frame stream unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The frame is longer than [`FRAME_BYTES_MAX`].
     #[error("frame of {bytes} bytes exceeds the limit of {FRAME_BYTES_MAX}")]
     TooLong { bytes: usize },
     /// The bytes are not a message of the expected type.

@@ -3,7 +3,6 @@
 /// The resource limits, namespaces and privileges of an attempt.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Isolation {
-    /// The memory limit in bytes.
     #[prost(uint64, optional, tag = "1")]
     pub memory_bytes: Option<u64>,
     /// The CPU limit in thousandths of a core.
@@ -12,13 +11,10 @@ pub struct Isolation {
     /// The maximum number of processes and threads.
     #[prost(uint32, optional, tag = "3")]
     pub pids: Option<u32>,
-    /// Limits for `setrlimit`.
     #[prost(message, repeated, tag = "4")]
     pub rlimits: Vec<Rlimit>,
-    /// The nice value.
     #[prost(sint32, optional, tag = "5")]
     pub nice: Option<i32>,
-    /// The OOM killer score adjustment.
     #[prost(sint32, optional, tag = "6")]
     pub oom_score_adj: Option<i32>,
     /// The exact capability set, as a bit mask indexed by capability number.
@@ -27,10 +23,8 @@ pub struct Isolation {
     /// Whether `exec` may grant new privileges, for example through setuid programs.
     #[prost(bool, tag = "8")]
     pub new_privileges: bool,
-    /// Whether to create a pid namespace.
     #[prost(bool, tag = "9")]
     pub pid: bool,
-    /// Whether to create an IPC namespace.
     #[prost(bool, tag = "10")]
     pub ipc: bool,
     /// Whether to create a mount namespace with a private `/tmp`.
@@ -72,7 +66,6 @@ pub struct Rlimit {
     pub hard: Option<u64>,
 }
 
-/// A bind mount.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Bind {
     /// The absolute path on the host.

@@ -35,7 +35,6 @@ pub(super) struct Attempt {
     tail: Vec<u8>,
     /// Whether the main process still exists, so that its PID is safe to signal.
     pub(super) main_alive: bool,
-    /// Whether the attempt was restored from a previous executor.
     pub(super) restored: bool,
     /// Whether the processes that outlived the main process have received the stop signal.
     pub(super) leftovers_signaled: bool,

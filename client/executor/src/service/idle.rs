@@ -56,7 +56,6 @@ impl Idle {
         self.sigterm_until = now + SIGTERM_WINDOW.as_millis() as u64;
     }
 
-    /// Records an agent's request for the idle executor to exit.
     pub(super) fn request_shutdown(&mut self) {
         self.shutdown_requested = true;
     }

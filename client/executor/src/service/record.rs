@@ -27,7 +27,6 @@ pub struct Record {
     /// The number of log files to keep per stream.
     #[prost(uint32, tag = "8")]
     pub log_files: u32,
-    /// The maximum size of one log file in bytes.
     #[prost(uint64, tag = "9")]
     pub log_file_bytes: u64,
     /// The default stop signal, also sent to processes that outlive the main process.
@@ -86,7 +85,6 @@ pub struct Record {
     /// The user as whom the extra output file is opened. Defaults to the executor's user.
     #[prost(message, optional, tag = "31")]
     pub user: Option<User>,
-    /// The path of the file with the secrets to redact in the output.
     #[prost(string, optional, tag = "40")]
     pub secrets_file: Option<String>,
     /// The settings of the attempt's cgroup, if the executor may have to write them again.

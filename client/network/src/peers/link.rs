@@ -34,7 +34,6 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// The number of concurrent handshakes with one node. It keeps a burst below that node's limit on new connections.
 const MAX_HANDSHAKES: usize = 128;
 
-/// The link from this node to another node.
 #[derive(Debug)]
 pub struct Link {
     pub(super) node: NodeId,
@@ -52,7 +51,6 @@ struct Status {
     alive: Option<(SocketAddr, CancellationToken)>,
     /// The last error since the last announcement.
     error: Option<String>,
-    /// The error of the last probe.
     probe_error: Option<String>,
 }
 

@@ -48,7 +48,6 @@ pub(super) struct KvRegistry {
     services: BTreeMap<String, ServiceKey>,
 }
 
-/// The client for the configured store.
 #[async_trait]
 trait Store: Send {
     fn set_endpoint(&mut self, endpoint: &Endpoint);

@@ -77,7 +77,6 @@ fn backoff(node: NodeId, failures: u32) -> Duration {
 /// State that is kept across reconnects.
 #[derive(Default)]
 struct SyncState {
-    /// Number of consecutive failed attempts.
     failures: u32,
     /// IDs under which unmanaged containers were registered. A custom ID does not identify its owner, so it
     /// must be remembered for deregistration.

@@ -18,7 +18,6 @@ use super::{Shared, label};
 /// comes back.
 const DANGLING_SCAN_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The kind of a Docker object that belongs to an allocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ObjectKind {
     /// An attempt's container that was created but never started.

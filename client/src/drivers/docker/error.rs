@@ -14,7 +14,6 @@ pub(super) enum DockerError {
     Api(#[from] ApiError),
     #[error(transparent)]
     Image(ImageError),
-    /// The container's program cannot be executed.
     #[error("cannot execute the program")]
     Exec {
         /// The program that Docker or the init reported. `None` means the requested program.
@@ -22,13 +21,11 @@ pub(super) enum DockerError {
         /// The OS error code, or 0 if it is not recognized.
         errno: i32,
     },
-    /// The container's user or one of its groups is not in the image.
     #[error("`{name}` is not in {file} of the image: use a name from that file, or a numeric ID")]
     Account { name: String, file: &'static str },
     /// Docker refuses to create a container with the job's settings.
     #[error(transparent)]
     InvalidSettings(ApiError),
-    /// A running docker-compose container uses one of the volumes.
     #[error(
         "volume {volume} is in use by docker-compose container {container}: replace it with `minijob run --take-over FILE`, or stop it with `docker stop {container}`"
     )]
@@ -43,7 +40,6 @@ pub(super) enum DockerError {
     ForeignName { name: String },
     #[error("the name {name} is reserved for the names that the agent generates: change `docker.name`")]
     ReservedName { name: String },
-    /// The container of another task has the task's `docker.name`.
     #[error(
         "the name {name} belongs to the container of {task}: stop that job with `minijob stop`, or change `docker.name` (`container_name` in a Compose file)"
     )]

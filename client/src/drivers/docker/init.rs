@@ -26,7 +26,6 @@ enum InitState {
     Executed,
     /// The program has not been executed yet.
     Pending,
-    /// The init has exited.
     Exited,
 }
 

@@ -36,7 +36,6 @@ pub(super) struct OutputTarget {
     pub(super) dir: PathBuf,
     pub(super) policy: Policy,
     pub(super) sinks: Destinations,
-    /// The file with the secrets to redact.
     pub(super) secrets: Option<PathBuf>,
 }
 

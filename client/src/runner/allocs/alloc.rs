@@ -45,7 +45,6 @@ pub enum Message {
     Halt,
     /// Apply an in-place update of the spec, which may release a hold.
     Update(Box<Spec>),
-    /// The preparation of a held allocation has finished.
     Prepared(Result<(), PrepareFailure>),
     /// The servers confirmed the heartbeat that was sent at this time, which extends the fence deadline.
     Confirmed(BootTime),
@@ -53,7 +52,6 @@ pub enum Message {
     Release,
     /// Delete the working directories of the ended allocation.
     RemoveWorkDirs,
-    /// The files of the ended allocation were measured.
     Measured(Leftovers),
     /// Delete the allocation's data and end the actor.
     Remove,

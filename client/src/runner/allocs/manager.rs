@@ -97,7 +97,6 @@ pub(super) struct Manager {
     pub(super) shutdown: Option<ShutdownReason>,
 }
 
-/// Spawns the manager and the actors of all restored allocations.
 pub fn spawn(config: ManagerConfig, exits: ExitStream) -> Handle {
     let (sender, inbox) = mpsc::channel(MANAGER_INBOX);
     let ManagerConfig { shared, mut restored, orphans, .. } = config;

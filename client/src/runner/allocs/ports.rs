@@ -70,7 +70,6 @@ impl ReservedPorts {
     }
 }
 
-/// A port of the allocation that is not free.
 struct Conflict {
     name: String,
     number: u16,

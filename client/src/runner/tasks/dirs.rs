@@ -53,7 +53,6 @@ pub struct TaskDirs {
 }
 
 impl TaskDirs {
-    /// Returns the paths for `task` below the allocation directory `alloc`.
     #[must_use]
     pub fn new(alloc: &Path, task: &str) -> Self {
         Self {

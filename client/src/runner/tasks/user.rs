@@ -10,7 +10,6 @@ use proto::model::{Permission, Task};
 use super::privileges;
 use crate::drivers;
 
-/// The user for tasks that do not set `user`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DefaultUser {
     SameAsAgent,
@@ -109,7 +108,6 @@ pub enum UserError {
     NoGroup { number: u32 },
     #[error("cannot look up `{name}` on this node: {errno}")]
     Lookup { name: String, errno: nix::errno::Errno },
-    /// The agent cannot switch users, because it is not root.
     #[error("the agent does not run as root and cannot start a task as user `{name}`")]
     NotRoot { name: String },
     /// The user is root, or has privileges that lead to root or to other jobs.

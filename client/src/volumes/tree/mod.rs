@@ -45,7 +45,6 @@ pub(super) struct Entry {
     /// Relative to the root, whose own path is empty.
     pub(super) path: OsString,
     pub(super) kind: Kind,
-    /// The permission bits.
     pub(super) mode: u32,
     pub(super) owner: (u32, u32),
     /// Seconds and nanoseconds.

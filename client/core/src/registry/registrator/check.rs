@@ -33,7 +33,6 @@ pub enum Probe {
     Ttl(String),
 }
 
-/// The service that a check probes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target<'a> {
     pub address: &'a str,

@@ -22,7 +22,6 @@ struct CredentialsFile {
     auths: BTreeMap<String, Entry>,
     /// The default credential helper.
     creds_store: Option<String>,
-    /// Credential helpers by registry.
     cred_helpers: BTreeMap<String, String>,
 }
 

@@ -88,7 +88,6 @@ impl Images {
         self.0.own_tags.open_to(id, namespace, is_private).await;
     }
 
-    /// Records that a container uses the image with this Docker ID.
     pub async fn mark_used(&self, id: &str) {
         self.0.own_tags.mark_used(id, proto::time::now()).await;
     }

@@ -19,7 +19,6 @@ const IMAGE_RECORD_BYTES_MAX: u64 = 4 << 20;
 /// Images by Docker ID.
 type Entries = BTreeMap<String, Entry>;
 
-/// An image that the agent pulled.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Entry {
     /// The tags that the agent pulled it under, as Docker lists them. They may since have moved to another

@@ -37,10 +37,8 @@ pub enum PrepareError {
     Container(#[from] container::RootNotAllowed),
     #[error("{0}")]
     User(UserError),
-    /// A string in the task's `field` refers to an unknown variable.
     #[error("{field}: {unknown}")]
     Interpolate { field: &'static str, unknown: interpolate::UnknownName },
-    /// The values that a field interpolates are too large.
     #[error("{field}: the values of `${{...}}` exceed the limit of {limit} bytes")]
     Expansion { field: &'static str, limit: usize },
     /// A host path is invalid after interpolation.
