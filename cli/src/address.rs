@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 /// Maximum number of addresses in a server list.
 pub const MAX_SERVERS: usize = 32;
@@ -52,12 +52,12 @@ impl Address {
     /// Parses a comma-separated list such as `http://a:4650,b,c:4651`. The default port is 4650.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] if an entry is not an address, or if the list is empty or too long.
+    /// `Kind::Invalid` if an entry is not an address, or if the list is empty or too long.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, Error> {
         let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
         if parts.is_empty() || parts.len() > MAX_SERVERS {
             let message = format!("`{text}` lists {} servers: expected 1 to {}", parts.len(), MAX_SERVERS);
-            return Err(Error::new(Kind::Invalid, message));
+            return Err(Error::invalid(message));
         }
         parts.into_iter().map(Self::parse).collect()
     }
@@ -99,7 +99,7 @@ impl Address {
     fn parse(part: &str) -> Result<Self, Error> {
         let invalid = |reason: &str| {
             let hint = "use the form `http://10.0.0.1:4650`";
-            Error::new(Kind::Invalid, format!("invalid server address `{part}`: {reason}")).hint(hint)
+            Error::invalid(format!("invalid server address `{part}`: {reason}")).hint(hint)
         };
         let (scheme, rest) = match (part.strip_prefix("http://"), part.strip_prefix("https://")) {
             (Some(rest), _) => (Scheme::Http, rest),
@@ -120,6 +120,8 @@ impl Address {
 
 #[cfg(test)]
 mod tests {
+    use proto::error::Kind;
+
     use super::*;
 
     #[test]

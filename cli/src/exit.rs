@@ -2,7 +2,7 @@
 
 use std::io;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 /// The exit code of a command that ran to completion. It can be nonzero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Failure {
             Self::Output(cause) if cause.kind() == io::ErrorKind::BrokenPipe => (None, Exit::SUCCESS.0),
             Self::Output(cause) => {
                 let message = format!("{self}: {cause}");
-                (Some(Error::new(Kind::Internal, message)), Exit::FAILED.0)
+                (Some(Error::internal(message)), Exit::FAILED.0)
             }
         }
     }
@@ -52,6 +52,8 @@ impl Failure {
 
 #[cfg(test)]
 mod tests {
+    use proto::error::Kind;
+
     use super::*;
 
     #[test]

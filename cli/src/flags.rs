@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use Commands::{Except, Only};
 use Mode::{Always, With, Without};
@@ -138,7 +138,7 @@ impl Flags {
     /// Checks that every flag has an effect.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] for the first flag that has none.
+    /// `Kind::Invalid` for the first flag that has none.
     pub fn check(&self) -> Result<(), Error> {
         RULES.iter().try_for_each(|Rule(commands, mode, flags, reason)| {
             let is_selected = match commands {
@@ -153,7 +153,7 @@ impl Flags {
             let Some(flag) = self.first_of(flags).filter(|_| is_selected && is_in_mode) else {
                 return Ok(());
             };
-            Err(Error::new(Kind::Invalid, format!("`{flag}` {reason}")).hint(format!("remove {flag}")))
+            Err(Error::invalid(format!("`{flag}` {reason}")).hint(format!("remove {flag}")))
         })
     }
 

@@ -1,6 +1,6 @@
 //! Creates the Tokio runtime: single-threaded for client commands and multi-threaded for daemons.
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::exit::Failure;
@@ -8,7 +8,7 @@ use crate::exit::Failure;
 /// Runs a client command on the calling thread.
 ///
 /// # Errors
-/// The command's own error, or [`Kind::Internal`] if the runtime cannot be created.
+/// The command's own error, or `Kind::Internal` if the runtime cannot be created.
 pub fn single_threaded<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     run(tokio::runtime::Builder::new_current_thread(), future)
 }
@@ -40,7 +40,7 @@ fn run<T>(
     mut builder: tokio::runtime::Builder,
     future: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let start_error = |cause| Error::new(Kind::Internal, format!("cannot start: {cause}"));
+    let start_error = |cause| Error::internal(format!("cannot start: {cause}"));
     builder.enable_all().build().map_err(start_error)?.block_on(future)
 }
 

@@ -22,7 +22,7 @@ use std::fmt;
 pub use format::looks_like;
 use jobspec::jobfile;
 use jobspec::yaml::{Diagnostics, ERRORS_PER_FILE, Inputs};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::Job;
 use serde::Serialize;
 
@@ -150,14 +150,16 @@ pub fn convert_pasted(text: &str) -> Result<Option<(String, Vec<String>)>, Error
     let hint = "the editor has no other files and no variables; `minijob run compose.yml` has both";
     let jobs = converted.jobs.map_err(|errors| Error::from(errors).hint(hint))?;
     if project.has_derived_name {
-        return Err(Error::new(Kind::Invalid, "the Compose file has no name")
-            .hint("add a first line such as `name: shop`"));
+        return Err(
+            Error::invalid("the Compose file has no name").hint("add a first line such as `name: shop`")
+        );
     }
     if let Some(local) = project.local_paths.first() {
         let message =
             format!("service `{}` mounts {}, which exists on only one node", local.group, local.written);
-        return Err(Error::new(Kind::Invalid, message)
-            .hint("use a named volume, or `minijob run --node NODE compose.yml`"));
+        return Err(
+            Error::invalid(message).hint("use a named volume, or `minijob run --node NODE compose.yml`")
+        );
     }
     Ok(jobs.first().map(|job| (jobfile::explain(job), converted.notes.iter().map(Note::to_string).collect())))
 }

@@ -35,7 +35,7 @@ pub(super) fn unknown_outcome(last: Error) -> Error {
     // The request has reached a server, so advice about its address does not apply.
     let advice = Some(last.hint).filter(|hint| !hint.is_empty() && !hint.contains("--addr"));
     let cause = [last.message].into_iter().chain(last.details).chain(advice);
-    Error::new(Kind::Unavailable, "the outcome is unknown: the request was sent, but no server confirmed it")
+    Error::unavailable("the outcome is unknown: the request was sent, but no server confirmed it")
         .details(cause.collect())
         .hint("the change may still take effect; check `minijob status` or `minijob audit` before you repeat it")
         .with_unknown_outcome()
@@ -65,7 +65,7 @@ pub fn stream_error(status: &Status) -> Error {
             Error { outcome_unknown: false, ..error }
         }
         CallError::Unreachable(reason) | CallError::Broken(reason) => {
-            Error::new(Kind::Unavailable, format!("lost the connection to the server: {reason}"))
+            Error::unavailable(format!("lost the connection to the server: {reason}"))
         }
     }
 }
@@ -135,10 +135,10 @@ impl Round {
         };
         let error = if several {
             let message = format!("none of {} servers{of} can be reached", self.failures.len());
-            Error::new(Kind::Unavailable, message).details(self.failures)
+            Error::unavailable(message).details(self.failures)
         } else {
             let message = format!("no server{of} can be reached at {}", self.failures.concat());
-            Error::new(Kind::Unavailable, message)
+            Error::unavailable(message)
         };
         error.hint(hint)
     }
@@ -175,10 +175,7 @@ mod tests {
 
         let mut round = Round::default();
         round.record_failure(&address("http://h:1"), CallError::Unreachable("connection refused".into()));
-        round.record_failure(
-            &address("http://h:2"),
-            CallError::Transient(Error::new(Kind::Unavailable, "no leader")),
-        );
+        round.record_failure(&address("http://h:2"), CallError::Transient(Error::unavailable("no leader")));
         assert!(round.reached, "a response from any server allows another pass");
         let error = round.into_error(None);
         assert_eq!(error.message, "no leader");
@@ -199,7 +196,7 @@ mod tests {
 
     #[test]
     fn server_error_is_permanent_but_broken_connection_is_not() {
-        let error: Status = Error::new(Kind::NotFound, "no job `a`").into();
+        let error: Status = Error::not_found("no job `a`").into();
         assert!(matches!(classify(&error), CallError::Permanent(error) if error.kind == Kind::NotFound));
         let broken = Status::from_error(Box::new(std::io::Error::from(std::io::ErrorKind::ConnectionReset)));
         assert!(matches!(classify(&broken), CallError::Broken(_)));

@@ -178,7 +178,7 @@ impl Servers {
             let message = format!("no CA certificate to verify {}", address.url());
             let hint =
                 "set --ca-file, MINIJOB_CA_FILE or the context's `ca` to a copy of ca.pem from any server";
-            return Err(Error::new(Kind::Invalid, message).hint(hint));
+            return Err(Error::invalid(message).hint(hint));
         }
         Ok(Self { addresses, token, trust, key_connector: None, context, stale, current: Mutex::new(None) })
     }

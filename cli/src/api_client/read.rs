@@ -7,7 +7,7 @@ use proto::api::grpc::Prepared;
 use proto::api::jobs::{ExportJob, GetAlloc, GetJob, GetRebalance, GetRun, JobHistory, ListJobs, ListRuns};
 use proto::api::nodes::ListNodes;
 use proto::api::{DurationParam, Mode, Operation};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{JobKey, Revision};
 use proto::view::{
     AllocView, Export, History, JobList, JobStatus, NodeList, RebalanceView, RunList, RunView, ServerList,
@@ -47,7 +47,7 @@ impl<T> Document<T> {
     /// Parses the original bytes, including the fields that are unknown to this version.
     pub fn to_value(&self) -> Result<serde_json::Value, Error> {
         let message = |cause| format!("invalid JSON in the server's response: {cause}");
-        serde_json::from_slice(&self.raw).map_err(|cause| Error::new(Kind::Internal, message(cause)))
+        serde_json::from_slice(&self.raw).map_err(|cause| Error::internal(message(cause)))
     }
 }
 
@@ -177,14 +177,14 @@ pub async fn alloc(servers: &Servers, namespace: &str, alloc: &str) -> Result<Do
 /// Parses the JSON document of a response or a stream item.
 ///
 /// # Errors
-/// [`Kind::Internal`] if the document does not match `T`, usually because the server is a newer version.
+/// `Kind::Internal` if the document does not match `T`, usually because the server is a newer version.
 pub fn parse_document<T: DeserializeOwned>(document: v1::Document) -> Result<Document<T>, Error> {
     match serde_json::from_slice(&document.json) {
         Ok(view) => Ok(Document { raw: document.json, view }),
         Err(cause) => {
             let message = format!("cannot parse the server's response: {cause}");
             let hint = "the server may be newer than this CLI: compare its version with `minijob version`, or use --json";
-            Err(Error::new(Kind::Internal, message).hint(hint))
+            Err(Error::internal(message).hint(hint))
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use pki::tls::{Credentials, Trust};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use tonic::metadata::{Ascii, MetadataValue};
 
 use super::dev_server::DevServer;
@@ -35,7 +35,7 @@ pub struct Token {
 /// Returns the token given as a string or, failing that, as a file. Returns `None` if neither is given.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the file is unreadable or empty, or if the token is not a valid header value.
+/// `Kind::Invalid` if the file is unreadable or empty, or if the token is not a valid header value.
 pub fn explicit(text: Option<&str>, file: Option<&Path>) -> Result<Option<Token>, Error> {
     if let Some(text) = text.map(str::trim).filter(|text| !text.is_empty()) {
         return new_token(text, "--token or MINIJOB_TOKEN").map(Some);
@@ -59,10 +59,9 @@ fn from_file(file: &Path) -> Result<Token, Error> {
     let shown = file.display().to_string();
     let message = format!("cannot read a token from {shown}");
     let text = read(file).ok_or_else(|| {
-        Error::new(Kind::Invalid, message)
-            .hint("check that the file exists, is not empty and is readable by this user")
+        Error::invalid(message).hint("check that the file exists, is not empty and is readable by this user")
     })?;
-    let invalid = |_| Error::new(Kind::Invalid, format!("the token in {shown} contains invalid characters"));
+    let invalid = |_| Error::invalid(format!("the token in {shown} contains invalid characters"));
     let token = new_token(&text, &shown).map_err(invalid)?;
     Ok(Token { path: Some(file.to_owned()), ..token })
 }
@@ -73,7 +72,7 @@ fn from_file(file: &Path) -> Result<Token, Error> {
 /// A discovered token is sent only to loopback addresses, because a remote host could steal it.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the explicit token is not a valid header value.
+/// `Kind::Invalid` if the explicit token is not a valid header value.
 pub fn find(
     given: Option<&str>,
     addresses: &[Address],
@@ -117,7 +116,7 @@ fn read(path: &Path) -> Option<String> {
 }
 
 fn new_token(text: &str, source: &str) -> Result<Token, Error> {
-    let invalid = |_| Error::new(Kind::Invalid, "the token contains invalid characters");
+    let invalid = |_| Error::invalid("the token contains invalid characters");
     let mut header: MetadataValue<Ascii> = format!("Bearer {text}").parse().map_err(invalid)?;
     header.set_sensitive(true);
     Ok(Token { secret: text.into(), source: source.into(), discovered_file: None, path: None, header })
@@ -137,15 +136,15 @@ pub fn in_context(global: &Global) -> Result<Global, Error> {
 /// Loads a CA certificate file.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the file cannot be read or contains no CA certificate.
+/// `Kind::Invalid` if the file cannot be read or contains no CA certificate.
 pub fn load_ca(file: &Path) -> Result<Credentials, Error> {
     let shown = file.display();
     let text = host::read_limited(file, MAX_FILE_BYTES).map_err(|cause| {
         let hint = "use ca.pem in the data directory of a server; it appears once all initial servers have formed the cluster";
-        Error::new(Kind::Invalid, format!("cannot read the CA in {shown}: {cause}")).hint(hint)
+        Error::invalid(format!("cannot read the CA in {shown}: {cause}")).hint(hint)
     })?;
     let trust = Trust::from_pem(&text);
-    trust.map(Credentials::for_client).map_err(|cause| Error::new(Kind::Invalid, format!("{shown}: {cause}")))
+    trust.map(Credentials::for_client).map_err(|cause| Error::invalid(format!("{shown}: {cause}")))
 }
 
 /// Loads the CA file next to the token file of a local server. Returns `None` if there is none, in which case

@@ -35,7 +35,7 @@ pub fn parse() -> Result<Cli, ExitCode> {
             let text = error.render().to_string();
             let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
             let message = lines.next().unwrap_or_default().trim_start_matches("error: ").to_owned();
-            let usage_error = Error::new(Kind::Invalid, message).details(lines.map(str::to_owned).collect());
+            let usage_error = Error::invalid(message).details(lines.map(str::to_owned).collect());
             Stderr::json().error(&usage_error);
             return ExitCode::from(Kind::Invalid.exit_code());
         }

@@ -3,7 +3,7 @@
 use client::discovery::{self, registrator};
 use client::enrollment::JoinTokenSource;
 use network::control::IngressAddresses;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -130,8 +130,7 @@ fn join_token(flags: &Flags, config: &Config) -> Option<JoinTokenSource> {
 
 fn no_registry_error() -> Error {
     let hint = "set `registries: {consul: {}}` in agent.yml, or pass `--consul 127.0.0.1:8500`";
-    Error::new(Kind::Invalid, "container registration is enabled, but no service registry is configured")
-        .hint(hint)
+    Error::invalid("container registration is enabled, but no service registry is configured").hint(hint)
 }
 
 /// Registers containers until the process receives a termination signal.
@@ -162,7 +161,7 @@ fn run_standalone(
                 registering.await
             }
         };
-        ended.map_err(|error| Error::new(Kind::Refused, daemon::error_chain(&error)))?;
+        ended.map_err(|error| Error::refused(daemon::error_chain(&error)))?;
         Ok(Exit::SUCCESS)
     })
 }

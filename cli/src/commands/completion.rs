@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use clap_complete::env::EnvCompleter;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -34,7 +34,7 @@ pub enum Shell {
 }
 
 /// # Errors
-/// [`Kind::Invalid`] with `--json`, and [`Failure::Output`] if the script cannot be written.
+/// `Kind::Invalid` with `--json`, and [`Failure::Output`] if the script cannot be written.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     Out::new(global).bytes(&script(args.shell)?)?;
     Ok(Exit::SUCCESS)
@@ -50,9 +50,7 @@ fn script(shell: Shell) -> Result<Vec<u8>, Failure> {
     };
     let mut text = Vec::new();
     let written = shell.write_registration(COMPLETE_ENV, "minijob", "minijob", "minijob", &mut text);
-    written.map_err(|cause| {
-        Error::new(Kind::Internal, format!("cannot generate the completion script: {cause}"))
-    })?;
+    written.map_err(|cause| Error::internal(format!("cannot generate the completion script: {cause}")))?;
     Ok(text)
 }
 

@@ -7,7 +7,7 @@ use client::agent::Agent;
 use client::config::Config;
 use client::drivers::docker;
 use executor::TASK_SLICE;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use super::up;
 use crate::exit::{Exit, Failure};
@@ -39,17 +39,17 @@ pub struct Args {
 }
 
 /// # Errors
-/// [`Kind::Refused`] if systemd is not running, the purge is not confirmed, or something cannot be stopped or
-/// removed. [`Kind::Forbidden`] if the user is not root.
+/// `Kind::Refused` if systemd is not running, the purge is not confirmed, or something cannot be stopped or
+/// removed. `Kind::Forbidden` if the user is not root.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if !install::is_booted() {
         let message = "systemd is not running on this host, so there are no services to remove";
         let hint = "stop the `minijob server` and `minijob agent` processes manually";
-        return Err(Error::new(Kind::Refused, message).hint(hint).into());
+        return Err(Error::refused(message).hint(hint).into());
     }
     if !nix::unistd::geteuid().is_root() {
         let message = "only root may remove system services";
-        return Err(Error::new(Kind::Forbidden, message).hint("run `sudo minijob down`").into());
+        return Err(Error::forbidden(message).hint("run `sudo minijob down`").into());
     }
     let (server, agent) = up::configs(global)?;
     let agent_data = agent.data_dir.value;
@@ -72,13 +72,13 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         systemd.run(&["stop", "--job-mode=ignore-dependencies", TASK_SLICE])?;
     }
     let removed = install::remove_units(Path::new("/"))
-        .map_err(|cause| Error::new(Kind::Refused, format!("cannot remove a unit: {cause}")))?;
+        .map_err(|cause| Error::refused(format!("cannot remove a unit: {cause}")))?;
     if !removed.is_empty() {
         systemd.run(&["daemon-reload"])?;
     }
     actions.extend(removed.iter().map(|path| format!("removed {}", path.display())));
     for data in &purge_dirs {
-        let refused = |cause| Error::new(Kind::Refused, format!("cannot remove {}: {cause}", data.display()));
+        let refused = |cause| Error::refused(format!("cannot remove {}: {cause}", data.display()));
         proto::fs::remove_tree(data).map_err(refused)?;
         actions.push(format!("removed {}", data.display()));
     }
@@ -100,7 +100,7 @@ fn confirm(args: &Args, purge_dirs: &[PathBuf]) -> Result<(), Error> {
         return Ok(());
     }
     let message = format!("this would delete {names}, including all jobs and logs");
-    Err(Error::new(Kind::Refused, message).hint("pass `--yes` to confirm"))
+    Err(Error::refused(message).hint("pass `--yes` to confirm"))
 }
 
 fn stop(systemd: Systemd<'_>, unit: &str, actions: &mut Vec<String>) -> Result<(), Error> {
@@ -116,11 +116,11 @@ fn stop(systemd: Systemd<'_>, unit: &str, actions: &mut Vec<String>) -> Result<(
 /// task's stop settings apply. Idempotent.
 ///
 /// # Errors
-/// [`Kind::Refused`] if another agent is using the data directory.
+/// `Kind::Refused` if another agent is using the data directory.
 pub fn stop_local_tasks(data_dir: &Path, docker_config: &docker::Config) -> Result<(), Failure> {
     let executor_handle = daemon::executor_process::ensure(data_dir, None)?;
     runtime::multi_threaded(async {
-        let refused = |cause: client::agent::StartError| Error::new(Kind::Refused, cause.to_string());
+        let refused = |cause: client::agent::StartError| Error::refused(cause.to_string());
         let drivers = daemon::agent::drivers(&executor_handle, docker_config, data_dir);
         let driver = drivers.driver.clone();
         let agent = Agent::start(Config::new(data_dir.to_owned()), driver).await.map_err(refused)?;

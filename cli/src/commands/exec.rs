@@ -89,7 +89,7 @@ pub struct Args {
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let at_terminal = io::stdin().is_terminal();
     if args.tty && args.interactive && !at_terminal {
-        let error = Error::new(Kind::Invalid, "cannot use -it: standard input is not a terminal");
+        let error = Error::invalid("cannot use -it: standard input is not a terminal");
         return Err(error.hint("remove -t").into());
     }
     let has_input = args.interactive;
@@ -138,7 +138,7 @@ pub(super) fn pipe(global: &Global, start: v1::ExecStart, has_input: bool) -> Re
         match result {
             // A closed pipe is no failure for other commands, but here it has truncated the data.
             Err(Failure::Output(error)) => {
-                Err(Error::new(Kind::Refused, format!("cannot write the output: {error}")).into())
+                Err(Error::refused(format!("cannot write the output: {error}")).into())
             }
             result => result,
         }
@@ -236,13 +236,13 @@ fn is_indefinite(status: &Status) -> bool {
 }
 
 fn unknown_outcome(reason: &str) -> Error {
-    Error::new(Kind::Unavailable, format!("the outcome is unknown: {reason}"))
+    Error::unavailable(format!("the outcome is unknown: {reason}"))
         .hint("the command may have run or may still run; check its effects before you repeat it")
         .with_unknown_outcome()
 }
 
 fn raw_mode_error(error: io::Error) -> Error {
-    Error::new(Kind::Internal, format!("cannot use the terminal: {error}"))
+    Error::internal(format!("cannot use the terminal: {error}"))
 }
 
 /// Forwards standard input from a detached thread. A terminal read cannot be canceled, so the process exits
@@ -264,7 +264,7 @@ fn read_stdin(input: Input) -> Result<(), Error> {
         }
     };
     let thread = std::thread::Builder::new().name("stdin".into()).spawn(read);
-    let spawn_error = |error| Error::new(Kind::Internal, format!("cannot read standard input: {error}"));
+    let spawn_error = |error| Error::internal(format!("cannot read standard input: {error}"));
     thread.map(drop).map_err(spawn_error)
 }
 
@@ -355,7 +355,7 @@ fn writer() -> Result<(ChunkSender, oneshot::Receiver<io::Result<()>>), Error> {
         let _ = done.send(result);
     };
     let thread = std::thread::Builder::new().name("stdout".into()).spawn(write);
-    let spawn_error = |error| Error::new(Kind::Internal, format!("cannot write the output: {error}"));
+    let spawn_error = |error| Error::internal(format!("cannot write the output: {error}"));
     thread.map(|_| (sender, written)).map_err(spawn_error)
 }
 
@@ -381,7 +381,7 @@ fn exit_status(end: v1::ExecEnd) -> Result<Exit, Failure> {
         Some(exec_end::Kind::Aborted(reason)) => Err(unknown_outcome(&reason.message).into()),
         None => {
             let message = "the command's exit status is not supported by this version of minijob";
-            Err(Error::new(Kind::Internal, message).into())
+            Err(Error::internal(message).into())
         }
     }
 }
@@ -417,7 +417,7 @@ mod tests {
     #[tokio::test]
     async fn stream_that_ends_without_a_result_has_an_unknown_outcome() {
         let broken = Status::from_error(Box::new(io::Error::from(io::ErrorKind::ConnectionReset)));
-        let stopping = Error::new(Kind::Unavailable, "the server is shutting down").into();
+        let stopping = Error::unavailable("the server is shutting down").into();
         for last in [None, Some(broken), Some(stopping)] {
             let mut output: Output = futures::stream::iter(last.map(Err)).boxed();
             let error = next(&mut output).await.expect_err("the stream has no result");

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Command;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use crate::exit::{Exit, Failure};
 use crate::global::Global;
@@ -28,7 +28,7 @@ struct Page {
 }
 
 /// # Errors
-/// [`Kind::Refused`] if the directory cannot be written, and [`Failure::Output`] if printing fails.
+/// `Kind::Refused` if the directory cannot be written, and [`Failure::Output`] if printing fails.
 pub fn main(args: &Args, global: &Global, program: Command) -> Result<Exit, Failure> {
     let pages = pages(program).map_err(Failure::Output)?;
     let mut out = Out::new(global);
@@ -39,7 +39,7 @@ pub fn main(args: &Args, global: &Global, program: Command) -> Result<Exit, Fail
         return Ok(Exit::SUCCESS);
     };
     write(dir, &pages)
-        .map_err(|cause| Error::new(Kind::Refused, format!("cannot write to {}: {cause}", dir.display())))?;
+        .map_err(|cause| Error::refused(format!("cannot write to {}: {cause}", dir.display())))?;
     out.line(&format!("{} in {}", output::count(pages.len(), "page"), dir.display()))?;
     Ok(Exit::SUCCESS)
 }

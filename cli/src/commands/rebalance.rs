@@ -1,7 +1,7 @@
 //! `minijob rebalance`: moves allocations to spread copies and load, and reports the progress.
 
 use proto::api::jobs::Rebalance;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::view::{MoveStatus, MoveView, RebalanceView};
 
 use crate::api_client::{Servers, read, with_servers};
@@ -76,8 +76,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let moves = count(all.moves.len(), "allocation");
     let failed = all.moves.iter().filter(|it| it.status == MoveStatus::Failed).count();
     if failed > 0 {
-        let error =
-            Error::new(Kind::Conflict, format!("the rebalance did not complete for {failed} of {moves}"));
+        let error = Error::conflict(format!("the rebalance did not complete for {failed} of {moves}"));
         let hint = "run `minijob why JOB` for the cause, and then `minijob rebalance` again";
         return Err(Failure::WithExitCode(error.hint(hint), Exit::FAILED));
     }

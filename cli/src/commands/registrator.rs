@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use client::discovery::registrator::{self, Change, ChangeKind};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use serde::Serialize;
 
 use crate::config::agent::{Flags, load};
@@ -60,7 +60,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     if !args.dry_run {
         let hint = "run `minijob registrator --dry-run` to preview the changes";
         let message = "containers are registered by a running agent: set `registrator: {containers: true}` in agent.yml, or run `minijob agent --standalone`";
-        return Err(Error::new(Kind::Invalid, message).hint(hint).into());
+        return Err(Error::invalid(message).hint(hint).into());
     }
     let file = config::Args { config: args.config.clone(), print_config: false };
     let settings = load(&Flags { file, ..Flags::default() }, global)?;
@@ -72,7 +72,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     runtime::exit_on_panic();
     let changes = runtime::single_threaded(async {
         let changes = registrator::preview(&options, consul).await;
-        Ok(changes.map_err(|reason| Error::new(Kind::Refused, reason))?)
+        Ok(changes.map_err(Error::refused)?)
     })?;
     let items = changes.iter().map(|it| Item {
         id: &it.id,

@@ -1,7 +1,7 @@
 //! `minijob restart`: restarts a job or one of its services, optionally with newer images, or one allocation in place.
 
 use proto::api::jobs::{RestartAlloc, RestartJob};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::view::WriteResult;
 
@@ -76,7 +76,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
                     let message = format!("`{flag}` applies to the whole job {job}, not to one allocation");
                     let value = if *flag == "--timeout" { " DURATION" } else { "" };
                     let hint = format!("minijob restart {job} {flag}{value}");
-                    return Err(Error::new(Kind::Invalid, message).hint(hint).into());
+                    return Err(Error::invalid(message).hint(hint).into());
                 }
                 // Use the ID, because on a retry the slot may hold a different allocation.
                 let request = RestartAlloc { id: alloc.view.id.to_string(), namespace: String::new() };

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpListener};
 
 use pki::tls::OperatorCertificate;
-use proto::error::{Error, Kind, io_message};
+use proto::error::{Error, io_message};
 use proto::key::ClusterKey;
 use server::leader::Overrides;
 use server::raft::Timings;
@@ -79,7 +79,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// Reads the cluster keys, newest first. Empty if no key file is configured.
 fn read_keys(config: &Config) -> Result<Vec<ClusterKey>, Error> {
     let keys = config.key_file.value.as_deref().map(ClusterKey::read_all).transpose();
-    let keys = keys.map_err(|error| Error::new(Kind::Refused, error.to_string()))?;
+    let keys = keys.map_err(|error| Error::refused(error.to_string()))?;
     Ok(keys.unwrap_or_default())
 }
 
@@ -137,7 +137,7 @@ fn reload(args: &Args, active: &mut Config, levels: &logging::LogLevelHandle) {
 /// Binds a non-blocking TCP listener.
 ///
 /// # Errors
-/// [`Kind::Refused`] if the address cannot be bound, with a hint on finding the process that uses it.
+/// `Kind::Refused` if the address cannot be bound, with a hint on finding the process that uses it.
 pub fn listen(address: SocketAddr) -> Result<TcpListener, Error> {
     let refused = |cause: std::io::Error| {
         let hint = match cause.kind() {
@@ -147,7 +147,7 @@ pub fn listen(address: SocketAddr) -> Result<TcpListener, Error> {
             _ => "choose another address with --listen".to_owned(),
         };
         let reason = io_message(&cause).to_lowercase();
-        Error::new(Kind::Refused, format!("cannot listen on {address}: {reason}")).hint(hint)
+        Error::refused(format!("cannot listen on {address}: {reason}")).hint(hint)
     };
     let listener = TcpListener::bind(address).map_err(refused)?;
     listener.set_nonblocking(true).map_err(refused)?;

@@ -127,7 +127,7 @@ async fn wait_until_ended(servers: &Servers, job: &JobKey) -> Result<(), Error> 
             result => result?.view,
         };
         if status.summary.health != Health::Stopped {
-            return Err(Error::new(Kind::Refused, format!("{job}: the job was started again")));
+            return Err(Error::refused(format!("{job}: the job was started again")));
         }
         if status.allocs.iter().all(|alloc| alloc.state.is_terminal() || alloc.lost)
             && status.unknown_allocs.is_empty()

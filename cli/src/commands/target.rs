@@ -101,7 +101,7 @@ pub async fn suggest_scale(
     error: Error,
 ) -> Error {
     let Some((key, service)) = as_service(servers, global, text, &error).await else { return error };
-    Error::new(Kind::Invalid, format!("`{text}` is a service, and this command applies to whole jobs"))
+    Error::invalid(format!("`{text}` is a service, and this command applies to whole jobs"))
         .hint(format!("run `minijob scale {key}/{} {count}`", service.group))
 }
 
@@ -122,8 +122,7 @@ fn service_of(job: &JobStatus, name: &str) -> Result<Service, Error> {
         None if is_group => Ok(Service { group: converted, task: None }),
         None => {
             let groups: Vec<&str> = job.groups.keys().map(String::as_str).collect();
-            let error =
-                Error::new(Kind::NotFound, format!("job `{}` has no service `{name}`", job.summary.name));
+            let error = Error::not_found(format!("job `{}` has no service `{name}`", job.summary.name));
             Err(error.hint(format!("available groups: {}", groups.join(", "))))
         }
     }
@@ -167,12 +166,11 @@ pub async fn find_task(
             Ok(TaskName { namespace: only.namespace.clone(), alloc: only.id.to_string(), task })
         }
         [] => {
-            let error = Error::new(Kind::Refused, format!("`{text}` has no running allocations"));
+            let error = Error::refused(format!("`{text}` has no running allocations"));
             Err(error.hint(format!("run `minijob status {}` to see why", job.summary.name)))
         }
         several => {
-            let error =
-                Error::new(Kind::Invalid, format!("`{text}` has {} allocations: name one", several.len()));
+            let error = Error::invalid(format!("`{text}` has {} allocations: name one", several.len()));
             Err(error.details(several.iter().map(|it| format!("{} on {}", it.name, it.node_name)).collect()))
         }
     }

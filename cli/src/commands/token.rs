@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::api::DurationParam;
 use proto::api::tokens::{CreateToken, ListTokens, RevokeToken, RotateToken, WhoAmI};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::access::{Role, Scope, only_namespace, show_scopes};
 use proto::time::now;
 use proto::view::TokenView;
@@ -111,7 +111,7 @@ pub(super) fn whoami(global: &Global) -> Result<Exit, Failure> {
 async fn create(servers: &Servers, args: &Create, global: &Global) -> Result<Exit, Failure> {
     let request = CreateToken {
         name: args.name.clone(),
-        role: args.role.parse().map_err(|message: String| Error::new(Kind::Invalid, message))?,
+        role: args.role.parse().map_err(|message: String| Error::invalid(message))?,
         scopes: args.scopes.clone(),
         ttl: args.ttl.map(DurationParam),
         token: Some(proto::token::generate(only_namespace(&args.scopes))),

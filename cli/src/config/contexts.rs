@@ -6,7 +6,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use jobspec::yaml::{Decode, Entries, Node, Reader, did_you_mean, nearest, pairs, quote};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use super::entry;
 use super::values;
@@ -30,7 +30,7 @@ impl Contexts {
     /// is no current context either.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] if the context does not exist.
+    /// `Kind::Invalid` if the context does not exist.
     pub fn select(&self, named: Option<&str>) -> Result<Option<&Context>, Error> {
         let current = || self.current.as_ref().map(|(name, _)| name.as_str());
         let Some(name) = named.filter(|name| !name.is_empty()).or_else(current) else { return Ok(None) };
@@ -38,7 +38,7 @@ impl Contexts {
     }
 
     /// # Errors
-    /// [`Kind::Invalid`] if the context does not exist. The hint suggests a similar name.
+    /// `Kind::Invalid` if the context does not exist. The hint suggests a similar name.
     pub fn find(&self, name: &str) -> Result<&Context, Error> {
         self.by_name.get(name).ok_or_else(|| {
             let names = || self.by_name.keys().map(String::as_str);
@@ -49,7 +49,7 @@ impl Contexts {
                 }
                 None => format!("available contexts: {}", names().collect::<Vec<_>>().join(", ")),
             };
-            Error::new(Kind::Invalid, format!("no context {}", quote(name))).hint(hint)
+            Error::invalid(format!("no context {}", quote(name))).hint(hint)
         })
     }
 }
@@ -58,7 +58,7 @@ impl Contexts {
 /// address is given without a context name.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the file is invalid or the context does not exist.
+/// `Kind::Invalid` if the file is invalid or the context does not exist.
 pub fn apply(global: &Global) -> Result<Global, Error> {
     let named = global.context.as_deref().filter(|name| !name.is_empty());
     if named.is_none() && global.addr().is_some() {
@@ -86,7 +86,7 @@ pub fn display_path() -> String {
 /// Loads this user's contexts. A missing file counts as empty.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the file is unreadable or invalid. The details list every error.
+/// `Kind::Invalid` if the file is unreadable or invalid. The details list every error.
 pub fn load() -> Result<Contexts, Error> {
     match path() {
         Some(path) => super::file::read(None, &path, decode),
@@ -150,17 +150,17 @@ fn expand_home(text: &str) -> String {
 /// Sets the current context and leaves the rest of the file untouched. Returns whether the file changed.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the context does not exist; [`Kind::Refused`] if the file cannot be written.
+/// `Kind::Invalid` if the context does not exist; `Kind::Refused` if the file cannot be written.
 pub fn set_current(contexts: &Contexts, name: &str) -> Result<bool, Error> {
     contexts.find(name)?;
     if contexts.current.as_ref().is_some_and(|(current, _)| current == name) {
         return Ok(false);
     }
-    let path = path().ok_or_else(|| Error::new(Kind::Refused, "cannot save contexts: HOME is not set"))?;
+    let path = path().ok_or_else(|| Error::refused("cannot save contexts: HOME is not set"))?;
     let text = super::file::read_text(&path).map_err(|cause| super::file::read_error(&path, &cause))?;
     let text = with_current(&text, contexts.current.as_ref().map(|(_, line)| *line), name);
     replace(&path, &text)
-        .map_err(|cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", path.display())))?;
+        .map_err(|cause| Error::refused(format!("cannot write {}: {cause}", path.display())))?;
     Ok(true)
 }
 
@@ -168,14 +168,14 @@ pub fn set_current(contexts: &Contexts, name: &str) -> Result<bool, Error> {
 /// name is never modified. Returns whether the file changed.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the file is invalid; [`Kind::Refused`] if it cannot be written.
+/// `Kind::Invalid` if the file is invalid; `Kind::Refused` if it cannot be written.
 pub fn add(name: &str, servers: &[String], token_file: &Path, ca: &Path) -> Result<bool, Error> {
     let contexts = load()?;
     if contexts.by_name.contains_key(name) {
         return Ok(false);
     }
-    let path = path().ok_or_else(|| Error::new(Kind::Refused, "cannot save contexts: HOME is not set"))?;
-    let write_error = |cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", path.display()));
+    let path = path().ok_or_else(|| Error::refused("cannot save contexts: HOME is not set"))?;
+    let write_error = |cause| Error::refused(format!("cannot write {}: {cause}", path.display()));
     let existing = match super::file::read_text(&path) {
         Ok(text) => text,
         Err(cause) if cause.kind() == std::io::ErrorKind::NotFound => {

@@ -4,13 +4,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use jobspec::yaml::{self, Diagnostics, JOB_FILE_BYTES, Node, Reader};
-use proto::error::{Error, Kind, io_message};
+use proto::error::{Error, io_message};
 
 /// Reads the `explicit` file if there is one, otherwise the `default` file. If the default file is missing,
 /// `decode` is called without a root node.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the explicit file is missing, or if the file is unreadable or invalid. The details
+/// `Kind::Invalid` if the explicit file is missing, or if the file is unreadable or invalid. The details
 /// list every error with its position.
 pub(super) fn read<T>(
     explicit: Option<&Path>,
@@ -31,7 +31,7 @@ pub(super) fn read<T>(
 pub fn invalid_file(name: &str, errors: &Diagnostics) -> Error {
     let count = crate::output::count(errors.0.len(), "error");
     let details = errors.0.iter().map(ToString::to_string).collect();
-    Error::new(Kind::Invalid, format!("{name}: {count}")).details(details)
+    Error::invalid(format!("{name}: {count}")).details(details)
 }
 
 /// Reads a file, up to one byte beyond the size limit so that the parser can detect an oversized file.
@@ -48,7 +48,7 @@ pub(super) fn read_error(path: &Path, cause: &std::io::Error) -> Error {
         ErrorKind::InvalidData => "the file is not valid UTF-8",
         _ => "",
     };
-    Error::new(Kind::Invalid, message).hint(hint)
+    Error::invalid(message).hint(hint)
 }
 
 pub(super) fn default_path(name: &str) -> PathBuf {

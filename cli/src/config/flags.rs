@@ -1,7 +1,7 @@
 //! Parses a daemon's flags outside of its own command.
 
 use clap::{Args, Command, FromArgMatches as _};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use super::origin::ArgOrigins;
 use crate::global::Global;
@@ -14,7 +14,7 @@ pub(super) fn command_with<F: Args>() -> Command {
 /// Parses `args` and the environment as the daemon would, and also returns the origin of each value.
 ///
 /// # Errors
-/// [`Kind::Internal`] with clap's message for an invalid flag or variable.
+/// `Kind::Internal` with clap's message for an invalid flag or variable.
 pub fn parse_flags<F: Args>(args: &[&str]) -> Result<(F, Global, ArgOrigins), Error> {
     let parse = || {
         let mut command = command_with::<F>();
@@ -22,5 +22,5 @@ pub fn parse_flags<F: Args>(args: &[&str]) -> Result<(F, Global, ArgOrigins), Er
         let origins = ArgOrigins::from_matches(&command, &matches);
         Ok((F::from_arg_matches(&matches)?, Global::from_arg_matches(&matches)?, origins))
     };
-    parse().map_err(|cause: clap::Error| Error::new(Kind::Internal, cause.to_string()))
+    parse().map_err(|cause: clap::Error| Error::internal(cause.to_string()))
 }

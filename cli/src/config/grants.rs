@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use jobspec::yaml::{Entries, Node, Reader, Value, list_items, pairs};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::{Grant, Namespaces};
 
 use super::values::parse_name;
@@ -131,7 +131,7 @@ pub(super) fn check_limits(
             let message =
                 format!("{limited} is limited to namespaces, but `allow_paths` gives {open} to all of them");
             let hint = format!("limit {open} too, or replace it with its other subdirectories");
-            return Err(Error::new(Kind::Invalid, message).hint(hint));
+            return Err(Error::invalid(message).hint(hint));
         }
     }
     Ok(())

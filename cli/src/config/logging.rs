@@ -1,7 +1,7 @@
 //! The logging settings of the daemons.
 
 use jobspec::yaml::{Node, Reader};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use tracing_subscriber::EnvFilter;
 
 use super::origin::Setting;
@@ -40,10 +40,10 @@ fn decode_level(reader: &mut Reader<'_>, node: &Node, key: &str) -> Option<Strin
 }
 
 /// # Errors
-/// [`Kind::Invalid`] if it is not a valid filter.
+/// `Kind::Invalid` if it is not a valid filter.
 pub fn filter(level: &str) -> Result<EnvFilter, Error> {
     EnvFilter::try_new(level)
-        .map_err(|cause| Error::new(Kind::Invalid, format!("`{level}` is not a log level: {cause}")))
+        .map_err(|cause| Error::invalid(format!("`{level}` is not a log level: {cause}")))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use client::node::fingerprint::networks::address;
 use jobspec::yaml::{Entries, Node, Reader};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use super::{entry, values};
 
@@ -30,11 +30,11 @@ pub fn parse_flag(text: &str) -> Result<(String, String), String> {
 /// Resolves each selector to an address of this host.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if a selector matches no address. The message lists the available ones.
+/// `Kind::Invalid` if a selector matches no address. The message lists the available ones.
 pub fn resolve(networks: &Networks) -> Result<BTreeMap<String, String>, Error> {
     let resolved = networks.iter().map(|(name, selector)| match address(selector) {
         Ok(address) => Ok((name.clone(), address.to_string())),
-        Err(reason) => Err(Error::new(Kind::Invalid, format!("`networks`, `{name}`: {reason}"))),
+        Err(reason) => Err(Error::invalid(format!("`networks`, `{name}`: {reason}"))),
     });
     resolved.collect()
 }

@@ -15,7 +15,7 @@ use client::runner::tasks::node_settings::Permissions;
 use client::runner::tasks::user::DefaultUser;
 use client::session::address::{self, AddressSource};
 use executor::Connector;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::Resources;
 use proto::units::show_duration;
 use tokio::sync::watch;
@@ -92,7 +92,7 @@ pub struct Agent {
 /// for 10 s, the agent exits with an error so that its supervisor restarts it and a new executor is created.
 ///
 /// # Errors
-/// [`Kind::Refused`] if the agent or its HTTP listener cannot start; [`Kind::Unavailable`] if the executor is
+/// `Kind::Refused` if the agent or its HTTP listener cannot start; `Kind::Unavailable` if the executor is
 /// lost during startup.
 pub async fn start(options: Options) -> Result<Agent, Error> {
     let mut config = build_config(&options)?;
@@ -104,7 +104,7 @@ pub async fn start(options: Options) -> Result<Agent, Error> {
         agent = client::agent::Agent::start(config.clone(), driver) => agent,
         reason = wait_for_executor_loss(status.clone()) => return Err(executor_lost_error(&data_dir, &reason)),
     };
-    let agent = agent.map_err(|error| Error::new(Kind::Refused, super::error_chain(&error)))?;
+    let agent = agent.map_err(|error| Error::refused(super::error_chain(&error)))?;
     if config.names_port.is_none() {
         client::names::turn_off(&data_dir).await;
     }
@@ -206,7 +206,7 @@ async fn serve_probes(
     stop: CancellationToken,
 ) -> Result<(), Error> {
     let serve = probes::serve(listener, agent.observer(), token, stop).await;
-    serve.map_err(|cause| Error::new(Kind::Refused, format!("cannot serve /health and /metrics: {cause}")))
+    serve.map_err(|cause| Error::refused(format!("cannot serve /health and /metrics: {cause}")))
 }
 
 pub struct Drivers {
@@ -315,7 +315,7 @@ pub fn executor_lost_error(data_dir: &Path, reason: &str) -> Error {
     let data_dir = data_dir.display();
     let message =
         format!("lost the executor of {data_dir}: {reason}; restart the agent to start a new executor");
-    Error::new(Kind::Unavailable, message)
+    Error::unavailable(message)
 }
 
 /// Waits until the selectors resolve to other addresses than `current`. While a selector matches no address, as

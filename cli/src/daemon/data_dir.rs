@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use executor::Removal;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 /// Locations to try after the default temporary directory. A container with a read-only root usually has one
 /// that is writable.
@@ -59,7 +59,7 @@ impl DataDir {
                 }
             }
         }
-        let error = Error::new(Kind::Refused, "cannot create a temporary directory").details(errors);
+        let error = Error::refused("cannot create a temporary directory").details(errors);
         Err(error.hint("mount a tmpfs on /tmp, or pass a directory with --data-dir"))
     }
 
@@ -81,7 +81,7 @@ impl DataDir {
     pub fn close(self) -> Result<(), Error> {
         let remove_error = |cause| {
             let message = format!("cannot remove {}: {cause}", self.path.display());
-            Error::new(Kind::Refused, message).hint("a task may have created files owned by another user")
+            Error::refused(message).hint("a task may have created files owned by another user")
         };
         if self.is_temporary { proto::fs::remove_tree(&self.path).map_err(remove_error) } else { Ok(()) }
     }
@@ -99,20 +99,19 @@ impl Drop for DataDir {
 /// Checks that `path` is a directory or could be created as one.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the path or one of its ancestors is a file.
+/// `Kind::Invalid` if the path or one of its ancestors is a file.
 pub fn check_data_dir(path: &Path) -> Result<(), Error> {
     let file = path.ancestors().find(|part| part.exists()).filter(|part| !part.is_dir());
     let Some(file) = file else { return Ok(()) };
     let consequence =
         if file == path { String::new() } else { format!(", so {} cannot be created in it", path.display()) };
     let message = format!("{} is a file{consequence}: a directory is needed", file.display());
-    Err(Error::new(Kind::Invalid, message)
-        .hint("pass a directory with --data-dir; it is created if it does not exist"))
+    Err(Error::invalid(message).hint("pass a directory with --data-dir; it is created if it does not exist"))
 }
 
 fn unusable(path: &Path, cause: &std::io::Error) -> Error {
     let message = format!("cannot use data directory {}: {cause}", path.display());
-    Error::new(Kind::Refused, message).hint("choose another directory with --data-dir")
+    Error::refused(message).hint("choose another directory with --data-dir")
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! A daemon that runs in this process.
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use tokio::signal::unix::SignalKind;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ impl Running {
         self.finished = true;
         match result {
             Ok(Err(error)) => error,
-            _ => Error::new(Kind::Internal, format!("the {} exited unexpectedly", self.name)),
+            _ => Error::internal(format!("the {} exited unexpectedly", self.name)),
         }
     }
 
@@ -76,7 +76,7 @@ mod tests {
         let stop_requested = stop.clone();
         let running = Running::spawn("server", stop, async move {
             stop_requested.cancelled().await;
-            Err(Error::new(Kind::Internal, "the disk is full"))
+            Err(Error::internal("the disk is full"))
         });
         assert_eq!(running.stop().await.expect_err("failed").message, "the disk is full");
     }

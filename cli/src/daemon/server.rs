@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::key::ClusterKey;
 use server::server::{Config, Handle};
 use tokio::sync::watch;
@@ -26,7 +26,7 @@ pub struct RunningServer {
 /// Starts a server and returns once it handles requests.
 ///
 /// # Errors
-/// [`Kind::Refused`] with the cause if the server cannot start.
+/// `Kind::Refused` with the cause if the server cannot start.
 pub async fn start(mut config: Config) -> Result<RunningServer, Error> {
     let token_file = config.data_dir.join(server::identity::TOKEN_FILE);
     config.convert_compose = import::convert_pasted;
@@ -39,7 +39,7 @@ pub async fn start(mut config: Config) -> Result<RunningServer, Error> {
 }
 
 async fn start_copy(config: &Config) -> Result<Handle, Error> {
-    let refused = |error: &dyn std::error::Error| Error::new(Kind::Refused, super::error_chain(error));
+    let refused = |error: &dyn std::error::Error| Error::refused(super::error_chain(error));
     let copy = config.try_clone().map_err(|error| refused(&error))?;
     server::server::start(copy).await.map_err(|error| refused(&error))
 }
@@ -71,7 +71,7 @@ async fn serve(
         handle.stop().await;
         if let Some(reason) = failure {
             let message = format!("the server stopped after a fatal error: {reason}");
-            return Err(Error::new(Kind::Internal, message));
+            return Err(Error::internal(message));
         }
         tokio::select! {
             biased;

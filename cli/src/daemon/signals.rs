@@ -4,7 +4,7 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Signal handlers that stay installed between waits, so that no signal is lost.
@@ -15,7 +15,7 @@ impl Signals {
     /// Tokio runtime.
     ///
     /// # Errors
-    /// [`Kind::Internal`] if a handler cannot be installed.
+    /// `Kind::Internal` if a handler cannot be installed.
     pub fn new() -> Result<Self, Error> {
         Self(Vec::new()).with(SignalKind::terminate())?.with(SignalKind::interrupt())
     }
@@ -26,7 +26,7 @@ impl Signals {
     }
 
     pub fn with(mut self, kind: SignalKind) -> Result<Self, Error> {
-        let failed = |cause| Error::new(Kind::Internal, format!("cannot listen for signals: {cause}"));
+        let failed = |cause| Error::internal(format!("cannot listen for signals: {cause}"));
         self.0.push((kind, signal(kind).map_err(failed)?));
         Ok(self)
     }

@@ -17,7 +17,7 @@ use std::{fs, io};
 use import::Note;
 use import::monexec::Notifications;
 use jobspec::yaml::{Diagnostic, Diagnostics, Inputs};
-use proto::error::{Error, Kind, io_message};
+use proto::error::{Error, io_message};
 use proto::model::{DEFAULT_NAMESPACE, Job, Origin};
 
 use crate::output::{count, shell_quote};
@@ -143,7 +143,7 @@ pub fn check_separately(
 /// Returns the jobs of all files.
 ///
 /// # Errors
-/// [`Kind::Invalid`] with every error of every file, or if the files define no jobs.
+/// `Kind::Invalid` with every error of every file, or if the files define no jobs.
 pub fn load(paths: &[PathBuf], options: &ReadOptions, namespace: Option<&str>) -> Result<Loaded, Error> {
     collect(check(paths, options, namespace))
 }
@@ -155,7 +155,7 @@ pub fn collect(checked: Vec<CheckedFile>) -> Result<Loaded, Error> {
     }
     let loaded = Loaded::from_checked(checked);
     if loaded.jobs.is_empty() && !loaded.is_empty() {
-        let error = Error::new(Kind::Invalid, "nothing to run: none of these files has `services`");
+        let error = Error::invalid("nothing to run: none of these files has `services`");
         return Err(error.hint("also pass the file that defines the services"));
     }
     Ok(loaded)
@@ -199,7 +199,7 @@ pub fn combined_error(checked: &[CheckedFile]) -> Option<Error> {
         1 => count(details.len(), "error"),
         several => format!("{} in {}", count(details.len(), "error"), count(several, "file")),
     };
-    Some(Error::new(Kind::Invalid, message).details(details))
+    Some(Error::invalid(message).details(details))
 }
 
 fn expand(path: &Path, format: Option<Format>) -> Result<Vec<PathBuf>, String> {

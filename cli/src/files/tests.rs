@@ -1,4 +1,5 @@
 use jobspec::yaml::JOB_FILE_BYTES;
+use proto::error::Kind;
 
 use super::*;
 

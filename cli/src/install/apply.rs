@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::key::ClusterKey;
 
 use super::files::{AGENT, File, SERVER, under_root, write_if_needed};
@@ -12,10 +12,10 @@ use super::systemd::Systemd;
 /// its current key, as it does during a key rotation. Returns whether the file changed.
 ///
 /// # Errors
-/// [`Kind::Refused`] if a file is invalid or cannot be written, or if a different key is installed. Replacing
+/// `Kind::Refused` if a file is invalid or cannot be written, or if a different key is installed. Replacing
 /// that key would remove the host from its cluster or undo a rotation.
 pub fn install_key(root: &Path, from: &Path, to: &Path) -> Result<bool, Error> {
-    let to_error = |error: proto::key::KeyError| Error::new(Kind::Refused, error.to_string());
+    let to_error = |error: proto::key::KeyError| Error::refused(error.to_string());
     let keys = ClusterKey::read_all(from).map_err(to_error)?;
     let target = under_root(root, to);
     if target.exists() {
@@ -30,11 +30,11 @@ pub fn install_key(root: &Path, from: &Path, to: &Path) -> Result<bool, Error> {
         let message = format!("{} contains a different key than {}", to.display(), from.display());
         let hint = "if the key was rotated, use the newest key file; otherwise this host belongs to another cluster: run `minijob down --purge`, \
                     remove the file, and run `minijob up` again";
-        return Err(Error::new(Kind::Refused, message).hint(hint));
+        return Err(Error::refused(message).hint(hint));
     }
     let dir = target.parent().unwrap_or(root);
     std::fs::create_dir_all(dir)
-        .map_err(|cause| Error::new(Kind::Refused, format!("cannot create {}: {cause}", dir.display())))?;
+        .map_err(|cause| Error::refused(format!("cannot create {}: {cause}", dir.display())))?;
     ClusterKey::replace(&keys, &target).map_err(to_error)?;
     Ok(true)
 }
@@ -43,7 +43,7 @@ pub fn install_key(root: &Path, from: &Path, to: &Path) -> Result<bool, Error> {
 /// changed.
 ///
 /// # Errors
-/// [`Kind::Refused`] if the file cannot be written.
+/// `Kind::Refused` if the file cannot be written.
 pub fn install_join_token(token: &pki::JoinToken, to: &Path) -> Result<bool, Error> {
     let text = format!("{}\n", token.reveal());
     if std::fs::read_to_string(to).is_ok_and(|installed| installed == text) {
@@ -51,22 +51,19 @@ pub fn install_join_token(token: &pki::JoinToken, to: &Path) -> Result<bool, Err
     }
     let created = to.parent().map_or(Ok(()), std::fs::create_dir_all);
     let written = created.and_then(|()| proto::fs::write_atomic(to, text.as_bytes(), 0o600));
-    written
-        .map(|()| true)
-        .map_err(|cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", to.display())))
+    written.map(|()| true).map_err(|cause| Error::refused(format!("cannot write {}: {cause}", to.display())))
 }
 
 /// Writes missing or outdated files below `root`, then starts or restarts the units as needed. Returns the
 /// paths that were written.
 ///
 /// # Errors
-/// [`Kind::Refused`] if a write or a `systemctl` call fails. Calling the function again resumes the
+/// `Kind::Refused` if a write or a `systemctl` call fails. Calling the function again resumes the
 /// installation.
 pub fn apply(root: &Path, files: &[File], systemd: Systemd<'_>) -> Result<Vec<PathBuf>, Error> {
     let mut written = Vec::new();
     for file in files {
-        let to_error =
-            |cause| Error::new(Kind::Refused, format!("cannot write {}: {cause}", file.path.display()));
+        let to_error = |cause| Error::refused(format!("cannot write {}: {cause}", file.path.display()));
         if write_if_needed(root, file).map_err(to_error)? {
             written.push(file.path.clone());
         }

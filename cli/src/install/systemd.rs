@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 /// Returns whether this host was booted with systemd; see sd_booted(3).
 #[must_use]
@@ -21,11 +21,11 @@ impl Systemd<'_> {
     /// Runs `systemctl` with these arguments, and returns its output.
     ///
     /// # Errors
-    /// [`Kind::Refused`] with the program's error output if it fails.
+    /// `Kind::Refused` with the program's error output if it fails.
     pub fn run(&self, args: &[&str]) -> Result<String, Error> {
         let failed = |reason: String| {
             let message = format!("`{} {}` failed: {}", self.program, args.join(" "), reason.trim());
-            Error::new(Kind::Refused, message)
+            Error::refused(message)
         };
         let output = Command::new(self.program).args(args).stdin(Stdio::null()).output();
         let output = output.map_err(|cause| failed(cause.to_string()))?;

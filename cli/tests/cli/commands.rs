@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{JobVersion, NodeId, Revision, ServerId};
 use proto::model::{AllocState, DeploymentStatus, Eligibility, Liveness, Resources, Severity};
 use proto::time::Timestamp;
@@ -183,7 +183,7 @@ fn start_and_revert_report_their_result() {
 #[test]
 fn rejection_prints_the_hint_and_exits_with_1() {
     let stopped = || {
-        Error::new(Kind::Refused, "job `web` is stopped, so there is nothing to restart")
+        Error::refused("job `web` is stopped, so there is nothing to restart")
             .hint("start it with `minijob start web`")
     };
     let server = Server::start(Script {

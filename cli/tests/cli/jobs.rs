@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{AllocId, JobVersion, Revision};
 use proto::model::{AllocState, JobType};
 use proto::view::WriteResult;
@@ -322,7 +322,7 @@ fn write_is_retried_with_the_same_request_id() {
 
 #[test]
 fn write_waits_for_a_leader() {
-    let no_leader = || WriteFault::Reject(Error::new(Kind::Unavailable, "no leader"));
+    let no_leader = || WriteFault::Reject(Error::unavailable("no leader"));
     let server = Server::start(Script {
         faults: VecDeque::from([no_leader(), no_leader()]),
         statuses: statuses(vec![job("web", Health::Healthy, 10, vec![healthy("web", 0)])]),
@@ -337,7 +337,7 @@ fn write_waits_for_a_leader() {
 
 #[test]
 fn rejected_write_is_not_retried() {
-    let stale = Error::new(Kind::Conflict, "the job is at version 3, not 2").hint("review the changes first");
+    let stale = Error::conflict("the job is at version 3, not 2").hint("review the changes first");
     let server = Server::start(Script {
         faults: VecDeque::from([WriteFault::Reject(stale.clone())]),
         ..Script::default()
@@ -391,10 +391,7 @@ fn sleep_plan(changes: Vec<Change>) -> serde_json::Value {
 }
 
 fn already_exists() -> VecDeque<WriteFault> {
-    VecDeque::from([WriteFault::Reject(Error::new(
-        Kind::Conflict,
-        "job `sleep` already exists at version 3",
-    ))])
+    VecDeque::from([WriteFault::Reject(Error::conflict("job `sleep` already exists at version 3"))])
 }
 
 #[test]
@@ -494,7 +491,7 @@ fn stop_sends_the_request_and_prints_the_result() {
 
 #[test]
 fn stopping_a_missing_job_fails_without_if_exists() {
-    let missing = || WriteFault::Reject(Error::new(Kind::NotFound, "job `web` not found"));
+    let missing = || WriteFault::Reject(Error::not_found("job `web` not found"));
     let faults = VecDeque::from([missing(), missing(), missing()]);
     let server = Server::start(Script { faults, ..Script::default() });
     let sandbox = Sandbox::new();

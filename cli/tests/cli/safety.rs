@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobVersion;
 use proto::model::{DeploymentStatus, RolloutFailure};
 use proto::view::{Health, JobStatus, Waiting};
@@ -22,8 +22,8 @@ fn server_with_faults(faults: impl IntoIterator<Item = WriteFault>) -> Server {
 
 /// A write that a server could not confirm, and whose retry is rejected.
 fn unconfirmed() -> [WriteFault; 2] {
-    let timeout = Error::new(Kind::Unavailable, "not confirmed in time").with_unknown_outcome();
-    [WriteFault::Reject(timeout), WriteFault::Reject(Error::new(Kind::NotFound, "it is gone"))]
+    let timeout = Error::unavailable("not confirmed in time").with_unknown_outcome();
+    [WriteFault::Reject(timeout), WriteFault::Reject(Error::not_found("it is gone"))]
 }
 
 fn three_jobs() -> Sandbox {

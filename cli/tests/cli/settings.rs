@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::Revision;
 use proto::view::{SettingList, SettingView};
 
@@ -100,8 +100,7 @@ fn settings_set_sends_all_changes_in_one_write() {
 
 #[test]
 fn settings_errors_suggest_a_correction() {
-    let error =
-        Error::new(Kind::NotFound, "unknown setting `node_timeot`").hint("did you mean `node_timeout`?");
+    let error = Error::not_found("unknown setting `node_timeot`").hint("did you mean `node_timeout`?");
     let faults = VecDeque::from([WriteFault::Reject(error)]);
     let server = Server::start(Script { faults, ..Script::default() });
     let sandbox = Sandbox::new();

@@ -35,7 +35,7 @@ pub use executor::logs::{Destinations as LogSinks, Policy as LogPolicy};
 pub use executor::protocol::{Id as AttemptId, RefusalKind, Usage};
 pub use exits::{ExitCause, ExitStream, Exited};
 pub use isolation::{Bind, Isolation};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::AllocId;
 pub use proto::model::Limits;
 use proto::model::{Auth, ExitReason};
@@ -382,7 +382,7 @@ pub trait Containers: Send + Sync {
 
     /// Deletes a Docker volume and its data, unless a container mounts it.
     async fn remove_volume(&self, _name: String) -> Result<(), Error> {
-        Err(Error::new(Kind::Refused, "Docker is not available on this node"))
+        Err(Error::refused("Docker is not available on this node"))
     }
 
     /// Returns the IP address of a running attempt, or `None` if it is only reachable at the node's address.

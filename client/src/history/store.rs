@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use prost::Message as _;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::history::{COARSE, FINE, TaskKey, Tier};
 use proto::wire::v1::{History, ReadHistory, UsagePeriod, UsageTotals};
 
@@ -111,9 +111,7 @@ impl Sums {
             step.insert(key.to_owned(), *totals);
         } else {
             let message = format!("the result has more than {MAX_POINTS} points from one node");
-            return Err(
-                Error::new(Kind::TooLarge, message).hint("select one job, a shorter range or a longer step")
-            );
+            return Err(Error::too_large(message).hint("select one job, a shorter range or a longer step"));
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::AllocId;
 use proto::model::{Auth, ServiceOverlay};
 use proto::view::ImagePull;
@@ -63,20 +63,18 @@ pub(super) async fn serve_connection(
 
 async fn handle(ops: &TaskOps, request: AgentRequest) -> Response {
     let id = AllocId(request.alloc_id);
-    let response =
-        match request.kind {
-            Some(agent_request::Kind::Signal(request)) => signal(ops, id, request).await,
-            Some(agent_request::Kind::Ping(_)) => Ok(DONE),
-            Some(agent_request::Kind::RemoveVolume(name)) => {
-                ops.driver().containers().remove_volume(name).await.map(|()| DONE)
-            }
-            Some(agent_request::Kind::Usage(_)) => usage(ops, id).await,
-            Some(agent_request::Kind::History(query)) => history(ops, query, request.requester).await,
-            Some(agent_request::Kind::SetService(request)) => set_service(ops, id, request).await,
-            Some(agent_request::Kind::Digests(query)) => Ok(digests(ops, query.images).await),
-            None => Err(Error::new(Kind::Refused, "this agent does not support the request")
-                .hint("upgrade the agent")),
-        };
+    let response = match request.kind {
+        Some(agent_request::Kind::Signal(request)) => signal(ops, id, request).await,
+        Some(agent_request::Kind::Ping(_)) => Ok(DONE),
+        Some(agent_request::Kind::RemoveVolume(name)) => {
+            ops.driver().containers().remove_volume(name).await.map(|()| DONE)
+        }
+        Some(agent_request::Kind::Usage(_)) => usage(ops, id).await,
+        Some(agent_request::Kind::History(query)) => history(ops, query, request.requester).await,
+        Some(agent_request::Kind::SetService(request)) => set_service(ops, id, request).await,
+        Some(agent_request::Kind::Digests(query)) => Ok(digests(ops, query.images).await),
+        None => Err(Error::refused("this agent does not support the request").hint("upgrade the agent")),
+    };
     response.unwrap_or_else(|error| Response::Error(error_to_wire(error)))
 }
 
@@ -88,19 +86,18 @@ async fn history(
     let (history, owner) = (ops.history.clone(), owner_of(requester.as_ref()));
     let _permit = ops.tasks.limits.history_reads.acquire_within(&owner, 1, HISTORY_WAIT).await?;
     let read = ops.tasks.run_blocking(move || history.read(&query)).await;
-    read.map_err(|error| Error::new(Kind::Unavailable, error.to_string()))?.map(Response::History)
+    read.map_err(|error| Error::unavailable(error.to_string()))?.map(Response::History)
 }
 
 async fn signal(ops: &TaskOps, id: AllocId, request: v1::SendSignal) -> Result<Response, Error> {
     let attempt = ops.attempt(id, &request.task).await?;
     let number = i32::try_from(request.signal).ok().filter(|number| (1..=64).contains(number));
-    let number = number
-        .ok_or_else(|| Error::new(Kind::Invalid, format!("signal {} does not exist", request.signal)))?;
+    let number = number.ok_or_else(|| Error::invalid(format!("signal {} does not exist", request.signal)))?;
     match ops.driver().signal(attempt, number).await {
         Ok(Ok(())) => Ok(Response::SignalSent(v1::SignalSent {})),
         Ok(Err(rejection)) if rejection.kind == RefusalKind::Unknown => Err(not_running(&request.task, id)),
-        Ok(Err(rejection)) => Err(Error::new(Kind::Refused, rejection.message)),
-        Err(error) => Err(Error::new(Kind::Unavailable, error.to_string())
+        Ok(Err(rejection)) => Err(Error::refused(rejection.message)),
+        Err(error) => Err(Error::unavailable(error.to_string())
             .hint("the signal may have been sent; the agent reconnects to its executor automatically")),
     }
 }
@@ -109,7 +106,7 @@ async fn set_service(ops: &TaskOps, id: AllocId, request: v1::SetService) -> Res
     let v1::SetService { task, service, tags, meta } = request;
     ops.attempt(id, &task).await?;
     if !ops.tasks.lookup.has_consul() {
-        return Err(Error::new(Kind::Refused, LookupError::NoConsul.to_string()));
+        return Err(Error::refused(LookupError::NoConsul.to_string()));
     }
     additions::replace(&ops.tasks, id, &task, service, ServiceOverlay { tags, meta }).await?;
     Ok(DONE)

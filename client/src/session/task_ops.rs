@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pool::{Owner, Permit, Pool};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::AllocId;
 use proto::wire::v1::{AgentError, Requester, agent_response};
 use tokio::sync::OnceCell;
@@ -73,9 +73,9 @@ impl TaskOps {
     }
 
     pub(super) async fn view(&self, id: AllocId) -> Result<View, Error> {
-        let stopping = |_| Error::new(Kind::Unavailable, "the agent is shutting down").hint("try again");
+        let stopping = |_| Error::unavailable("the agent is shutting down").hint("try again");
         let view = self.manager.watch(id).await.map_err(stopping)?;
-        let missing = || Error::new(Kind::NotFound, format!("allocation {id} not found on this node"));
+        let missing = || Error::not_found(format!("allocation {id} not found on this node"));
         view.map(|view| view.borrow().clone()).ok_or_else(missing)
     }
 
@@ -83,7 +83,7 @@ impl TaskOps {
     pub(super) async fn attempt(&self, id: AllocId, task: &str) -> Result<AttemptId, Error> {
         let view = self.view(id).await?;
         if !view.spec.group.tasks.contains_key(task) {
-            return Err(Error::new(Kind::NotFound, format!("allocation {id} has no task `{task}`")));
+            return Err(Error::not_found(format!("allocation {id} has no task `{task}`")));
         }
         let attempt = view.running.get(task).ok_or_else(|| not_running(task, id))?;
         Ok(attempt_id(id, task, *attempt))
@@ -101,7 +101,7 @@ pub(super) fn admit(pool: &Pool, requester: Option<&Requester>) -> Result<Permit
 }
 
 pub(super) fn not_running(task: &str, id: AllocId) -> Error {
-    let error = Error::new(Kind::Refused, format!("task `{task}` of allocation {id} is not running"));
+    let error = Error::refused(format!("task `{task}` of allocation {id} is not running"));
     error.hint(format!("run `minijob status {id}` for details"))
 }
 

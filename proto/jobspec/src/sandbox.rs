@@ -13,7 +13,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use rustix::process::{self, DumpableBehavior, Gid, Resource, Rlimit, Signal, Uid};
 use rustix::thread::{self, CapabilitySet, CapabilitySets};
 use serde::de::DeserializeOwned;
@@ -138,7 +138,7 @@ fn describe(status: Option<ExitStatus>) -> String {
 #[must_use]
 pub fn unavailable_if_host_failed(error: Error) -> Error {
     match error.details.iter().find(|detail| detail.contains(HOST_FAILURE)).cloned() {
-        Some(detail) => Error::new(Kind::Unavailable, "the server cannot check templates now")
+        Some(detail) => Error::unavailable("the server cannot check templates now")
             .details(vec![detail])
             .hint("try again; if this persists, check the server's free memory and its limit on processes"),
         None => error,
@@ -211,6 +211,8 @@ fn confine() -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use proto::error::Kind;
+
     use super::*;
     use crate::template::Diagnostic;
 
@@ -226,7 +228,7 @@ mod tests {
             (ended(Signal::XCPU.as_raw()), false),
             (ended(PANIC_EXIT_CODE << 8), false),
         ] {
-            let error = Error::new(Kind::Invalid, "").details(vec![format!("invalid template: {message}")]);
+            let error = Error::invalid("").details(vec![format!("invalid template: {message}")]);
             assert_eq!(
                 unavailable_if_host_failed(error).kind == Kind::Unavailable,
                 is_transient,

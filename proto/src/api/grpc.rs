@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::Operation;
-use crate::error::{Error, Kind};
+use crate::error::Error;
 use crate::ids::{RequestId, random_request_id};
 use crate::wire::MESSAGE_BYTES;
 use crate::wire::v1::Document;
@@ -28,7 +28,7 @@ pub const REQUEST_ID: &str = "minijob-request-id";
 /// # Errors
 /// `internal` if the value has no JSON form.
 pub fn encode(value: &impl Serialize) -> Result<Document, Error> {
-    let json = serde_json::to_vec(value).map_err(|error| Error::new(Kind::Internal, error.to_string()))?;
+    let json = serde_json::to_vec(value).map_err(|error| Error::internal(error.to_string()))?;
     Ok(Document { json: json.into() })
 }
 
@@ -37,8 +37,7 @@ pub fn encode(value: &impl Serialize) -> Result<Document, Error> {
 /// # Errors
 /// `invalid` if a field is unknown, missing or malformed.
 pub fn decode<T: DeserializeOwned>(request: &Document) -> Result<T, Error> {
-    serde_json::from_slice(&request.json)
-        .map_err(|error| Error::new(Kind::Invalid, format!("invalid request: {error}")))
+    serde_json::from_slice(&request.json).map_err(|error| Error::invalid(format!("invalid request: {error}")))
 }
 
 /// An encoded request with a new request ID. If it is sent several times, the servers apply it once.

@@ -11,12 +11,12 @@ use bollard::Docker;
 use bollard::query_parameters::{ListImagesOptions, RemoveImageOptions, TagImageOptions};
 use client::drivers::docker::daemon::Daemon;
 use client::drivers::docker::images::{Config, Images, PullRequest, registry_digests};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::{Container, ImageName, Pull};
 
 use crate::image_build::Build;
 
-/// A client for the Docker daemon on this host. If a Docker request fails, its methods return [`Kind::Refused`] with
+/// A client for the Docker daemon on this host. If a Docker request fails, its methods return `Kind::Refused` with
 /// Docker's error message.
 #[derive(Debug)]
 pub struct LocalDocker {
@@ -35,7 +35,7 @@ impl LocalDocker {
     /// Pulls a container's image if its pull policy requires it. `on_progress` receives progress messages.
     ///
     /// # Errors
-    /// [`Kind::Refused`] if the pull fails, or if the image is missing and the policy is `never`.
+    /// `Kind::Refused` if the pull fails, or if the image is missing and the policy is `never`.
     pub async fn pull(
         &self,
         container: &Container,
@@ -47,7 +47,7 @@ impl LocalDocker {
             Pull::Missing | Pull::Never if is_present => return Ok(()),
             Pull::Never => {
                 let message = format!("{} is not on this host, and `pull` is `never`", container.image);
-                return Err(Error::new(Kind::Refused, message));
+                return Err(Error::refused(message));
             }
             Pull::Missing | Pull::Always => {}
         }
@@ -61,7 +61,7 @@ impl LocalDocker {
         loop {
             tokio::select! {
                 outcome = &mut outcome => {
-                    return outcome.map(drop).map_err(|error| Error::new(Kind::Refused, error.to_string()));
+                    return outcome.map(drop).map_err(|error| Error::refused(error.to_string()));
                 }
                 // The progress channel closes only when the pull has finished.
                 Ok(()) = progress.changed() => {
@@ -75,7 +75,7 @@ impl LocalDocker {
     /// Returns the registry digest of a container's local image, or `None` if the image was built locally.
     ///
     /// # Errors
-    /// [`Kind::Refused`] if Docker does not have the image.
+    /// `Kind::Refused` if Docker does not have the image.
     pub async fn digest(&self, container: &Container) -> Result<Option<String>, Error> {
         let found = self.client().await?.inspect_image(&container.image).await;
         let found = found.map_err(|error| self.to_error(error))?;
@@ -85,7 +85,7 @@ impl LocalDocker {
     /// Builds an image and returns its ID (`sha256:..`). `on_progress` receives each line of output.
     ///
     /// # Errors
-    /// [`Kind::Refused`] if the build context is unreadable or a step fails. For a failed step, the details
+    /// `Kind::Refused` if the build context is unreadable or a step fails. For a failed step, the details
     /// contain the last lines of output.
     pub async fn build(&self, build: &Build, on_progress: impl FnMut(&str)) -> Result<String, Error> {
         build::build(&self.client().await?, build, on_progress).await
@@ -117,17 +117,17 @@ impl LocalDocker {
 
     async fn client(&self) -> Result<Docker, Error> {
         let hint = "if Docker listens on another socket, pass it with `--docker-socket FILE`";
-        self.engine.client().await.map_err(|error| Error::new(Kind::Refused, error.to_string()).hint(hint))
+        self.engine.client().await.map_err(|error| Error::refused(error.to_string()).hint(hint))
     }
 
     /// Converts an API error or a connection failure into an error.
     fn to_error(&self, error: bollard::errors::Error) -> Error {
         let message =
             self.engine.classify(error).map_or_else(|error| error.to_string(), |error| error.to_string());
-        Error::new(Kind::Refused, message)
+        Error::refused(message)
     }
 }
 
 fn parse_image(image: &str) -> Result<ImageName, Error> {
-    ImageName::parse(image).map_err(|reason| Error::new(Kind::Invalid, format!("`{image}` is {reason}")))
+    ImageName::parse(image).map_err(|reason| Error::invalid(format!("`{image}` is {reason}")))
 }

@@ -14,7 +14,7 @@ use bollard::query_parameters::{
 };
 use client::drivers::docker::daemon::{DOCKER_POLL_INTERVAL, DOCKER_RESTART_TIMEOUT, DOCKER_TIMEOUT};
 use client::drivers::docker::{COMPOSE_ONE_OFF_LABEL, network_difference};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::{Job, VOLUME_ALIAS_LABEL};
 use proto::time::now;
 use tokio::time::{Instant, sleep};
@@ -162,7 +162,7 @@ impl LocalDocker {
     /// `name` becomes an empty volume whose label refers to `volume`.
     ///
     /// # Errors
-    /// [`Kind::Refused`] if `name` exists with data of its own, or if a Docker request fails.
+    /// `Kind::Refused` if `name` exists with data of its own, or if a Docker request fails.
     pub async fn add_alias(&self, name: &str, volume: &str) -> Result<(), Error> {
         self.remove_alias(name).await?;
         let labels = Some(HashMap::from([(VOLUME_ALIAS_LABEL.to_owned(), volume.to_owned())]));
@@ -175,7 +175,7 @@ impl LocalDocker {
         let message =
             format!("the volume {name} has data from an earlier run of the job, which would hide {volume}");
         let hint = format!("if you no longer need that data, delete it with `minijob volume rm {name}`");
-        Err(Error::new(Kind::Refused, message).hint(hint))
+        Err(Error::refused(message).hint(hint))
     }
 
     /// Removes the volume `name` if it is an alias. Any other volume is kept.
@@ -234,8 +234,7 @@ impl LocalDocker {
 
     async fn set_restart_policy(&self, id: &str, name: &str, retries: i64) -> Result<(), Error> {
         let name = if name.is_empty() { "no" } else { name };
-        let name: RestartPolicyNameEnum =
-            name.parse().map_err(|reason: String| Error::new(Kind::Internal, reason))?;
+        let name: RestartPolicyNameEnum = name.parse().map_err(|reason: String| Error::internal(reason))?;
         let policy = RestartPolicy { name: Some(name), maximum_retry_count: Some(retries) };
         let body = ContainerUpdateBody { restart_policy: Some(policy), ..ContainerUpdateBody::default() };
         self.client().await?.update_container(id, body).await.map_err(|error| self.to_error(error))

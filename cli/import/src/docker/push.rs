@@ -3,7 +3,7 @@
 use bollard::query_parameters::PushImageOptions;
 use client::drivers::docker::images::{ImageError, PULL_STALL_TIMEOUT, find_credentials};
 use futures::StreamExt as _;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::ImageName;
 use tokio::time::timeout;
 
@@ -14,14 +14,14 @@ impl LocalDocker {
     /// progress messages.
     ///
     /// # Errors
-    /// [`Kind::Refused`] with the registry's error message.
+    /// `Kind::Refused` with the registry's error message.
     pub async fn push(&self, name: &ImageName, mut on_progress: impl FnMut(String)) -> Result<(), Error> {
         let client = self.client().await?;
         let (credentials, detail) = find_credentials(&name.registry, None).await;
         let repository = name.familiar();
         let to_error = |cause: ImageError| {
             let detail = detail.as_ref().map(|detail| format!(" ({detail})")).unwrap_or_default();
-            let error = Error::new(Kind::Refused, format!("cannot push {repository}: {cause}{detail}"));
+            let error = Error::refused(format!("cannot push {repository}: {cause}{detail}"));
             match cause {
                 ImageError::Rejected(_) => error.hint(format!(
                     "if the registry requires authentication, run `docker login {}`",

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use jobspec::alertfile;
 use proto::api::alerts::{ExportAlerts, ListChats, PutAlerts, TestChannel};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use serde_json::{Value, json};
 
 use super::file::read_secret;
@@ -189,7 +189,7 @@ async fn build_channel(servers: &Servers, args: &ChannelArgs) -> Result<NewChann
                 if !program.starts_with('/') {
                     let message = format!("`{program}` is not an absolute path to a program");
                     let hint = "use a path that exists on every server, such as /usr/local/bin/notify";
-                    return Err(Error::new(Kind::Invalid, message).hint(hint));
+                    return Err(Error::invalid(message).hint(hint));
                 }
             }
             plain("command", json!(argv), Vec::new())
@@ -213,13 +213,13 @@ async fn discover_chat(
     let list = servers.send(&request).await?;
     let bot = list.warnings.first().cloned().unwrap_or_default();
     match &list.items[..] {
-        [] => Err(Error::new(Kind::NotFound, format!("the bot @{bot} has not received any messages recently")).hint(
+        [] => Err(Error::not_found(format!("the bot @{bot} has not received any messages recently")).hint(
             "send it a message in Telegram, directly or in a group that it belongs to, then run this command again",
         )),
         [chat] => Ok((vec![chat.id.to_string()], format!(" to the chat with {} ({})", chat.name, chat.id))),
         several => {
             let details = several.iter().map(|chat| format!("--chat {}   {}", chat.id, chat.name)).collect();
-            Err(Error::new(Kind::Invalid, format!("the bot @{bot} has received messages from several chats"))
+            Err(Error::invalid(format!("the bot @{bot} has received messages from several chats"))
                 .details(details)
                 .hint("choose the chats to notify with --chat"))
         }

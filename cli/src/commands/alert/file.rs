@@ -6,7 +6,7 @@ use std::path::Path;
 use jobspec::alertfile::{self, ALERT_SECRET_BYTES, Alerting, Secret, SecretSource};
 use jobspec::yaml::JOB_FILE_BYTES;
 use proto::api::alerts::{ExportAlerts, PutAlerts};
-use proto::error::{Error, Kind, io_message};
+use proto::error::{Error, io_message};
 
 use crate::api_client::{self, with_servers};
 use crate::config::invalid_file;
@@ -33,7 +33,7 @@ pub(super) fn apply(path: &Path, check: bool, global: &Global) -> Result<Exit, F
     let display_path = path.display().to_string();
     let (text, file) = read(path, None)?;
     if !text.contains("channels") {
-        let error = Error::new(Kind::Invalid, format!("{display_path} has no `channels` key"));
+        let error = Error::invalid(format!("{display_path} has no `channels` key"));
         return Err(error.hint("use `channels: {}` to disable all notifications").into());
     }
     if check {
@@ -65,7 +65,7 @@ fn resolve_secret(from: &SecretSource, base: Option<&Path>) -> Option<Result<Str
             read_secret(&base.map_or_else(|| Path::new(path).to_owned(), |base| base.join(path)))
         }
         SecretSource::Variable(name) => std::env::var(name).map_err(|_| {
-            Error::new(Kind::Invalid, format!("environment variable {name} is not set or is not valid UTF-8"))
+            Error::invalid(format!("environment variable {name} is not set or is not valid UTF-8"))
                 .hint("set it in the environment of this command; the value is read now")
         }),
     })
@@ -76,7 +76,7 @@ pub(super) fn read_secret(path: &Path) -> Result<String, Error> {
     let text = read_limited(path, ALERT_SECRET_BYTES)?;
     let secret = text.trim_end_matches(['\n', '\r']);
     match secret.is_empty() {
-        true => Err(Error::new(Kind::Invalid, format!("{} is empty", path.display()))),
+        true => Err(Error::invalid(format!("{} is empty", path.display()))),
         false => Ok(secret.to_owned()),
     }
 }
@@ -85,11 +85,11 @@ fn read_limited(path: &Path, max_bytes: usize) -> Result<String, Error> {
     let display_path = path.display();
     let text = std::fs::read_to_string(path).map_err(|error| {
         let reason = io_message(&error).to_lowercase();
-        Error::new(Kind::Invalid, format!("cannot read {display_path}: {reason}"))
+        Error::invalid(format!("cannot read {display_path}: {reason}"))
     })?;
     if text.len() > max_bytes {
         let message = format!("{display_path} is too large: {} bytes, the limit is {max_bytes}", text.len());
-        return Err(Error::new(Kind::Invalid, message));
+        return Err(Error::invalid(message));
     }
     Ok(text)
 }
@@ -100,7 +100,7 @@ pub(super) fn remove(channel: &str, global: &Global) -> Result<Exit, Failure> {
         let text = alertfile::without_channel(&before.file, channel)
             .map_err(|diagnostics| invalid_file("alerts.yml", &diagnostics))?;
         let text = text.ok_or_else(|| {
-            let error = Error::new(Kind::NotFound, format!("channel `{channel}` not found"));
+            let error = Error::not_found(format!("channel `{channel}` not found"));
             error.hint("run `minijob alert status` to list the channels")
         })?;
         let expected_version = Some(before.version);

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use import::{Format, Note};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use serde::Serialize;
 
 use crate::exit::{Exit, Failure};
@@ -55,7 +55,7 @@ pub(super) fn main(paths: &[PathBuf], reading: &ReadOptions, global: &Global) ->
     let others = all - checked.len();
     if checked.is_empty() {
         let named: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
-        let error = Error::new(Kind::Invalid, format!("nothing to convert in {}", named.join(", ")));
+        let error = Error::invalid(format!("nothing to convert in {}", named.join(", ")));
         return Err(error.hint("pass the files, or the directories that contain them").into());
     }
     let found: Vec<FileReport<'_>> = checked.iter().map(file_report).collect();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use import::{Format, Note};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use serde::Serialize;
 
 use super::validate;
@@ -59,16 +59,16 @@ struct FileReport<'a> {
 /// standard error.
 ///
 /// # Errors
-/// [`Kind::Invalid`] for an unsupported format, or with all errors of all files.
+/// `Kind::Invalid` for an unsupported format, or with all errors of all files.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let (named, paths) = split_format(&args.paths)?;
     let format = named.or(args.reading.format);
     if args.reading.format.is_some_and(|flag| Some(flag) != format) {
-        let error = Error::new(Kind::Invalid, "`--format` differs from the format before the files");
+        let error = Error::invalid("`--format` differs from the format before the files");
         return Err(error.hint("remove one of the two").into());
     }
     if paths.is_empty() && args.reading.compose.files.is_empty() {
-        let error = Error::new(Kind::Invalid, "no files to convert");
+        let error = Error::invalid("no files to convert");
         return Err(error.hint("for example, run `minijob convert compose docker-compose.yml`").into());
     }
     let reading = ReadOptions { format, ..args.reading.clone() };
@@ -88,7 +88,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let message = format!("{} is already a job file: there is nothing to convert", file.name);
         let hint =
             format!("run `minijob validate --explain {}` to see it with all defaults filled in", file.name);
-        return Err(Error::new(Kind::Invalid, message).hint(hint).into());
+        return Err(Error::invalid(message).hint(hint).into());
     }
     if args.alerts {
         return alerts(paths, &checked, global);
@@ -107,14 +107,14 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 /// Converts a monexec file's notification settings to an alert configuration file and prints it.
 fn alerts(paths: &[PathBuf], checked: &[CheckedFile], global: &Global) -> Result<Exit, Failure> {
     let ([_], [file]) = (paths, checked) else {
-        let error = Error::new(Kind::Invalid, "--alerts takes exactly one file");
+        let error = Error::invalid("--alerts takes exactly one file");
         return Err(error.hint("`minijob alert apply` uses a single file for the whole cluster").into());
     };
     let job = file.result.as_ref().ok().and_then(|jobs| jobs.first()).map_or("", |job| job.key.name.as_str());
     let sections =
         file.notifications.clone().transpose().map_err(|errors| invalid_file(&file.name, &errors))?;
     let Some(sections) = sections.filter(|sections| sections.channels().next().is_some()) else {
-        let error = Error::new(Kind::NotFound, format!("{} has no notification settings", file.name));
+        let error = Error::not_found(format!("{} has no notification settings", file.name));
         let hint = "it has no `telegram`, `email` or `http` key; add a channel with `minijob alert add`";
         return Err(error.hint(hint).into());
     };
@@ -128,7 +128,7 @@ fn alerts(paths: &[PathBuf], checked: &[CheckedFile], global: &Global) -> Result
 /// written as `./monexec`.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the first argument looks like a format name but is neither a known format nor a file.
+/// `Kind::Invalid` if the first argument looks like a format name but is neither a known format nor a file.
 fn split_format(args: &[PathBuf]) -> Result<(Option<files::Format>, &[PathBuf]), Error> {
     let Some((first, rest)) = args.split_first() else { return Ok((None, args)) };
     let word = first.to_str().unwrap_or_default();
@@ -138,7 +138,7 @@ fn split_format(args: &[PathBuf]) -> Result<(Option<files::Format>, &[PathBuf]),
         "nomad" => {
             let message = "Nomad files cannot be converted yet: support is planned for a later version";
             let hint = "the supported formats are `compose` and `monexec`; see docs/reference/job-file.md to write a job file by hand";
-            Err(Error::new(Kind::Invalid, message).hint(hint))
+            Err(Error::invalid(message).hint(hint))
         }
         _ if rest.is_empty() || word.contains(['.', '/']) || word == "-" || first.exists() => {
             Ok((None, args))
@@ -146,7 +146,7 @@ fn split_format(args: &[PathBuf]) -> Result<(Option<files::Format>, &[PathBuf]),
         _ => {
             let message = format!("`{word}` is neither a supported format nor a file");
             let hint = "use `compose` or `monexec`, as in `minijob convert compose FILE`, or omit the format";
-            Err(Error::new(Kind::Invalid, message).hint(hint))
+            Err(Error::invalid(message).hint(hint))
         }
     }
 }

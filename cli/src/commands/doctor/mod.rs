@@ -6,7 +6,7 @@ mod report;
 use std::path::Path;
 
 use proto::api::cluster::Diagnose;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::view::{Diagnosis, Topic};
 
 use self::report::Report;
@@ -39,11 +39,11 @@ pub struct Args {
 }
 
 /// # Errors
-/// [`Kind::Forbidden`] with `--local` if the user is not root, or if the servers refuse the token.
+/// `Kind::Forbidden` with `--local` if the user is not root, or if the servers refuse the token.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let is_root = nix::unistd::geteuid().is_root();
     if args.local && !is_root {
-        let error = Error::new(Kind::Forbidden, "only root can check this host");
+        let error = Error::forbidden("only root can check this host");
         return Err(error.hint("run `sudo minijob doctor --local`").into());
     }
     let is_installed = |file: &str| Path::new(SYSTEM_DIR).join(file).exists();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use proto::api::ingress::{ConfigureIngress, GetIngress, RetryCertificates};
 use proto::api::nodes::GetNode;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::{Liveness, NodeIdentity};
 use tokio::time::{Instant, sleep};
 
@@ -105,7 +105,7 @@ impl Enable {
         let read = |path: &String| match path.is_empty() {
             true => Ok(String::new()),
             false => std::fs::read_to_string(path)
-                .map_err(|error| Error::new(Kind::Invalid, format!("cannot read {path}: {error}"))),
+                .map_err(|error| Error::invalid(format!("cannot read {path}: {error}"))),
         };
         let without_empty = |all: &Vec<String>| all.iter().filter(|it| !it.is_empty()).cloned().collect();
         Ok(ConfigureIngress {
@@ -146,7 +146,7 @@ async fn configure(servers: &Servers, change: &ConfigureIngress) -> Result<(), E
             let message = format!("node {name} has not {verb} serving routes: {reason}");
             let hint =
                 "the change is saved, and the node applies it when it can; see `minijob ingress status`";
-            return Err(Error::new(Kind::Refused, message).hint(hint));
+            return Err(Error::refused(message).hint(hint));
         }
     }
     Ok(())

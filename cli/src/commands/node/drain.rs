@@ -166,7 +166,7 @@ async fn follow(servers: &Servers, node: &str, id: NodeId, out: &mut Out) -> Res
 }
 
 fn drain_aborted(message: String) -> Failure {
-    Failure::WithExitCode(Error::new(Kind::Conflict, message), Exit::FAILED)
+    Failure::WithExitCode(Error::conflict(message), Exit::FAILED)
 }
 
 async fn status(servers: &Servers, node: &str) -> Result<NodeStatus, Failure> {

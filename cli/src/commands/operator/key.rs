@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use proto::api::cluster::GetKeys;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::key::{ClusterKey, KeyError};
 use proto::view::KeyStatus;
 
@@ -59,7 +59,7 @@ pub enum KeyCommand {
 }
 
 /// # Errors
-/// [`Kind::Refused`] if the file already exists or cannot be written, or if a rotation step is out of order.
+/// `Kind::Refused` if the file already exists or cannot be written, or if a rotation step is out of order.
 /// Also fails if the server rejects the request.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     match (&args.command, &args.file) {
@@ -67,7 +67,7 @@ pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         (Some(KeyCommand::Retire { file, force }), _) => retire(file, *force, global),
         (Some(KeyCommand::Status), _) => status(global),
         (None, Some(file)) => generate(file, global),
-        (None, None) => Err(Error::new(Kind::Invalid, "the path of the new key file is required").into()),
+        (None, None) => Err(Error::invalid("the path of the new key file is required").into()),
     }
 }
 
@@ -88,7 +88,7 @@ fn rotate(file: &Path, global: &Global) -> Result<Exit, Failure> {
     let [old] = keys.as_slice() else {
         let message = format!("{display_path} has two keys: a rotation is already in progress");
         let hint = format!("finish it first with `minijob operator key retire {display_path}`");
-        return Err(Error::new(Kind::Refused, message).hint(hint).into());
+        return Err(Error::refused(message).hint(hint).into());
     };
     let new = ClusterKey::generate().map_err(refused)?;
     ClusterKey::replace(&[new, old.clone()], file).map_err(refused)?;
@@ -127,12 +127,13 @@ fn check_can_retire(new: &str, status: &KeyStatus) -> Result<(), Error> {
         let message = format!("these servers are unreachable or lack the new key: {}", lacks.join(", "));
         let hint = "copy the key file to them and run `systemctl reload minijob-server`, remove permanently lost servers with \
                     `minijob operator raft remove`, or pass --force to lock them out";
-        return Err(Error::new(Kind::Refused, message).hint(hint));
+        return Err(Error::refused(message).hint(hint));
     }
     if status.sealed_with.as_deref() != Some(new) {
         let message = "the cluster's CA is not sealed with the new key yet";
-        return Err(Error::new(Kind::Refused, message)
-            .hint("try again in a moment; if this persists, check the leader's log"));
+        return Err(
+            Error::refused(message).hint("try again in a moment; if this persists, check the leader's log")
+        );
     }
     Ok(())
 }
@@ -158,7 +159,7 @@ fn status(global: &Global) -> Result<Exit, Failure> {
 }
 
 fn refused(error: KeyError) -> Error {
-    Error::new(Kind::Refused, error.to_string())
+    Error::refused(error.to_string())
 }
 
 fn report(global: &Global, changed: bool, file: &str, summary: &str) -> Result<Exit, Failure> {
@@ -167,6 +168,8 @@ fn report(global: &Global, changed: bool, file: &str, summary: &str) -> Result<E
 
 #[cfg(test)]
 mod tests {
+    use proto::error::Kind;
+
     use proto::view::KeyHolder;
 
     use super::*;

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
 use proto::api::cluster::RemoveServer;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::time::now;
 use server::recovery::Survivor;
 use server_core::membership::recovery::{Contact, OtherServer};
@@ -74,7 +74,7 @@ pub(super) fn main(command: &RaftCommand, global: &Global) -> Result<Exit, Failu
 }
 
 /// # Errors
-/// See [`Survivor`]. Fails with [`Kind::Refused`] if the recovery is not confirmed.
+/// See [`Survivor`]. Fails with `Kind::Refused` if the recovery is not confirmed.
 fn recover(args: &RecoverArgs, global: &Global) -> Result<Exit, Failure> {
     let data_dir = match &args.data_dir {
         Some(dir) => dir.clone(),
@@ -119,7 +119,7 @@ fn describe(survivor: &Survivor, others: &[OtherServer]) -> String {
 }
 
 fn confirm() -> Result<(), Error> {
-    let refused = Error::new(Kind::Refused, "the cluster was not recovered");
+    let refused = Error::refused("the cluster was not recovered");
     if !io::stdin().is_terminal() {
         return Err(refused.hint("pass `--yes` to confirm"));
     }

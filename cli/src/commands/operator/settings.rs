@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::api::cluster::{GetSetting, ListSettings, NewValue, SetSettings};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::view::SettingView;
 
 use crate::api_client;
@@ -98,7 +98,7 @@ fn set(settings: &[(String, String)], global: &Global) -> Result<Exit, Failure> 
     let mut values = BTreeMap::new();
     for (name, value) in settings {
         if values.insert(name.clone(), NewValue::Text(value.clone())).is_some() {
-            let error = Error::new(Kind::Invalid, format!("{name} is specified twice"));
+            let error = Error::invalid(format!("{name} is specified twice"));
             return Err(error.hint("give each setting one value").into());
         }
     }

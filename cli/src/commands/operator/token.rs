@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::api::grpc::Prepared;
 use proto::api::tokens::SetOperatorToken;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::key::ClusterKey;
 use proto::token;
 use proto::view::WriteResult;
@@ -46,7 +46,7 @@ pub enum TokenCommand {
 }
 
 /// # Errors
-/// [`Kind::Invalid`] if there is no file to store the token in, and [`Kind::Refused`] if a file cannot be
+/// `Kind::Invalid` if there is no file to store the token in, and `Kind::Refused` if a file cannot be
 /// read or written. If the server rejects the request, the old token stays valid. If the outcome is unknown,
 /// the new token is kept in a `.new` file next to the old one.
 pub(super) fn main(command: &TokenCommand, global: &Global) -> Result<Exit, Failure> {
@@ -55,12 +55,11 @@ pub(super) fn main(command: &TokenCommand, global: &Global) -> Result<Exit, Fail
     let current_file = servers.token_file().map(Path::to_owned);
     if let Some(file) = key_file {
         let keys = ClusterKey::read_all(file);
-        servers =
-            servers.with_cluster_keys(&keys.map_err(|error| Error::new(Kind::Refused, error.to_string()))?);
+        servers = servers.with_cluster_keys(&keys.map_err(|error| Error::refused(error.to_string()))?);
     }
     let path = wanted.clone().or(current_file).ok_or_else(|| {
         let message = "cannot choose a file for the new token: the current token does not come from a file";
-        Error::new(Kind::Invalid, message).hint("pass --out FILE, or `--out -` to print it")
+        Error::invalid(message).hint("pass --out FILE, or `--out -` to print it")
     })?;
     let (secret, to_stdout, staged) = (token::generate(None), path.as_os_str() == "-", staging_path(&path));
     let mut out = Out::new(global);
@@ -71,7 +70,7 @@ pub(super) fn main(command: &TokenCommand, global: &Global) -> Result<Exit, Fail
         let message =
             format!("{} is left from an earlier rotation and may hold the valid token", staged.display());
         let hint = "try that token with `minijob whoami --token`, then move or delete the file";
-        return Err(Error::new(Kind::Refused, message).hint(hint).into());
+        return Err(Error::refused(message).hint(hint).into());
     } else {
         proto::fs::write_atomic(&staged, format!("{secret}\n").as_bytes(), 0o600)
             .map_err(|cause| write_error(&staged, &cause))?;
@@ -102,7 +101,7 @@ pub(super) fn main(command: &TokenCommand, global: &Global) -> Result<Exit, Fail
     }
     std::fs::rename(&staged, &path).map_err(|cause| {
         let message = format!("the token was rotated, but {} cannot be written: {cause}", path.display());
-        Error::new(Kind::Refused, message).hint(format!("the new token is in {}", staged.display()))
+        Error::refused(message).hint(format!("the new token is in {}", staged.display()))
     })?;
     let summary = format!(
         "Wrote the new token to {}. The previous token no longer works, so update the contexts on other hosts too.",
@@ -117,7 +116,7 @@ fn explain_key_mismatch(error: Error) -> Error {
     if !error.details.iter().chain([&error.message]).any(|text| text.contains(&mismatch)) {
         return error;
     }
-    Error::new(Kind::Forbidden, "cluster key mismatch: the servers do not accept the key in --key-file")
+    Error::forbidden("cluster key mismatch: the servers do not accept the key in --key-file")
         .hint("pass the `key_file` of a server of this cluster, usually /etc/minijob/cluster.key")
 }
 
@@ -128,6 +127,6 @@ fn staging_path(path: &Path) -> PathBuf {
 }
 
 fn write_error(path: &Path, cause: &std::io::Error) -> Error {
-    let error = Error::new(Kind::Refused, format!("cannot write {}: {cause}", path.display()));
+    let error = Error::refused(format!("cannot write {}: {cause}", path.display()));
     error.hint("nothing was changed; choose a writable file with --out FILE")
 }

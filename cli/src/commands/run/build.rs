@@ -114,7 +114,7 @@ async fn build_image(
     progress: &mut Progress,
 ) -> Result<String, Error> {
     let name = ImageName::parse(&build.image)
-        .map_err(|reason| Error::new(Kind::Invalid, format!("`{}` is {reason}", build.image)))?;
+        .map_err(|reason| Error::invalid(format!("`{}` is {reason}", build.image)))?;
     // Validate the registry name before the slow build.
     full_name(&name, "0", registry)?;
     progress.text(&format!("{}: building {}", build.service, build.context.display()));
@@ -154,7 +154,7 @@ fn full_name(name: &ImageName, id: &str, registry: Option<&str>) -> Result<Image
     ImageName::parse(&format!("{repository}:{tag}")).map_err(|reason| {
         let message = format!("the image name would be `{repository}:{tag}`, which is {reason}");
         let hint = "pass `--push` a registry as it appears in image names, such as `registry.local:5000`";
-        Error::new(Kind::Invalid, message).hint(hint)
+        Error::invalid(message).hint(hint)
     })
 }
 

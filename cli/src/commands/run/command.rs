@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jobspec::{envfile, jobfile};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::{DEFAULT_NAMESPACE, Group, Job, JobType, Port, Restart, Service, Task};
 use proto::names;
@@ -79,7 +79,7 @@ impl Args {
     /// up as the task's user, whose access may differ from this user's.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] if the job is invalid or a flag is not supported yet.
+    /// `Kind::Invalid` if the job is invalid or a flag is not supported yet.
     pub fn job(
         &self,
         reading: &ReadOptions,
@@ -90,12 +90,11 @@ impl Args {
         let unsupported = [("--check", &self.check), ("--service", &self.service)];
         if let Some((flag, _)) = unsupported.iter().find(|(_, given)| given.is_some()) {
             let message = format!("{flag} is not supported yet");
-            return Err(Error::new(Kind::Invalid, message).hint("remove the flag"));
+            return Err(Error::invalid(message).hint("remove the flag"));
         }
         let Some((program, args)) = self.command.split_first() else { return Ok(None) };
-        let cwd = std::env::current_dir().map_err(|cause| {
-            Error::new(Kind::Invalid, format!("cannot determine the current directory: {cause}"))
-        })?;
+        let cwd = std::env::current_dir()
+            .map_err(|cause| Error::invalid(format!("cannot determine the current directory: {cause}")))?;
         reject_quoted_command(program, args, &cwd, verb)?;
         let program = resolve_program(program, &cwd);
         let name = match &self.name {
@@ -118,7 +117,7 @@ impl Args {
     /// Adds a service with the job's name to the result of [`Self::job`]. It has the first `--port`, if any.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] if the job becomes invalid.
+    /// `Kind::Invalid` if the job becomes invalid.
     pub fn with_service(&self, mut job: Job) -> Result<Job, Error> {
         let port = self.port.first().map(|(name, _)| name.clone());
         for (name, group) in &mut job.groups {
@@ -163,10 +162,10 @@ impl Args {
 fn validate(job: &Job) -> Result<Job, Error> {
     let read = jobfile::parse(SOURCE_NAME, &jobfile::explain(job)).map_err(|diagnostics| {
         let details = diagnostics.0.iter().map(ToString::to_string).collect();
-        Error::new(Kind::Invalid, "the command does not form a valid job").details(details)
+        Error::invalid("the command does not form a valid job").details(details)
     })?;
     let job = read.into_iter().next();
-    job.ok_or_else(|| Error::new(Kind::Internal, "the generated job file contains no job"))
+    job.ok_or_else(|| Error::internal("the generated job file contains no job"))
 }
 
 /// Rejects a whole command line passed as the program. Spaces are allowed in the name of an existing file.
@@ -175,7 +174,7 @@ fn reject_quoted_command(program: &str, args: &[String], cwd: &Path, verb: &str)
         return Ok(());
     }
     let shown = shell_quote(&[program]);
-    let error = Error::new(Kind::Invalid, format!("{shown} contains spaces and is not a program"));
+    let error = Error::invalid(format!("{shown} contains spaces and is not a program"));
     let is_for_a_shell = program.contains(['|', '&', ';', '<', '>', '$', '\'', '"', '*', '`']);
     Err(match (is_for_a_shell, args) {
         (true, []) => error.hint(format!("run it through a shell: `minijob {verb} -- sh -c {shown}`")),
@@ -198,18 +197,17 @@ fn default_job_name(program: &Path) -> Result<String, Error> {
     if names::is_name(&name) {
         return Ok(name);
     }
-    Err(Error::new(Kind::Invalid, format!("cannot derive a job name from `{base}`"))
-        .hint("set one with --name"))
+    Err(Error::invalid(format!("cannot derive a job name from `{base}`")).hint("set one with --name"))
 }
 
 fn path_to_string(path: &Path) -> Result<String, Error> {
-    let invalid = || Error::new(Kind::Invalid, format!("{} is not UTF-8", path.display()));
+    let invalid = || Error::invalid(format!("{} is not UTF-8", path.display()));
     path.to_str().map(str::to_owned).ok_or_else(invalid)
 }
 
 fn read_env_file(file: &Path) -> Result<Vec<(String, String)>, Error> {
     let invalid = |cause: &dyn std::fmt::Display| {
-        Error::new(Kind::Invalid, format!("{}: {cause}", file.display())).hint("nothing was started")
+        Error::invalid(format!("{}: {cause}", file.display())).hint("nothing was started")
     };
     let size = file.metadata().map_err(|cause| invalid(&cause))?.len();
     if size > envfile::MAX_BYTES as u64 {

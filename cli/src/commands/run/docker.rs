@@ -2,7 +2,7 @@
 
 use import::compose::ProjectInfo;
 use import::docker::LocalDocker;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::Job;
 use tempfile::TempDir;
 
@@ -37,9 +37,8 @@ impl Args {
 
     /// Returns a Docker client and its scratch directory, which must outlive it.
     pub(super) fn client(&self) -> Result<(LocalDocker, TempDir), Error> {
-        let scratch = tempfile::tempdir().map_err(|cause| {
-            Error::new(Kind::Internal, format!("cannot create a temporary directory: {cause}"))
-        })?;
+        let scratch = tempfile::tempdir()
+            .map_err(|cause| Error::internal(format!("cannot create a temporary directory: {cause}")))?;
         Ok((LocalDocker::new(&self.socket.path(), scratch.path()), scratch))
     }
 }
@@ -67,7 +66,7 @@ pub(super) async fn check_compose_conflict(
             let hint = format!(
                 "migrate it with its data and ports using `minijob run --take-over FILE`, or stop it with `docker compose -p {name} down`"
             );
-            return Err(Error::new(Kind::Refused, message).hint(hint));
+            return Err(Error::refused(message).hint(hint));
         }
     }
     Ok(())

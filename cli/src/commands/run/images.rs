@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use import::docker::LocalDocker;
 use proto::api::jobs::ImageUpdate;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::view::{ImageNote, ImageState};
 
@@ -20,7 +20,7 @@ impl ImageUpdates {
     /// Lets the Compose projects follow their local images. `pull` is the flag `--pull`.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] if `pull` is set and no job has an image tag.
+    /// `Kind::Invalid` if `pull` is set and no job has an image tag.
     pub async fn new(loaded: &Loaded, pull: bool, socket: &DockerSocket) -> Result<Self, Error> {
         let (mut updates, mut has_tags) = (BTreeMap::new(), false);
         let scratch =
@@ -43,7 +43,7 @@ impl ImageUpdates {
         }
         if pull && !has_tags {
             let message = "`--pull` has no effect, because no task has an `image` with a tag";
-            return Err(Error::new(Kind::Invalid, message).hint("remove the flag"));
+            return Err(Error::invalid(message).hint("remove the flag"));
         }
         Ok(Self(updates))
     }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, UdpSocket};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::{Job, Liveness};
 use proto::view::NodeView;
 
@@ -12,7 +12,7 @@ use crate::api_client::{Servers, read};
 /// this host, ...".
 ///
 /// # Errors
-/// [`Kind::Refused`] if this host has no node that can run containers, or if the job requests another node.
+/// `Kind::Refused` if this host has no node that can run containers, or if the job requests another node.
 pub(super) async fn pin(servers: &Servers, job: &mut Job, reason: &str) -> Result<String, Error> {
     let nodes = read::nodes(servers, None).await?.view.items;
     let requested = job.groups.values().find_map(|group| group.placement.node.clone());
@@ -49,7 +49,7 @@ fn host_name() -> String {
 /// local address or be named in `requested`.
 fn find_local_node(nodes: &[NodeView], requested: Option<&str>) -> Result<String, Error> {
     let host = host_name();
-    let refused = |message: String, hint: &str| Err(Error::new(Kind::Refused, message).hint(hint));
+    let refused = |message: String, hint: &str| Err(Error::refused(message).hint(hint));
     let has_host_name = |node: &&NodeView| node.attributes.get("hostname") == Some(&host);
     let is_selected = |node: &&NodeView| match requested {
         Some(requested) => node.name == requested || node.id.to_string() == requested,

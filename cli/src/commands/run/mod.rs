@@ -19,7 +19,7 @@ mod watch;
 use std::path::PathBuf;
 
 use import::compose::ProjectInfo;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::Job;
 
 pub use following::FollowArgs;
@@ -218,12 +218,13 @@ fn validate_flags(args: &Args, loaded: &Loaded) -> Result<(), Error> {
     let Loaded { jobs, projects, .. } = loaded;
     if args.check_version.is_some() && jobs.len() != 1 {
         let message = format!("--check-version requires exactly one job, but {} were given", jobs.len());
-        return Err(Error::new(Kind::Invalid, message));
+        return Err(Error::invalid(message));
     }
     if args.docker.take_over && (jobs.len(), projects.len()) != (1, 1) {
         let message = "--take-over requires exactly one docker-compose project";
-        return Err(Error::new(Kind::Invalid, message)
-            .hint("pass its file: `minijob run --take-over docker-compose.yml`"));
+        return Err(
+            Error::invalid(message).hint("pass its file: `minijob run --take-over docker-compose.yml`")
+        );
     }
     if args.wait && (projects.is_empty() || args.exit_code) { require_batch_job(jobs) } else { Ok(()) }
 }
@@ -236,13 +237,13 @@ fn require_batch_job(jobs: &[Job]) -> Result<(), Error> {
         let message =
             format!("submitting `{key}` starts no run, because the job has a schedule or parameters");
         let hint = format!("omit --wait, then start a run with `minijob trigger {key} --wait`");
-        return Err(Error::new(Kind::Invalid, message).hint(hint));
+        return Err(Error::invalid(message).hint(hint));
     }
     match jobs.first() {
         Some(first) if !jobs.iter().any(Job::is_batch) => {
             let message = format!("`{}` is a service and never finishes", first.key);
             let hint = "--wait is for batch jobs (`--batch` or `type: batch`); omit it to wait until the service is healthy";
-            Err(Error::new(Kind::Invalid, message).hint(hint))
+            Err(Error::invalid(message).hint(hint))
         }
         _ => Ok(()),
     }

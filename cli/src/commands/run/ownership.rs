@@ -121,7 +121,7 @@ fn refusal(existing: &Existing, new: &Origin) -> Error {
     let hint = format!(
         "run this one as a separate job with {rename}, or on another node with `--namespace NAME`; to update the existing job and use its data, pass `--replace`"
     );
-    Error::new(Kind::Refused, format!("job `{key}` already exists and may belong to another project"))
+    Error::refused(format!("job `{key}` already exists and may belong to another project"))
         .details(details)
         .hint(hint)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::Job;
 use proto::view::{Health, JobSummary};
@@ -22,23 +22,23 @@ pub type Sets<'a> = BTreeMap<String, &'a Path>;
 /// Returns the job sets of the directories among `paths`.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if there is no directory, or if one has no job set.
+/// `Kind::Invalid` if there is no directory, or if one has no job set.
 pub fn sets(paths: &[PathBuf]) -> Result<Sets<'_>, Error> {
     let mut sets = Sets::new();
     for dir in paths.iter().filter(|path| path.is_dir()) {
-        let Some(set) = files::job_set(dir).map_err(|reason| Error::new(Kind::Invalid, reason))? else {
+        let Some(set) = files::job_set(dir).map_err(Error::invalid)? else {
             let message = format!(
                 "--prune cannot tell which jobs belong to {}, because it is not in a Git repository with the remote `origin`",
                 dir.display()
             );
             let file = dir.join(SET_FILE);
             let hint = format!("give its job set a unique name with `echo NAME > {}`", file.display());
-            return Err(Error::new(Kind::Invalid, message).hint(hint));
+            return Err(Error::invalid(message).hint(hint));
         };
         sets.insert(set, dir);
     }
     if sets.is_empty() {
-        let error = Error::new(Kind::Invalid, "--prune requires a directory argument");
+        let error = Error::invalid("--prune requires a directory argument");
         return Err(error.hint("for example, run `minijob run --prune jobs/`"));
     }
     Ok(sets)
@@ -57,7 +57,7 @@ pub struct Removed {
 /// each set deploys. Changes nothing.
 ///
 /// # Errors
-/// [`Kind::Refused`] if a remaining job depends on one of them, if a new job writes to the volume of one, or if none
+/// `Kind::Refused` if a remaining job depends on one of them, if a new job writes to the volume of one, or if none
 /// of a set's jobs would remain and `replace` is not set.
 pub async fn find(
     servers: &Servers,
@@ -111,7 +111,7 @@ fn has_variable_name(file: &Path) -> bool {
 /// Returns whether one of the `new` jobs needs a static port of the removed job `old`.
 ///
 /// # Errors
-/// [`Kind::Refused`] if one writes to a volume of `old`. It would be a second writer, or start on a node without the data.
+/// `Kind::Refused` if one writes to a volume of `old`. It would be a second writer, or start on a node without the data.
 fn check_successors(old: &Job, new: &[&Job]) -> Result<bool, Error> {
     let mut needs_port = false;
     for (job, group) in new.iter().flat_map(|job| job.groups.values().map(move |group| (job, group))) {
@@ -123,7 +123,7 @@ fn check_successors(old: &Job, new: &[&Job]) -> Result<bool, Error> {
                 let hint = format!(
                     "run `minijob stop --wait {old}` first, and set the new job's `node` to the one in `minijob volume list {old}`"
                 );
-                return Err(Error::new(Kind::Refused, message).hint(hint));
+                return Err(Error::refused(message).hint(hint));
             }
             needs_port |=
                 own.reserved_ports().any(|port| group.reserved_ports().any(|it| it.conflicts_with(&port)));
@@ -151,7 +151,7 @@ fn removed_jobs(
             "if these are different jobs, use another `--namespace` or another name in `{SET_FILE}`; to stop the old jobs, pass `--replace`"
         );
         let names = removed.iter().map(ToString::to_string).collect();
-        return Err(Error::new(Kind::Refused, message).details(names).hint(hint));
+        return Err(Error::refused(message).details(names).hint(hint));
     }
     Ok(removed)
 }
@@ -163,7 +163,7 @@ fn check_dependents(removed: &[Removed], jobs: &[Job]) -> Result<(), Error> {
         if let Some(key) = needed.find(|key| removed.iter().any(|it| it.key == *key)) {
             let message = format!("--prune would stop `{key}`, but `{}` depends on it", job.key);
             let hint = format!("restore the file of `{key}`, or remove it from `depends_on`");
-            return Err(Error::new(Kind::Refused, message).hint(hint));
+            return Err(Error::refused(message).hint(hint));
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Reports the outcome of a followed job as text, JSON and an exit code.
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::{DeploymentStatus, ExitReason};
 use proto::time::{Timestamp, now};
@@ -121,7 +121,7 @@ impl Report {
     #[must_use]
     pub fn error(&self) -> Option<Error> {
         let key = &self.key;
-        let refused = |message: String, hint: String| Some(Error::new(Kind::Refused, message).hint(hint));
+        let refused = |message: String, hint: String| Some(Error::refused(message).hint(hint));
         let FollowResult::Finished(outcome) = &self.result else {
             let goal = if self.is_batch() { "finish" } else { "become healthy" };
             let message = format!("{key}: timed out waiting for the job to {goal}{}", self.status_suffix());
@@ -155,11 +155,11 @@ impl Report {
         if self.result == FollowResult::Finished(Outcome::AwaitingPromotion) {
             let hint = format!("run `minijob deployment promote {key}` to replace the other copies");
             let message = format!("{key}: only the canaries run v{version}");
-            return Some(Error::new(Kind::Refused, message).hint(hint));
+            return Some(Error::refused(message).hint(hint));
         }
         let mut groups = self.last.iter().flat_map(|status| status.deployment.groups.values());
         (self.is_success() && groups.any(|group| group.skipped > 0)).then(|| {
-            Error::new(Kind::Refused, format!("{key}: the copies on cordoned nodes do not run v{version}"))
+            Error::refused(format!("{key}: the copies on cordoned nodes do not run v{version}"))
                 .hint(format!("run `minijob deployment status {key}` to see the nodes, and uncordon them"))
         })
     }
@@ -238,7 +238,7 @@ fn failure_details(deployment: &DeploymentView) -> Vec<String> {
 }
 
 fn halted(key: &JobKey, deployment: &DeploymentView) -> Error {
-    Error::new(Kind::Refused, format!("{key}: {}", deployment.message))
+    Error::refused(format!("{key}: {}", deployment.message))
         .details(failure_details(deployment))
         .hint(format!("run `minijob status {key}` to see which versions are running"))
 }
@@ -246,7 +246,7 @@ fn halted(key: &JobKey, deployment: &DeploymentView) -> Error {
 /// Builds the error for a deployment that was rolled back. It repeats the last output, which the progress
 /// lines have shown, so that standard error is complete by itself.
 fn rolled_back(key: &JobKey, failed: &DeploymentView, rollback: &DeploymentView) -> Error {
-    let error = Error::new(Kind::Refused, format!("{key}: {}", failed.message));
+    let error = Error::refused(format!("{key}: {}", failed.message));
     let mut details = failure_details(failed);
     if matches!(rollback.status, DeploymentStatus::Running | DeploymentStatus::Successful) {
         let same =

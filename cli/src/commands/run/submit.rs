@@ -80,7 +80,7 @@ pub async fn submit(
         let sent = tokio::select! {
             sent = servers.send(&request) => sent,
             () = &mut interrupted => {
-                Err(Error::new(Kind::Unavailable, "interrupted before a server confirmed the request").with_unknown_outcome())
+                Err(Error::unavailable("interrupted before a server confirmed the request").with_unknown_outcome())
             }
         };
         let written = match sent {
@@ -115,8 +115,9 @@ fn check_routes_apart(jobs: &[Job]) -> Result<(), Error> {
         {
             let message =
                 format!("the route {} of job `{job}` conflicts with one of job `{other}`", route.name());
-            return Err(Error::new(Kind::Invalid, message)
-                .hint("a host belongs to one namespace, and its path to one job"));
+            return Err(
+                Error::invalid(message).hint("a host belongs to one namespace, and its path to one job")
+            );
         }
     }
     Ok(())
@@ -130,7 +131,7 @@ async fn put_if_identical(servers: &Servers, job: &Job, mut request: PutJob) -> 
         let name = &job.key.name;
         let hint =
             format!("choose another name with `--name`, or pass `--name {name}` to update the existing job");
-        return Err(Error::new(Kind::Conflict, format!("job `{}` already exists", job.key)).hint(hint));
+        return Err(Error::conflict(format!("job `{}` already exists", job.key)).hint(hint));
     }
     request.expected_version = Some(plan.present.unwrap_or_default());
     servers.send(&request).await

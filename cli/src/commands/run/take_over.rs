@@ -140,7 +140,7 @@ impl Takeover<'_> {
         let changed = differences(&all, &self.local.job_containers(self.project).await?, self.job);
         if !changed.is_empty() {
             let message = format!("the new containers of {} differ from the original ones", self.project);
-            return Err(Error::new(Kind::Refused, message).details(changed).into());
+            return Err(Error::refused(message).details(changed).into());
         }
         progress.text("the new containers have the same volumes, mounts and networks as the original ones");
         Ok(reports)
@@ -171,7 +171,7 @@ impl Takeover<'_> {
         let plan = plan::fetch_plan(self.servers, &at_once, self.images).await?;
         if let Some(waiting) = plan.groups.values().find_map(|group| group.waiting.as_ref()) {
             let message = format!("cannot place {} on {}: {}", self.job.key, self.node, waiting.message);
-            return Err(Error::new(Kind::Refused, message).hint(waiting.advice.clone()).into());
+            return Err(Error::refused(message).hint(waiting.advice.clone()).into());
         }
         for task in self.job.groups.values().filter(|it| it.count > 0).flat_map(|group| group.tasks.values())
         {
@@ -189,7 +189,7 @@ impl Takeover<'_> {
         if objections.is_empty() {
             return Ok(());
         }
-        Err(Error::new(Kind::Refused, format!("cannot take over {}", self.project)).details(objections))
+        Err(Error::refused(format!("cannot take over {}", self.project)).details(objections))
     }
 
     /// Returns the agent's refusal if the job needs `allow_root` and the node does not grant it.
@@ -215,7 +215,7 @@ impl Takeover<'_> {
         if let Some(other) = allocs.find(|it| runs && !it.state.is_terminal() && it.node_name != self.node) {
             let message = format!("job `{}` already exists and runs on {}", self.job.key, other.node_name);
             let hint = "take over this host's project as a separate job with `--namespace NAME`";
-            return Err(Error::new(Kind::Refused, message).hint(hint));
+            return Err(Error::refused(message).hint(hint));
         }
         let (message, hint) = match (status.is_some(), runs) {
             (false, true) => return Ok(()),
@@ -232,7 +232,7 @@ impl Takeover<'_> {
                 self.not_running_hint().await?,
             ),
         };
-        Err(Error::new(Kind::Refused, message).hint(hint))
+        Err(Error::refused(message).hint(hint))
     }
 
     async fn not_running_hint(&self) -> Result<String, Error> {
@@ -294,7 +294,7 @@ impl Takeover<'_> {
             match ended.await {
                 Ok(status) if status.view.allocs.iter().all(|it| it.state.is_terminal()) => return Ok(()),
                 Ok(_) if !may_wait(ROLLBACK_TIMEOUT) => {
-                    return Err(Error::new(Kind::Refused, "timed out waiting for the job's tasks to stop"));
+                    return Err(Error::refused("timed out waiting for the job's tasks to stop"));
                 }
                 Ok(status) => after = Some(status.view.revision),
                 Err(error) if error.kind == Kind::NotFound && !may_appear() => return Ok(()),

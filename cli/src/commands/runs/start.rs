@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use proto::api::jobs::StartRun;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::model::RunStatus;
 use proto::time::now;
@@ -95,7 +95,7 @@ pub fn dispatch(args: &DispatchArgs, global: &Global) -> Result<Exit, Failure> {
         }
         let output = run.tail.lines().map(|line| format!("| {line}")).collect();
         let hint = run.started_at.map(|_| format!("run `minijob logs {key} --run {id}` for the full output"));
-        let error = Error::new(Kind::Refused, text).details(output).hint(hint.unwrap_or_default());
+        let error = Error::refused(text).details(output).hint(hint.unwrap_or_default());
         progress.stderr.error(&error);
         Ok(Exit::FAILED)
     })
@@ -105,10 +105,10 @@ fn parse_parameters(arguments: &[String]) -> Result<BTreeMap<String, String>, Er
     let mut parameters = BTreeMap::new();
     for argument in arguments {
         let Some((name, value)) = argument.split_once('=') else {
-            return Err(Error::new(Kind::Invalid, format!("`{argument}` does not have the form KEY=VALUE")));
+            return Err(Error::invalid(format!("`{argument}` does not have the form KEY=VALUE")));
         };
         if parameters.insert(name.to_owned(), value.to_owned()).is_some() {
-            return Err(Error::new(Kind::Invalid, format!("parameter `{name}` is given twice")));
+            return Err(Error::invalid(format!("parameter `{name}` is given twice")));
         }
     }
     Ok(parameters)

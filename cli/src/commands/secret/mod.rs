@@ -3,7 +3,7 @@
 mod set;
 
 use proto::api::secrets::{GetSecret, ListSecrets, RemoveSecret, SecretHistory};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::time::now;
 use proto::view::{SecretList, SecretView};
@@ -77,7 +77,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
 
 fn get(JobKey { namespace, name }: JobKey, version: Option<u64>, global: &Global) -> Result<Exit, Failure> {
     let document = api_client::fetch(global, &GetSecret { name, namespace, version })?;
-    let invalid = || Error::new(Kind::Internal, "the server sent an invalid value");
+    let invalid = || Error::internal("the server sent an invalid value");
     let value = document.view.value().ok_or_else(invalid)?;
     document.print(global, |out, _| {
         if out.terminal {

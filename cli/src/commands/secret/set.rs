@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
 
 use proto::api::secrets::SetSecrets;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::view::{SECRET_BYTES, WriteResult};
 use rustix::termios::{QueueSelector, tcflush};
@@ -73,7 +73,7 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
         skipped.extend(set.skipped.iter().map(|(job, reason)| (key(job), reason)));
     }
     for (job, reason) in &skipped {
-        stderr.error(&Error::new(Kind::Refused, format!("{job}: still uses an older value: {reason}")));
+        stderr.error(&Error::refused(format!("{job}: still uses an older value: {reason}")));
     }
     let submitted = deployments.into_iter().map(|(key, (version, revision))| {
         let written = WriteResult { changed: true, version, revision, ..WriteResult::default() };
@@ -86,7 +86,7 @@ pub(super) async fn main(servers: &Servers, args: &Args, global: &Global) -> Res
 /// Returns the file of each secret, or `None` if its value comes from standard input. The order is that of the
 /// arguments, in which a user expects to type the values.
 fn sources<'a>(args: &'a Args, global: &Global) -> Result<Vec<(JobKey, Option<&'a Path>)>, Error> {
-    let invalid = |message: &str, hint: &str| Err(Error::new(Kind::Invalid, message).hint(hint));
+    let invalid = |message: &str, hint: &str| Err(Error::invalid(message).hint(hint));
     let each_file = "name a file for each secret, as in `minijob secret set crt=@tls.crt key=@tls.key`";
     if args.from_file.is_some() && (args.secrets.len() > 1 || args.secrets.iter().any(|it| it.contains('=')))
     {
@@ -127,9 +127,8 @@ fn read_value(id: &JobKey, file: Option<&Path>, stderr: Stderr) -> Result<Vec<u8
         None => read_limited(io::stdin()),
     };
     let source = file.map_or("standard input".into(), Path::to_string_lossy);
-    let value = value.map_err(|cause| {
-        Error::new(Kind::Invalid, format!("cannot read the value from {source}: {cause}"))
-    })?;
+    let value =
+        value.map_err(|cause| Error::invalid(format!("cannot read the value from {source}: {cause}")))?;
     warning(&value).into_iter().for_each(|text| stderr.notice(text));
     Ok(value)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::DEFAULT_NAMESPACE;
 use proto::time::Timestamp;
 use proto::view::{Health, JobList, JobSummary};
@@ -61,7 +61,7 @@ pub(super) async fn detect_no_quorum(servers: &Servers) -> Error {
     loop {
         tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
         if let Some((Tone::Bad, text)) = fetch_quorum_warning(servers).await {
-            return Error::new(Kind::Unavailable, text)
+            return Error::unavailable(text)
                 .hint("run `minijob server members` to see which servers are reachable");
         }
     }

@@ -67,7 +67,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         };
         match target {
             Target::Alloc(_) if args.all => {
-                Err(Error::new(Kind::Invalid, "`--all` applies to a job, not to one allocation").into())
+                Err(Error::invalid("`--all` applies to a job, not to one allocation").into())
             }
             Target::Job(job) if out.json => out.write_raw_json(&job.raw),
             Target::Alloc(alloc) if out.json => out.write_raw_json(&alloc.raw),

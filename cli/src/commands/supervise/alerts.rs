@@ -8,7 +8,7 @@ use client::standalone::{Observer, Report};
 use import::monexec::Notifications;
 use jobspec::alertfile::{Alerting, SecretSource};
 use pki::tls::ExternalTls;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::{Job, MonitoredKind, MonitoredResource, MonitoredState};
 use proto::time::now;
 use server::alerts::secrets::{self, Secrets};
@@ -60,7 +60,7 @@ impl Args {
                     let message =
                         format!("`{}` refers to a cluster secret, but `supervise` has none", secret.name);
                     let hint = "replace `_secret` with `_file` or `_env`";
-                    return Err(Error::new(Kind::Invalid, message).hint(hint));
+                    return Err(Error::invalid(message).hint(hint));
                 }
                 if file.channels.is_empty() {
                     notice(&format!("{} has no channels, so no notifications are sent", path.display()));
@@ -80,7 +80,7 @@ impl Args {
         }
         if self.alerts_timeout.is_some() && self.alerts.is_none() && file.channels.is_empty() {
             let message = "`--alerts-timeout` has no effect, because no alert channel is defined";
-            return Err(Error::new(Kind::Invalid, message).hint("define channels with `--alerts FILE`"));
+            return Err(Error::invalid(message).hint("define channels with `--alerts FILE`"));
         }
         for job in
             loaded.jobs.iter().filter(|job| file.channels.is_empty() && !job.alerts.channels.is_empty())

@@ -9,7 +9,7 @@ use client::session::address::toward;
 use client::standalone::Registration;
 use import::Format;
 use import::monexec::ConsulSection;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::Job;
 
 use super::show::print_notice;
@@ -59,7 +59,7 @@ impl Args {
         for (file, section) in &loaded.consul {
             merged.merge(section).map_err(|key| {
                 let message = format!("{file}: `consul.{key}` differs from the value in another file");
-                Error::new(Kind::Invalid, message).hint("set it in only one file")
+                Error::invalid(message).hint("set it in only one file")
             })?;
         }
         let (source, address) = match &self.consul {
@@ -69,7 +69,7 @@ impl Args {
             None => ("`consul.url`", merged.url.as_deref().or(Some(ConsulSection::DEFAULT_URL))),
         };
         let address = address.map(config::consul_address).transpose();
-        let address = address.map_err(|reason| Error::new(Kind::Invalid, format!("{source}: {reason}")))?;
+        let address = address.map_err(|reason| Error::invalid(format!("{source}: {reason}")))?;
         let mut consul =
             config::Consul { address, ..Default::default() }.resolve(|name| std::env::var(name).ok())?;
         if !loaded.consul.is_empty() {
@@ -86,7 +86,7 @@ impl Args {
         stderr: Stderr,
     ) -> Result<Registration, Error> {
         let given = self.advertise.as_deref().map(networks::address).transpose();
-        let given = given.map_err(|reason| Error::new(Kind::Invalid, format!("--advertise: {reason}")))?;
+        let given = given.map_err(|reason| Error::invalid(format!("--advertise: {reason}")))?;
         let given = given.map(|address| address.to_string());
         let Some(Settings { consul, omits_address }) = settings else {
             return Ok(Registration { consul: None, address: given });

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
 use client::standalone::SupervisorCommand;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use server::alerts::standalone::Memory;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
@@ -104,7 +104,7 @@ async fn reload(source: &Source, alerts: Option<&Memory>, stderr: Stderr) -> Opt
             None
         }
         Err(join_error) => {
-            stderr.error(&Error::new(Kind::Internal, format!("cannot reload the job files: {join_error}")));
+            stderr.error(&Error::internal(format!("cannot reload the job files: {join_error}")));
             None
         }
     }

@@ -18,7 +18,7 @@ use client::drivers::process::ProcessDriver;
 use client::standalone::{Config, Sinks, Supervisor};
 use executor::Connector;
 use import::Format;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::{Group, Job, Placement};
 use tokio::sync::mpsc;
 
@@ -104,7 +104,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let loaded = source.read()?;
     let mut tasks = loaded.jobs.iter().flat_map(|job| job.groups.values()).flat_map(|it| it.tasks.values());
     if args.inherit_env && !loaded.jobs.is_empty() && tasks.all(|task| task.container().is_some()) {
-        let error = Error::new(Kind::Invalid, "`--inherit-env` applies only to processes, not to containers");
+        let error = Error::invalid("`--inherit-env` applies only to processes, not to containers");
         return Err(error.hint("set the variables in the file").into());
     }
     source.consul_settings = source.consul.settings(&loaded)?;
@@ -187,8 +187,7 @@ async fn supervise(
     (data, executor_handle): (&DataDir, Connector),
     alerts: &Alerts,
 ) -> Result<Exit, Error> {
-    let start_error =
-        |cause: &dyn std::fmt::Display| Error::new(Kind::Internal, format!("cannot start: {cause}"));
+    let start_error = |cause: &dyn std::fmt::Display| Error::internal(format!("cannot start: {cause}"));
     client::standalone::init::reap_if_pid1(&server::alerts::receivers::RUNNING_COMMANDS)
         .map_err(|cause| start_error(&cause))?;
     let signals = listen::signals()?;
@@ -217,10 +216,9 @@ async fn supervise(
     let handler = listen::SignalHandler::spawn(signals, requests, source, alerts, stderr);
     let supervision = async {
         let supervisor = Supervisor::start(config, driver, sinks).await;
-        let supervisor =
-            supervisor.map_err(|error| Error::new(Kind::Refused, daemon::error_chain(&error)))?;
+        let supervisor = supervisor.map_err(|error| Error::refused(daemon::error_chain(&error)))?;
         let code = supervisor.run(&loaded.jobs, receiver).await;
-        code.map_err(|error| Error::new(Kind::Internal, error.to_string()))
+        code.map_err(|error| Error::internal(error.to_string()))
     };
     let code = tokio::select! {
         code = supervision => code?,
@@ -268,7 +266,7 @@ fn job_source(args: &Args, global: &Global) -> Result<Source, Error> {
         files = consul.take_file().into_iter().chain(files).collect();
         if files.is_empty() && args.reading.compose.files.is_empty() {
             let hint = "write `minijob supervise --consul [ADDR] FILE`, or put a command after `--`";
-            return Err(Error::new(Kind::Invalid, "no job file or command was given").hint(hint));
+            return Err(Error::invalid("no job file or command was given").hint(hint));
         }
     } else if consul.consul.is_some() {
         command = command.map(|job| args.command.with_service(job)).transpose()?;

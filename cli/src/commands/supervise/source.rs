@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use client_core::standalone::slots::{port_conflicts, slots};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobVersion;
 use proto::model::Job;
 
@@ -32,7 +32,7 @@ impl Source {
             return Ok(loaded);
         }
         let message = "the Consul settings have changed, which requires a restart of `supervise`";
-        Err(Error::new(Kind::Invalid, message))
+        Err(Error::invalid(message))
     }
 
     /// Loads the jobs and checks that they can run together on one host.
@@ -51,7 +51,7 @@ impl Source {
                 let key = if job.schedule.is_some() { "schedule" } else { "parameters" };
                 let message = format!("job {} has `{key}`, but `supervise` cannot start runs", job.key.name);
                 let hint = "submit it with `minijob run`; `minijob up` sets up a cluster of one host";
-                return Err(Error::new(Kind::Invalid, message).hint(hint));
+                return Err(Error::invalid(message).hint(hint));
             }
             let mut tasks = job.groups.values().flat_map(|group| group.tasks.values());
             if let Some(name) = tasks.find_map(|task| jobspec::template::task_secret_names(task).pop_first())
@@ -59,14 +59,14 @@ impl Source {
                 let message =
                     format!("job {} uses the secret `{name}`, but `supervise` has no secrets", job.key.name);
                 let hint = "use `env_files` with `on_node: true`, or run the job in a cluster";
-                return Err(Error::new(Kind::Invalid, message).hint(hint));
+                return Err(Error::invalid(message).hint(hint));
             }
         }
         let clashes = port_conflicts(&slots(&loaded.jobs, JobVersion(1)));
         if clashes.is_empty() {
             return Ok(loaded);
         }
-        let error = Error::new(Kind::Invalid, "these jobs cannot run together on one host");
+        let error = Error::invalid("these jobs cannot run together on one host");
         Err(error.details(clashes).hint("give one of them another port, or a dynamic one with `{}`"))
     }
 }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use proto::catalog::DEFAULT_TUNNEL_PORT;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::key::ClusterKey;
 use proto::view::Diagnosis;
 use serde_json::json;
@@ -70,17 +70,17 @@ pub struct Args {
 }
 
 /// # Errors
-/// - [`Kind::Invalid`] if the addresses do not match this host.
-/// - [`Kind::Forbidden`] if the user is not root.
-/// - [`Kind::Refused`] without systemd, or if the host is configured for another cluster.
-/// - [`Kind::Unavailable`] if the services do not start in time.
+/// - `Kind::Invalid` if the addresses do not match this host.
+/// - `Kind::Forbidden` if the user is not root.
+/// - `Kind::Refused` without systemd, or if the host is configured for another cluster.
+/// - `Kind::Unavailable` if the services do not start in time.
 pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let setup = setup(args)?;
     let program = program()?;
     let files = install::planned_files(&program, &setup);
     if args.dry_run {
         if let Some(key) = &args.key_file {
-            ClusterKey::read_all(key).map_err(|error| Error::new(Kind::Refused, error.to_string()))?;
+            ClusterKey::read_all(key).map_err(|error| Error::refused(error.to_string()))?;
         }
         return dry_run(&files, global);
     }
@@ -89,7 +89,7 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     if !nix::unistd::geteuid().is_root() {
         let message = "only root may install system services";
-        return Err(Error::new(Kind::Forbidden, message).hint("run `sudo minijob up`").into());
+        return Err(Error::forbidden(message).hint("run `sudo minijob up`").into());
     }
     if args.restart {
         return restart::main(&program, global);
@@ -220,7 +220,7 @@ fn setup(args: &Args) -> Result<Setup, Error> {
     let has_enrolled = client::enrollment::has_enrolled(Path::new("/var/lib/minijob/agent"));
     let has_token = args.join_token.is_some() || has_enrolled || Path::new(&setup.join_token_file()).exists();
     if is_server && args.key_file.is_none() {
-        let error = Error::new(Kind::Invalid, "this host runs a server, which needs the cluster key");
+        let error = Error::invalid("this host runs a server, which needs the cluster key");
         let hint = "pass --key-file; `minijob operator key FILE` creates the key of a new cluster";
         return Err(error.hint(hint));
     }
@@ -228,7 +228,7 @@ fn setup(args: &Args) -> Result<Setup, Error> {
         let message = "this host is not listed in --join, so it runs only an agent, which needs a join token instead \
                        of the cluster key";
         let hint = "run `sudo minijob join-token create` on a server, and run the command that it prints on this host";
-        return Err(Error::new(Kind::Invalid, message).hint(hint));
+        return Err(Error::invalid(message).hint(hint));
     }
     Ok(setup)
 }
@@ -243,7 +243,7 @@ fn check_existing_config(
     let conflict = |file: &str, problem: &str| {
         let hint = "to start over, export the jobs that you want to keep, run `minijob down --purge`, which deletes all \
                     of minijob's data on this host, remove server.yml and agent.yml from /etc/minijob, and run `up` again";
-        Err(Error::new(Kind::Refused, format!("{file} already exists and {problem}")).hint(hint))
+        Err(Error::refused(format!("{file} already exists and {problem}")).hint(hint))
     };
     let is_agent_local = agent.servers.value.iter().all(Address::is_loopback);
     let Setup::Cluster { local, .. } = setup else {
@@ -266,9 +266,8 @@ fn check_existing_config(
 
 /// Returns the absolute path of this binary, for the systemd units.
 fn program() -> Result<PathBuf, Error> {
-    let unknown = |cause| {
-        Error::new(Kind::Internal, format!("cannot determine the path of the minijob binary: {cause}"))
-    };
+    let unknown =
+        |cause| Error::internal(format!("cannot determine the path of the minijob binary: {cause}"));
     std::env::current_exe().and_then(std::fs::canonicalize).map_err(unknown)
 }
 
@@ -309,7 +308,7 @@ fn no_systemd_error(program: &Path, args: &Args, setup: &Setup) -> Error {
     )];
     details.extend(server);
     details.push(format!("{program} agent --data-dir /var/lib/minijob/agent{agent}"));
-    Error::new(Kind::Refused, "cannot install services: systemd is not running on this host")
+    Error::refused("cannot install services: systemd is not running on this host")
         .details(details)
         .hint("or try `minijob dev`, which needs no service")
 }

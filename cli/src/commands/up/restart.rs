@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use super::{Probe, configs};
 use crate::exit::{Exit, Failure};
@@ -58,7 +58,7 @@ fn restart(systemd: Systemd<'_>, unit: &str, probe: &Probe) -> Result<(), Failur
     // Until the node timeout, the servers list a node as up even if its new agent has failed.
     std::thread::sleep(SETTLE_TIME);
     if pid == "0" || systemd.property(unit, "MainPID") != pid {
-        let error = Error::new(Kind::Refused, format!("{unit} exited after its restart"));
+        let error = Error::refused(format!("{unit} exited after its restart"));
         return Err(error.hint(format!("see `journalctl -u {unit}`, and upgrade no other host")).into());
     }
     runtime::single_threaded(async { Ok(probe.wait().await.map(drop)?) })

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
 use nix::ifaddrs::getifaddrs;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 
 use crate::address::Address;
 use crate::install::{LocalServer, Setup};
@@ -14,9 +14,9 @@ use crate::install::{LocalServer, Setup};
 /// an ambiguity.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the advertised address is not local, or if several server addresses are.
+/// `Kind::Invalid` if the advertised address is not local, or if several server addresses are.
 pub fn detect(join: &[Address], advertise: Option<SocketAddr>) -> Result<Setup, Error> {
-    let unknown = |cause| Error::new(Kind::Internal, format!("cannot list this host's addresses: {cause}"));
+    let unknown = |cause| Error::internal(format!("cannot list this host's addresses: {cause}"));
     let local = getifaddrs().map_err(unknown)?.filter_map(|interface| {
         let address = interface.address?;
         let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
@@ -45,7 +45,7 @@ fn decide(
         (Some(own), _) if is_local(&own) => Some(own),
         (Some(own), _) => {
             let message = format!("{own} is not an address of this host");
-            return Err(Error::new(Kind::Invalid, message)
+            return Err(Error::invalid(message)
                 .hint(format!("this host's addresses are {}", format_addresses(local))));
         }
         (None, []) => None,
@@ -54,7 +54,7 @@ fn decide(
             let message =
                 format!("both {first} and {second} belong to this host, but it can run only one server");
             let hint = "list other hosts, or choose one address with --advertise ADDRESS:PORT";
-            return Err(Error::new(Kind::Invalid, message).hint(hint));
+            return Err(Error::invalid(message).hint(hint));
         }
     };
     let expect = u32::try_from(join.len()).unwrap_or(u32::MAX);

@@ -106,7 +106,7 @@ impl Probe {
             if waited >= START_TIMEOUT {
                 let message = format!("the services did not start in time: {last}");
                 let hint = "check their logs with `journalctl -u minijob-server -u minijob-agent`";
-                return Err(Error::new(Kind::Unavailable, message).hint(hint));
+                return Err(Error::unavailable(message).hint(hint));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -132,13 +132,13 @@ impl Probe {
         let (Ok(Some(identity)), Ok(Some(trust))) = (dir.member(), dir.trust()) else {
             let message =
                 "the agent has not enrolled; the servers may be unreachable, or may refuse its join token";
-            return Err(Error::new(Kind::Unavailable, message));
+            return Err(Error::unavailable(message));
         };
         let credentials = Credentials::for_member(identity, trust);
         let calls =
             self.address.split(',').map(|addr| Box::pin(pki::enroll_client::is_node_up(addr, &credentials)));
         let first = futures::future::select_ok(calls).await;
-        first.map(|(is_up, _)| is_up).map_err(|error| Error::new(Kind::Unavailable, error.to_string()))
+        first.map(|(is_up, _)| is_up).map_err(|error| Error::unavailable(error.to_string()))
     }
 
     /// Asks the servers once.

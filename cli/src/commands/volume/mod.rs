@@ -5,7 +5,7 @@ pub(super) mod transfer;
 use std::io::IsTerminal as _;
 
 use proto::api::jobs::{ListVolumes, MoveVolume, ReleaseVolume, RemoveVolume};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::JobKey;
 use proto::wire::v1::{ArchiveOptions, ExecStart};
 
@@ -149,7 +149,7 @@ fn archive(
         false => (std::io::stdout().is_terminal(), '>'),
     };
     if is_terminal {
-        let error = Error::new(Kind::Invalid, "a tar file cannot be read from or written to a terminal");
+        let error = Error::invalid("a tar file cannot be read from or written to a terminal");
         return Err(error.hint(format!("add `{redirection} data.tar`")).into());
     }
     let ((namespace, name), has_input) = (global.qualify(target), options.import);

@@ -68,7 +68,7 @@ async fn copy(
     while view.phase != "done" && !follow.detach {
         if view.phase == "failed" {
             let hint = "fix the cause, and repeat the command";
-            return Err(Error::new(Kind::Refused, view.message).hint(hint).into());
+            return Err(Error::refused(view.message).hint(hint).into());
         }
         if view.message != printed {
             progress.text(&format!("{name}: {}", view.message));
@@ -81,7 +81,7 @@ async fn copy(
         })?;
         if view.id != id {
             let message = "the move has ended, and another operation on the volumes has begun";
-            return Err(Error::new(Kind::Conflict, message).hint("run `minijob volume list`").into());
+            return Err(Error::conflict(message).hint("run `minijob volume list`").into());
         }
     }
     follow_start(servers, global, (&name, &view), follow).await

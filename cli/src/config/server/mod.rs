@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jobspec::yaml::{Decode, Entries, Node, Reader, Reserved};
 use pki::tls::OperatorCertificate;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::units::show_duration;
 use server::backup::scheduled::ScheduledBackups;
 use server_core::state::backup::schedule::Schedule;
@@ -150,7 +150,7 @@ pub struct Config {
 /// Reads server.yml and overrides its values with environment variables and flags.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the file is invalid or the settings are inconsistent.
+/// `Kind::Invalid` if the file is invalid or the settings are inconsistent.
 pub fn load(flags: &Flags) -> Result<Config, Error> {
     let mut config = read(flags.file.config.as_deref(), flags)?;
     let join = flags.join.as_deref().map(Address::parse_list).transpose()?;
@@ -162,7 +162,7 @@ pub fn load(flags: &Flags) -> Result<Config, Error> {
 /// Returns the data directory of a server that is started without `--data-dir`.
 ///
 /// # Errors
-/// [`Kind::Invalid`] if the configuration file is invalid.
+/// `Kind::Invalid` if the configuration file is invalid.
 pub fn data_dir(config: Option<&Path>) -> Result<PathBuf, Error> {
     Ok(read(config, &Flags::default())?.data_dir.value)
 }
@@ -241,7 +241,7 @@ impl Config {
     /// Loads the operator's certificate, if one is configured.
     ///
     /// # Errors
-    /// [`Kind::Invalid`] if only one of the files is set, or if there is no cluster key. [`Kind::Refused`] if a
+    /// `Kind::Invalid` if only one of the files is set, or if there is no cluster key. `Kind::Refused` if a
     /// file is unusable.
     pub fn operator_certificate(&self) -> Result<Option<OperatorCertificate>, Error> {
         match (&self.tls_cert.value, &self.tls_key.value) {
@@ -250,12 +250,12 @@ impl Config {
                 let message =
                     "--tls-cert requires a cluster key, because a server without one does not use TLS";
                 let hint = "create a key with `minijob operator key FILE`, and pass it with --key-file FILE";
-                Err(Error::new(Kind::Invalid, message).hint(hint))
+                Err(Error::invalid(message).hint(hint))
             }
-            (Some(chain), Some(key)) => OperatorCertificate::open(chain, key).map(Some).map_err(|error| {
-                Error::new(Kind::Refused, error.to_string()).hint("check --tls-cert and --tls-key")
-            }),
-            _ => Err(Error::new(Kind::Invalid, "only one of --tls-cert and --tls-key is set")
+            (Some(chain), Some(key)) => OperatorCertificate::open(chain, key)
+                .map(Some)
+                .map_err(|error| Error::refused(error.to_string()).hint("check --tls-cert and --tls-key")),
+            _ => Err(Error::invalid("only one of --tls-cert and --tls-key is set")
                 .hint("set both; they may name the same file")),
         }
     }
@@ -273,9 +273,9 @@ impl Config {
     /// hosts must have a cluster key.
     ///
     /// # Errors
-    /// - [`Kind::Refused`] if there is no key and the server joins other servers or listens on a non-loopback
+    /// - `Kind::Refused` if there is no key and the server joins other servers or listens on a non-loopback
     ///   address.
-    /// - [`Kind::Invalid`] if `bootstrap_expect` is above 1 without `join`, or if the server would advertise
+    /// - `Kind::Invalid` if `bootstrap_expect` is above 1 without `join`, or if the server would advertise
     ///   a wildcard address.
     pub fn check_network(&self) -> Result<(), Error> {
         let (listen, is_multi_server) =
@@ -287,17 +287,16 @@ impl Config {
                 format!("cannot listen on the non-loopback address {listen} without a cluster key")
             };
             let hint = "create a key with `minijob operator key FILE`, copy it to every server, and pass it with --key-file FILE";
-            return Err(Error::new(Kind::Refused, message).hint(hint));
+            return Err(Error::refused(message).hint(hint));
         }
         if self.bootstrap_expect.value > 1 && self.join.value.is_empty() {
             let message =
                 format!("--bootstrap-expect is {} but --join lists no servers", self.bootstrap_expect.value);
-            return Err(Error::new(Kind::Invalid, message).hint("list the servers with --join a,b,c"));
+            return Err(Error::invalid(message).hint("list the servers with --join a,b,c"));
         }
         if is_multi_server && listen.ip().is_unspecified() && self.advertise.value.is_none() {
             let message = format!("other servers cannot reach this server at the wildcard address {listen}");
-            return Err(Error::new(Kind::Invalid, message)
-                .hint("set a reachable address with --advertise ADDRESS:PORT"));
+            return Err(Error::invalid(message).hint("set a reachable address with --advertise ADDRESS:PORT"));
         }
         Ok(())
     }
@@ -310,14 +309,15 @@ impl Config {
                 show_duration(heartbeat),
                 show_duration(election.min)
             );
-            return Err(Error::new(Kind::Invalid, message)
-                .hint("set raft.election_timeout to at least twice raft.heartbeat"));
+            return Err(
+                Error::invalid(message).hint("set raft.election_timeout to at least twice raft.heartbeat")
+            );
         }
         if self.snapshots_every.value < MIN_SNAPSHOT_INTERVAL {
             let message =
                 format!("snapshots.every is too short: {}", show_duration(self.snapshots_every.value));
             let hint = "set it to at least 1s, preferably minutes or hours";
-            return Err(Error::new(Kind::Invalid, message).hint(hint));
+            return Err(Error::invalid(message).hint(hint));
         }
         let heartbeat = self.heartbeat.value.unwrap_or(Duration::from_secs(1));
         match self.node_timeout.value {
@@ -326,8 +326,7 @@ impl Config {
                 let message = format!(
                     "node_timeout is {timeout} and a heartbeat comes every {heartbeat}: every node would be lost"
                 );
-                Err(Error::new(Kind::Invalid, message)
-                    .hint("set node_timeout to at least twice the heartbeat interval"))
+                Err(Error::invalid(message).hint("set node_timeout to at least twice the heartbeat interval"))
             }
             _ => Ok(()),
         }

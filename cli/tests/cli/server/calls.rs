@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proto::api::grpc::{REQUEST_ID, decode};
 use proto::api::jobs::{GetAlloc, GetJob};
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::Revision;
 use proto::view::{List, Plan};
 use proto::wire::v1::control_server::Control;
@@ -46,9 +46,7 @@ impl Fake {
                     return Ok(document(&Plan::default()));
                 }
                 if READS.iter().any(|prefix| method.starts_with(prefix)) {
-                    return Err(
-                        Error::new(Kind::NotFound, format!("no scripted response for {method}")).into()
-                    );
+                    return Err(Error::not_found(format!("no scripted response for {method}")).into());
                 }
                 script.write.clone().unwrap_or(written(true, 2, 11))
             }
@@ -69,10 +67,10 @@ impl Fake {
             let mut script = self.script();
             if script.lagging > 0 {
                 script.lagging -= 1;
-                return Err(Error::new(Kind::NotFound, format!("job `{}` not found", request.name)).into());
+                return Err(Error::not_found(format!("job `{}` not found", request.name)).into());
             }
             let Some(statuses) = script.statuses.get_mut(&request.name) else {
-                let error = Error::new(Kind::NotFound, format!("job `{}` not found", request.name));
+                let error = Error::not_found(format!("job `{}` not found", request.name));
                 return Err(error.hint("did you mean `web`?").into());
             };
             match statuses.len() {
@@ -89,7 +87,7 @@ impl Fake {
     fn alloc_status(&self, GetAlloc { id, .. }: &GetAlloc) -> Result<Document, Status> {
         match self.script().allocs.get(id) {
             Some(alloc) => Ok(document(alloc)),
-            None => Err(Error::new(Kind::NotFound, format!("allocation `{id}` not found")).into()),
+            None => Err(Error::not_found(format!("allocation `{id}` not found")).into()),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::view::JobStatus;
 use proto::wire::v1;
 use proto::wire::v1::control_server::ControlServer;
@@ -108,7 +108,7 @@ impl Fake {
     async fn route(self, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
         let given = request.headers().get("authorization").and_then(|value| value.to_str().ok());
         if given != Some(&format!("Bearer {TOKEN}")) {
-            return Ok(Status::from(Error::new(Kind::Forbidden, "unknown token")).into_http());
+            return Ok(Status::from(Error::forbidden("unknown token")).into_http());
         }
         let method = request.uri().path().rsplit('/').next().expect("a method").to_owned();
         if ["Events", "Logs", "ListAudit", "Exec", "GetSnapshot", "RestoreSnapshot"].contains(&&*method) {
@@ -144,7 +144,7 @@ fn response_stream<T: Send + 'static>(items: Vec<T>, end: StreamEnd) -> Response
     match end {
         StreamEnd::Done => Box::pin(items),
         StreamEnd::Break => {
-            let broken = Error::new(Kind::Unavailable, "the server is shutting down");
+            let broken = Error::unavailable("the server is shutting down");
             Box::pin(items.chain(futures::stream::iter([Err(broken.into())])))
         }
         StreamEnd::KeepOpen => Box::pin(items.chain(futures::stream::pending())),

@@ -327,7 +327,7 @@ impl Shared {
         // The name becomes part of a URL.
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
         {
-            return Err(Error::new(Kind::Invalid, format!("`{name}` is not a valid volume name")));
+            return Err(Error::invalid(format!("`{name}` is not a valid volume name")));
         }
         let error = |kind, why: String| Error::new(kind, format!("cannot delete volume {name}: {why}"));
         let client = self.daemon.client().await.map_err(|why| error(Kind::Refused, why.to_string()))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client_core::assignments::{AssignmentUpdate, ForeignClusterError, Position};
 use client_core::task_machine::TaskEvent;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{AllocId, ClusterEpoch, Revision};
 use proto::time::BootTime;
 use proto::wire::v1;
@@ -136,7 +136,7 @@ impl Handle {
     /// If the agent is stopping or cannot decode the request.
     pub async fn start_one_off(&self, request: v1::OpenExec) -> Result<OneOffAlloc, Error> {
         let started = self.call(|reply| Message::StartOneOff(Box::new(request), reply)).await;
-        started.map_err(|error| Error::new(Kind::Unavailable, error.to_string()).hint("try again"))?
+        started.map_err(|error| Error::unavailable(error.to_string()).hint("try again"))?
     }
 
     /// Stops all tasks without involving the servers, and waits for them to exit. No new task starts

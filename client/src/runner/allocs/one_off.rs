@@ -8,7 +8,7 @@ use std::time::Duration;
 use client_core::assignments::{Action, Secrets};
 use client_core::one_off::{self, Derived};
 use client_core::spec;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::AllocId;
 use proto::model::SecretValues;
 use proto::wire::v1::OpenExec;
@@ -48,9 +48,8 @@ pub(super) fn stop_restored<'r>(
 
 impl Manager {
     pub(super) async fn start_one_off(&mut self, request: OpenExec) -> Result<OneOffAlloc, Error> {
-        let stopping = || Error::new(Kind::Unavailable, "the agent is shutting down").hint("try again");
-        let invalid =
-            || Error::new(Kind::Refused, "the agent cannot decode the task, so it may need an upgrade");
+        let stopping = || Error::unavailable("the agent is shutting down").hint("try again");
+        let invalid = || Error::refused("the agent cannot decode the task, so it may need an upgrade");
         let epoch = self.newest.filter(|_| self.shutdown.is_none()).ok_or_else(stopping)?.cluster_epoch;
         let (id, mut task) = (AllocId(request.alloc_id), request.one_off.unwrap_or_default());
         let assignment = task.assignment.take().unwrap_or_default();

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use executor::logs::redact::Redactor;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::AllocId;
 use proto::model::{ServiceOverlay, ServiceOverlays, TaskFile, service_overlay};
 
@@ -58,8 +58,7 @@ pub async fn replace(
     let dir = TaskDirs::new(&context.store.alloc_dir(alloc), task).task;
     let refused = |message: String| {
         let message = format!("cannot update the task's `{}`: {message}", ServiceOverlay::FILE);
-        Error::new(Kind::Refused, message)
-            .hint("use `minijob exec` to fix or remove the file in the task directory")
+        Error::refused(message).hint("use `minijob exec` to fix or remove the file in the task directory")
     };
     let work = move || {
         let mut all = read(&dir, &Redactor::default())?;
@@ -73,8 +72,7 @@ pub async fn replace(
         let file = TaskFile { to: ServiceOverlay::FILE.into(), content: content.into(), mode: 0o644 };
         files::write_all(&dir, &[file], Some(&owner)).map_err(|error| error.to_string())
     };
-    let done =
-        context.run_blocking(work).await.map_err(|error| Error::new(Kind::Internal, error.to_string()))?;
+    let done = context.run_blocking(work).await.map_err(|error| Error::internal(error.to_string()))?;
     done.map_err(refused)
 }
 

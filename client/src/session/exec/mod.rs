@@ -69,7 +69,7 @@ pub(super) async fn serve(context: SessionContext, server: String, request: Open
     // The queue is empty, so this cannot fail.
     let _ = up.try_send(ExecUp { kind: Some(exec_up::Kind::Ticket(request.ticket)) });
     let down = client.exec(dialer.request(ReceiverStream::new(queue))).await;
-    let mut down = down.map_err(|status| Error::new(Kind::Unavailable, status.message()))?.into_inner();
+    let mut down = down.map_err(|status| Error::unavailable(status.message()))?.into_inner();
     let end = tokio::select! {
         end = run(&ops, request, &mut down, &up) => end.unwrap_or_else(|failure| failure),
         () = up.closed() => return Ok(()),
@@ -164,8 +164,8 @@ async fn start(ops: &TaskOps, request: OpenExec) -> Result<(AsyncFd<OwnedFd>, Ru
     let pid = view.status.tasks.iter().find(|status| status.name == *task).map_or(0, |status| status.pid);
     let pidfd = open_pidfd(pid).map_err(|_| refuse(not_running(task, id)))?;
     let task_exit = pidfd.try_clone().and_then(|pidfd| register(pidfd, Interest::READABLE));
-    let task_exit = task_exit
-        .map_err(|error| refuse(Error::new(Kind::Internal, format!("cannot watch the task: {error}"))))?;
+    let task_exit =
+        task_exit.map_err(|error| refuse(Error::internal(format!("cannot watch the task: {error}"))))?;
     let (argv, stdin, terminal) = (command.argv.clone(), command.stdin, terminal_size(&command));
     let started = if TaskEnvironment::new(&ops.tasks, &view.spec).is_container(&attempt) {
         let env = term(&command).map(|term| format!("TERM={term}")).into_iter().collect();
@@ -207,15 +207,14 @@ async fn task_context(
     let exited = || not_running(&attempt.task, AllocId(attempt.alloc));
     // The pidfd is already open. If the attempt is still running, the pidfd refers to the right process.
     let listed = ops.driver().list().await;
-    let listed =
-        listed.map_err(|error| Error::new(Kind::Unavailable, error.to_string()).hint("try again"))?;
+    let listed = listed.map_err(|error| Error::unavailable(error.to_string()).hint("try again"))?;
     let is_running = |info: &AttemptInfo| info.id == *attempt && info.pid == pid && info.is_running();
     if !listed.iter().any(is_running) {
         return Err(exited());
     }
     let mut context = ExecContext::capture(pid, pidfd).map_err(|error| match error {
         ExecContextError::Exited { .. } => exited(),
-        error => Error::new(Kind::Refused, error.to_string()).hint("run the node's agent as root"),
+        error => Error::refused(error.to_string()).hint("run the node's agent as root"),
     })?;
     TaskEnvironment::new(&ops.tasks, spec).complete(attempt, &mut context).await;
     if let Some(term) = term(command) {
@@ -225,10 +224,9 @@ async fn task_context(
         let policy = ops.tasks.settings.borrow().for_namespace(&spec.namespace).users;
         let name = command.user.clone();
         let found = ops.tasks.run_blocking(move || user::resolve_for_exec(&name, &policy)).await;
-        let found = found.map_err(|error| Error::new(Kind::Internal, format!("internal error: {error}")))?;
+        let found = found.map_err(|error| Error::internal(format!("internal error: {error}")))?;
         let identity = found.map_err(|error| {
-            Error::new(Kind::Refused, error.to_string())
-                .hint("specify a user that exists on the node, or omit --user")
+            Error::refused(error.to_string()).hint("specify a user that exists on the node, or omit --user")
         })?;
         context.switch_user(identity.user, identity.login.variables());
     }
@@ -309,6 +307,6 @@ fn not_started(code: u32, error: Error) -> exec_end::Kind {
 }
 
 fn aborted(message: &str) -> exec_end::Kind {
-    let error = Error::new(Kind::Unavailable, format!("the command was terminated: {message}"));
+    let error = Error::unavailable(format!("the command was terminated: {message}"));
     exec_end::Kind::Aborted(error_to_wire(error))
 }

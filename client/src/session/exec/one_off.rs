@@ -2,7 +2,7 @@
 
 use std::io;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::AllocId;
 use proto::model::{ExitReason, OomKills};
 use proto::wire::v1::{ExecCommand, ExecInput, ExecStarted, OpenExec, exec_end, exec_output};
@@ -76,7 +76,7 @@ pub(super) async fn prepare(ops: &TaskOps, request: OpenExec) -> Result<exec_end
     if decided.await.is_ok_and(|view| is_prepared(&view)) {
         return Ok(exec_end::Kind::Code(0));
     }
-    Err(not_started(0, Error::new(Kind::Refused, wait_for_exit(&mut alloc.view).await.to_string())))
+    Err(not_started(0, Error::refused(wait_for_exit(&mut alloc.view).await.to_string())))
 }
 
 /// Returns the OOM kills in the task. The task of a process outlives its command, so its status may not have them yet.
@@ -153,7 +153,7 @@ fn to_end(reason: ExitReason) -> exec_end::Kind {
         ExitReason::StartFailed { step, errno, message, .. } => {
             let is_missing = io::Error::from_raw_os_error(errno).kind() == io::ErrorKind::NotFound;
             let code = if step != "exec" { 0 } else { 126 + u32::from(is_missing) };
-            not_started(code, Error::new(Kind::Refused, format!("cannot start the one-off task: {message}")))
+            not_started(code, Error::refused(format!("cannot start the one-off task: {message}")))
         }
         reason => aborted(&reason.to_string()),
     }

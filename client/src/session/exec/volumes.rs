@@ -1,6 +1,6 @@
 //! Connects a request about the data of volumes to the streams of its exec connection.
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::wire::v1::{ExecInput, exec_end, exec_input, exec_output};
 use tokio::sync::mpsc;
 use tonic::Streaming;
@@ -15,7 +15,7 @@ pub(super) async fn run(
     down: &mut Streaming<ExecInput>,
     up: &OutputSender,
 ) -> Result<exec_end::Kind, exec_end::Kind> {
-    let refuse = |message: String| not_started(0, Error::new(Kind::Refused, message));
+    let refuse = |message: String| not_started(0, Error::refused(message));
     let request = proto::encoding::decode(request);
     let request = request
         .map_err(|_| refuse("the agent does not support the request, and needs an upgrade".to_owned()))?;
@@ -41,7 +41,7 @@ pub(super) async fn run(
     result.map(|()| exec_end::Kind::Code(0)).map_err(|failure| match failure {
         Failure::Failed(error) => refuse(error.to_string()),
         Failure::Interrupted(error) => {
-            exec_end::Kind::Aborted(error_to_wire(Error::new(Kind::Unavailable, error.to_string())))
+            exec_end::Kind::Aborted(error_to_wire(Error::unavailable(error.to_string())))
         }
     })
 }

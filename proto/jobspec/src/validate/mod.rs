@@ -26,7 +26,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 pub use conflicts::max_count;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::{Job, Placement};
 use proto::wire::job::stored_size;
 use report::{Path, Report};
@@ -117,12 +117,11 @@ impl ValidationError {
                 let name = quote(&job.key.to_string());
                 let message =
                     format!("job {name} is too large: {bytes} bytes when encoded (limit {JOB_STORED_BYTES})");
-                Error::new(Kind::TooLarge, message).hint("split it, or move long values into files")
+                Error::too_large(message).hint("split it, or move long values into files")
             }
             Self::Violations(violations) => {
                 let details = violations.iter().take(ERRORS_PER_FILE).map(ToString::to_string).collect();
-                Error::new(Kind::Invalid, format!("job {} is not valid", quote(&job.key.name)))
-                    .details(details)
+                Error::invalid(format!("job {} is not valid", quote(&job.key.name))).details(details)
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proto::error::Kind;
 use proto::ids::JobKey;
 use proto::model::*;
 

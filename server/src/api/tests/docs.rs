@@ -51,7 +51,7 @@ fn examples() -> BTreeMap<&'static str, Value> {
     let web = state.jobs.get(&JobKey::new("default", "web")).expect("the job");
     let mut events: Vec<_> = state.events_of_job(&web.key).map(|event| views::event(state, event)).collect();
     events.drain(1..events.len() - 1);
-    let error = Error::new(Kind::NotFound, "job `wbe` not found").hint("did you mean `web`?");
+    let error = Error::not_found("job `wbe` not found").hint("did you mean `web`?");
     let put = json!({
         "job_file": "name: web\ncount: 2\ncommand: /usr/bin/server\n", "file": "web.yml",
         "message": "two of them", "expected_version": 0, "request_id": "4f1c0e0d9d9c4ce7a1f6a2b3c4d5e6f7"

@@ -12,7 +12,7 @@ use bollard::{Docker, body_try_stream};
 use client::drivers::docker::images::{ImageError, find_credentials};
 use context::Context;
 use futures::StreamExt as _;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::model::ImageName;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -71,8 +71,7 @@ pub(super) async fn build(
 /// Creates the error for a failed build, naming the image and the service.
 fn build_error(build: &Build, reason: String) -> Error {
     let is_buildkit = reason.to_lowercase().contains("buildkit");
-    let error =
-        Error::new(Kind::Refused, format!("cannot build {} for `{}`: {reason}", build.image, build.service));
+    let error = Error::refused(format!("cannot build {} for `{}`: {reason}", build.image, build.service));
     if !is_buildkit {
         return error;
     }

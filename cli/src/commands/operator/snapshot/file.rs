@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::{ClusterEpoch, Revision};
 use proto::time::{Timestamp, now};
 use serde::Serialize;
@@ -58,8 +58,8 @@ impl SnapshotSummary {
 /// Reads a snapshot file and verifies its integrity.
 ///
 /// # Errors
-/// [`Kind::NotFound`] if the file does not exist, [`Kind::Refused`] if it cannot be read, and
-/// [`Kind::Invalid`] if it is corrupt or unsupported.
+/// `Kind::NotFound` if the file does not exist, `Kind::Refused` if it cannot be read, and
+/// `Kind::Invalid` if it is corrupt or unsupported.
 pub(super) fn read(path: &Path) -> Result<Backup, Error> {
     server::backup::read(path).map_err(|ReadError { source, .. }| read_error(path, &source))
 }
@@ -68,15 +68,15 @@ pub(super) fn read_error(path: &Path, error: &backup::Error) -> Error {
     let file = path.display();
     match error {
         backup::Error::Io(cause) if cause.kind() == std::io::ErrorKind::NotFound => {
-            Error::new(Kind::NotFound, format!("file {file} not found"))
+            Error::not_found(format!("file {file} not found"))
         }
-        backup::Error::Io(cause) => Error::new(Kind::Refused, format!("cannot read {file}: {cause}")),
+        backup::Error::Io(cause) => Error::refused(format!("cannot read {file}: {cause}")),
         backup::Error::Corrupt(_) | backup::Error::Content(_) => {
-            Error::new(Kind::Invalid, format!("{file} cannot be used: {error}"))
+            Error::invalid(format!("{file} cannot be used: {error}"))
                 .hint("copy the file again from its source, or use an older snapshot")
         }
         backup::Error::NotABackup | backup::Error::Newer { .. } => {
-            Error::new(Kind::Invalid, format!("{file} cannot be used: {error}"))
+            Error::invalid(format!("{file} cannot be used: {error}"))
         }
     }
 }

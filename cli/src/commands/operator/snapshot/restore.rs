@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use proto::api::nodes::ListMonitored;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::ids::random_request_id;
 use proto::key::ClusterKey;
 use proto::model::Liveness;
@@ -69,14 +69,14 @@ pub struct Args {
 }
 
 /// # Errors
-/// Fails if the file is invalid or the server rejects it, and with [`Kind::Refused`] if the restore is not
+/// Fails if the file is invalid or the server rejects it, and with `Kind::Refused` if the restore is not
 /// confirmed.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let backup = read(&args.file)?;
     let view = SnapshotSummary::new(&args.file, &backup);
     drop(backup);
     let keys = args.key_file.as_deref().map(ClusterKey::read_all).transpose();
-    let keys = keys.map_err(|error| Error::new(Kind::Refused, error.to_string()))?;
+    let keys = keys.map_err(|error| Error::refused(error.to_string()))?;
     confirm(args, &view)?;
     let first = v1::RestoreSnapshotRequest {
         request_id: Some(random_request_id().to_string()),
@@ -140,7 +140,7 @@ fn confirm(args: &Args, view: &SnapshotSummary) -> Result<(), Error> {
     if !io::stdin().is_terminal() {
         let message =
             format!("this would replace the entire cluster state with a snapshot taken {taken}: {content}");
-        return Err(Error::new(Kind::Refused, message).hint("pass `--yes` to confirm"));
+        return Err(Error::refused(message).hint("pass `--yes` to confirm"));
     }
     let prompt = format!(
         "{}: {content}, taken {taken}\nthis replaces the entire cluster state; type `restore` to confirm: ",
@@ -149,7 +149,7 @@ fn confirm(args: &Args, view: &SnapshotSummary) -> Result<(), Error> {
     if terminal::ask(&prompt).is_some_and(|answer| answer == "restore") {
         return Ok(());
     }
-    Err(Error::new(Kind::Refused, "nothing was restored"))
+    Err(Error::refused("nothing was restored"))
 }
 
 /// Uploads the file. Retries reuse the request ID of the `first` message, so the snapshot is restored only once.
@@ -162,7 +162,7 @@ async fn send(
 ) -> Result<tonic::Response<v1::Document>, tonic::Status> {
     let to_status = |cause: io::Error| {
         let message = format!("cannot read {}: {cause}", args.file.display());
-        tonic::Status::from(Error::new(Kind::Refused, message))
+        tonic::Status::from(Error::refused(message))
     };
     let mut file = File::open(&args.file).map_err(to_status)?;
     let (parts, queue) = mpsc::channel(QUEUE_MESSAGES);

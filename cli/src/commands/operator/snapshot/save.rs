@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use futures::StreamExt as _;
-use proto::error::{Error, Kind};
+use proto::error::Error;
 use proto::wire::v1;
 use server::backup::BackupWriter;
 
@@ -39,7 +39,7 @@ pub struct Args {
 }
 
 /// # Errors
-/// Fails if the server rejects the request, and with [`Kind::Refused`] if the file exists or cannot be
+/// Fails if the server rejects the request, and with `Kind::Refused` if the file exists or cannot be
 /// written.
 pub(super) fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     let to_error = |cause: io::Error| write_error(&args.file, &cause);
@@ -77,8 +77,8 @@ async fn fetch(file: &mut BackupWriter, path: &Path, global: &Global) -> Result<
 fn write_error(path: &Path, cause: &io::Error) -> Error {
     let file = path.display();
     if cause.kind() == io::ErrorKind::AlreadyExists {
-        return Error::new(Kind::Refused, format!("{file} already exists"))
+        return Error::refused(format!("{file} already exists"))
             .hint("choose another name, or pass `--force` to overwrite it");
     }
-    Error::new(Kind::Refused, format!("cannot write {file}: {cause}"))
+    Error::refused(format!("cannot write {file}: {cause}"))
 }

@@ -96,7 +96,7 @@ pub(super) async fn existing_job(servers: &Servers, job: &Job) -> Result<Option<
         result => result?,
     };
     let Some(job) = jobspec::jobfile::parse("", &export.job_file).ok().and_then(|mut jobs| jobs.pop()) else {
-        let error = Error::new(Kind::Internal, format!("cannot read the current version of `{}`", job.key));
+        let error = Error::internal(format!("cannot read the current version of `{}`", job.key));
         return Err(error.hint("use the same version of minijob as the servers"));
     };
     let volumes = servers.send(&ListVolumes { namespace: namespace.clone(), sizes: false }).await?.items;
@@ -185,7 +185,7 @@ fn check_allowed_paths(job: &Job, target: &Target<'_>, notes: &[import::Note]) -
     let (Some(note), [node], true) = (note, target.candidates.as_slice(), is_pinned) else { return Ok(()) };
     let message = format!("`{}` mounts paths that node {} does not allow", job.key, node.name);
     let hint = format!("{}; keep any paths that it already lists, and send SIGHUP to the agent", note.text);
-    Err(Error::new(Kind::Refused, message).hint(hint))
+    Err(Error::refused(message).hint(hint))
 }
 
 /// The node that a project's paths and other needs refer to.
@@ -244,7 +244,7 @@ fn pin_paths(
 ) -> Result<Option<String>, Error> {
     let refuse = |path: &LocalPath, reason: &str, hint: &str| {
         let message = format!("`{}` mounts `{}`, but {reason}", path.group, path.written);
-        Err(Error::new(Kind::Invalid, message).hint(hint))
+        Err(Error::invalid(message).hint(hint))
     };
     if let Some(path) = paths.iter().find(|path| path.written.starts_with('~') && !target.is_here) {
         let hint = "replace `~` with the absolute path on the node";
@@ -369,7 +369,7 @@ fn check_same_directory(old: &Job, new: &Job, paths: &[LocalPath]) -> Result<(),
                     before.display()
                 );
                 let hint = "run this command in the project's original directory, or name the directory that has the data with `--project-directory DIR`";
-                return Err(Error::new(Kind::Refused, message).hint(hint));
+                return Err(Error::refused(message).hint(hint));
             }
         }
     }
@@ -388,7 +388,7 @@ fn check_copied_directories(old: &Job, new: &Job, copied: &BTreeSet<String>) -> 
                     "`{name}` mounts the directory {path} on its node, but would get a copy from this host instead"
                 );
                 let hint = "keep the mount with `--project-directory DIR`, the project's directory on the node, or use the copy with `--embed-files`";
-                return Err(Error::new(Kind::Refused, message).hint(hint));
+                return Err(Error::refused(message).hint(hint));
             }
         }
     }
