@@ -156,6 +156,7 @@ impl State {
         }
         self.finish_run_alloc(before, &after, changes);
         self.record_completion(&after, changes);
+        self.check_step_attempts(after.id, changes);
         self.purge_if_stopped(&after.job, changes);
     }
 

@@ -223,6 +223,19 @@ fn failed_step_touches_nothing() {
 }
 
 #[test]
+fn step_without_its_image_fails_the_deployment_after_its_last_attempt() {
+    let mut cluster = Cluster::new(1, with_step(web("old", 1), "step"));
+    let (before, mut next) = (cluster.ids(), with_step(web("new", 1), "offline"));
+    next.groups.get_mut("migrate").unwrap().reschedule.attempts = Some(1);
+    cluster.put(next);
+    cluster.run(1);
+    assert_eq!(cluster.status(2), DeploymentStatus::Running, "another node may have the image");
+    cluster.run(60);
+    assert_eq!((cluster.status(2), cluster.ids()), (DeploymentStatus::RolledBack, before));
+    assert_eq!([cluster.placed("offline"), cluster.placed("new")], [2, 0]);
+}
+
+#[test]
 fn running_step_is_not_interrupted_by_the_next_version() {
     let mut cluster = Cluster::new(1, with_step(web("old", 1), "step"));
     cluster.put(with_step(web("new", 1), "second"));

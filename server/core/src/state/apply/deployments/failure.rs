@@ -9,6 +9,7 @@ use proto::model::{
 };
 
 use super::Origin;
+use crate::state::apply::slots::is_fenced_off;
 use crate::state::apply::statuses::{failed_task, last_exit};
 use crate::state::deployment::{OnFailure, Transition, crash_tolerance, steps};
 use crate::state::events::EventDraft;
@@ -79,6 +80,25 @@ impl State {
             }
             None if is_batch && after.is_terminal() => self.record_progress(&after.job),
             None => {}
+        }
+    }
+
+    /// Fails the deployment if a step has failed without a crash, for example because its image cannot be pulled, and is not
+    /// rescheduled again. The services that wait for a step have no deadline.
+    pub(in crate::state::apply) fn check_step_attempts(&mut self, id: AllocId, changes: &mut Changes) {
+        let has_failed = |alloc: &&Alloc| alloc.state == AllocState::Failed && !is_fenced_off(alloc);
+        let Some(alloc) = self.allocs.get(id).filter(has_failed) else { return };
+        let Some(record) = self.jobs.get(&alloc.job) else { return };
+        let is_step = record.current().is_gated_by(alloc)
+            && record.spec_of(alloc).is_some_and(|spec| spec.kind.is_batch());
+        let slot = record.group(&alloc.group).and_then(|group| group.failed.get(&alloc.index));
+        if is_step
+            && slot.is_some_and(|slot| slot.last == id && slot.due.is_none())
+            && let Some((name, exit)) = failed_task(alloc)
+            && let Some(task) = alloc.tasks.iter().find(|task| task.name == name)
+        {
+            let (key, failure) = (alloc.job.clone(), self.exit_failure(alloc, task, exit));
+            self.fail_deployment(&key, failure, changes);
         }
     }
 
