@@ -1,5 +1,5 @@
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -167,6 +167,35 @@ fn container_survives_agent_crash() {
         if numbers.len() > 60 { Ok(numbers) } else { Err(format!("{logs:?}")) }
     });
     assert!(numbers.windows(2).all(|pair| pair[1] == pair[0] + 1), "missing or duplicate lines: {numbers:?}");
+}
+
+#[test]
+fn restarted_agent_does_not_wait_for_a_slow_docker() {
+    let docker = DockerDaemon::start(&[]);
+    let _netns = docker.enter();
+    docker.image(IMAGE, &json!({}));
+    let mut cluster = Cluster::start_with_long_timeout(0);
+    cluster.add_agent_with(&flags(docker.socket()));
+    cluster.wait_for_nodes(1);
+    cluster.submit(&container("steady", "service", "echo ready; exec sleep 1000", ""));
+    let before = pids(&cluster.wait_job("steady", "the job is running", |status| status["healthy"] == 1));
+    let wait_for_logs = |cluster: &Cluster| {
+        until(DEFAULT_TIMEOUT, "the agent returns the output", || {
+            let logs = cluster.run(&["logs", "steady"]);
+            if logs.stdout.contains("ready") { Ok(()) } else { Err(format!("{logs:?}")) }
+        });
+    };
+    wait_for_logs(&cluster);
+
+    docker.freeze();
+    cluster.kill_agent(0);
+    let started_at = Instant::now();
+    cluster.start_agent_with(0, &flags(docker.socket()));
+    wait_for_logs(&cluster);
+    // A request to Docker times out after 5 seconds.
+    assert!(started_at.elapsed() < Duration::from_secs(5), "connected after {:?}", started_at.elapsed());
+    assert_eq!(pids(&cluster.status("steady").expect("the job exists")), before);
+    docker.kill();
 }
 
 /// Containers keep their files when they restart, also if their sandbox has stopped with Docker.

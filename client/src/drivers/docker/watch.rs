@@ -21,6 +21,10 @@ use crate::drivers::{AttemptId, AttemptInfo, AttemptState, Driver as _, ExitCaus
 /// How long reporting a container's exit waits for its remaining output to be written.
 const OUTPUT_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a listing waits for a connection to Docker if the executor knows the running containers. A restarted agent
+/// lists them before its first heartbeat, so a longer wait for a slow daemon would make the node count as lost.
+const LIST_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
 impl Shared {
     /// Receives main process exits from the executor and publishes the complete exit results.
     pub(super) async fn watch_exits(self: Arc<Self>) {
@@ -134,8 +138,11 @@ impl Shared {
         let mut attempts: BTreeMap<AttemptId, AttemptInfo> =
             supervised.into_iter().map(|attempt| (attempt.id.clone(), attempt)).collect();
         *self.supervised.lock() = attempts.keys().cloned().collect();
+        let is_slow =
+            !attempts.is_empty() && timeout(LIST_CONNECT_TIMEOUT, self.daemon.client()).await.is_err();
         let _guard = self.reattach_lock.lock().await;
-        for (first, container) in self.list_owned().await {
+        let owned = if is_slow { Vec::new() } else { self.list_owned().await };
+        for (first, container) in owned {
             // Created by a start that was interrupted or is still in progress.
             if container.state == Some(Phase::CREATED) {
                 continue;
