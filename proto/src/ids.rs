@@ -227,6 +227,12 @@ impl JobKey {
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self { namespace: namespace.into(), name: name.into() }
     }
+
+    /// Returns the name of one of this job's allocations as a command argument, such as `prod/shop.web.0`.
+    #[must_use]
+    pub fn qualify(&self, alloc: &str) -> String {
+        Self::new(&self.namespace, alloc).to_string()
+    }
 }
 
 impl fmt::Display for JobKey {

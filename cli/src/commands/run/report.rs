@@ -133,7 +133,7 @@ impl Report {
         match outcome {
             Outcome::Healthy | Outcome::Complete | Outcome::Scheduled | Outcome::AwaitingPromotion => None,
             Outcome::Failed(failure) => {
-                let error = refused(failure_message(failure), failure_hint(failure, now()))?;
+                let error = refused(failure_message(failure), failure_hint(key, failure, now()))?;
                 Some(error.details(quoted_output(&failure.tail)))
             }
             Outcome::Halted(deployment) => Some(halted(key, deployment)),
@@ -344,7 +344,7 @@ fn failure_message(AllocFailure { alloc, node, message, failed_attempts, .. }: &
 }
 
 /// Builds the hint for a failure: the next automatic step and what the user can do.
-fn failure_hint(failure: &AllocFailure, now: Timestamp) -> String {
+fn failure_hint(key: &JobKey, failure: &AllocFailure, now: Timestamp) -> String {
     let mut steps = Vec::new();
     match failure.next_at {
         Some(at) => steps.push(format!("restarting {}", until(now, at))),
@@ -358,7 +358,7 @@ fn failure_hint(failure: &AllocFailure, now: Timestamp) -> String {
             "if the task is meant to exit, make it a batch job with `type: batch` or `minijob run --batch -- CMD`"
                 .to_owned(),
         ),
-        _ => steps.push(format!("run `minijob logs {}` for the full output", failure.alloc)),
+        _ => steps.push(format!("run `minijob logs {}` for the full output", key.qualify(&failure.alloc))),
     }
     steps.join("; ")
 }
@@ -411,6 +411,7 @@ mod tests {
     #[test]
     fn hint_includes_the_next_step_from_the_server() {
         let now = Timestamp(1_700_000_000_000);
+        let key = JobKey::new("staging", "web");
         let missing = ExitReason::StartFailed {
             job_fault: true,
             step: "exec".into(),
@@ -418,14 +419,14 @@ mod tests {
             message: "/no/such".into(),
         };
         let not_retried = "not retried: fix the cause, then run `minijob restart web`";
-        assert_eq!(failure_hint(&failure_with(missing, not_retried), now), not_retried);
+        assert_eq!(failure_hint(&key, &failure_with(missing, not_retried), now), not_retried);
         let crashed = AllocFailure {
             reschedule_at: Some(now.plus(std::time::Duration::from_secs(6))),
             ..failure_with(ExitReason::Exit(7), "rescheduling")
         };
-        let next = "rescheduling in 6s; run `minijob logs web.0` for the full output";
-        assert_eq!(failure_hint(&crashed, now), next);
-        let clean_exit = failure_hint(&failure_with(ExitReason::Exit(0), ""), now);
+        let next = "rescheduling in 6s; run `minijob logs staging/web.0` for the full output";
+        assert_eq!(failure_hint(&key, &crashed, now), next);
+        let clean_exit = failure_hint(&key, &failure_with(ExitReason::Exit(0), ""), now);
         assert!(
             clean_exit.contains("`type: batch`") && clean_exit.contains("`minijob run --batch -- CMD`"),
             "{clean_exit}"

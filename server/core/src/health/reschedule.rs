@@ -62,8 +62,10 @@ impl<'s> RescheduleInfo<'s> {
                 let job = &self.record.key;
                 let last = self.state.allocs.get(slot.last);
                 // A slot can be restarted by name only while its last allocation is retained.
-                let target =
-                    last.map_or_else(|| job.to_string(), |_| alloc_name(&job.name, self.name, index));
+                let target = last.map_or_else(
+                    || job.to_string(),
+                    |_| job.qualify(&alloc_name(&job.name, self.name, index)),
+                );
                 let is_once = self.record.spec(self.name).is_some_and(|it| it.runs_at_most_once());
                 let first = match is_once && last.is_none_or(|last| last.state != AllocState::Failed) {
                     true => "it was interrupted, so check whether its work is done",
