@@ -95,7 +95,7 @@ impl Diagnosis {
             MonitoredKind::Certificate => (Topic::Certificates, read_log),
             MonitoredKind::Writer => (Topic::Nodes, format!("stop that container on {node}")),
             MonitoredKind::Agent if name == "docker" => {
-                (Topic::Docker, format!("run `systemctl start docker` on {node}"))
+                (Topic::Docker, format!("check `systemctl status docker` on {node}, and start or restart it"))
             }
             MonitoredKind::Agent if name.contains(UNREACHABLE_PREFIX) => {
                 (Topic::Ports, "allow that port in the firewalls of the host and of the provider".to_owned())
