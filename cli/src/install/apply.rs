@@ -28,8 +28,8 @@ pub fn install_key(root: &Path, from: &Path, to: &Path) -> Result<bool, Error> {
             return Ok(true);
         }
         let message = format!("{} contains a different key than {}", to.display(), from.display());
-        let hint = "if the key was rotated, use the newest key file; otherwise this host belongs to another cluster: run `minijob down --purge`, \
-                    remove the file, and run `minijob up` again";
+        let hint = "to keep this host in its cluster, omit --key-file, or pass the newest key file after a rotation; to move it to \
+                    another cluster, run `minijob down --purge`, remove the file, and run `minijob up` again";
         return Err(Error::refused(message).hint(hint));
     }
     let dir = target.parent().unwrap_or(root);

@@ -69,6 +69,7 @@ fn up_installs_services_once_and_down_leaves_nothing() {
     let net = Net::create();
     let host = set_up(&net);
     assert!(host.run_ok("minijob up").contains("node vm1 is already up, nothing changed"));
+    assert!(host.run_ok("systemctl stop minijob-agent && minijob up").contains("node vm1 is up"));
     run_jobs(&host);
     host.run_ok("minijob down --purge --yes");
     for remaining in

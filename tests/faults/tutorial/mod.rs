@@ -9,6 +9,7 @@ use std::fs;
 
 use faults::cluster::LONG_TIMEOUT;
 use faults::ingress::Pebble;
+use faults::net::address;
 use support::command::CommandOutput;
 use support::wait::until;
 
@@ -63,6 +64,14 @@ fn wait_for(text: &str, read: impl Fn() -> String) {
     });
 }
 
+/// The tutorial says to delete the key from the home directories.
+fn repeat_up_without_the_key_file(world: &World) {
+    let up = format!("sudo minijob up --join {},{},{}", address(1), address(2), address(3));
+    let refused = world.type_on(1, &format!("rm cluster.key && ! {up} --key-file cluster.key"));
+    assert!(refused.contains("omit --key-file"), "{refused}");
+    assert!(world.type_on(1, &up).contains("is already up"));
+}
+
 fn deploy_under_load(world: &World) {
     std::thread::scope(|scope| {
         let pipelines = scope.spawn(|| [run_pipeline(world, "2"), run_pipeline(world, "broken")]);
@@ -101,6 +110,7 @@ fn lose_the_database_and_restore_it(world: &mut World) {
 fn tutorial_works_as_written() {
     let mut world = World::create();
     follow_tutorial(&world);
+    repeat_up_without_the_key_file(&world);
     assert_eq!(world.request(0, "POST", PROD), "order 1");
     wait_for("1 orders, 1 shipped", || world.request(1, "GET", PROD));
     assert_eq!(world.request(2, "GET", "staging.example.com"), "0 orders, 0 shipped");

@@ -116,6 +116,8 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
         let to = configs(global)?.1.join_token_file.value.unwrap_or_else(|| setup.join_token_file().into());
         changed.extend(install::install_join_token(token, &to)?.then_some(to));
     }
+    let is_stopped = |unit: &str| files.iter().any(|file| file.path.ends_with(unit)) && !systemd.is_up(unit);
+    let starts_service = is_stopped(install::SERVER) || is_stopped(install::AGENT);
     changed.extend(install::apply(Path::new("/"), &files, systemd)?);
     let (server, agent) = configs(global)?;
     let probe = match &setup {
@@ -130,9 +132,9 @@ pub fn main(args: &Args, global: &Global) -> Result<Exit, Failure> {
     }
     let readiness = runtime::single_threaded(check_and_wait(&agent, &probe, &setup, Stderr::new(global)))?;
     let up = readiness == Readiness::Up;
-    let document =
-        json!({"changed": !changed.is_empty(), "files": changed, "address": probe.address, "up": up});
-    Out::new(global).print(&document, |out| report(&changed, &probe, readiness, &setup, out))
+    let has_changed = starts_service || !changed.is_empty();
+    let document = json!({"changed": has_changed, "files": changed, "address": probe.address, "up": up});
+    Out::new(global).print(&document, |out| report(&changed, has_changed, &probe, readiness, &setup, out))
 }
 
 /// Warns about the problems of this host, and waits until the cluster can be used.
@@ -171,6 +173,7 @@ pub(super) async fn check_host(agent: &agent::Config) -> Vec<Diagnosis> {
 /// Prints the changed files, the resulting state and the next steps.
 fn report(
     changed: &[PathBuf],
+    has_changed: bool,
     probe: &Probe,
     readiness: Readiness,
     setup: &Setup,
@@ -200,7 +203,7 @@ fn report(
         ))?;
         return out.line(&format!("next: run `minijob node status {node}` on a host that has the token"));
     }
-    let state = if changed.is_empty() { "is already up, nothing changed" } else { "is up" };
+    let state = if has_changed { "is up" } else { "is already up, nothing changed" };
     let servers_label = if probe.address.contains(',') { "the servers are at" } else { "the server is at" };
     out.line(&format!("node {node} {state}; {servers_label} {}", probe.address))?;
     out.line(match setup {
@@ -219,7 +222,12 @@ fn setup(args: &Args) -> Result<Setup, Error> {
     let is_server = matches!(setup, Setup::Cluster { local: Some(_), .. });
     let has_enrolled = client::enrollment::has_enrolled(Path::new("/var/lib/minijob/agent"));
     let has_token = args.join_token.is_some() || has_enrolled || Path::new(&setup.join_token_file()).exists();
-    if is_server && args.key_file.is_none() {
+    let has_key = Path::new(&Setup::key_file()).exists();
+    if let Some(missing) = args.key_file.as_ref().filter(|file| is_server && has_key && !file.exists()) {
+        let error = Error::refused(format!("{} does not exist", missing.display()));
+        return Err(error.hint(format!("omit --key-file to keep the key in {}", Setup::key_file())));
+    }
+    if is_server && !has_key && args.key_file.is_none() {
         let error = Error::invalid("this host runs a server, which needs the cluster key");
         let hint = "pass --key-file; `minijob operator key FILE` creates the key of a new cluster";
         return Err(error.hint(hint));
