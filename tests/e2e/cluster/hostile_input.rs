@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use support::cluster::Cluster;
-use support::process::is_alive;
+use support::process::{is_alive, raise_open_file_limit};
 use support::wait::until;
 
 use support::http;
@@ -83,6 +83,8 @@ fn send_gigabyte(addr: &str, bearer: &str, with_content_length: bool) -> (u64, S
 #[test]
 fn idle_connections_do_not_block_clients() {
     with_monitored_server(|cluster| {
+        raise_open_file_limit();
+
         // Connect in parallel, because each sequential connection would wait for the previous one.
         let connect = || {
             (0..50)

@@ -15,23 +15,23 @@ use support::kill_after_sync::{KillPoint, Killer};
 
 /// On a single server, an acknowledged write survives SIGKILL at any moment, and no write is applied twice.
 ///
-/// Clients submit 200 jobs while the server is killed at pseudo-random times and restarted. Every
-/// acknowledged job must exist afterwards, at version 1.
+/// Clients submit 200 jobs in batches of ten, and the server is killed and restarted in the middle of each batch.
+/// Every acknowledged job must exist afterwards, at version 1.
 #[test]
 fn acknowledged_write_survives_sigkill() {
     let mut cluster = Cluster::start(0);
     let mut acknowledged = Vec::new();
-    let mut seed: u64 = 0x9e37_79b9_7f4a_7c15;
     let (mut number, mut kills) = (0, 0);
     while number < 200 {
-        let writers: Vec<_> = (0..10)
+        let mut writers: Vec<_> = (0..10)
             .map(|_| {
                 number += 1;
                 spawn_writer(&cluster, number)
             })
             .collect();
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        std::thread::sleep(Duration::from_millis((seed >> 33) % 150));
+
+        // After a fixed delay, no client would have connected yet on a slow host, and all would be done on a fast one.
+        wait_for_exits(&mut writers, 1 + kills % 5);
         cluster.kill_server(Signal::SIGKILL);
         kills += 1;
         cluster.start_server();
@@ -49,6 +49,15 @@ fn acknowledged_write_survives_sigkill() {
     for number in &acknowledged {
         let status = cluster.wait_job(&format!("w{number}"), "the job exists", |_| true);
         assert_eq!(status["version"], 1, "applied once: {status}");
+    }
+}
+
+/// Returns within a millisecond after `count` of the writers have exited.
+fn wait_for_exits(writers: &mut [(u32, std::process::Child)], count: usize) {
+    while writers.iter_mut().filter_map(|(_, child)| child.try_wait().expect("poll the process")).count()
+        < count
+    {
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 

@@ -258,12 +258,14 @@ fn named_container_is_replaced_gracefully_and_never_displaces_a_foreign_one() {
     let cluster = cluster(docker);
     let script =
         "trap 'sleep 0.3; kill -USR1 $w; wait $w; echo worker $?; exit' TERM; sleep 1000 & w=$!; wait";
+    // A restarted task is healthy only once it has outlasted its previous attempt, so that attempt must be short.
+    let update = "update: {min_healthy_time: 1s}";
     let file = |name: &str, version: u32| {
         container(
             "named",
             "service",
             script,
-            &format!("docker: {{name: {name}, init: false}}\nenv: {{V: v{version}}}"),
+            &format!("docker: {{name: {name}, init: false}}\nenv: {{V: v{version}}}\n{update}"),
         )
     };
     let inspect =

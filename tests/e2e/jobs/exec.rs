@@ -192,10 +192,12 @@ fn commands_in_containers_behave_alike_and_survive_docker_outage() {
     client.wait().expect("wait for exit");
     wait_for_no("sleep 2000");
 
-    // Docker first hangs for longer than the check's timeout, and then dies.
+    // Docker first hangs for longer than the check's timeout, and then dies. The test must stop looking before the
+    // check is overdue, however long each `status` takes.
     docker.freeze();
     for is_hanging in [true, false] {
-        for _ in 0..10 {
+        let begin = Instant::now();
+        while begin.elapsed() < Duration::from_secs(3) {
             std::thread::sleep(Duration::from_millis(300));
             assert_eq!(cluster.status("web").expect("the job exists")["healthy"], 1, "hanging: {is_hanging}");
         }

@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::net::TcpStream;
 
 use faults::cluster::Cluster;
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use support::process::raise_open_file_limit;
 
 use super::{read_until, send, start_pair};
 
@@ -64,9 +64,8 @@ fn rapid_resets() -> Vec<u8> {
 #[test]
 #[ignore = "opens 10,000 connections, and waits for their timeouts"]
 fn floods_of_slow_clients_and_resets_starve_no_route() {
-    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
-    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("raise the limit");
     let cluster = start();
+    raise_open_file_limit();
     let pids = cluster.hosts[0].ingress_pids();
     let upload = format!("POST /echo HTTP/1.1\r\n{HOST}Content-Length: 100\r\n\r\na");
     let start_of = |number| match number % 20 {

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -16,6 +17,16 @@ pub fn is_alive(pid: u32) -> bool {
 /// Sends a signal. Does nothing if the process no longer exists.
 pub fn signal(pid: u32, signal: Signal) {
     kill(Pid::from_raw(pid as i32), signal).ok();
+}
+
+/// Raises this process's soft limit for open files, which is usually 1,024, to the hard limit. Call it after starting
+/// the daemons, which must raise their own limits.
+///
+/// # Panics
+/// If the limit cannot be changed.
+pub fn raise_open_file_limit() {
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("read the limit");
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("raise the limit");
 }
 
 /// Returns the processes whose command line or environment contains `path`, or whose working directory is
