@@ -107,7 +107,8 @@ fn daemon_restarts_and_cleans_up_on_drop() {
     let mounts = std::fs::read_to_string("/proc/self/mounts").expect("readable");
     assert!(!mounts.contains(&id), "{mounts}");
     let group = dir.file_name().expect("a name");
-    let left = std::fs::read_dir("/sys/fs/cgroup").expect("readable").flatten();
-    let left: Vec<_> = left.map(|root| root.path().join(group)).filter(|path| path.exists()).collect();
+    let v1_roots = std::fs::read_dir("/sys/fs/cgroup").expect("readable").flatten().map(|root| root.path());
+    let roots = v1_roots.chain(["/sys/fs/cgroup".into()]);
+    let left: Vec<_> = roots.map(|root| root.join(group)).filter(|path| path.exists()).collect();
     assert_eq!(left, Vec::<&Path>::new());
 }

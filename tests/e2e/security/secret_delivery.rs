@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::mount::{MsFlags, mount};
 use nix::sys::signal::Signal;
 use serde_json::json;
 use support::cluster::{Cluster, pids, remove_secrets};
+use support::disk::with_own_mounts;
 use support::docker::DockerDaemon;
 use support::wait::{DEFAULT_TIMEOUT, until};
 
@@ -141,13 +143,27 @@ fn failures_name_their_cause_without_the_value() {
 
 #[test]
 fn container_user_reads_its_secrets_and_leaks_none() {
-    let docker = DockerDaemon::shared();
+    expect_delivery_to_a_container(DockerDaemon::shared(), "/run");
+}
+
+#[test]
+fn secrets_are_kept_in_dev_shm_if_run_is_not_a_tmpfs() {
+    with_own_mounts(|| {
+        // The agent treats every other file system as a disk, and every host has this one.
+        mount(Some("run"), "/run", Some("ramfs"), MsFlags::empty(), None::<&str>).expect("replace /run");
+        expect_delivery_to_a_container(&DockerDaemon::start(&[]), "/dev/shm");
+    });
+}
+
+/// Runs a container with secrets, which the agent must keep directly below `base`.
+fn expect_delivery_to_a_container(docker: &DockerDaemon, base: &str) {
     let _netns = docker.enter();
     docker.image("e2e/box:1", &json!({}));
     let mut cluster = Cluster::start_with_long_timeout(0);
     let flags = ["--log-level", "debug", "--docker-socket", docker.socket().to_str().expect("valid UTF-8")];
     cluster.add_agent_with(&flags);
     start(&cluster, "image: e2e/box:1\nentrypoint: [sh]\nuser: '1234'\nstop_timeout: 100ms");
+    assert_eq!(memory_dir(&cluster).parent(), Some(Path::new(base)));
     expect_redacted_output(&cluster);
     for file in ["web/files/1", "web/rendered/0"] {
         expect_unreadable_by_others(&memory_dir(&cluster).join(file));

@@ -16,9 +16,16 @@ pub(super) fn sweep() {
     let mut dead: Vec<String> = names.iter().filter_map(|name| run_of(name)).collect();
     dead.sort();
     dead.dedup();
-    for run in dead.iter().filter(|run| owner(run).is_some_and(|pid| !is_alive(pid))) {
+    for run in dead.iter().filter(|run| has_ended(run)) {
         remove(&std::env::temp_dir().join(run));
     }
+
+    // A run with its own `/run` and `/tmp` leaves only cgroups behind.
+    crate::systemd_host::sweep(has_ended);
+}
+
+fn has_ended(run: &str) -> bool {
+    owner(run).is_some_and(|pid| !is_alive(pid))
 }
 
 /// Removes the processes, namespaces, mounts and files of the run that owns `dir`.

@@ -28,6 +28,8 @@ impl Netns {
         ip(&format!("netns add {name}"));
         let netns = Self::from_name(name);
         netns.ip("link set lo up");
+        // A new namespace inherits these settings from the real host, where Docker may have enabled forwarding.
+        netns.sh("cd /proc/sys/net/ipv4; echo 0 >ip_forward; echo 2 >conf/all/rp_filter");
         netns
     }
 

@@ -169,6 +169,8 @@ impl Host {
         let layers = format!("lowerdir=/etc,upperdir={},workdir={}", upper.display(), work.display());
         mount(Some("overlay"), &etc, Some("overlay"), MsFlags::empty(), Some(layers.as_str()))
             .expect("the kernel supports overlayfs");
+        // The real host's Docker may be configured with name servers.
+        fs::remove_file(etc.join("docker/daemon.json")).ok();
         self.mounts.push((etc, "/etc".into()));
     }
 

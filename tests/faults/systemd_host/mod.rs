@@ -201,29 +201,35 @@ fn make_disk(dir: &Path, name: &str) {
     mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(layers.as_str()))
         .expect("the kernel supports overlayfs");
     let etc = root.join("etc");
-    for (dir, ending) in [("systemd/system", ".wants"), ("", ".d")] {
-        for entry in fs::read_dir(etc.join(dir)).into_iter().flatten().flatten() {
-            let file_name = entry.file_name().to_string_lossy().into_owned();
-            // `rc2.d` and similar directories enable SysV init services.
-            if file_name.ends_with(ending) && (ending == ".wants" || file_name.starts_with("rc")) {
-                fs::remove_dir_all(entry.path()).expect("writable");
-            }
-        }
-    }
-    for gone in ["etc/minijob", "var/lib/minijob", "root/.config/minijob"] {
-        fs::remove_dir_all(root.join(gone)).ok();
-    }
+    remove_host_configuration(&root);
     let id = fs::read_to_string("/proc/sys/kernel/random/uuid").expect("read a random UUID").replace('-', "");
     fs::write(etc.join("machine-id"), id).expect("writable");
     fs::write(etc.join("hostname"), name).expect("writable");
     let units = etc.join("systemd/system");
-    fs::write(units.join("own-groups.service"), REMOUNT_CGROUPS_UNIT).expect("writable");
     fs::create_dir_all(units.join("sysinit.target.wants")).expect("writable");
+    fs::write(units.join("own-groups.service"), REMOUNT_CGROUPS_UNIT).expect("writable");
     symlink("../own-groups.service", units.join("sysinit.target.wants/own-groups.service"))
         .expect("writable");
     let notes = root.join("var/notes");
     fs::create_dir(&notes).expect("writable");
     fs::set_permissions(notes, fs::Permissions::from_mode(0o777)).expect("set permissions");
+}
+
+/// Removes the real host's services, disks and settings from a new disk. That host may run minijob and Docker itself.
+fn remove_host_configuration(root: &Path) {
+    for dir in
+        ["etc/systemd/system", "etc/minijob", "var/lib/minijob", "root/.config/minijob", "root/.docker"]
+    {
+        fs::remove_dir_all(root.join(dir)).ok();
+    }
+    for file in ["etc/fstab", "etc/crypttab", "etc/docker/daemon.json"] {
+        fs::remove_file(root.join(file)).ok();
+    }
+
+    // These directories enable SysV init services.
+    for runlevel in "0123456S".chars() {
+        fs::remove_dir_all(root.join(format!("etc/rc{runlevel}.d"))).ok();
+    }
 }
 
 /// Starts the container, with systemd as its PID 1.

@@ -14,8 +14,13 @@ pub fn with_own_mounts(test: impl FnOnce() + Send + 'static) {
     let thread = std::thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNS).expect("mounting needs root");
         let nothing = None::<&str>;
-        mount(nothing, "/", nothing, MsFlags::MS_REC | MsFlags::MS_PRIVATE, nothing)
-            .expect("make mounts private");
+
+        // The first step cuts the mounts off from the parent's. The second one matches a host with systemd.
+        for propagation in [MsFlags::MS_PRIVATE, MsFlags::MS_SHARED] {
+            mount(nothing, "/", nothing, MsFlags::MS_REC | propagation, nothing)
+                .expect("set the propagation");
+        }
+
         test();
     });
     if let Err(panic) = thread.join() {

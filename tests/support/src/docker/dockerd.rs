@@ -85,6 +85,8 @@ impl Dockerd {
             command.arg(flag).arg(self.dir.join(name));
         }
         command.arg("--host").arg(format!("unix://{}", self.socket().display()));
+        // Otherwise `dockerd` could ask the host's systemd for cgroups, which a test cannot clean up.
+        command.args(["--exec-opt", "native.cgroupdriver=cgroupfs"]);
         command.args(["--cgroup-parent", &format!("/{}", self.group)]).args(&self.flags);
         let log = File::options().create(true).append(true).open(self.dir.join("log"));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.map_err(|error| error.to_string())?);

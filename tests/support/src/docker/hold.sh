@@ -3,8 +3,12 @@
 trap '' INT TERM HUP
 dir=$1 group=$2
 ip link set lo up || exit 1
-# Docker always creates sockets and locks in /run, so it gets a private one.
-mount -t tmpfs tmpfs /run || exit 1
+# The daemon must see the test's /run, where an agent keeps secrets. Only the directories with Docker's fixed socket paths are private.
+for private in /run/docker /run/containerd; do
+  mount --mkdir -t tmpfs tmpfs "$private" || exit 1
+done
+# A real daemon has shared mounts. These remain slaves too, so nothing propagates back to the test.
+mount --make-rshared / || exit 1
 echo ready
 read -r _
 

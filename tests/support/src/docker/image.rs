@@ -95,6 +95,8 @@ fn busybox(root: &Path) {
 /// Creates a reproducible tar archive of a directory.
 fn tar(from: &Path, to: &Path) {
     let mut tar = Command::new("tar");
+    // Docker 26 does not read the padding after the end of an archive, and then resets the connection.
+    tar.arg("--blocking-factor=1");
     tar.args(["--numeric-owner", "--mtime=@0", "--sort=name", "-cf"]).arg(to).arg("-C").arg(from).arg(".");
     assert!(tar.status().expect("there is tar").success(), "{}", from.display());
 }
