@@ -39,8 +39,7 @@ pub fn link_logs(alloc: &Path, spec: &Spec) {
 pub struct TaskDirs {
     /// The task's private working directory.
     pub task: PathBuf,
-    /// Shared by all tasks of the allocation. It is world-writable like `/tmp`, because they may run as
-    /// different users.
+    /// Shared by all tasks of the allocation. It is world-writable, because they may run as different users.
     pub shared: PathBuf,
     /// Output of all tasks. It belongs to the driver, not the tasks.
     pub logs: PathBuf,
@@ -91,7 +90,7 @@ impl TaskDirs {
         }
         let tasks = self.task.parent().unwrap_or(&self.task).to_owned();
         for (path, mode) in
-            [(&tasks, 0o755), (&self.task, 0o700), (&self.shared, 0o1777), (&self.logs, 0o700)]
+            [(&tasks, 0o755), (&self.task, 0o700), (&self.shared, self.shared_mode()), (&self.logs, 0o700)]
         {
             with_path(path, std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)))?;
         }
@@ -99,6 +98,14 @@ impl TaskDirs {
             with_path(&self.task, chown(&self.task, Some(user.uid), Some(user.gid)))?;
         }
         Ok(())
+    }
+
+    /// With the sticky bit, `fs.protected_regular` and `fs.protected_symlinks` keep a task from using the files of a task
+    /// with another user. The bit is therefore set only where [`restrict`] cannot keep the node's other users out.
+    fn shared_mode(&self) -> u32 {
+        let alloc = self.shared.parent().and_then(|dir| dir.metadata().ok());
+        let is_closed = alloc.is_some_and(|dir| dir.permissions().mode() & 0o007 == 0);
+        if is_closed { 0o777 } else { 0o1777 }
     }
 }
 
@@ -114,6 +121,19 @@ mod tests {
         std::fs::write(dirs.task.join("data"), "kept").expect("write file");
         dirs.create(None).expect("second create succeeds");
         assert_eq!(std::fs::read_to_string(dirs.task.join("data")).expect("read file"), "kept");
+    }
+
+    #[test]
+    fn shared_directory_is_sticky_only_if_other_users_can_reach_it() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let dirs = TaskDirs::new(dir.path(), "web");
+
+        for (alloc_mode, expected) in [(0o711, 0o1777), (0o710, 0o777), (0o700, 0o777)] {
+            std::fs::set_permissions(dir.path(), PermissionsExt::from_mode(alloc_mode))
+                .expect("set the mode");
+            dirs.create(None).expect("create the directories");
+            assert_eq!(dirs.shared.metadata().expect("it exists").permissions().mode() & 0o7777, expected);
+        }
     }
 
     #[test]
