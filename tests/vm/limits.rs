@@ -15,6 +15,8 @@ fn read_cgroup(pid: &serde_json::Value, file: &str) -> String {
 #[ignore = "needs the virtual machine of `tests/run --long vm`"]
 fn limits_are_enforced_and_usage_is_reported() {
     let machine = Machine::with_cluster();
+    // Debian's installer sets up swap, with which a task must not exceed its memory limit.
+    machine.run_ok("fallocate --length 256M /swap; chmod 600 /swap; mkswap /swap; swapon /swap");
     let hold_memory = "dd if=/dev/zero bs=20M count=1 | sleep 100000";
     let script = format!("{hold_memory} & trap exit TERM; while :; do :; done");
     machine.deploy(&both(&script, "resources: {cpu: 50m, cpu_limit: 100m, memory: 64MiB, pids: 30}"));
@@ -30,8 +32,9 @@ fn limits_are_enforced_and_usage_is_reported() {
         assert!(usage["cpu_ms"].as_u64() > Some(0), "{usage}");
         assert_eq!(usage["processes"], processes, "{usage}");
 
-        let expected = format!("10000 100000\n{}\n{pids_max}", 64 * MIB);
-        let limits = ["cpu.max", "memory.max", "pids.max"].map(|file| read_cgroup(&task["pid"], file));
+        let expected = format!("10000 100000\n{}\n0\n{pids_max}", 64 * MIB);
+        let limits = ["cpu.max", "memory.max", "memory.swap.max", "pids.max"]
+            .map(|file| read_cgroup(&task["pid"], file));
         assert_eq!(machine.run_ok(&limits.join("\n")), expected);
         // systemd rewrites the cgroups that it considers its own.
         machine.run_ok("systemctl daemon-reload; systemctl daemon-reexec");

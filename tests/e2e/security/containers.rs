@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde_json::{Value, json};
 use support::cluster::Cluster;
+use support::disk::{Disk, with_own_mounts};
 use support::docker::{DockerDaemon, Registry};
 
 const IMAGE: &str = "e2e/hostile:1";
@@ -166,4 +167,47 @@ fn bind_source_cannot_be_replaced_after_the_check() {
         swap();
         assert!(data.join(name).exists() && !outside.join(name).exists(), "{name}");
     }
+}
+
+/// The agent mounts a replaceable source for the duration of a start. With shared propagation, the removal of that
+/// mount could also unmount the disks below the source.
+#[test]
+fn disk_below_a_bind_source_stays_mounted() {
+    with_own_mounts(|| {
+        let docker = DockerDaemon::start(&[]);
+        let _netns = docker.enter();
+        let cluster = cluster(&docker);
+
+        let data = cluster.dir().join("shop/data");
+        let _disk = Disk::mount(&data.join("disk"), 1 << 20);
+        std::fs::write(data.join("disk/row"), "1").expect("writable");
+
+        for name in ["shop/first", "shop/second"] {
+            assert_eq!(run(&cluster, name, "cat /v/disk/row", &volume(json!({"path": data}))), Ok(()));
+        }
+    });
+}
+
+/// With the sticky bit, `fs.protected_regular` and `fs.protected_symlinks` would deny the first two commands of the
+/// reader. systemd turns both on.
+#[test]
+fn tasks_with_different_users_share_the_allocation_directory() {
+    let docker = DockerDaemon::shared();
+    let _netns = docker.enter();
+    let cluster = cluster(docker);
+
+    let task = |user: &str, script: &str| {
+        let script = format!("cd $MINIJOB_ALLOC_DIR; {script}");
+        json!({"image": IMAGE, "user": user, "args": ["sh", "-ec", script], "resources": {"cpu": "1m"}})
+    };
+    let mut writer = task("1001", "umask 0; echo one >file; ln -s file link");
+    writer["lifecycle"] = json!({"hook": "prestart"});
+    let reader = task("1002", "echo two >>file; cat link; rm file");
+    let job = json!({
+        "name": "pair", "type": "batch", "tasks": {"writer": writer, "reader": reader},
+        "restart": {"attempts": 0}, "reschedule": {"attempts": 0},
+    });
+
+    let output = cluster.submit_with(&job.to_string(), &["--wait"]);
+    assert_eq!(output.code, 0, "{output:?}");
 }

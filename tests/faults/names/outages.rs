@@ -137,6 +137,18 @@ fn saved_ruleset_loads_before_any_cgroup_exists() {
     caller.reach("web:80");
 }
 
+/// Debian's `/etc/nftables.conf` has such a table, to which `iptables` cannot add an exception.
+#[test]
+fn names_work_behind_an_nftables_firewall_that_drops_by_default() {
+    let (_cluster, caller) = start_pair(|host| {
+        host.netns.sh("nft 'add table inet filter
+                  add chain inet filter input { type filter hook input priority 0; policy drop; }
+                  add rule inet filter input ct state established,related accept
+                  add rule inet filter input ct status ! dnat accept'");
+    });
+    caller.reach("web:80");
+}
+
 /// moby/moby#31208
 #[test]
 fn idle_connection_stays_open_and_its_tunnel_has_keepalives() {

@@ -237,3 +237,25 @@ fn watched_unit_failure_is_reported_with_reason() {
         "{explanation}"
     );
 }
+
+#[test]
+fn journal_has_the_output_of_tasks_and_daemons_with_its_priority() {
+    let _lock = guard();
+    let net = Net::create();
+    let host = set_up(&net);
+    let expect_entry = |filter: &str, text: &str| {
+        until(LONG_TIMEOUT, &format!("`journalctl {filter}` shows `{text}`"), || {
+            let entries = host.run(&format!("journalctl --output cat {filter}")).stdout;
+            if entries.contains(text) { Ok(()) } else { Err(host.logs()) }
+        });
+    };
+
+    let job = support::job::with("talk", "batch", 1, "echo fine; echo broken >&2", "logs: {to: journald}");
+    fs::write(host.path("/root/talk.yml"), job).expect("writable");
+    host.run_ok("minijob run talk.yml --wait");
+    expect_entry("--identifier talk.0/talk --priority info..info", "fine");
+    expect_entry("--identifier talk.0/talk --priority warning", "broken");
+
+    host.run_ok("systemctl stop minijob-server");
+    expect_entry("--unit minijob-agent --priority warning..warning", "WARN");
+}
