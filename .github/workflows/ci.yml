@@ -47,6 +47,7 @@ jobs:
           - peers compose dependencies
           - upgrade tutorial
           - vm
+          - vm-gate
           - release
           - fuzzing
           - benchmarks

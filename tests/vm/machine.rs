@@ -11,6 +11,8 @@ use support::command::{CommandOutput, run_with_stdin};
 use support::paths::repository;
 use tempfile::TempDir;
 
+/// Debian 13.
+const RELEASE: &str = "trixie";
 /// The limit for one command or one condition. Emulation on a busy host is about a hundred times slower than a real machine.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The pause between two checks of a condition, during which the machine's only CPU is free for the product.
@@ -28,13 +30,14 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn start() -> Self {
-        let image = repository().join("target/vm/first_boot.done");
+        let image = repository().join(format!("target/vm/{RELEASE}/first_boot.done"));
         assert!(image.exists(), "the machine has not been built; run `tests/run --long vm`");
         let dir = tempfile::tempdir().expect("a directory");
         let ssh_port = free_port();
         let qemu = Command::new(repository().join("tests/vm/boot"))
+            .arg(RELEASE)
             .arg(dir.path())
-            .arg(format!("{ssh_port}:22"))
+            .arg(ssh_port.to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .spawn()
@@ -136,7 +139,7 @@ impl Machine {
     fn ssh(&self, script: &str) -> Command {
         let mut command = Command::new("timeout");
         command.args(["--foreground", &TIMEOUT.as_secs().to_string(), "ssh", "-F"]);
-        command.arg(repository().join("target/vm/ssh_config"));
+        command.arg(repository().join(format!("target/vm/{RELEASE}/ssh_config")));
         command.args(["-p", &self.ssh_port.to_string(), "-S"]).arg(self.dir.path().join("ssh"));
         for option in [
             "ControlMaster=auto",
