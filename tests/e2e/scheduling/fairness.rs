@@ -80,15 +80,16 @@ fn unplaceable_jobs_do_not_delay_others() {
     assert!(start.elapsed() < DEFAULT_TIMEOUT, "{:?}", start.elapsed());
     cluster.wait_job("web", "the job is healthy", |status| status["health"] == "healthy");
     let revision = |cluster: &Cluster| cluster.status("web").expect("job status")["revision"].as_u64();
-    // Job health is recorded once, after a short delay.
-    until(DEFAULT_TIMEOUT, "the revision stops changing", || {
-        let now = revision(&cluster);
-        std::thread::sleep(Duration::from_secs(2));
-        if revision(&cluster) == now { Ok(()) } else { Err("the revision changed".to_owned()) }
+
+    // The health of `web` and the end of its deployment are written once each, at times that depend on the host's load.
+    // The quiet period is longer than the scheduler's longest backoff, so a job that writes on each retry prevents it.
+    let quiet_period = Duration::from_secs(6);
+    until(DEFAULT_TIMEOUT, "blocked jobs cause no writes", || {
+        let before = revision(&cluster);
+        std::thread::sleep(quiet_period);
+        if revision(&cluster) == before { Ok(()) } else { Err("the revision changed".to_owned()) }
     });
-    let before = revision(&cluster);
-    std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(revision(&cluster), before, "blocked jobs must not cause writes");
+
     let events = cluster.run(&["events", "--json"]).stdout;
     assert_eq!(events.matches("\"unplaceable\"").count(), 10, "{events}");
 }
