@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,7 @@ const REGISTERS: u64 = 3;
 pub(crate) struct Clients {
     started_at: Instant,
     should_stop: Arc<AtomicBool>,
+    answered: Arc<AtomicUsize>,
     threads: Vec<JoinHandle<History>>,
 }
 
@@ -40,14 +41,20 @@ impl Clients {
     /// Starts one client per user. Each client writes and reads continuously.
     pub(crate) fn start(users: Vec<User>, seed: u64) -> Self {
         let (started_at, should_stop) = (Instant::now(), Arc::new(AtomicBool::new(false)));
+        let answered = Arc::new(AtomicUsize::new(0));
         let one = |(number, user): (usize, User)| {
-            let stop = should_stop.clone();
+            let (stop, answered) = (should_stop.clone(), answered.clone());
             let client =
                 Client { number, user, started_at, rng: Rng::new(seed, &format!("client {number}")) };
-            std::thread::spawn(move || client.run(&stop))
+            std::thread::spawn(move || client.run(&stop, &answered))
         };
         let threads = users.into_iter().enumerate().map(one).collect();
-        Self { started_at, should_stop, threads }
+        Self { started_at, should_stop, answered, threads }
+    }
+
+    /// Returns the number of operations that have got a response so far.
+    pub(crate) fn answered(&self) -> usize {
+        self.answered.load(Ordering::Relaxed)
     }
 
     /// Stops the clients after their current operations, then reads every register once more as `user`.
@@ -80,7 +87,7 @@ struct Client {
 }
 
 impl Client {
-    fn run(mut self, stop: &AtomicBool) -> History {
+    fn run(mut self, stop: &AtomicBool, answered: &AtomicUsize) -> History {
         let mut record = History::default();
         let mut versions: BTreeMap<String, u64> = BTreeMap::new();
         for count in 0u32.. {
@@ -98,7 +105,10 @@ impl Client {
                 5..7 => Request::Put { value, expected: None },
                 _ => Request::Put { value, expected: Some(seen) },
             };
-            let pause = match self.execute(&name, request, &mut record) {
+            let response = self.execute(&name, request, &mut record);
+            answered.fetch_add(usize::from(response.is_some()), Ordering::Relaxed);
+
+            let pause = match response {
                 Some(Response::Written(version) | Response::Read(Some((version, _)))) => {
                     versions.insert(name, version);
                     self.rng.within(5, 50)

@@ -26,6 +26,16 @@ fn check_under_random_faults(seed: u64, rounds: usize) {
     for round in schedule(seed, rounds) {
         chaos.play(&mut cluster, &round);
     }
+
+    // A slow host needs more rounds for a history of the same length.
+    let min_answered = rounds * 30;
+    for round in schedule(seed, rounds) {
+        if clients.answered() > min_answered {
+            break;
+        }
+        chaos.play(&mut cluster, &round);
+    }
+
     cluster.wait_for_servers(3);
     cluster.wait_for_nodes(3);
     let record = clients.finish(cluster.user());
@@ -33,7 +43,7 @@ fn check_under_random_faults(seed: u64, rounds: usize) {
     println!("{answered} operations got a response; {open} writes have an unknown outcome");
 
     assert_eq!(record.unexpected, [""; 0]);
-    assert!(answered > rounds * 30, "the clients completed too few operations");
+    assert!(answered > min_answered, "the clients completed too few operations");
     record.check_linearizable().unwrap_or_else(|violation| panic!("{violation}"));
     cluster.wait_settled("web", &[0, 1, 2], 3);
     for (slots, name, count) in [(&once, "once", 1), (&stubborn, "obstinate", 2)] {
