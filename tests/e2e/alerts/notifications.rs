@@ -85,6 +85,11 @@ fn telegram_bot_discovers_the_chat_and_sends_alerts() {
 fn crash_is_notified_within_a_second() {
     let (cluster, hook) = cluster_with_webhook(1);
     let pids = cluster.serve("web", 1, "echo 'last words' >&2; exec sleep 1000");
+    until(DEFAULT_TIMEOUT, "the task has written its output", || {
+        let program = std::fs::read_to_string(format!("/proc/{}/comm", pids[0])).unwrap_or_default();
+        if program == "sleep\n" { Ok(()) } else { Err(program) }
+    });
+
     let killed = Instant::now();
     support::process::signal(pids[0], nix::sys::signal::Signal::SIGKILL);
     let request = hook.wait_for("the crash", |request| action(request) == "firing");
