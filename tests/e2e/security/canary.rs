@@ -1,11 +1,13 @@
 //! Searches every output and every file of the cluster for the value of a secret.
 
+use std::io::Write as _;
+use std::net::TcpStream;
 use std::process::Command;
 
 use support::cluster::Cluster;
 use support::command::run_with_stdin;
 use support::receivers::webhook::Webhook;
-use support::wait::DEFAULT_TIMEOUT;
+use support::wait::{DEFAULT_TIMEOUT, until};
 use support::{http, job};
 
 /// The start of both values: as text, in Base64, in hexadecimal, and as a JSON array.
@@ -83,8 +85,14 @@ fn secret_value_is_in_no_output_and_no_file() {
         assert!(!PATTERNS.iter().any(|pattern| output.contains(pattern)), "{output}");
     }
 
-    let logs = cluster.logs();
-    assert!(logs.contains(" DEBUG ") && !logs.contains("h2::") && !logs.contains(&cluster.token()), "{logs}");
+    // A healthy cluster may log nothing below `info`. A malformed request shows that the level has taken effect.
+    let mut connection = TcpStream::connect(cluster.addr()).expect("a connection");
+    connection.write_all(b"\0\r\n\r\n").expect("a request");
+    let logs = until(DEFAULT_TIMEOUT, "a debug message", || {
+        let logs = cluster.logs();
+        if logs.contains(" DEBUG server::api::serve: connection failed") { Ok(logs) } else { Err(logs) }
+    });
+    assert!(!logs.contains("h2::") && !logs.contains(&cluster.token()), "{logs}");
 
     let mut grep = Command::new("grep");
     grep.arg("-rlF").args(PATTERNS.iter().flat_map(|pattern| ["-e", pattern])).arg(cluster.dir());
