@@ -59,7 +59,7 @@ const RULES: &[Rule] = &[
     Rule(Except("status, logs, why, events, audit, plan, history, export, runs, uptime, whoami, doctor, alloc *, node, \
                  node status, deployment list, deployment status, secret list, secret history, secret get, \
                  alert, alert list, alert history, alert status, alert export, join-token list, token list, \
-                 service list, ingress status, registry list, volume list, server members, operator settings, operator settings get, operator key status, \
+                 service list, ingress status, volume list, server members, operator settings, operator settings get, operator key status, \
                  operator member list, operator snapshot save"),
         Always, "--stale", "applies only to commands that read from a cluster and change nothing"),
     Rule(Only("logs"), Always, "--stale", "has no effect, because only the leader can read logs"),
@@ -96,8 +96,6 @@ const RULES: &[Rule] = &[
         "cannot be used with `--take-over`; remove the running stack with `docker stack rm` first"),
     Rule(Only("convert"), With("--alerts"), "--node --namespace", "has no effect with `--alerts`"),
     Rule(Only("status"), Without("target"), "--all", "applies only to one job: `minijob status --all JOB`"),
-    Rule(Only("volume restore"), Without("--from"), "--backup --yes --var --var-file", "requires `--from`"),
-    Rule(Only("volume restore"), Without("--from --finish"), "--detach --timeout", "requires `--from` or `--finish`"),
 
     Rule(Only("operator token rotate"), With("--key-file"), "--token --ca-file", "cannot be used with `--key-file`"),
     Rule(Only("operator raft recover"), With("--data-dir"), "--config", "cannot be used with `--data-dir`"),

@@ -96,12 +96,7 @@ impl Fleet {
 
     fn put(&mut self, job: Job) {
         self.stats.jobs += 1;
-        self.apply(Kind::PutJob {
-            job: Box::new(job),
-            expected: None,
-            message: String::new(),
-            found: Vec::new(),
-        });
+        self.apply(Kind::PutJob { job: Box::new(job), expected: None, message: String::new() });
     }
 }
 

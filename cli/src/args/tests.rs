@@ -48,9 +48,6 @@ ingress enable n                | JOB --email --acme-directory --acme-ca-file --
 ingress disable n               | JOB
 ingress retry j                 | JOB
 secret set s                    | JOB FOLLOW --from-file --no-rollback
-registry login r --username=u   | JOB
-registry logout r               | JOB
-registry list                   | JOB --stale
 secret list                     | JOB --stale
 secret history s                | JOB --stale
 secret get s                    | JOB --stale --version
@@ -102,9 +99,8 @@ node status                     | READ
 node cordon n                   | CLUSTER
 node uncordon n                 | CLUSTER
 node drain n                    | CLUSTER --deadline --no-deadline --force --cancel --detach --message --maintenance-timeout --move-volumes
-node drain n --move-volumes     | CLUSTER --deadline --no-deadline --message --maintenance-timeout --yes --detach
+node drain n --move-volumes     | CLUSTER --deadline --no-deadline --message --maintenance-timeout --yes
 node drain n --cancel           | CLUSTER
-node replace n m                | CLUSTER --yes
 node purge n                    | CLUSTER
 node stop-unknown n             | CLUSTER --job
 join-token create               | CLUSTER --ttl --uses --node --quiet
@@ -116,12 +112,10 @@ volume release j                | JOB
 volume move j n                 | JOB --no-copy --yes --detach --timeout
 volume export j                 | CONNECTION --namespace --stop
 volume import j                 | JOB --replace
-volume accept j                 | JOB --detach --timeout
-volume restore j n              | JOB --from --allow-empty
-volume restore j --from=f       | JOB --allow-empty --backup --yes --var --var-file --detach --timeout
+volume restore j n              | JOB
 volume restore j --finish       | JOB --allow-empty --detach --timeout
 volume cancel j                 | JOB
-volume rm v                     | CLUSTER --node --yes
+volume rm v                     | CLUSTER --node
 operator settings               | READ
 operator settings get s         | READ
 operator settings set s=1       | CLUSTER
@@ -140,8 +134,6 @@ operator member reinstate m     | CLUSTER
 operator token rotate           | CLUSTER --out --key-file
 operator token rotate --key-file f | --addr --context --json --out
 operator snapshot save f        | READ --force
-operator snapshot bucket u      | CLUSTER
-operator snapshot bucket --off  | CLUSTER
 operator snapshot inspect f     | --json
 operator snapshot restore f     | CLUSTER --yes --force --key-file --discard-secrets
 token create t --role viewer    | CLUSTER --scope --ttl

@@ -26,10 +26,8 @@ mod members;
 mod node;
 mod operator;
 mod plan;
-mod prompt;
 mod rebalance;
 mod registrator;
-mod registry;
 mod restart;
 mod revert;
 mod run;
@@ -127,7 +125,6 @@ pub const HELP_GROUPS: &[(&str, &[&str])] = &[
             "service",
             "ingress",
             "secret",
-            "registry",
         ],
     ),
     ("Scheduled jobs", &["runs", "trigger", "dispatch"]),
@@ -173,8 +170,6 @@ pub enum Command {
     Ingress(ingress::Args),
     /// Set, list, read and remove secrets
     Secret(secret::Args),
-    /// Manage the logins to container registries
-    Registry(registry::Args),
     /// Stop jobs
     Stop(stop::Args),
     /// Start a stopped job
@@ -277,7 +272,6 @@ pub fn dispatch(command: Command, global: &Global) -> Result<Exit, Failure> {
         Command::Signal(args) => signal::main(&args, &in_context()?),
         Command::Ingress(args) => ingress::main(&args, &in_context()?),
         Command::Service(args) => service::main(&args, &in_context()?),
-        Command::Registry(args) => registry::main(&args, &in_context()?),
         Command::Secret(args) => secret::main(&args, &in_context()?),
         Command::Stop(args) => stop::main(&args, &in_context()?),
         Command::Start(args) => start::main(&args, &in_context()?),

@@ -2,7 +2,7 @@
 
 use super::{DurationParam, EncodedJob};
 use crate::ids::Revision;
-use crate::view::{LossView, MonitoredList, NodeList, NodeReplacement, NodeStatus, WriteResult};
+use crate::view::{LossView, MonitoredList, NodeList, NodeStatus, WriteResult};
 
 operations! {
     /// List nodes
@@ -77,10 +77,6 @@ operations! {
             /// How long the drained node and the jobs that wait for it raise no alerts. Defaults to the setting
             /// `maintenance_timeout`.
             maintenance_timeout_ms: Option<u64>,
-            /// First moves all local volumes and their jobs to other nodes. The deadline counts from the last move.
-            #[serde(default)] move_volumes: bool,
-            /// Whether those moves may replace old copies of the volumes.
-            #[serde(default)] replace: bool,
             /// A comment that is stored with the drain.
             #[serde(default)] message: String,
         }
@@ -95,16 +91,5 @@ operations! {
     /// Resume rescheduling after a mass loss of nodes
     ResumeRescheduling -> WriteResult, Needs(Operator), LeaderWrite, post "/v1/reschedule/resume" {
         body + request_id {}
-    }
-
-    /// Give the roles of a host that is gone to a new one
-    ReplaceNode -> NodeReplacement, Needs(Admin), LeaderWrite, post "/v1/nodes/{name}/replace" {
-        path { name: String }
-        body {
-            /// The new node.
-            node: String,
-            /// Only check and describe the replacement.
-            #[serde(default)] dry_run: bool,
-        }
     }
 }

@@ -110,12 +110,7 @@ impl World {
     }
 
     pub(crate) fn put(&mut self, job: &Job) {
-        self.apply(Kind::PutJob {
-            job: Box::new(job.clone()),
-            expected: None,
-            message: String::new(),
-            found: Vec::new(),
-        });
+        self.apply(Kind::PutJob { job: Box::new(job.clone()), expected: None, message: String::new() });
     }
 
     pub(crate) fn stop(&mut self, name: &str) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::ids::{AllocId, ClusterEpoch, Revision};
-use proto::model::{Auth, SecretValues};
+use proto::model::SecretValues;
 use proto::wire::{BadMessage, v1};
 
 use crate::spec::{self, Spec};
@@ -71,8 +71,6 @@ pub enum DesiredStatus {
     Run(Box<Spec>),
     /// Stop the allocation. Holds the shutdown delay for a group that sets none.
     Stop(Duration),
-    /// Another copy has replaced the allocation's data, so it must not acknowledge another write.
-    Superseded,
     /// This version of the agent cannot decode the assignment.
     Unreadable(BadMessage),
 }
@@ -98,23 +96,6 @@ pub struct Secrets {
     pub values: SecretValues,
     /// The reasons why the servers cannot provide a secret, by its name.
     pub errors: BTreeMap<String, String>,
-    /// The logins to the registries of the allocation's images, by host.
-    pub logins: BTreeMap<String, Auth>,
-}
-
-impl Secrets {
-    /// Takes the confidential parts out of an assignment.
-    #[must_use]
-    pub fn take(assignment: &mut v1::Assignment) -> Self {
-        let logins = std::mem::take(&mut assignment.logins).into_iter();
-        Self {
-            values: SecretValues(std::mem::take(&mut assignment.secrets)),
-            errors: std::mem::take(&mut assignment.secret_errors),
-            logins: logins
-                .map(|(host, v1::Auth { username, password })| (host, Auth { username, password }))
-                .collect(),
-        }
-    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,8 +110,6 @@ pub enum Action {
     Update(AllocId, Box<Spec>),
     /// Stop an allocation. Holds the shutdown delay for a group that sets none.
     Stop(AllocId, Duration),
-    /// Stop an allocation without any delay, stop signal or poststop task.
-    Kill(AllocId),
     /// The servers have recorded the final status. Remove the allocation after its log retention.
     Release(AllocId),
     /// Report an allocation that does not exist on this node as stopped, because the servers are waiting for
@@ -216,8 +195,7 @@ fn action_for(
             spec.ports.clone_from(&local.spec.ports);
             (!local.has_ended && *local.spec != *spec).then_some(Action::Update(id, spec))
         }
-        (DesiredStatus::Stop(_) | DesiredStatus::Superseded, None) => Some(Action::ReportAbsent(id)),
-        (DesiredStatus::Superseded, Some(local)) => (!local.has_ended).then_some(Action::Kill(id)),
+        (DesiredStatus::Stop(_), None) => Some(Action::ReportAbsent(id)),
         (DesiredStatus::Stop(delay), Some(local)) => (!local.has_ended).then_some(Action::Stop(id, delay)),
         (DesiredStatus::Unreadable(error), None) => Some(Action::ReportUnreadable(id, error)),
         (DesiredStatus::Unreadable(_), Some(_)) => None,
@@ -249,10 +227,12 @@ fn update_from_wire(
     mut assignments: Vec<v1::Assignment>,
     released: Vec<u64>,
 ) -> Result<AssignmentUpdate, BadMessage> {
-    let secrets = assignments.iter_mut().map(|item| (AllocId(item.alloc_id), Secrets::take(item)));
+    let secrets = assignments.iter_mut().map(|item| {
+        let values = SecretValues(std::mem::take(&mut item.secrets));
+        (AllocId(item.alloc_id), Secrets { values, errors: std::mem::take(&mut item.secret_errors) })
+    });
     let secrets = secrets.filter(|(_, secrets)| *secrets != Secrets::default()).collect();
     let status = |assignment: v1::Assignment| match v1::DesiredStatus::try_from(assignment.desired_status) {
-        Ok(v1::DesiredStatus::Stop) if assignment.is_superseded => DesiredStatus::Superseded,
         Ok(v1::DesiredStatus::Stop) => {
             DesiredStatus::Stop(Duration::from_millis(assignment.default_shutdown_delay_ms))
         }

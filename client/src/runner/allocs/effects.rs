@@ -110,11 +110,6 @@ impl Alloc {
         while let Some((task, attempt, step)) = self.starts.next(self.shared.start_inputs(&self.record)) {
             match step {
                 Step::Wait => {}
-                // A poststop task could save the stale data as the newest backup.
-                _ if self.is_superseded => {
-                    self.starts.abandon(&task);
-                    self.queue_event(task, TaskEvent::StartFailed { attempt, reason: ExitReason::Stopped });
-                }
                 Step::CheckPorts => match self.check_ports(&task).await {
                     Ok(()) => self.starts.ports_checked(&task, self.is_saved(), self.shared.clock.boot()),
                     Err(reason) => {
@@ -262,7 +257,6 @@ impl Alloc {
         let id = self.record.id;
         self.shared.tasks.conditions.forget(id);
         self.shared.tasks.local_allocs.remove(id);
-        self.shared.tasks.driver.containers().set_logins(id, Default::default());
         self.shared.views.lock().remove(&id);
         match self.shared.tasks.run_for(self.spec.job_key(), move || store.remove(id)).await {
             Ok(Ok(())) => tracing::debug!(alloc = %id, "allocation removed"),

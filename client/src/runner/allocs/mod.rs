@@ -2,7 +2,6 @@
 
 mod additions;
 pub mod alloc;
-mod data;
 mod effects;
 mod fence;
 pub mod foreign_writers;

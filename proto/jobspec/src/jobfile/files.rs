@@ -7,13 +7,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use proto::model::{Mount, NodeEnvFile, SecretRef, TaskFile, Volume, VolumeSource};
 
-use super::emit::{YamlWriter, in_flow};
+use super::emit::YamlWriter;
 use super::keys::Shape::{Bool, Mode, Name, Section, Text};
 use super::keys::{Level, keys};
 use super::scope::{EnvScope, Scope};
 use super::syntax::{Syntax, boolean, custom_sections, name, sections, string, strings, text, text_map};
 use super::table::{Table, by_name, check_len, list};
-use super::{paths, short_forms, variables};
+use super::{paths, variables};
 use crate::envfile;
 use crate::validate::{EMBEDDED_FILE_BYTES, ENV_FILES_PER_TASK, rules};
 use crate::yaml::{Node, Reader, Value, describe_node, pairs, quote};
@@ -28,7 +28,6 @@ keys!(VOLUME_KEYS: Level::Volume => Volume {
     restore(manual): Bool, "With `of`: mount the volume writable, and run only during `minijob volume restore`";
     shared: boolean(),
         "Whether any node that has the volume can run the group, because the data is shared or disposable";
-    multi_writer: boolean(), "Whether several allocations may write to the same data at once";
     create: boolean(), "Create a missing `path` as a directory, within the agent's `allow_paths`";
     external(docker.external): boolean(),
         "Require an existing Docker volume instead of creating an empty one";
@@ -74,14 +73,10 @@ const SECRETS_HINT: &str = "write `secrets: [{name: db-password, env: DB_PASSWOR
 
 pub(super) fn volumes() -> Syntax<BTreeMap<String, Volume>> {
     Syntax::new(
-        Section(Level::Volume).map().or(Text.list()),
+        Section(Level::Volume).map(),
         |reader, node, key| {
-            // A list also mounts its volumes, so the group decodes it after its tasks.
-            if short_forms::is_list(node) {
-                return Some(BTreeMap::new());
-            }
-            let entry = node.as_text().filter(|text| text.contains(":/")).unwrap_or("NAME:PATH");
-            let entries = pairs(reader, node, key, &format!("write `volumes: [{}]`", in_flow(entry)));
+            let hint = "write `volumes: {data: {host: pgdata}}` or `volumes: {data: {path: /srv/data}}`";
+            let entries = pairs(reader, node, key, hint);
             Some(by_name(reader, entries, "volume", |reader, node, name| Some(volume(reader, node, name))))
         },
         |out, key, volumes| {
@@ -94,14 +89,8 @@ pub(super) fn volumes() -> Syntax<BTreeMap<String, Volume>> {
 fn volume(reader: &mut Reader<'_>, node: &Node, name: &str) -> Volume {
     // Stands in for a source that could not be decoded.
     let placeholder = VolumeSource::Host("unknown".to_owned());
-    if let Value::Text { text, .. } = &node.value {
-        let hint = match text.starts_with('/') {
-            true => format!(
-                "for a directory of the node, write `{name}: {{path: {}}}`; `mounts` sets the path in the task",
-                in_flow(text)
-            ),
-            false => format!("write `{name}: {{host: {0}}}`, or `{name}: {{docker: {0}}}`", in_flow(text)),
-        };
+    if let Value::Text { .. } = &node.value {
+        let hint = format!("write `{name}: {{path: /srv/data}}`, or `{name}: {{host: NAME}}`");
         let message = format!("volume `{name}` is {}, expected a mapping", describe_node(node));
         reader.error(node.at, message, hint);
         return Volume::new(placeholder);

@@ -27,7 +27,6 @@ mod runs;
 mod schema;
 mod scope;
 mod services;
-mod short_forms;
 mod signal;
 mod syntax;
 mod table;
@@ -47,7 +46,6 @@ use emit::YamlWriter;
 pub use file::{parse_var_file, read};
 use proto::model::Job;
 pub use schema::schema;
-pub use short_forms::PortMapping;
 
 use crate::yaml::{Diagnostics, Inputs};
 

@@ -13,7 +13,8 @@ use super::colocation::whole_job;
 use super::explain::volumes::describe_misfit;
 use super::filter::Request;
 use super::filter::cache::FeasibilityCache;
-use crate::state::volumes::{BoundVolume, Phase, Slot, Transfer};
+use crate::state::transfer::{Phase, Transfer};
+use crate::state::volumes::{BoundVolume, Slot};
 use crate::state::{JobRecord, MoveCause, State};
 
 /// Returns a transfer of the `selected` volumes that stays on their node. It includes the slots that share a volume or a
@@ -58,7 +59,7 @@ pub fn plan_transfer(
     volumes.sort_by_key(|it| (it.is_docker(), Path::new(it.source.name()).to_owned()));
     volumes.dedup_by(|inner, outer| inner.source.overlaps(&outer.source));
     let (version, (message, writers)) = (record.current().version, Default::default());
-    Ok(Transfer { id, version, slots, volumes, from, to: from, phase, message, writers, restore: None })
+    Ok(Transfer { id, version, slots, volumes, from, to: from, phase, message, writers })
 }
 
 /// Checks that the slots can run on `transfer.to`, and that no other slot uses the volumes on either node.
@@ -85,7 +86,7 @@ pub fn check_target(state: &State, record: &JobRecord, transfer: &Transfer) -> R
         }
     }
     let (mut after, mut moved, cache) = (state.clone(), record.clone(), &mut FeasibilityCache::default());
-    after.volumes = Default::default();
+    after.unbound_volumes.clear();
     moved.move_pins(&transfer.slots, (transfer.from, &state.node_name(transfer.from)), &to);
     let capacity = ProposedCapacity::new(&after);
     for (group, _) in transfer.slots.iter().filter(|_| transfer.from != transfer.to) {
@@ -109,10 +110,9 @@ pub fn check_target(state: &State, record: &JobRecord, transfer: &Transfer) -> R
 pub fn choose_target(state: &State, record: &JobRecord, transfer: &Transfer) -> Result<NodeId, Error> {
     let has_copy = |node| {
         let mut names = transfer.volumes.iter().map(|it| it.source.name().to_owned());
-        names.any(|name| state.volumes.unbound(&name, node).is_some())
+        names.any(|name| state.unbound_volumes.contains_key(&(name, node)))
     };
     let mut nodes: Vec<_> = state.nodes.iter().filter(|(id, _)| **id != transfer.from).collect();
-    nodes.retain(|(id, _)| state.volumes.evacuation(**id).is_none());
     nodes.sort_by_key(|(id, node)| (has_copy(**id), node.alloc_count));
     let mut error = Error::refused(format!("no other node can take the volumes of `{}`", record.key));
     for (to, _) in nodes {

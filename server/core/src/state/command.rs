@@ -78,9 +78,6 @@ pub enum Kind {
         expected: Option<JobVersion>,
         /// The user's description of the change.
         message: String,
-        /// The nodes on which the volumes of new slots already exist.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        found: Vec<(super::volumes::Slot, NodeId)>,
     },
     StopJob {
         key: JobKey,
@@ -174,30 +171,9 @@ pub enum Kind {
     TransferVolumes {
         key: JobKey,
         id: u64,
-        step: Box<super::volumes::Step>,
+        step: Box<super::transfer::Step>,
     },
-    /// Stores or removes a login to a registry or a bucket.
-    PutLogin {
-        id: super::logins::LoginId,
-        login: Option<super::logins::Login>,
-    },
-    /// Records that the uploads of snapshots fail, or work again.
-    ReportUpload {
-        url: String,
-        failure: Option<String>,
-    },
-    /// Gives the roles of a node that is down to another one.
-    ReplaceNode {
-        old: NodeId,
-        new: NodeId,
-    },
-    /// Lets a job start on the data that its volumes on a node hold now.
-    AcceptData {
-        key: JobKey,
-        node: NodeId,
-        ids: proto::model::DataIds,
-    },
-    /// Records that the data of a volume has been deleted.
+    /// Records that the data of an unbound volume has been deleted.
     RemoveVolume {
         name: String,
         node: NodeId,
@@ -340,18 +316,12 @@ impl Kind {
     #[must_use]
     pub fn without_digests(&self) -> Cow<'_, Self> {
         match self {
-            Self::PutJob { job, expected, message, found }
-                if !found.is_empty()
-                    || images::pins(job).values().any(|pin| *pin != images::Pin::default()) =>
+            Self::PutJob { job, expected, message }
+                if images::pins(job).values().any(|pin| *pin != images::Pin::default()) =>
             {
                 let mut job = job.clone();
                 images::unpin(&mut job);
-                Cow::Owned(Self::PutJob {
-                    job,
-                    expected: *expected,
-                    message: message.clone(),
-                    found: Vec::new(),
-                })
+                Cow::Owned(Self::PutJob { job, expected: *expected, message: message.clone() })
             }
             Self::RenewImages { key, at_once, restart, .. } => {
                 let (key, at_once, restart) = (key.clone(), *at_once, restart.clone());
@@ -413,8 +383,4 @@ pub enum DrainStep {
     Cancel,
     /// Performs the drain action that is due, as computed from the state.
     Advance,
-    /// Has the leader move all volumes off the node, and then begin the drain.
-    Evacuate(super::volumes::Evacuation),
-    /// Ends those moves.
-    Evacuated { failure: Option<String> },
 }

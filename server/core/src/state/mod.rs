@@ -29,7 +29,6 @@ mod interruption;
 mod invariants;
 mod job_uids;
 mod jobs;
-pub mod logins;
 mod member_names;
 mod members;
 mod node_slots;
@@ -51,8 +50,10 @@ mod staging;
 mod table;
 mod tokens;
 mod touched;
+pub mod transfer;
 mod unknown;
 pub mod uptime;
+mod volume_bindings;
 pub mod volumes;
 
 pub use addresses::Addresses;
@@ -105,6 +106,7 @@ pub use table::{Pages, Table};
 pub use tokens::{ApiToken, MAX_TOKENS, TokenSpec};
 pub use touched::{Touched, Touches};
 pub use unknown::{Orphan, RECONNECT_TIME, RESTORE_GRACE_PERIOD, SlotHold, UnknownAlloc};
+pub use volume_bindings::VolumeBindings;
 
 use std::sync::Arc;
 
@@ -180,7 +182,9 @@ pub struct State {
     /// time in its cookie, in milliseconds, which a step of the clock must not change.
     #[serde(with = "rows")]
     pub logouts: imbl::OrdMap<proto::token::TokenHash, std::collections::BTreeSet<u64>>,
-    pub volumes: volumes::Volumes,
+    /// The data that no slot is bound to, by the name or path of the volume and by node.
+    #[serde(with = "rows")]
+    pub unbound_volumes: imbl::OrdMap<(String, NodeId), Arc<volumes::UnboundVolume>>,
     /// All jobs, including stopped ones.
     #[serde(with = "rows")]
     pub jobs: Jobs,
@@ -281,7 +285,7 @@ impl Default for State {
             operator_token: None,
             tokens: imbl::OrdMap::default(),
             logouts: imbl::OrdMap::default(),
-            volumes: volumes::Volumes::default(),
+            unbound_volumes: imbl::OrdMap::default(),
             jobs: Jobs::default(),
             job_uids: JobUids::default(),
             addresses: Addresses::default(),

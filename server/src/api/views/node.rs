@@ -35,17 +35,11 @@ pub fn node_status(state: &State, record: &NodeRecord) -> NodeStatus {
     let mut monitored = record.monitored.to_vec();
     monitored.sort_by_key(|one| one.state != MonitoredState::Down);
     let drain_blockers = server_core::health::drain_blockers(state, record);
-    let evacuation = state.volumes.evacuation(record.identity.id).map(|_| {
-        state
-            .evacuation_wait(record.identity.id)
-            .unwrap_or_else(|| "moving the volumes to other nodes".to_owned())
-    });
     NodeStatus {
         node: node(state, record),
         running,
         waiting,
         drain_blockers,
-        evacuation,
         monitored,
         events,
         revision: state.revision,
@@ -56,7 +50,7 @@ pub fn node_status(state: &State, record: &NodeRecord) -> NodeStatus {
 fn waiting(state: &State, node: NodeId) -> Vec<SlotView> {
     let mut waiting = Vec::new();
     for (key, record) in state.jobs.iter().filter(|(_, record)| !record.stopped) {
-        let bindings = record.volumes.iter();
+        let bindings = record.volume_bindings.iter();
         let here = bindings.filter(|(group, index, _)| record.bound_node(group, *index) == Some(node));
         let free = here.filter(|(group, index, _)| record.occupant_of(group, *index).is_none());
         let desired = free.filter(|(group, index, _)| record.has_slot(group, *index));

@@ -5,22 +5,23 @@ use std::collections::BTreeSet;
 use proto::ids::JobKey;
 use proto::names::alloc_name;
 use proto::view::{TransferView, VolumeList, VolumeView};
-use server_core::state::volumes::{Phase, Transfer, Unbound};
-use server_core::state::{Alloc, JobRecord, State};
+use server_core::state::transfer::{Phase, Transfer};
+use server_core::state::volumes::Unbound;
+use server_core::state::{JobRecord, State};
 
 /// Builds the list of all volume bindings, sorted by job and slot, followed by the unbound volumes.
 #[must_use]
 pub fn volume_list(state: &State, include: impl Fn(&JobKey) -> bool) -> VolumeList {
-    let unbound = state.volumes.all_unbound().filter(|(.., it)| include(&it.job));
-    let unbound = unbound.map(|(name, node, it)| VolumeView {
+    let unbound = state.unbound_volumes.iter().filter(|(_, it)| include(&it.job));
+    let unbound = unbound.map(|((name, node), it)| VolumeView {
         namespace: it.job.namespace.clone(),
         name: alloc_name(&it.job.name, &it.slot.0, it.slot.1),
-        node,
-        node_name: state.node_name(node),
-        volumes: vec![name.to_owned()],
+        node: *node,
+        node_name: state.node_name(*node),
+        volumes: vec![name.clone()],
         sizes: Default::default(),
         state: String::from(match it.reason {
-            Unbound::Old | Unbound::Replaced => "old copy",
+            Unbound::Old => "old copy",
             Unbound::Incomplete => "incomplete copy",
             Unbound::Purged => "purged",
         }),
@@ -32,7 +33,7 @@ pub fn volume_list(state: &State, include: impl Fn(&JobKey) -> bool) -> VolumeLi
 
 fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = VolumeView> + 's {
     let groups = &record.current().job.groups;
-    record.volumes.iter().map(move |(group, index, node)| {
+    record.volume_bindings.iter().map(move |(group, index, node)| {
         let spec = groups.get(group);
         let is_desired = !record.stopped && record.has_slot(group, index);
         // All runs of a job use the data of slot 0.
@@ -40,14 +41,10 @@ fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = V
         let is_idle = record.current().job.has_runs() && record.runs.in_progress().next().is_none();
         let transfer = record.active_transfer().filter(|it| it.slots.contains(&(group.to_owned(), index)));
         let phase = transfer.map(|it| it.phase);
-        let failed = record.group(group).and_then(|group| state.allocs.get(group.failed.get(&index)?.last));
-        let lacks_data =
-            is_desired && state.occupant(record, group, index).or(failed).is_some_and(Alloc::lacks_data);
         let status = match record.occupant_of(group, index).or_else(of_run) {
             _ if phase.is_some_and(Phase::is_move) => "moving",
             _ if phase.is_some_and(Phase::is_restore) => "restoring",
             _ if phase.is_some() => "exporting",
-            _ if lacks_data => "missing",
             Some(_) => "used",
             None if !is_desired || record.bound_node(group, index).is_none() => "released",
             None if is_idle => "idle",
@@ -84,7 +81,7 @@ pub fn transfer(state: &State, job: &JobKey, transfer: &Transfer) -> TransferVie
 /// Explains that groups do not fail over because of anonymous volumes, which the job file may not mention.
 pub(super) fn failover_note(state: &State, record: &JobRecord) -> Option<String> {
     let (mut groups, mut nodes) = (BTreeSet::new(), BTreeSet::new());
-    for (group, index, node) in record.volumes.iter() {
+    for (group, index, node) in record.volume_bindings.iter() {
         let spec = record.spec(group);
         if spec.is_some_and(|spec| !spec.has_local_data()) && record.bound_node(group, index).is_some() {
             groups.insert(group);

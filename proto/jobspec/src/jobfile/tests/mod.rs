@@ -5,7 +5,6 @@ mod containers;
 mod errors;
 mod examples;
 mod forms;
-mod hints;
 mod hostile;
 mod ignored;
 mod inputs;

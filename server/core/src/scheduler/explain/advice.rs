@@ -29,7 +29,7 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
         return String::new();
     }
     let access = record.spec(group).map(|spec| state.volume_access(record, (group, spec), 0));
-    if access.is_some_and(|it| it != crate::state::volumes::Access::Anywhere) {
+    if access.is_some_and(|it| it != crate::state::transfer::Access::Anywhere) {
         return String::new();
     }
     let (job, cache) = (&record.current().job, &mut FeasibilityCache::default());
@@ -314,7 +314,6 @@ impl<'a> Advisor<'a> {
                 format!("{}; {hint}", counts.join(", "))
             }
             ConstraintViolation::StaleData => "find the copy with `minijob volume list`, and delete it with `minijob volume rm`".to_owned(),
-            ConstraintViolation::ForeignData => "add a node, or set `multi_writer: true` on the volume if several allocations may write to one directory".to_owned(),
             ConstraintViolation::NoValue | ConstraintViolation::SameValue => match self.scale_down_hint() {
                 Some(scale_hint) => format!("add a node with another value, {scale_hint}"),
                 None => "add a node with another value".to_owned(),

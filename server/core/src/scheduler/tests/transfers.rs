@@ -7,7 +7,7 @@ use super::volumes::{db, db_node, key, running, wait_message, with_volume};
 use super::*;
 use crate::scheduler::plan_transfer;
 use crate::state::Outcome;
-use crate::state::volumes::{Phase, Step, Transfer};
+use crate::state::transfer::{Phase, Step, Transfer};
 
 /// Returns whether the step is accepted.
 fn step(world: &mut World, step: Step) -> bool {
@@ -47,10 +47,10 @@ fn interrupted_move_leaves_the_slot_on_its_source() {
         for phase in [Phase::Copying, Phase::Waiting, Phase::Switching] {
             let world = &mut running(db(1));
             assert!(begin(world, Phase::Checking, 1) && step(world, Step::Advance(phase, String::new())));
-            assert!(!step(world, Step::Finish(Default::default())), "the slot still runs");
+            assert!(!step(world, Step::Finish), "the slot still runs");
             assert_eq!(settled_on(world), (phase != Phase::Switching).then_some(0));
             interrupt(world);
-            assert!(!step(world, Step::Finish(Default::default())));
+            assert!(!step(world, Step::Finish));
             assert_eq!(settled_on(world), Some(0));
         }
     }
@@ -61,7 +61,7 @@ fn no_slot_starts_on_an_old_copy() {
     let world = &mut running(db(1));
     assert!(begin(world, Phase::Checking, 1) && step(world, Step::Advance(Phase::Switching, String::new())));
     assert_eq!(settled_on(world), None);
-    assert!(step(world, Step::Finish(Default::default())));
+    assert!(step(world, Step::Finish));
     assert_eq!(settled_on(world), Some(1));
     world.put(db(3));
     world.settle_healthy();
@@ -82,11 +82,9 @@ fn restore_admits_only_its_job_and_ends_only_after_a_success() {
     for (priority, state) in [(1, AllocState::Failed), (2, AllocState::Complete)] {
         world.put(Job { priority, ..with_volume(batch("restore", 1), of(true)) });
         assert_eq!((settled_on(world), world.live("backup")), (None, vec![]));
-        assert!(
-            wait_message(world).contains("being restored") && !step(world, Step::Finish(Default::default()))
-        );
+        assert!(wait_message(world).contains("being restored") && !step(world, Step::Finish));
         world.report(1, AllocStatus::new(world.live("restore")[0], 99, state, Vec::new()));
-        assert_eq!(step(world, Step::Finish(Default::default())), state == AllocState::Complete);
+        assert_eq!(step(world, Step::Finish), state == AllocState::Complete);
         world.advance(3_600_000);
     }
     assert_eq!((settled_on(world), world.allocs_on(1).len()), (Some(1), 2));

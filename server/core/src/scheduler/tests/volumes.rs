@@ -130,19 +130,14 @@ fn every_replacement_is_placed_on_the_bound_node() {
     });
     let others: Vec<Kind> = vec![
         Kind::RestartJob { key: key(), group: None, at_once: false },
-        Kind::PutJob { job: Box::new(changed), expected: None, message: String::new(), found: Vec::new() },
+        Kind::PutJob { job: Box::new(changed), expected: None, message: String::new() },
         Kind::StopJob { key: key(), purge: false },
         Kind::StartJob { key: key() },
         Kind::ScaleJob { key: key(), group: String::new(), count: 0 },
         Kind::ScaleJob { key: key(), group: String::new(), count: 1 },
         // Remove the group, then restore it.
-        Kind::PutJob {
-            job: Box::new(renamed(db(1))),
-            expected: None,
-            message: String::new(),
-            found: Vec::new(),
-        },
-        Kind::PutJob { job: Box::new(db(1)), expected: None, message: String::new(), found: Vec::new() },
+        Kind::PutJob { job: Box::new(renamed(db(1))), expected: None, message: String::new() },
+        Kind::PutJob { job: Box::new(db(1)), expected: None, message: String::new() },
     ];
     for kind in others {
         let command = format!("{kind:?}");
@@ -348,7 +343,7 @@ fn release_is_rejected_while_any_allocation_is_stopping() {
     assert!(hint.contains("`minijob status db`"), "{hint}");
     world.settle_healthy();
     assert!(apply_changed(&mut world, release(None)));
-    assert_eq!(world.state.jobs.get(&key()).expect("job").volumes.iter().count(), 0);
+    assert_eq!(world.state.jobs.get(&key()).expect("job").volume_bindings.iter().count(), 0);
 }
 
 #[test]

@@ -58,7 +58,7 @@ impl State {
             !record.stopped && spec.update.canary > 0 && old.is_some_and(|old| !old.can_update_in_place(spec))
         });
         with_canaries.find_map(|(name, spec)| {
-            let (problem, hint) = if record.volumes.has_kept(spec, name) {
+            let (problem, hint) = if record.volume_bindings.has_kept(spec, name) {
                 (
                     "the canary would share an anonymous volume with the running copy",
                     "remove `update.canary`, or set `docker.ephemeral: true` if the volume's data is disposable",
@@ -95,7 +95,6 @@ impl State {
         fail_on(self.reject_change_of_runs(record, &job))?;
         fail_on(self.reject_if_spread(record, &job))?;
         fail_on(self.reject_route_conflict(&job, &[]))?;
-        fail_on(self.reject_foreign_volume(&job))?;
         fail_on(record.reject_change_in_restore(&job))?;
         fail_on(self.reject_if_out_of_addresses(&job))?;
         let mut record = record;
@@ -124,7 +123,6 @@ impl State {
     fn create_job(&mut self, job: Job, actor: String, message: String, changes: &mut Changes) -> ApplyResult {
         fail_on(self.reject_if_out_of_addresses(&job))?;
         fail_on(self.reject_route_conflict(&job, &[]))?;
-        fail_on(self.reject_foreign_volume(&job))?;
         self.assign_addresses(&job);
         let key = job.key.clone();
         let first = self.new_version(None, job, actor, message);
@@ -142,7 +140,7 @@ impl State {
             replacements: Default::default(),
             filled: Default::default(),
             lost: Default::default(),
-            volumes: Default::default(),
+            volume_bindings: Default::default(),
             health: Default::default(),
             events: Default::default(),
             exits: Default::default(),
@@ -154,6 +152,7 @@ impl State {
             origin: None,
             runs: Default::default(),
             rebalance: Default::default(),
+            transfer: None,
             node: None,
         };
         self.dependents.replace(None, Some(&record.current().job));
@@ -274,10 +273,6 @@ impl State {
         changes: &mut Changes,
     ) -> ApplyResult {
         let record = self.require_job(key)?;
-        // Only the job's record knows where a restore has put the previous data.
-        if purge && record.active_transfer().is_some_and(|transfer| transfer.restore.is_some()) {
-            fail_on(record.reject_if_transferring())?;
-        }
         let (was_running, is_unchanged) = (!record.stopped, record.stopped && (record.purge || !purge));
         let stops_unknown = self.stop_unknown_of(key, actor, changes);
         if is_unchanged {
@@ -303,7 +298,7 @@ impl State {
         Ok(outcome)
     }
 
-    pub(in crate::state) fn job_written(&self, key: &JobKey, changed: bool) -> Outcome {
+    pub(super) fn job_written(&self, key: &JobKey, changed: bool) -> Outcome {
         let version = self.jobs.get(key).map_or(JobVersion(0), |record| record.current().version);
         Outcome::Written { changed, version, revision: self.revision }
     }
@@ -326,7 +321,8 @@ fn version_mismatch(key: &JobKey, current: JobVersion, expected: JobVersion) -> 
 fn sync_groups(record: &mut JobRecord, previous: &VersionRecord, was_stopped: bool, is_retry: bool) {
     let current = record.current().clone();
     record.inherit_bindings(previous);
-    record.prune_volumes();
+    let versions = &record.versions;
+    record.volume_bindings.retain_groups(|name| versions.iter().any(|it| it.job.groups.contains_key(name)));
     record.groups.retain(|name, _| current.spec_version.contains_key(name));
     for (name, spec) in &current.job.groups {
         let group = record.groups.entry(name.clone()).or_default();

@@ -35,8 +35,10 @@ mod slots;
 mod standalone;
 mod statuses;
 mod tokens;
+mod transfer;
 mod unknown;
 mod versions;
+mod volume_bindings;
 
 pub use external_services::MAX_MONITORED_PER_NODE;
 pub use members::MAX_REVOKED_MEMBERS;
@@ -125,11 +127,10 @@ impl State {
             Kind::StepClock { to } => self.step_clock(to, changes),
             Kind::Tick => Outcome::Done,
             Kind::Audit(entries) => self.append_audit(entries),
-            Kind::PutJob { mut job, expected, message, found } => {
+            Kind::PutJob { mut job, expected, message } => {
                 // Another command may have updated the digests since this one was proposed.
                 images::carry_over(self.jobs.get(&job.key).map(|record| &*record.current().job), &mut job);
-                let key = job.key.clone();
-                self.submit_job(*job, expected, actor, message, changes).inspect(|_| self.bind_found_volumes(&key, found, changes))?
+                self.submit_job(*job, expected, actor, message, changes)?
             }
             Kind::StopJob { key, purge } => self.stop_job(&key, purge, &actor, changes)?,
             Kind::ScaleJob { key, group, count } => self.scale_job(&key, &group, count, actor, changes)?,
@@ -153,10 +154,6 @@ impl State {
             Kind::ChangeAlerts(change) => self.change_alerts(*change, &actor, changes)?,
             Kind::RebindVolume { key, group, index, to } => self.rebind_volumes(&key, (group.as_deref(), index), to, &actor, changes)?,
             Kind::TransferVolumes { key, id, step } => self.step_transfer(&key, id, *step, changes)?,
-            Kind::PutLogin { id, login } => self.put_login(id, login, changes)?,
-            Kind::ReportUpload { url, failure } => self.report_upload(url, failure),
-            Kind::ReplaceNode { old, new } => self.replace_node(old, new, &actor, changes)?,
-            Kind::AcceptData { key, node, ids } => self.accept_data(&key, node, ids, &actor, changes)?,
             Kind::RemoveVolume { name, node } => self.remove_unbound_volume(name, node, changes),
             Kind::DrainNode { node, step } => self.drain_node(node, step, &actor, changes)?,
             Kind::PurgeNode { node } => self.purge_node(node, &actor, changes)?,

@@ -96,7 +96,10 @@ impl State {
             }
         }
         changes.jobs.insert(after.job.as_ref().clone());
-        self.observe_volumes(&before, &after, status.data);
+        if (!before.has_started() && after.has_started()) || before.kept_volumes().ne(after.kept_volumes()) {
+            self.bind_volumes(id);
+        }
+        self.note_restore_result(id);
         self.record_task_events(&before, &after, changes);
         let is_changed =
             before.passing_since != after.passing_since || before.is_passing() != after.is_passing();

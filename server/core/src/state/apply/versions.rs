@@ -61,12 +61,7 @@ impl State {
     }
 
     /// Starts a stopped job with its current specification and the current secrets. Does nothing if the job is not stopped.
-    pub(in crate::state) fn start_job(
-        &mut self,
-        key: &JobKey,
-        actor: &str,
-        changes: &mut Changes,
-    ) -> ApplyResult {
+    pub(super) fn start_job(&mut self, key: &JobKey, actor: &str, changes: &mut Changes) -> ApplyResult {
         let record = self.require_job(key)?.clone();
         if !record.stopped {
             return Ok(self.job_written(key, false));
@@ -181,7 +176,7 @@ impl State {
         Ok(self.update_job(&record, Some((next, Origin::Submit)), Reason::ImagesUpdated, &text, changes))
     }
 
-    pub(in crate::state) fn require_job(&self, key: &JobKey) -> Result<&Arc<JobRecord>, Rejection> {
+    pub(super) fn require_job(&self, key: &JobKey) -> Result<&Arc<JobRecord>, Rejection> {
         self.jobs.get(key).ok_or_else(|| Rejection::not_found(format!("job `{key}` not found")))
     }
 

@@ -42,7 +42,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
     (
         Viewer,
         IN_NAMESPACE,
-        "ListRegistries GET/registries GetIngress GET/ingress GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
+        "GetIngress GET/ingress GET/services ListJobs ListVolumes ListScrapeTargets GET/jobs GET/volumes GET/uptime GET/deployments GET/events \
         GET/sd/prometheus ListSecrets SecretHistory GET/secrets GET/secrets/_/history GetRebalance GET/rebalance GET/usage",
     ),
     (Deployer, IN_NAMESPACE, "Rebalance POST/rebalance"),
@@ -51,7 +51,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         JOB,
         "GetJob JobHistory GetAlloc Why ListUptime Events Logs ListDeployments GetDeployment GET/jobs/_ \
         GET/jobs/_/history GET/jobs/_/logs GET/jobs/_/deployment GET/why/_ GET/allocs/_ \
-        GetTransfer GET/volumes/_/transfer ListRuns GetRun GET/jobs/_/runs GET/jobs/_/runs/_",
+        GetTransfer ListRuns GetRun GET/jobs/_/runs GET/jobs/_/runs/_",
     ),
     (Admin, UNSCOPED, "ConfigureIngress POST/ingress"),
     (Viewer, UNSCOPED, "GET/metrics Diagnose GET/doctor"),
@@ -60,26 +60,20 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         Deployer,
         JOB,
         "PutJob StopJob ScaleJob StartJob RevertJob RestartJob RestartAlloc Signal SetService ReleaseVolume \
-        AcceptVolume POST/volumes/_/accept MoveVolume PlanJob ExportJob PutJobFile PlanJobFile PromoteDeployment PauseDeployment ResumeDeployment \
+        MoveVolume PlanJob ExportJob PutJobFile PlanJobFile PromoteDeployment PauseDeployment ResumeDeployment \
         FailDeployment POST/jobs DELETE/jobs/_ GET/jobs/_/export POST/jobs/_/scale \
         POST/jobs/_/start POST/jobs/_/restart POST/jobs/_/revert POST/plan POST/allocs/_/restart POST/allocs/_/signal \
         POST/allocs/_/service POST/volumes/_/release POST/volumes/_/move POST/jobs/_/deployment/promote \
         POST/jobs/_/deployment/pause POST/jobs/_/deployment/resume POST/jobs/_/deployment/fail \
         RetryCertificates POST/jobs/_/certificates/retry StartRun POST/jobs/_/runs GET/ui/jobs/_/_/edit POST/ui/plan",
     ),
-    (Deployer, NAMESPACE, "LoginRegistry LogoutRegistry POST/registries/_ DELETE/registries/_"),
     (Deployer, NAMESPACE, "SetSecret SetSecrets RemoveSecret POST/secrets POST/secrets/_ DELETE/secrets/_"),
-    (
-        Operator,
-        JOB,
-        "CopyVolume RestoreVolume FinishRestore CancelTransfer Exec MuteAlerts POST/mutes \
-        POST/volumes/_/copy POST/volumes/_/restore POST/volumes/_/finish POST/volumes/_/cancel",
-    ),
+    (Operator, JOB, "CopyVolume RestoreVolume FinishRestore CancelTransfer Exec MuteAlerts POST/mutes"),
     (
         Operator,
         UNSCOPED,
         "CordonNode UncordonNode RemoveVolume PurgeNode StopUnknown DrainNode CancelDrain ResumeRescheduling \
-        PutAlerts ExportAlerts POST/volumes/remove \
+        PutAlerts ExportAlerts \
         TestChannel ListChats AcknowledgeAlert DELETE/nodes/_ POST/nodes/_/cordon POST/nodes/_/uncordon \
         POST/nodes/_/stop-unknown POST/nodes/_/drain DELETE/nodes/_/drain POST/reschedule/resume POST/alerts \
         POST/alerts/_/acknowledge POST/channels/_/test",
@@ -92,8 +86,7 @@ const EXPECTED: &[(TokenRole, usize, &str)] = &[
         POST/members/_/revoke POST/members/_/reinstate POST/settings GET/tokens POST/tokens POST/tokens/_/revoke \
         RotateToken POST/tokens/_/rotate ListAudit ListJoinTokens CreateJoinToken RevokeJoinToken \
         GET/audit GET/join-tokens POST/join-tokens POST/join-tokens/_/revoke GetSecret \
-        POST/secrets/_/reveal GET/ui/cluster/audit GET/ui/cluster/tokens SetBucket RemoveBucket RestoreFromBucket \
-        POST/snapshots/bucket DELETE/snapshots/bucket POST/snapshots/restore ReplaceNode POST/nodes/_/replace",
+        POST/secrets/_/reveal GET/ui/cluster/audit GET/ui/cluster/tokens",
     ),
 ];
 
@@ -132,7 +125,7 @@ fn sample(method: &str, field: &str) -> Option<Value> {
         (_, "name" | "id" | "job" | "target" | "subject" | "node") => json!("web"),
         (_, "signal") => json!("HUP"),
         (_, "job_file") => json!("name: web\nnamespace: shop\ncommand: /bin/true"),
-        (_, "file" | "token" | "username" | "password" | "url" | "key_id" | "secret_key") => json!(""),
+        (_, "file" | "token") => json!(""),
         (_, "role") => json!("viewer"),
         (_, "settings") => json!({}),
         (_, "entries") => json!([]),

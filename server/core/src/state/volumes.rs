@@ -7,8 +7,9 @@ use proto::error::Error;
 use proto::ids::{JobKey, NodeId};
 use proto::model::{Group, Volume, VolumeSource};
 use proto::names::{alloc_name, group_name};
+use serde::{Deserialize, Serialize};
 
-use crate::state::{JobRecord, State};
+use super::{JobRecord, State};
 
 /// A group and an index.
 pub type Slot = (String, u32);
@@ -22,16 +23,27 @@ pub struct BoundVolume {
     pub volume: Volume,
 }
 
-impl BoundVolume {
-    /// Returns whether `target` names the volume's job, group or slot.
-    #[must_use]
-    pub fn belongs_to(&self, job: &str, target: &str) -> bool {
-        let (group, index) = &self.slot;
-        let names = [job.to_owned(), group_name(job, group).to_string(), format!("{job}.{group}")];
-        names.iter().any(|name| target == name || target == format!("{name}.{index}"))
-    }
+/// Data on a node that no slot is bound to. It stays until `minijob volume rm`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnboundVolume {
+    pub job: JobKey,
+    pub slot: Slot,
+    pub volume: Volume,
+    pub reason: Unbound,
+}
 
-    /// Returns the volume's name on its node, and that node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Unbound {
+    /// The slot has moved to another node.
+    Old,
+    /// A move or a restore to this node has not finished.
+    Incomplete,
+    /// The job was purged. A new job may use the data.
+    Purged,
+}
+
+impl BoundVolume {
+    /// Returns the key that the volume would have in [`State::unbound_volumes`].
     #[must_use]
     pub fn location(&self) -> (String, NodeId) {
         (self.volume.source.name().to_owned(), self.node)
@@ -43,7 +55,7 @@ impl State {
     #[must_use]
     pub fn bound_volumes(&self, record: &JobRecord) -> Vec<BoundVolume> {
         let mut all = Vec::new();
-        for (group, index, node) in record.volumes.iter() {
+        for (group, index, node) in record.volume_bindings.iter() {
             let spec = record.spec(group);
             let Some(spec) = spec.filter(|_| record.bound_node(group, index).is_some()) else { continue };
             let declared =
@@ -63,8 +75,11 @@ impl State {
     /// # Errors
     /// `not_found` if there is none.
     pub fn volumes_of(&self, record: &JobRecord, target: &str) -> Result<Vec<BoundVolume>, Error> {
-        let mut all = self.bound_volumes(record);
-        all.retain(|volume| volume.belongs_to(&record.key.name, target));
+        let (job, mut all) = (&record.key.name, self.bound_volumes(record));
+        all.retain(|BoundVolume { slot: (group, index), .. }| {
+            let names = [job.clone(), group_name(job, group).to_string(), format!("{job}.{group}")];
+            names.iter().any(|name| target == name || target == format!("{name}.{index}"))
+        });
         if all.is_empty() {
             let message = format!("`{target}` has no local volumes, or has never started");
             return Err(Error::not_found(message).hint("run `minijob volume list`"));
@@ -156,5 +171,16 @@ impl State {
             users.extend(bound.chain(live).map(|slot| (key.clone(), slot)));
         }
         users
+    }
+
+    /// Returns the nodes on which `spec` would start with an old or incomplete copy of its data.
+    #[must_use]
+    pub fn nodes_with_stale_data(&self, namespace: &str, spec: &Group) -> BTreeSet<NodeId> {
+        let names = spec.data_volumes().map(|volume| volume.source.name().to_owned());
+        let copies = names.flat_map(|name| {
+            self.unbound_volumes.range((name.clone(), NodeId(0))..=(name, NodeId(u64::MAX)))
+        });
+        let stale = copies.filter(|(_, it)| it.reason != Unbound::Purged && it.job.namespace == namespace);
+        stale.filter(|_| !spec.kind.is_per_node()).map(|((_, node), _)| *node).collect()
     }
 }

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proto::ids::{AllocId, JobKey, JobVersion, NodeId};
-use proto::model::{DataIds, Group, Volume, VolumeSource};
+use proto::ids::{AllocId, JobVersion, NodeId};
+use proto::model::{Group, Volume, VolumeSource};
 use serde::{Deserialize, Serialize};
 
-use super::Slot;
-use crate::state::{Alloc, JobRecord, Rejection, State};
+use super::volumes::Slot;
+use super::{Alloc, JobRecord, Rejection, State};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
@@ -28,45 +28,6 @@ pub struct Transfer {
     pub message: String,
     /// The last writer of each volume in a restore, by the volume's name on its node.
     pub writers: BTreeMap<String, Writer>,
-    /// Present for a restore, but not for an import outside of one.
-    pub restore: Option<Box<Restore>>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restore {
-    pub source: Source,
-    /// The volumes that are emptied and filled. On another node, these are all volumes of the transfer.
-    pub volumes: Vec<Volume>,
-    /// Names the data that they held before.
-    pub tag: String,
-    pub allow_empty: bool,
-    /// Whether the job was stopped at the beginning, and starts after a success.
-    pub starts_job: bool,
-    /// The run of [`Source::Job`], once the volumes are empty.
-    pub run: Option<u64>,
-    /// The reason for [`Phase::Reverting`].
-    pub failure: String,
-}
-
-/// What fills the volumes in a restore.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Source {
-    /// The user, who then finishes the restore.
-    Manual,
-    Job {
-        key: JobKey,
-        parameters: BTreeMap<String, String>,
-    },
-    /// The data that an earlier restore has set aside under this tag.
-    OldCopy(String),
-}
-
-impl Restore {
-    /// Returns the name under which the previous data of a volume is listed.
-    #[must_use]
-    pub fn old_copy(&self, volume: &Volume) -> String {
-        format!("{}@{}", volume.source.name(), self.tag)
-    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,13 +41,9 @@ pub enum Phase {
     /// A move stops the slots, and copies what has changed.
     Switching,
     Exporting,
-    /// A restore stops the slots, and sets the data on its node aside.
-    Emptying,
-    /// The slots are bound to the restore's node, and wait until the volumes are filled.
+    /// The slots wait for the user to fill the volumes and finish the restore.
     Restoring,
     Importing,
-    /// A restore has failed, and puts the previous data back.
-    Reverting,
     Done,
     Failed,
 }
@@ -109,12 +66,8 @@ pub enum Step {
     Import(String),
     /// Ends the import, and sets the volume's writer.
     Imported(String, Option<Writer>),
-    /// Ends [`Phase::Emptying`]. Holds the volumes that had data.
-    Emptied(Vec<Volume>),
-    /// Ends [`Phase::Reverting`].
-    Reverted,
-    /// Lets the slots run again, on this data on the target.
-    Finish(DataIds),
+    /// Lets the slots run again, on the target of a move.
+    Finish,
     /// Returns the slots to the data that they had before.
     Fail(String),
 }
@@ -140,18 +93,11 @@ impl Phase {
 
     #[must_use]
     pub const fn is_restore(self) -> bool {
-        matches!(self, Self::Emptying | Self::Restoring | Self::Importing | Self::Reverting)
+        matches!(self, Self::Restoring | Self::Importing)
     }
 }
 
 impl Transfer {
-    /// Returns whether the user must fill the volumes and finish the restore.
-    #[must_use]
-    pub fn awaits_user(&self) -> bool {
-        let is_manual = self.restore.as_ref().is_none_or(|restore| restore.source == Source::Manual);
-        is_manual && matches!(self.phase, Phase::Restoring | Phase::Importing)
-    }
-
     /// Returns whether a restore has left the slots' data as it was, or replaced it completely.
     #[must_use]
     pub fn has_intact_data(&self) -> bool {
@@ -167,16 +113,6 @@ impl Transfer {
             || (may_be_here && !spec.kind.is_per_node() && spec.data_volumes().any(has_volume))
     }
 
-    /// Returns whether a job may restore a volume now.
-    fn admits(&self, job: &JobKey, volume: &Volume) -> bool {
-        let is_chosen = |restore: &Restore| {
-            let is_source = matches!(&restore.source, Source::Job { key, .. } if key == job);
-            (is_source || restore.source == Source::Manual)
-                && restore.volumes.iter().any(|emptied| emptied.source.overlaps(&volume.source))
-        };
-        self.phase == Phase::Restoring && self.restore.as_deref().is_none_or(is_chosen)
-    }
-
     fn access(&self, record: &JobRecord, is_batch: bool) -> Access {
         let key = &record.key;
         let moving = || format!("the volumes of `{key}` are moving to another node");
@@ -184,26 +120,19 @@ impl Transfer {
             Phase::Waiting if is_batch => Access::Wait(moving()),
             Phase::Switching => Access::Stop(moving()),
             Phase::Exporting => Access::Stop(format!("a volume of `{key}` is being exported")),
-            _ if self.awaits_user() => Access::Stop(format!(
-                "the volumes of `{key}` are being restored; fill them with `minijob volume import {key}`, \
+            Phase::Restoring | Phase::Importing => Access::Stop(format!(
+                "the volumes of `{key}` are being restored; fill them with a restore job or `minijob volume import {key}`, \
                  and then run `minijob volume restore {key} --finish`"
             )),
-            phase if phase.is_restore() => Access::Stop(format!("the volumes of `{key}` are being restored")),
             _ => Access::Anywhere,
         }
     }
 }
 
 impl JobRecord {
-    /// Returns the latest move, export or restore, which may have ended.
-    #[must_use]
-    pub fn latest_transfer(&self) -> Option<&Transfer> {
-        self.volumes.transfer.as_deref()
-    }
-
     #[must_use]
     pub fn active_transfer(&self) -> Option<&Transfer> {
-        self.volumes.transfer.as_deref().filter(|it| !matches!(it.phase, Phase::Done | Phase::Failed))
+        self.transfer.as_deref().filter(|it| !matches!(it.phase, Phase::Done | Phase::Failed))
     }
 
     /// Rejects a command that must not overlap with a transfer.
@@ -215,7 +144,7 @@ impl JobRecord {
     }
 
     /// Rejects a version in which the groups of a restore have other names, volumes or pins.
-    pub(in crate::state) fn reject_change_in_restore(&self, job: &proto::model::Job) -> Option<Rejection> {
+    pub(super) fn reject_change_in_restore(&self, job: &proto::model::Job) -> Option<Rejection> {
         let is_same = |(name, _): &Slot| {
             let pair = self.spec(name).zip(job.groups.get(name));
             pair.is_some_and(|(old, new)| {
@@ -228,18 +157,21 @@ impl JobRecord {
     }
 
     /// Changes the pins of the transfer's groups from one node to another, given by name. This includes the earlier
-    /// versions, which could not start after a revert otherwise.
-    pub(crate) fn move_pins(&mut self, slots: &BTreeSet<Slot>, from: (NodeId, &str), to: &str) {
+    /// versions, which could not start after a revert otherwise. Returns whether the current version had such a pin.
+    pub(crate) fn move_pins(&mut self, slots: &BTreeSet<Slot>, from: (NodeId, &str), to: &str) -> bool {
+        let mut has_changed = false;
         for version in &mut self.versions {
+            has_changed = false;
             for (name, _) in slots {
                 let pin = version.job.groups.get(name).and_then(|group| group.placement.node.as_ref());
                 if pin.is_some_and(|pin| pin == from.1 || pin.parse() == Ok(from.0))
                     && let Some(group) = Arc::make_mut(&mut Arc::make_mut(version).job).groups.get_mut(name)
                 {
-                    group.placement.node = Some(to.to_owned());
+                    (group.placement.node, has_changed) = (Some(to.to_owned()), true);
                 }
             }
         }
+        has_changed
     }
 }
 
@@ -269,13 +201,12 @@ impl State {
             node = Some(found.node);
             let transfer = owner.active_transfer().filter(|it| it.slots.contains(&found.slot));
             if matches!(spec.volumes[name].source, VolumeSource::Of { restore: true, .. }) {
-                if transfer.is_some_and(|transfer| transfer.admits(&record.key, &found.volume)) {
+                if transfer.is_some_and(|it| it.phase == Phase::Restoring) {
                     continue;
                 }
                 let owner = &owner.key;
-                let reason = format!(
-                    "it restores a volume, so it runs only through `minijob volume restore {owner} --from FILE`"
-                );
+                let reason =
+                    format!("it restores a volume, which needs `minijob volume restore {owner} NODE` first");
                 return Access::Stop(reason);
             }
             let Some(transfer) = transfer else { continue };

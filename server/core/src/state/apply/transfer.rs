@@ -1,19 +1,19 @@
 //! Applies the steps of a move, an export or a restore of a job's volumes.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{AllocState, DataIds, EventKind, Group, Severity, Subject};
+use proto::model::{AllocState, EventKind, Group, Severity, Subject};
 
-use crate::state::apply::{ApplyResult, fail_on};
+use super::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
-use crate::state::table::{for_each_value, retain};
-use crate::state::volumes::{BoundVolume, Phase, Step, Transfer, Unbound, Writer};
+use crate::state::table::for_each_value;
+use crate::state::transfer::{Phase, Step, Transfer, Writer};
+use crate::state::volumes::{BoundVolume, Unbound};
 use crate::state::{Changes, JobRecord, Rejection, State};
 
 impl State {
-    pub(in crate::state) fn step_transfer(
+    pub(super) fn step_transfer(
         &mut self,
         key: &JobKey,
         id: u64,
@@ -21,7 +21,7 @@ impl State {
         changes: &mut Changes,
     ) -> ApplyResult {
         let record = self.require_job(key)?.clone();
-        let is_event = matches!(step, Step::Begin(_) | Step::Finish(_) | Step::Fail(_) | Step::Reverted);
+        let is_event = matches!(step, Step::Begin(_) | Step::Finish | Step::Fail(_));
         let next = match (step, record.active_transfer().filter(|it| it.id == id).cloned()) {
             (Step::Begin(transfer), _) => self.begin_transfer(&record, transfer),
             (Step::Advance(phase, message), Some(it)) if it.phase.is_move() => {
@@ -30,14 +30,7 @@ impl State {
                 }
                 Ok(Transfer { phase, message, ..it })
             }
-            (Step::Advance(phase, message), Some(it)) if it.phase == phase => Ok(Transfer { message, ..it }),
-            (Step::Emptied(kept), Some(it)) if it.phase == Phase::Emptying => {
-                self.begin_filling(&record, it, &kept, changes)
-            }
-            (Step::Reverted, Some(it)) if it.phase == Phase::Reverting => {
-                Ok(self.end_failed_restore(key, it, true, changes))
-            }
-            (Step::Import(name), Some(mut it)) if it.phase == Phase::Restoring && it.awaits_user() => {
+            (Step::Import(name), Some(mut it)) if it.phase == Phase::Restoring => {
                 it.writers.insert(name, Writer::Import);
                 self.check_unused(&record, &it).map(|()| Transfer { phase: Phase::Importing, ..it })
             }
@@ -46,11 +39,8 @@ impl State {
                 it.writers.extend(writer.map(|writer| (name, writer)));
                 Ok(Transfer { phase: Phase::Restoring, ..it })
             }
-            (Step::Finish(ids), Some(it)) => self.finish_transfer(&record, it, ids, changes),
-            (Step::Fail(cause), Some(it)) if it.restore.is_some() => {
-                Ok(self.fail_restore(key, it, cause, changes))
-            }
-            (Step::Fail(cause), Some(it)) => self.fail_transfer(it, &cause),
+            (Step::Finish, Some(it)) => self.finish_transfer(&record, it),
+            (Step::Fail(cause), Some(it)) => self.fail_transfer(&record, it, &cause),
             _ => Err(record
                 .reject_if_transferring()
                 .unwrap_or_else(|| Rejection::refused("the operation was interrupted"))),
@@ -62,63 +52,76 @@ impl State {
             self.record(changes, event.severity(severity));
         }
         if let Some(record) = self.jobs.get_mut(key) {
-            record.volumes.transfer = Some(Arc::new(next));
+            record.transfer = Some(Arc::new(next));
         }
         changes.jobs.insert(key.clone());
         Ok(self.job_written(key, true))
     }
 
-    fn begin_transfer(&self, record: &JobRecord, transfer: Transfer) -> Result<Transfer, Rejection> {
-        fail_on(record.reject_if_transferring())?;
+    fn begin_transfer(&mut self, record: &JobRecord, transfer: Transfer) -> Result<Transfer, Rejection> {
+        // The node of a restore can be lost too.
+        let is_redirected = |old: &&Transfer| {
+            [old.phase, transfer.phase] == [Phase::Restoring; 2]
+                && old.slots == transfer.slots
+                && ![old.from, old.to].contains(&transfer.to)
+        };
+        let earlier = record.active_transfer().filter(is_redirected);
+        fail_on(record.reject_if_transferring().filter(|_| earlier.is_none()))?;
         self.check_plan(record, &transfer)?;
-        if transfer.phase.is_restore() {
-            self.check_restore(record, &transfer)?;
+        if transfer.phase == Phase::Restoring {
+            self.check_unused(record, &transfer)?;
+            let is_intact = earlier.is_none_or(Transfer::has_intact_data);
+            let left = if is_intact { Unbound::Old } else { Unbound::Incomplete };
+            self.switch_node(&record.key, &transfer, (transfer.from, transfer.to), left);
         }
-        Ok(transfer)
+        Ok(Transfer { from: earlier.map_or(transfer.from, |it| it.from), ..transfer })
     }
 
-    fn finish_transfer(
-        &mut self,
-        record: &JobRecord,
-        transfer: Transfer,
-        ids: DataIds,
-        changes: &mut Changes,
-    ) -> Result<Transfer, Rejection> {
+    fn finish_transfer(&mut self, record: &JobRecord, transfer: Transfer) -> Result<Transfer, Rejection> {
         self.check_unused(record, &transfer)?;
-        let key = &*record.key;
         let [from, to] = [transfer.from, transfer.to].map(|node| self.node_name(node));
-
-        let mut message = match transfer.phase {
+        let message = match transfer.phase {
             Phase::Switching => {
                 self.check_plan(record, &transfer)?;
-                self.switch_node(key, &transfer, transfer.from, transfer.to);
-                self.mark_copy(key, &transfer, transfer.from, Unbound::Old);
-                format!("volumes moved to {to}; the old copy stays on {from} until `minijob volume rm`")
+                let has_pin =
+                    self.switch_node(&record.key, &transfer, (transfer.from, transfer.to), Unbound::Old);
+                let pin = if has_pin {
+                    format!("; the job is now pinned to {to}, so update `node` if its file sets it")
+                } else {
+                    String::new()
+                };
+                format!("volumes moved to {to}; the old copy stays on {from} until `minijob volume rm`{pin}")
             }
             Phase::Exporting => "export finished".to_owned(),
-            Phase::Restoring => {
-                check_complete(&transfer)?;
-                self.finish_restore(key, &transfer, changes)?
-            }
+            Phase::Restoring => check_complete(&transfer).map(|()| format!("volumes restored on {to}"))?,
             _ => return Err(Rejection::refused(format!("the volumes are busy: {}", transfer.message))),
         };
-        let mut groups = transfer.slots.iter().filter_map(|(group, _)| record.spec(group));
-        if transfer.from != transfer.to && groups.any(|spec| spec.placement.node.is_some()) {
-            message += &format!("; the job is now pinned to {to}, so update `node` if its file sets it");
-        }
-
-        self.settle_on(key, &transfer, transfer.to, ids);
         Ok(Transfer { phase: Phase::Done, message, ..transfer })
     }
 
-    /// Ends a move, an export, or an import outside of a restore.
-    fn fail_transfer(&self, transfer: Transfer, cause: &str) -> Result<Transfer, Rejection> {
+    fn fail_transfer(
+        &mut self,
+        record: &JobRecord,
+        transfer: Transfer,
+        cause: &str,
+    ) -> Result<Transfer, Rejection> {
         let from = self.node_name(transfer.from);
         let noun = match transfer.phase {
             Phase::Exporting => "export",
-            // The user must be able to go on without this node. Its agent has removed the mark of half-replaced data.
-            Phase::Restoring | Phase::Importing if !self.nodes.is_up(transfer.to) => "import",
-            Phase::Restoring | Phase::Importing => check_complete(&transfer).map(|()| "import")?,
+            Phase::Restoring | Phase::Importing if transfer.from == transfer.to => {
+                check_complete(&transfer).map(|()| "restore")?
+            }
+            Phase::Restoring | Phase::Importing => {
+                let names = transfer.volumes.iter().map(|it| it.source.name().to_owned());
+                let mut copies = names.map(|name| self.unbound_volumes.get(&(name, transfer.from)));
+                if !copies.all(|copy| copy.is_some_and(|it| it.reason == Unbound::Old)) {
+                    let hint = "finish the restore, or begin it again on another node";
+                    let message = format!("the old copy on {from} no longer exists");
+                    return Err(Rejection::refused(message).hint(hint));
+                }
+                self.switch_node(&record.key, &transfer, (transfer.to, transfer.from), Unbound::Incomplete);
+                "restore"
+            }
             _ => "move",
         };
         let message = format!("the {noun} did not finish, and the job keeps its data on {from}: {cause}");
@@ -141,42 +144,36 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn check_unused(&self, record: &JobRecord, transfer: &Transfer) -> Result<(), Rejection> {
+    fn check_unused(&self, record: &JobRecord, transfer: &Transfer) -> Result<(), Rejection> {
         let Some((user, _)) = self.allocs_in_transfer(record, transfer).pop() else { return Ok(()) };
         let hint = format!("wait until it has ended, or run `minijob stop --wait {}`", user.job);
         Err(Rejection::refused(format!("the volumes are in use by {}", user.name())).hint(hint))
     }
 
-    /// Moves the bindings and the pins of the slots to another node.
-    pub(super) fn switch_node(&mut self, key: &JobKey, transfer: &Transfer, from: NodeId, to: NodeId) {
+    /// Binds the slots to another node, and records what is `left` on the previous one. Returns whether a pin has changed.
+    fn switch_node(
+        &mut self,
+        key: &JobKey,
+        transfer: &Transfer,
+        (from, to): (NodeId, NodeId),
+        left: Unbound,
+    ) -> bool {
         let [from_name, to_name] = [from, to].map(|node| self.node_name(node));
-        let Some(record) = self.jobs.get_mut(key) else { return };
+        let Some(record) = self.jobs.get_mut(key).filter(|_| from != to) else { return false };
         for (group, index) in &transfer.slots {
-            if record.volumes.get(group, *index).is_some() {
-                record.volumes.bind(group, *index, to, []);
+            if record.volume_bindings.get(group, *index).is_some() {
+                record.volume_bindings.bind(group, *index, to, []);
             }
         }
-        record.move_pins(&transfer.slots, (from, &from_name), &to_name);
-    }
-
-    /// Makes the volumes on `node` the only ones on which the slots may run. `ids` are their new identities.
-    pub(super) fn settle_on(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, ids: DataIds) {
-        let Some(record) = self.jobs.get_mut(key) else { return };
+        let has_pin = record.move_pins(&transfer.slots, (from, &from_name), &to_name);
+        self.mark_copy(key, transfer, from, left);
         for volume in &transfer.volumes {
-            self.volumes.unbound.remove(&(volume.source.name().to_owned(), node));
+            self.unbound_volumes.remove(&(volume.source.name().to_owned(), to));
         }
-
-        // The transfer lists only the outermost of nested paths.
-        let is_moved =
-            |name: &str| transfer.volumes.iter().any(|it| Path::new(name).starts_with(it.source.name()));
-        let is_replaced = |name: &str| ids.keys().any(|outer| Path::new(name).starts_with(outer));
-        retain(&mut record.volumes.ids, |(name, place), _| {
-            if *place == node { !is_replaced(name) } else { *place != transfer.from || !is_moved(name) }
-        });
-        record.volumes.set_ids(node, ids);
+        has_pin
     }
 
-    pub(super) fn mark_copy(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, reason: Unbound) {
+    fn mark_copy(&mut self, key: &JobKey, transfer: &Transfer, node: NodeId, reason: Unbound) {
         let bound = self.jobs.get(key).map(|record| self.bound_volumes(record)).unwrap_or_default();
         for volume in transfer.volumes.iter().cloned() {
             let user = bound.iter().find(|it| it.volume == volume && transfer.slots.contains(&it.slot));
@@ -185,8 +182,8 @@ impl State {
         }
     }
 
-    /// Ends the work that the leader was doing for a job. The next leader continues a restore.
-    pub(in crate::state) fn interrupt_transfer(&mut self, key: &JobKey, cause: &str, changes: &mut Changes) {
+    /// Ends the work that the leader was doing for a job. A restore goes on waiting for the user.
+    pub(super) fn interrupt_transfer(&mut self, key: &JobKey, cause: &str, changes: &mut Changes) {
         let Some(transfer) = self.jobs.get(key).and_then(|record| record.active_transfer()) else { return };
         let step = match transfer.writers.iter().find(|(_, writer)| **writer == Writer::Import) {
             Some((name, writer)) => Step::Imported(name.clone(), Some(*writer)),
@@ -196,7 +193,7 @@ impl State {
         self.step_transfer(key, transfer.id, step, changes).ok();
     }
 
-    pub(in crate::state) fn interrupt_transfers(&mut self, cause: &str, changes: &mut Changes) {
+    pub(super) fn interrupt_transfers(&mut self, cause: &str, changes: &mut Changes) {
         for key in self.jobs.keys_where(|record| record.active_transfer().is_some()) {
             self.interrupt_transfer(&key, cause, changes);
         }
@@ -204,40 +201,36 @@ impl State {
 
     /// A copy that was incomplete at the time of the backup may since have become the real data. A move must not replace
     /// it without a confirmation.
-    pub(in crate::state) fn interrupt_restored_transfers(&mut self, changes: &mut Changes) {
+    pub(super) fn interrupt_restored_transfers(&mut self, changes: &mut Changes) {
         self.interrupt_transfers("the cluster was restored from a backup", changes);
-        self.abandon_restores(changes);
-        self.volumes.evacuations.clear();
-        for_each_value(&mut self.volumes.unbound, |copy| {
+        for_each_value(&mut self.unbound_volumes, |copy| {
             if copy.reason == Unbound::Incomplete {
-                Arc::make_mut(copy).reason = Unbound::Replaced;
+                Arc::make_mut(copy).reason = Unbound::Old;
             }
         });
     }
 
     /// Records that a new allocation of `job` writes to volumes that are being restored.
-    pub(in crate::state) fn note_restore_writer(&mut self, job: &JobKey, spec: &Group, alloc: AllocId) {
+    pub(super) fn note_restore_writer(&mut self, job: &JobKey, spec: &Group, alloc: AllocId) {
         let borrowed = self.borrowed_volumes(&job.namespace, spec).flatten().filter(|(_, owner, found)| {
             owner.active_transfer().is_some_and(|it| it.phase.is_restore() && it.slots.contains(&found.slot))
         });
         let written: Vec<_> =
             borrowed.map(|(_, owner, found)| (owner.key.clone(), found.location())).collect();
         for (owner, (name, _)) in written {
-            if let Some(transfer) =
-                self.jobs.get_mut(&owner).and_then(|record| record.volumes.transfer.as_mut())
-            {
+            if let Some(transfer) = self.jobs.get_mut(&owner).and_then(|record| record.transfer.as_mut()) {
                 Arc::make_mut(transfer).writers.insert(name, Writer::Alloc(alloc));
             }
         }
     }
 
     /// Records the success of such an allocation, which may be garbage collected before the restore is finished.
-    pub(in crate::state) fn note_restore_result(&mut self, id: AllocId) {
+    pub(super) fn note_restore_result(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get(id).filter(|it| it.state == AllocState::Complete) else { return };
         let volumes = self.spec_of(alloc).into_iter().flat_map(|spec| spec.volumes.values());
         let owners = volumes.filter_map(|it| it.source.owner());
         for owner in owners.map(|name| JobKey::new(&alloc.job.namespace, name)).collect::<Vec<_>>() {
-            let transfer = self.jobs.get_mut(&owner).and_then(|record| record.volumes.transfer.as_mut());
+            let transfer = self.jobs.get_mut(&owner).and_then(|record| record.transfer.as_mut());
             let writers = transfer.into_iter().flat_map(|it| Arc::make_mut(it).writers.values_mut());
             writers.filter(|it| **it == Writer::Alloc(id)).for_each(|it| *it = Writer::Completed);
         }

@@ -3,20 +3,24 @@
 //! Bindings belong to the job and survive new versions, stops and scale-downs. The current version decides
 //! whether a binding applies ([`JobRecord::bound_node`]).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
 use proto::ids::NodeId;
 use proto::model::{ExitReason, Group, Job, TaskPhase, TaskStatus, Volume};
 use serde::{Deserialize, Serialize};
 
-use super::JobVolumes;
-use crate::state::codec::rows;
-use crate::state::table::retain;
-use crate::state::{Alloc, JobRecord, State, VersionRecord};
+use super::codec::rows;
+use super::{Alloc, JobRecord, State, VersionRecord};
+
+/// The node that holds each slot's local volumes, by group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeBindings {
+    groups: BTreeMap<String, GroupBindings>,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct GroupBindings {
+struct GroupBindings {
     #[serde(with = "rows")]
     slots: OrdMap<u32, Binding>,
 }
@@ -28,13 +32,7 @@ struct Binding {
     kept: BTreeSet<String>,
 }
 
-impl JobVolumes {
-    /// Returns whether a slot of the group is bound or was released.
-    #[must_use]
-    pub fn has_had_data(&self, group: &str) -> bool {
-        self.groups.contains_key(group) || self.released.keys().any(|(name, _)| name == group)
-    }
-
+impl VolumeBindings {
     /// Returns the node that holds a slot's volumes.
     #[must_use]
     pub fn get(&self, group: &str, index: u32) -> Option<NodeId> {
@@ -70,56 +68,43 @@ impl JobVolumes {
     }
 
     /// Binds a slot to `node`, and adds `kept` to the kept volumes that are already known.
-    pub(in crate::state) fn bind<'k>(
+    pub(super) fn bind<'k>(
         &mut self,
         group: &str,
         index: u32,
         node: NodeId,
         kept: impl IntoIterator<Item = &'k String>,
     ) {
-        self.released.remove(&(group.to_owned(), index));
         let mut all: BTreeSet<String> = self.kept(group, index).cloned().collect();
         all.extend(kept.into_iter().cloned());
         self.groups.entry(group.to_owned()).or_default().slots.insert(index, Binding { node, kept: all });
     }
 
-    pub(in crate::state) fn release(&mut self, group: &str, index: u32) {
+    pub(super) fn release(&mut self, group: &str, index: u32) {
         let Some(GroupBindings { slots }) = self.groups.get_mut(group) else { return };
-        if let Some(binding) = slots.remove(&index) {
-            self.released.insert((group.to_owned(), index), binding.node);
-        }
+        slots.remove(&index);
         if slots.is_empty() {
             self.groups.remove(group);
         }
     }
 
     /// Removes the bindings to a purged node.
-    pub(in crate::state) fn release_node(&mut self, node: NodeId) {
-        retain(&mut self.ids, |(_, other), _| *other != node);
+    pub(super) fn release_node(&mut self, node: NodeId) {
         for (group, index, _) in self.clone().iter().filter(|(_, _, bound)| *bound == node) {
             self.release(group, index);
         }
     }
+
+    /// Drops the bindings of the groups for which `is_known` returns false.
+    pub(super) fn retain_groups(&mut self, is_known: impl Fn(&str) -> bool) {
+        self.groups.retain(|group, _| is_known(group));
+    }
 }
 
 impl JobRecord {
-    /// Drops the records about the groups and volumes that no retained version has.
-    pub(in crate::state) fn prune_volumes(&mut self) {
-        let groups = || self.versions.iter().flat_map(|version| &version.job.groups);
-        let is_known = |group: &String| groups().any(|(name, _)| name == group);
-        self.volumes.groups.retain(|group, _| is_known(group));
-        retain(&mut self.volumes.released, |(group, _), _| is_known(group));
-
-        let declared = groups().flat_map(|(_, spec)| spec.data_volumes()).map(|volume| volume.source.name());
-        let kept =
-            self.volumes.groups.values().flat_map(|group| group.slots.values()).flat_map(|slot| &slot.kept);
-        let names: BTreeSet<&str> = declared.chain(kept.map(String::as_str)).collect();
-        retain(&mut self.volumes.ids, |(name, _), _| names.contains(name.as_str()));
-    }
-
     /// Gives each group that uses a volume of a removed group, and did not use it in `previous`, the bindings of that
     /// group. Kept anonymous volumes are not inherited, because they belong to the group's name.
-    pub(in crate::state) fn inherit_bindings(&mut self, previous: &VersionRecord) {
+    pub(super) fn inherit_bindings(&mut self, previous: &VersionRecord) {
         let current = self.current().clone();
         for (name, spec) in current.job.groups.iter().filter(|(_, spec)| spec.has_local_data()) {
             let Some(old) = self.predecessor(previous, name, spec) else { continue };
@@ -128,13 +113,14 @@ impl JobRecord {
             let is_renamed =
                 !previous.job.groups.contains_key(name) && !self.versions.iter().any(|it| has_both(&it.job));
             let is_open = |index: u32| {
-                self.volumes.get(name, index).is_none()
+                self.volume_bindings.get(name, index).is_none()
                     || (is_renamed && self.occupant_of(name, index).is_none())
             };
-            let inherited = self.volumes.iter().filter(|(group, index, _)| *group == old && is_open(*index));
+            let inherited =
+                self.volume_bindings.iter().filter(|(group, index, _)| *group == old && is_open(*index));
             let inherited: Vec<(u32, NodeId)> = inherited.map(|(_, index, node)| (index, node)).collect();
             for (index, node) in inherited {
-                self.volumes.bind(name, index, node, []);
+                self.volume_bindings.bind(name, index, node, []);
             }
         }
     }
@@ -148,7 +134,7 @@ impl JobRecord {
         let is_added = |volume: &Volume| !previous.job.groups.get(name).is_some_and(|own| uses(own, volume));
         let is_candidate = |group: &str, old: &Group| {
             (group == name || !self.current().job.groups.contains_key(group))
-                && self.volumes.groups.contains_key(group)
+                && self.volume_bindings.groups.contains_key(group)
                 && spec.data_volumes().any(|volume| is_added(volume) && uses(old, volume))
         };
         let older = self.versions.iter().rev().map(|it| &**it).filter(|it| it.version < previous.version);
@@ -164,14 +150,14 @@ impl JobRecord {
     /// is allowed.
     #[must_use]
     pub fn bound_node(&self, group: &str, index: u32) -> Option<NodeId> {
-        self.volumes.node_for(self.spec(group)?, group, self.data_slot(index))
+        self.volume_bindings.node_for(self.spec(group)?, group, self.data_slot(index))
     }
 
     /// Returns whether an allocation cannot migrate, because its data is on its node.
     #[must_use]
     pub fn is_tied_to_data(&self, alloc: &Alloc) -> bool {
         self.spec_of(alloc).is_some_and(|spec| {
-            spec.has_local_data() || self.volumes.node_for(spec, &alloc.group, alloc.index).is_some()
+            spec.has_local_data() || self.volume_bindings.node_for(spec, &alloc.group, alloc.index).is_some()
         })
     }
 
@@ -181,7 +167,7 @@ impl JobRecord {
     pub fn uses_kept_volumes(&self, alloc: &Alloc) -> bool {
         let is_starting = || alloc.tasks.is_empty() || !alloc.tasks.iter().all(has_run);
         alloc.kept_volumes().next().is_some()
-            || (self.volumes.kept(&alloc.group, alloc.index).next().is_some()
+            || (self.volume_bindings.kept(&alloc.group, alloc.index).next().is_some()
                 && is_starting()
                 && self.spec_of(alloc).is_some_and(|spec| spec.keeps_anonymous_volumes()))
     }
@@ -189,68 +175,11 @@ impl JobRecord {
     /// Returns whether `spec`, as the specification of `group`, can write to a declared or a kept volume.
     #[must_use]
     pub fn writes_to_volume(&self, spec: &Group, group: &str) -> bool {
-        spec.has_writable_volume() || self.volumes.has_kept(spec, group)
+        spec.has_writable_volume() || self.volume_bindings.has_kept(spec, group)
     }
 }
 
 impl State {
-    /// Returns the nodes on which a slot without a binding would start on data that is not its own. The live
-    /// allocations of its group are left to the scheduler's constraints.
-    #[must_use]
-    pub fn nodes_with_foreign_data(&self, record: &JobRecord, group: &str, spec: &Group) -> BTreeSet<NodeId> {
-        let mut nodes = BTreeSet::new();
-        let is_exclusive = spec.needs_node_per_slot() && !record.current().job.colocate;
-        if is_exclusive {
-            let is_empty = |name: &str, index| name == group && record.occupant_of(group, index).is_none();
-            let waiting = record.volumes.iter().filter(|(name, index, _)| is_empty(name, *index));
-            nodes.extend(waiting.map(|(.., node)| node));
-        }
-
-        // Any other slot may be meant to share the volume of another group or job. A released one has not done so.
-        for (slot, left) in record.volumes.released.iter().filter(|((name, _), _)| name == group) {
-            let copies = self.volumes.all_unbound().filter(|(.., copy)| copy.tag.is_none());
-            let earlier = copies.filter(|(.., copy)| copy.job == *record.key && copy.slot == *slot);
-            nodes.extend(earlier.map(|(_, node, _)| node).filter(|node| node != left));
-
-            if is_exclusive {
-                let bound = self.jobs.values().flat_map(|other| self.bound_volumes(other));
-                let taken = bound.filter(|other| spec.writes_to(&other.volume.source));
-                nodes.extend(taken.map(|other| other.node).filter(|node| node != left));
-            }
-        }
-        nodes
-    }
-
-    /// Returns whether the slot of an allocation now has its data on another node.
-    #[must_use]
-    pub fn is_superseded(&self, alloc: &Alloc) -> bool {
-        let Some(record) = self.jobs.get(&alloc.job) else { return false };
-        let bound = record.bound_node(&alloc.group, alloc.index);
-        alloc.lost && record.is_tied_to_data(alloc) && bound != Some(alloc.node)
-    }
-
-    /// Returns the other replicas that must be healthy before a planned stop of a healthy allocation with data, which
-    /// nothing can replace. The result is empty if fewer than `migrate.max_parallel` are unavailable.
-    #[must_use]
-    pub fn awaited_replicas(&self, alloc: &Alloc) -> Vec<(u32, NodeId)> {
-        let Some(record) = self.jobs.get(&alloc.job) else { return Vec::new() };
-        let Some(spec) = record.spec(&alloc.group) else { return Vec::new() };
-        let is_serving = |alloc: &Alloc| alloc.healthy && alloc.is_active();
-        if !is_serving(alloc) || spec.kind.is_batch() || !record.is_tied_to_data(alloc) {
-            return Vec::new();
-        }
-
-        let serving = self.active_allocs(record, &alloc.group).filter(|other| is_serving(other)).count();
-        let missing = (record.count(&alloc.group) as usize).saturating_sub(serving);
-        let unavailable = record.volumes.iter().filter(|(group, index, node)| {
-            *group == &*alloc.group
-                && *node != alloc.node
-                && !self.occupant(record, group, *index).is_some_and(is_serving)
-        });
-        let unavailable: Vec<_> = unavailable.map(|(_, index, node)| (index, node)).take(missing).collect();
-        if unavailable.len() < spec.migrate.max_parallel as usize { Vec::new() } else { unavailable }
-    }
-
     /// Returns the kept anonymous volumes that a slot needs. Those of earlier versions count until all tasks of
     /// a stable version have started without them.
     #[must_use]
@@ -264,13 +193,13 @@ impl State {
         };
         match self.occupant(record, group, index).filter(is_settled) {
             Some(occupant) => occupant.kept_volumes().cloned().collect(),
-            None => record.volumes.kept(group, index).cloned().collect(),
+            None => record.volume_bindings.kept(group, index).cloned().collect(),
         }
     }
 
     /// Returns whether an allocation has local data: it occupies its slot, has started, and its group has
     /// local volumes.
-    pub(in crate::state) fn has_data(&self, alloc: &Alloc) -> bool {
+    pub(super) fn has_data(&self, alloc: &Alloc) -> bool {
         let group = || {
             let record = self.jobs.get(alloc.job.as_ref())?;
             let fills = record.occupant_of(&alloc.group, alloc.index) == Some(alloc.id);
@@ -294,7 +223,7 @@ impl Alloc {
 }
 
 /// Returns whether a task has ever run. One that was stopped while it was waiting has not.
-pub(in crate::state) fn has_run(task: &TaskStatus) -> bool {
+pub(super) fn has_run(task: &TaskStatus) -> bool {
     let has_exited = |reason: &ExitReason| !matches!(reason, ExitReason::StartFailed { .. });
     task.phase == TaskPhase::Running
         || task.started_at.is_some()

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use proto::ids::{AllocId, JobKey, NodeId};
-use proto::model::{Desired, EventKind, Job, Subject, Volume, VolumeSource};
+use proto::model::{Desired, EventKind, Subject};
 use proto::names::alloc_name;
 
-use crate::state::apply::{ApplyResult, fail_on};
+use super::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
-use crate::state::table::retain;
-use crate::state::volumes::{BoundVolume, Slot, Unbound, UnboundVolume};
+use crate::state::volumes::{BoundVolume, Unbound, UnboundVolume};
 use crate::state::{Alloc, Changes, JobRecord, Outcome, Rejection, State, list_some};
 
 /// The maximum number of jobs listed when a node purge is rejected.
@@ -20,12 +19,12 @@ const MAX_UNBOUND: usize = 10_000;
 impl State {
     /// Binds the slot to the allocation's node once the allocation has started with local volumes.
     /// Idempotent.
-    pub(in crate::state) fn bind_volumes(&mut self, id: AllocId) {
+    pub(super) fn bind_volumes(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get(id).filter(|alloc| self.has_data(alloc)) else { return };
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
         let slot = record.data_slot(alloc.index);
-        let is_first = record.volumes.get(&alloc.group, slot) != Some(alloc.node);
-        record.volumes.bind(&alloc.group, slot, alloc.node, alloc.kept_volumes());
+        let is_first = record.volume_bindings.get(&alloc.group, slot) != Some(alloc.node);
+        record.volume_bindings.bind(&alloc.group, slot, alloc.node, alloc.kept_volumes());
         // The group may have been renamed while the allocation was starting.
         if is_first
             && !record.current().job.groups.contains_key(&*alloc.group)
@@ -40,104 +39,39 @@ impl State {
     }
 
     /// Removes the volumes that the job is bound to on `node` from the unbound ones.
-    pub(super) fn claim_volumes(&mut self, key: &JobKey, node: NodeId) {
-        let Some(record) = self.jobs.get(key).filter(|_| !self.volumes.unbound.is_empty()) else { return };
+    fn claim_volumes(&mut self, key: &JobKey, node: NodeId) {
+        let Some(record) = self.jobs.get(key).filter(|_| !self.unbound_volumes.is_empty()) else { return };
         for bound in self.bound_volumes(record).into_iter().filter(|it| it.node == node) {
-            self.volumes.unbound.remove(&bound.location());
+            self.unbound_volumes.remove(&bound.location());
         }
     }
 
     /// Keeps track of the data of a job that is about to be removed.
-    pub(in crate::state) fn unbind_purged_volumes(&mut self, key: &JobKey) {
+    pub(super) fn unbind_purged_volumes(&mut self, key: &JobKey) {
         let Some(record) = self.jobs.get(key).cloned() else { return };
-        self.end_lineage(key);
         let restore = record.active_transfer().filter(|it| it.phase.is_restore());
         for bound in self.bound_volumes(&record) {
             if restore.is_some_and(|it| it.slots.contains(&bound.slot) && !it.has_intact_data()) {
                 self.unbind(key, bound, Unbound::Incomplete);
-            } else if self.volumes.unbound.len() < MAX_UNBOUND {
+            } else if self.unbound_volumes.len() < MAX_UNBOUND {
                 self.unbind(key, bound, Unbound::Purged);
             }
         }
     }
 
     pub(super) fn unbind(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
-        let location = bound.location();
-        let id = self.jobs.get(job).and_then(|record| record.volumes.ids.get(&location).copied());
-
-        let BoundVolume { slot, volume, .. } = bound;
-        let id = if reason == Unbound::Incomplete { None } else { id };
-        let copy = UnboundVolume { job: job.clone(), slot, volume, reason, id, tag: None };
-        self.volumes.unbound.insert(location, Arc::new(copy));
+        let (location, BoundVolume { slot, volume, .. }) = (bound.location(), bound);
+        self.unbound_volumes
+            .insert(location, Arc::new(UnboundVolume { job: job.clone(), slot, volume, reason }));
     }
 
-    /// Binds slots that have never run to the nodes on which their volumes were found.
-    pub(in crate::state) fn bind_found_volumes(
-        &mut self,
-        key: &JobKey,
-        found: Vec<(Slot, NodeId)>,
-        changes: &mut Changes,
-    ) {
-        for ((group, index), node) in found {
-            let Some(record) = self.jobs.get_mut(key) else { return };
-            if record.volumes.get(&group, index).is_some() || self.nodes.get(&node).is_none() {
-                continue;
-            }
-            record.volumes.bind(&group, index, node, []);
-            self.claim_volumes(key, node);
-
-            let slot = alloc_name(&key.name, &group, index);
-            let text =
-                format!("{slot} is bound to {}, where its volumes already exist", self.node_name(node));
-            self.record(changes, EventDraft::info(EventKind::DataMoved, Subject::job(key), text));
-        }
-    }
-
-    /// Rejects a job that names a Docker volume of another namespace. Docker has one set of names per node, so the
-    /// job would keep that volume from moving to its node. Only an operator can share a volume, as an external one.
-    pub(in crate::state) fn reject_foreign_volume(&self, job: &Job) -> Option<Rejection> {
-        let declared = |job: &Job| -> Vec<Volume> {
-            let volumes = job.groups.values().flat_map(|group| group.volumes.values());
-            volumes.filter(|volume| volume.is_docker()).cloned().collect()
-        };
-        let own = declared(job);
-        if own.is_empty() {
-            return None;
-        }
-
-        let mut taken = Vec::new();
-        for other in self.jobs.values().filter(|other| other.key.namespace != job.key.namespace) {
-            taken.extend(declared(&other.current().job));
-            let kept = other.volumes.iter().flat_map(|(group, index, _)| other.volumes.kept(group, index));
-            taken.extend(kept.map(|name| Volume::new(VolumeSource::Docker(name.clone()))));
-        }
-        let copies = self.volumes.unbound.values().filter(|copy| copy.job.namespace != job.key.namespace);
-        taken.extend(copies.map(|copy| copy.volume.clone()));
-
-        let conflicts = |own: &Volume, other: &Volume| {
-            own.source == other.source && !(own.docker.external && other.docker.external)
-        };
-        let volume = own.iter().find(|own| taken.iter().any(|other| conflicts(own, other)))?;
-        let name = volume.source.name();
-        let hint = format!("choose another name, such as `{}-{name}`", job.key.namespace);
-        Some(Rejection::refused(format!("volume {name} belongs to another namespace")).hint(hint))
-    }
-
-    /// Forgets data that an operator has deleted. A slot that is bound to the volume starts with an empty one.
-    pub(in crate::state) fn remove_unbound_volume(
+    pub(super) fn remove_unbound_volume(
         &mut self,
         name: String,
         node: NodeId,
         changes: &mut Changes,
     ) -> Outcome {
-        let location = (name, node);
-        self.volumes.unbound.remove(&location);
-        for key in self.jobs.keys_where(|record| record.volumes.ids.contains_key(&location)) {
-            self.end_lineage(&key);
-            if let Some(record) = self.jobs.get_mut(&key) {
-                record.volumes.ids.remove(&location);
-            }
-        }
+        self.unbound_volumes.remove(&(name, node));
         changes.freed_nodes.insert(node);
         Outcome::Done
     }
@@ -145,7 +79,7 @@ impl State {
     /// Rejects a rebinding that could start a slot on incomplete data.
     fn reject_if_incomplete(&self, record: &JobRecord, to: Option<NodeId>) -> Option<Rejection> {
         record.reject_if_transferring().or_else(|| {
-            let mut unbound = self.volumes.unbound.iter().filter(|((_, node), _)| Some(*node) == to);
+            let mut unbound = self.unbound_volumes.iter().filter(|((_, node), _)| Some(*node) == to);
             let ((name, node), _) =
                 unbound.find(|(_, it)| it.job == *record.key && it.reason == Unbound::Incomplete)?;
             let node = self.node_name(*node);
@@ -157,7 +91,7 @@ impl State {
 
     /// Rebinds the selected empty slots to another node, or releases their bindings. This only affects
     /// scheduling; no data is moved or deleted.
-    pub(in crate::state) fn rebind_volumes(
+    pub(super) fn rebind_volumes(
         &mut self,
         key: &JobKey,
         (group, index): (Option<&str>, Option<u32>),
@@ -177,7 +111,7 @@ impl State {
             let filled = record.filled.get(name.as_str());
             filled.is_some_and(|filled| filled.contains_key(slot) || record.current().job.has_runs())
         };
-        let selected = record.volumes.iter().filter(is_selected);
+        let selected = record.volume_bindings.iter().filter(is_selected);
         let (filled, free): (Vec<_>, Vec<_>) =
             selected.map(|(name, slot, node)| (name.to_owned(), slot, node)).partition(is_filled);
         // Otherwise only some bindings would change, and the operator would not notice until the other slots
@@ -197,7 +131,7 @@ impl State {
         let moved: Vec<_> = free.into_iter().filter(|(.., node)| Some(*node) != to).collect();
         if let Some(node) = to {
             let mut after = record.as_ref().clone();
-            moved.iter().for_each(|(name, slot, _)| after.volumes.bind(name, *slot, node, []));
+            moved.iter().for_each(|(name, slot, _)| after.volume_bindings.bind(name, *slot, node, []));
             fail_on(self.reject_if_data_spread(&after))?;
         }
         self.change_bindings(key, &moved, to, actor, changes);
@@ -216,8 +150,8 @@ impl State {
         for (name, slot, from) in moved {
             if let Some(record) = self.jobs.get_mut(key) {
                 match to {
-                    Some(node) => record.volumes.bind(name, *slot, node, None),
-                    None => record.volumes.release(name, *slot),
+                    Some(node) => record.volume_bindings.bind(name, *slot, node, None),
+                    None => record.volume_bindings.release(name, *slot),
                 }
             }
             let subject = Subject { group: Some(name.clone()), index: Some(*slot), ..Subject::job(key) };
@@ -231,54 +165,24 @@ impl State {
             self.record(changes, EventDraft::warning(EventKind::DataMoved, subject, text));
         }
         if !moved.is_empty() {
-            self.end_lineage(key);
             changes.jobs.insert(key.clone());
         }
 
-        self.leave_volumes(key, before);
         let Some(to) = to else { return };
         for (name, slot, from) in moved {
             let [from_name, to_name] = [*from, to].map(|node| self.node_name(node));
             let is_left = |(group, _, node): (&str, u32, NodeId)| group == name && node == *from;
-            if let Some(record) = self.jobs.get_mut(key).filter(|it| !it.volumes.iter().any(is_left)) {
+            if let Some(record) = self.jobs.get_mut(key).filter(|it| !it.volume_bindings.iter().any(is_left))
+            {
                 record.move_pins(&[(name.clone(), *slot)].into(), (*from, &from_name), &to_name);
             }
         }
+        let jobs = self.jobs.values().flat_map(|record| self.bound_volumes(record));
+        let still_bound: Vec<_> = jobs.map(|it| it.location()).collect();
+        for left in before.into_iter().filter(|it| !still_bound.contains(&it.location())) {
+            self.unbind(key, left, Unbound::Old);
+        }
         self.claim_volumes(key, to);
-    }
-
-    /// Lists those of a job's earlier volumes as old copies that no slot is bound to anymore.
-    fn leave_volumes(&mut self, key: &JobKey, before: Vec<BoundVolume>) {
-        let mut still_bound = Vec::new();
-        for (job, record) in self.jobs.iter() {
-            still_bound.extend(self.bound_volumes(record).iter().map(|bound| (job == key, bound.location())));
-        }
-
-        for left in &before {
-            if still_bound.iter().all(|(_, location)| *location != left.location()) {
-                self.unbind(key, left.clone(), Unbound::Replaced);
-            }
-        }
-        let Some(record) = self.jobs.get_mut(key) else { return };
-        for left in before.iter().filter(|left| !still_bound.contains(&(true, left.location()))) {
-            record.volumes.ids.remove(&left.location());
-        }
-    }
-
-    /// Drops the records about a purged node.
-    pub(in crate::state) fn forget_volumes_on(&mut self, purged: NodeId) {
-        retain(&mut self.volumes.unbound, |(_, node), _| *node != purged);
-        self.volumes.evacuations.remove(&purged);
-
-        let is_affected = |record: &JobRecord| {
-            record.volumes.iter().any(|(.., node)| node == purged)
-                || record.volumes.ids.keys().any(|(_, node)| *node == purged)
-        };
-        for key in self.jobs.keys_where(is_affected) {
-            if let Some(record) = self.jobs.get_mut(&key) {
-                record.volumes.release_node(purged);
-            }
-        }
     }
 
     /// Rejects purging a node that holds the volumes of a job.
@@ -287,7 +191,7 @@ impl State {
             let here = |(group, index, bound_node): (&str, u32, NodeId)| {
                 bound_node == node && record.bound_node(group, index) == Some(node)
             };
-            record.volumes.iter().any(here)
+            record.volume_bindings.iter().any(here)
         };
         let jobs = self.jobs.keys_where(is_bound);
         let first = jobs.first()?;
@@ -296,7 +200,7 @@ impl State {
             "node {name} holds volumes of {named}, which would start on another node without that data"
         );
         let hint = format!(
-            "run `minijob volume move {first} NODE` or `minijob volume restore {first} --from FILE`, or give up the data with `minijob volume release {first}`"
+            "run `minijob volume move {first} NODE` or `minijob volume restore {first} NODE`, or give up the data with `minijob volume release {first}`"
         );
         Some(Rejection::refused(message).hint(hint))
     }
