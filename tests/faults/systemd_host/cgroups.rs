@@ -6,11 +6,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Creates the cgroups of a host.
+/// Creates the cgroups of a host, and replaces those of its last boot.
 ///
 /// # Panics
 /// If the user lacks permission, or the hierarchies are read-only, as in most containers.
 pub(super) fn create(host: &str) -> Vec<PathBuf> {
+    // An earlier boot has enabled controllers for the child cgroups, and cgroup v2 lets no process join such a cgroup.
+    remove(|name| name == host);
+
     let groups: Vec<PathBuf> = hierarchies().iter().map(|mount| mount.join(host)).collect();
     assert!(!groups.is_empty(), "systemd needs cgroups, but none are mounted");
     for group in &groups {
