@@ -164,6 +164,12 @@ mod tests {
             let task = task(&slots, token, ignores_sigterm);
             wait_for_lines(&slots, lines);
             kill_task(task, sig);
+
+            // A child that the shell has just forked holds the lock until it closes its copy of the descriptor.
+            let lock = std::fs::File::open(slots.file("0")).expect("readable");
+            until(DEFAULT_TIMEOUT, "the slot's lock is free", || {
+                lock.try_lock().map_err(|error| error.to_string())
+            });
         }
         assert_eq!(slots.check_no_overlap(), Ok(3));
         assert_eq!(slots.nodes().len(), 3);
