@@ -385,7 +385,7 @@ fn remaining_commands(history: &mut History) {
         26,
         Kind::RebindVolume { key: key.clone(), group: Some("web".into()), index: Some(0), to: Some(node) },
     );
-    let step = Box::new(server_core::state::transfer::Step::Finish);
+    let step = Box::new(server_core::state::volumes::Step::Finish);
     history.apply_internal(Kind::TransferVolumes { key: key.clone(), id: 1, step });
     history.apply_internal(Kind::RemoveVolume { name: "data".into(), node });
     let generation = history.state.nodes.get(&node).expect("node").generation;

@@ -6,7 +6,7 @@ use proto::error::{Error, Kind};
 use proto::model::Volume;
 use proto::volumes::{Inspection, Operation};
 use proto::wire::v1::{self, exec_end, exec_input, exec_output};
-use server_core::state::transfer::{Step, Writer};
+use server_core::state::volumes::{Step, Writer};
 use tokio::sync::mpsc;
 
 use super::Driver;

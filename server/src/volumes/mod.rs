@@ -12,7 +12,7 @@ pub use agents::Agents;
 use proto::error::{Error, Kind as ErrorKind};
 use proto::ids::JobKey;
 use proto::model::Group;
-use server_core::state::transfer::{Step, Transfer};
+use server_core::state::volumes::{Step, Transfer};
 use server_core::state::{Kind, Outcome, State};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,8 +10,7 @@ use proto::text::size;
 use proto::volumes::{Inspection, Operation, Pass, Progress, Ticket};
 use proto::wire::v1;
 use server_core::scheduler::check_target;
-use server_core::state::transfer::{Phase, Step};
-use server_core::state::volumes::Unbound;
+use server_core::state::volumes::{Phase, Step, Unbound};
 use tokio::sync::oneshot;
 
 use super::Driver;
@@ -95,8 +94,7 @@ impl Driver {
             let name = volume.source.name();
             let needed = needed.entry(target.device).or_default();
             *needed += source.bytes.saturating_sub(target.bytes);
-            let known =
-                state.unbound_volumes.get(&(name.to_owned(), transfer.to)).filter(|it| it.job == self.key);
+            let known = state.volumes.unbound(name, transfer.to).filter(|it| it.job == self.key);
             let obstacle = if target.has_data && known.is_none() {
                 format!(
                     "{name} on {to} has other data; delete it, or use `--no-copy` if that is the job's data"

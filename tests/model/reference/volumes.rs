@@ -18,7 +18,7 @@ pub fn has_local_data(spec: &Group) -> bool {
 
 /// Returns the node that a slot is bound to if it runs `version`.
 pub fn node_of(record: &JobRecord, group: &str, index: u32, version: JobVersion) -> Option<NodeId> {
-    let allocs = record.volume_bindings.iter().find(|(name, slot, _)| *name == group && *slot == index);
+    let allocs = record.volumes.iter().find(|(name, slot, _)| *name == group && *slot == index);
     allocs
         .map(|(_, _, node)| node)
         .filter(|_| has_local_data(&record.version(version).unwrap().job.groups[group]))

@@ -10,7 +10,7 @@ use proto::model::{Group, Volume};
 use super::colocation::unfinished;
 use super::filter::cache::FeasibilityCache;
 use super::filter::constraints::Constraints;
-use crate::state::transfer::Access;
+use crate::state::volumes::Access;
 use crate::state::{JobRecord, State};
 
 /// Where a one-off task runs, and what runs beside it.
@@ -81,8 +81,7 @@ pub fn place_one_off(
         index,
         is_active: active_groups(state, record).any(|(name, _)| name == group),
         busy_volumes: busy.map(|(name, _)| name.clone()).collect(),
-        has_kept_volumes: spec.kind.is_per_node()
-            || record.volume_bindings.kept(group, index).next().is_some(),
+        has_kept_volumes: spec.kind.is_per_node() || record.volumes.kept(group, index).next().is_some(),
     })
 }
 
@@ -105,8 +104,7 @@ type Slot = (Option<u32>, NodeId);
 
 /// Returns the nodes that are known to have the group's volumes, because it or another group has run there.
 fn data_slots(record: &JobRecord, group: &str, spec: &Group) -> Vec<Slot> {
-    let bound =
-        || record.volume_bindings.iter().filter(|(name, slot, _)| record.bound_node(name, *slot).is_some());
+    let bound = || record.volumes.iter().filter(|(name, slot, _)| record.bound_node(name, *slot).is_some());
     let mut slots: Vec<Slot> = bound().filter(|it| it.0 == group).map(|it| (Some(it.1), it.2)).collect();
     if let Some(own) = record.group(group).filter(|_| spec.data_volumes().next().is_some()) {
         slots.extend(own.node_slots.iter().map(|(node, slot)| (Some(slot), node)));

@@ -13,8 +13,7 @@ use super::colocation::whole_job;
 use super::explain::volumes::describe_misfit;
 use super::filter::Request;
 use super::filter::cache::FeasibilityCache;
-use crate::state::transfer::{Phase, Transfer};
-use crate::state::volumes::{BoundVolume, Slot};
+use crate::state::volumes::{BoundVolume, Phase, Slot, Transfer};
 use crate::state::{JobRecord, MoveCause, State};
 
 /// Returns a transfer of the `selected` volumes that stays on their node. It includes the slots that share a volume or a
@@ -86,7 +85,7 @@ pub fn check_target(state: &State, record: &JobRecord, transfer: &Transfer) -> R
         }
     }
     let (mut after, mut moved, cache) = (state.clone(), record.clone(), &mut FeasibilityCache::default());
-    after.unbound_volumes.clear();
+    after.volumes = Default::default();
     moved.move_pins(&transfer.slots, (transfer.from, &state.node_name(transfer.from)), &to);
     let capacity = ProposedCapacity::new(&after);
     for (group, _) in transfer.slots.iter().filter(|_| transfer.from != transfer.to) {
@@ -110,7 +109,7 @@ pub fn check_target(state: &State, record: &JobRecord, transfer: &Transfer) -> R
 pub fn choose_target(state: &State, record: &JobRecord, transfer: &Transfer) -> Result<NodeId, Error> {
     let has_copy = |node| {
         let mut names = transfer.volumes.iter().map(|it| it.source.name().to_owned());
-        names.any(|name| state.unbound_volumes.contains_key(&(name, node)))
+        names.any(|name| state.volumes.unbound(&name, node).is_some())
     };
     let mut nodes: Vec<_> = state.nodes.iter().filter(|(id, _)| **id != transfer.from).collect();
     nodes.sort_by_key(|(id, node)| (has_copy(**id), node.alloc_count));

@@ -8,7 +8,7 @@ use proto::ids::NodeId;
 use proto::model::{AllocState, Desired, ExitReason, Group, Job, StopReason, TaskStatus};
 use serde::{Deserialize, Serialize};
 
-use super::volume_bindings::has_run;
+use super::volumes::has_run;
 use super::{Alloc, JobRecord, State, steps};
 
 /// The attempt from which a task that has never started counts as unable to start on its node.
@@ -60,10 +60,10 @@ impl JobRecord {
         let fallback = fallback.and_then(|version| self.version(version));
         let applies = move |(group, index, _): &(&str, u32, NodeId)| {
             let old = fallback.and_then(|version| version.job.groups.get(*group));
-            let old_node = || self.volume_bindings.node_for(old?, group, *index);
+            let old_node = || self.volumes.node_for(old?, group, *index);
             self.bound_node(group, *index).or_else(old_node).is_some()
         };
-        let bindings = self.volume_bindings.iter().take_while(move |_| current.job.colocate);
+        let bindings = self.volumes.iter().take_while(move |_| current.job.colocate);
         bindings.filter(applies).map(|(group, _, node)| (group, node))
     }
 

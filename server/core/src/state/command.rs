@@ -171,7 +171,7 @@ pub enum Kind {
     TransferVolumes {
         key: JobKey,
         id: u64,
-        step: Box<super::transfer::Step>,
+        step: Box<super::volumes::Step>,
     },
     /// Records that the data of an unbound volume has been deleted.
     RemoveVolume {

@@ -217,7 +217,7 @@ impl State {
     /// Checks that every volume binding names a known node, and that allocations with local volumes run on
     /// their bound node.
     fn check_volume_bindings(&self, job: &JobRecord, violations: &mut Vec<String>) {
-        for (group, index, bound_node) in job.volume_bindings.iter() {
+        for (group, index, bound_node) in job.volumes.iter() {
             ensure(violations, self.nodes.get(&bound_node).is_some(), || {
                 format!(
                     "the volumes of {}.{group}.{index} are bound to {bound_node}, which does not exist",
@@ -227,7 +227,7 @@ impl State {
         }
         let live = job.live.iter().filter_map(|id| self.allocs.get(*id)).filter(|alloc| self.has_data(alloc));
         for alloc in live {
-            let bound_node = job.volume_bindings.get(&alloc.group, job.data_slot(alloc.index));
+            let bound_node = job.volumes.get(&alloc.group, job.data_slot(alloc.index));
             ensure(violations, bound_node == Some(alloc.node), || {
                 format!(
                     "{} runs on {}, but its volumes are bound to {bound_node:?}",

@@ -50,10 +50,8 @@ mod staging;
 mod table;
 mod tokens;
 mod touched;
-pub mod transfer;
 mod unknown;
 pub mod uptime;
-mod volume_bindings;
 pub mod volumes;
 
 pub use addresses::Addresses;
@@ -106,7 +104,6 @@ pub use table::{Pages, Table};
 pub use tokens::{ApiToken, MAX_TOKENS, TokenSpec};
 pub use touched::{Touched, Touches};
 pub use unknown::{Orphan, RECONNECT_TIME, RESTORE_GRACE_PERIOD, SlotHold, UnknownAlloc};
-pub use volume_bindings::VolumeBindings;
 
 use std::sync::Arc;
 
@@ -182,9 +179,7 @@ pub struct State {
     /// time in its cookie, in milliseconds, which a step of the clock must not change.
     #[serde(with = "rows")]
     pub logouts: imbl::OrdMap<proto::token::TokenHash, std::collections::BTreeSet<u64>>,
-    /// The data that no slot is bound to, by the name or path of the volume and by node.
-    #[serde(with = "rows")]
-    pub unbound_volumes: imbl::OrdMap<(String, NodeId), Arc<volumes::UnboundVolume>>,
+    pub volumes: volumes::Volumes,
     /// All jobs, including stopped ones.
     #[serde(with = "rows")]
     pub jobs: Jobs,
@@ -285,7 +280,7 @@ impl Default for State {
             operator_token: None,
             tokens: imbl::OrdMap::default(),
             logouts: imbl::OrdMap::default(),
-            unbound_volumes: imbl::OrdMap::default(),
+            volumes: volumes::Volumes::default(),
             jobs: Jobs::default(),
             job_uids: JobUids::default(),
             addresses: Addresses::default(),

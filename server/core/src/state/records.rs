@@ -16,7 +16,7 @@ use proto::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::codec::rows;
-use super::{Deployment, Drain, GroupState, PlaceReason, Ports, RecentEvents, Role, VolumeBindings};
+use super::{Deployment, Drain, GroupState, PlaceReason, Ports, RecentEvents, Role};
 
 /// How long all tasks must run and pass their checks before the allocation counts as healthy.
 pub const MIN_HEALTHY_TIME: Duration = Duration::from_secs(1);
@@ -51,8 +51,8 @@ pub struct JobRecord {
     pub lost: OrdSet<(Arc<str>, u32, AllocId)>,
     /// Per-group state that outlives individual allocations.
     pub groups: BTreeMap<String, Box<GroupState>>,
-    /// The node that holds each slot's local volumes.
-    pub volume_bindings: VolumeBindings,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub volumes: super::volumes::JobVolumes,
     /// The node of a colocated job, from its first placement on. The node may have been purged since.
     pub node: Option<NodeId>,
     /// The health history, oldest first. The last entry may briefly lag behind the actual health.
@@ -82,9 +82,6 @@ pub struct JobRecord {
     pub runs: super::Runs,
     #[serde(default, skip_serializing_if = "is_default")]
     pub rebalance: super::Rebalance,
-    /// The latest move, export or restore of the job's volumes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub transfer: Option<Arc<super::transfer::Transfer>>,
 }
 
 /// Maps a group name and a slot index to an allocation.

@@ -185,8 +185,7 @@ impl JobRecord {
     /// Returns whether an allocation of `group` could write to one of `volumes` on `node`.
     pub(super) fn may_write_on(&self, group: &str, node: NodeId, volumes: &[VolumeSource]) -> bool {
         let Some(spec) = self.spec(group) else { return false };
-        let is_possible =
-            |index| self.volume_bindings.node_for(spec, group, index).is_none_or(|it| it == node);
+        let is_possible = |index| self.volumes.node_for(spec, group, index).is_none_or(|it| it == node);
         volumes.iter().any(|volume| spec.writes_to(volume))
             && (spec.kind.is_per_node() || (0..spec.count).any(|index| is_possible(self.data_slot(index))))
     }

@@ -9,8 +9,7 @@ use proto::view::TransferView;
 use proto::volumes::{Inspection, Operation};
 use proto::wire::v1;
 use server_core::scheduler::{check_target, choose_target, plan_transfer};
-use server_core::state::transfer::{Phase, Step, Transfer};
-use server_core::state::volumes::Unbound;
+use server_core::state::volumes::{Phase, Step, Transfer, Unbound};
 use server_core::state::{JobRecord, State};
 
 use super::{Call, Caller, Handler, logs, resolve};
@@ -48,7 +47,7 @@ impl Handler for CopyVolume {
         driver.transfer.volumes.extend(missing);
         let [from, to] = [driver.transfer.from, driver.transfer.to].map(|node| driver.agents.name(node));
         for name in driver.transfer.volumes.iter().map(|it| it.source.name()).filter(|_| !self.replace) {
-            let copy = state.unbound_volumes.get(&(name.to_owned(), driver.transfer.to));
+            let copy = state.volumes.unbound(name, driver.transfer.to);
             if copy.is_some_and(|it| it.job == driver.key && it.reason != Unbound::Incomplete) {
                 let message = format!("{to} has an old copy of {name}, which the move would replace");
                 return Err(Error::conflict(message).hint("pass `--yes` to confirm"));
@@ -228,8 +227,7 @@ async fn missing_paths(driver: &Driver, record: &JobRecord) -> Result<Vec<Volume
     paths.dedup_by(|inner, outer| inner.source.overlaps(&outer.source));
     let exists: Vec<bool> = agents.ask(transfer.to, &paths, Operation::Find).await?;
     let state = agents.cluster.snapshot();
-    let is_stale =
-        |path: &Volume| state.unbound_volumes.contains_key(&(path.source.name().to_owned(), transfer.to));
+    let is_stale = |path: &Volume| state.volumes.unbound(path.source.name(), transfer.to).is_some();
     let missing = paths.into_iter().zip(exists).filter(|(path, exists)| !exists || is_stale(path));
     Ok(missing.map(|(path, _)| path).collect())
 }
@@ -251,7 +249,7 @@ async fn commit(driver: &Driver, step: Step) -> Result<TransferView, Error> {
 }
 
 fn latest(state: &State, key: &JobKey) -> Result<TransferView, Error> {
-    let transfer = state.jobs.get(key).and_then(|record| record.transfer.as_ref());
+    let transfer = state.jobs.get(key).and_then(|record| record.latest_transfer());
     transfer
         .map(|it| views::transfer(state, key, it))
         .ok_or_else(|| Error::not_found(format!("the volumes of `{key}` have never been moved or restored")))

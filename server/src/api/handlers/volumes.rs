@@ -57,8 +57,8 @@ fn volumes_by_place(state: &State) -> BTreeMap<(NodeId, String), Vec<Volume>> {
             places.entry((bound.node, key.namespace.clone())).or_default().push(bound.volume);
         }
     }
-    for ((_, node), unbound) in &state.unbound_volumes {
-        places.entry((*node, unbound.job.namespace.clone())).or_default().push(unbound.volume.clone());
+    for (_, node, unbound) in state.volumes.all_unbound() {
+        places.entry((node, unbound.job.namespace.clone())).or_default().push(unbound.volume.clone());
     }
     places.retain(|(node, _), _| state.nodes.is_up(*node));
     places
@@ -116,7 +116,7 @@ impl Handler for RemoveVolume {
         let node = node_of_unused_volume(&cluster.snapshot(), &name, &node)?;
         let target = format!("{name} on {}", cluster.snapshot().node_name(node));
         cluster.audit(caller, "volume rm", target).await?;
-        let unbound = cluster.snapshot().unbound_volumes.get(&(name.clone(), node)).cloned();
+        let unbound = cluster.snapshot().volumes.unbound(&name, node).cloned();
         match &unbound {
             Some(unbound) if unbound.reason != Unbound::Purged || !unbound.volume.is_docker() => {
                 let agents = transfers::agents(context, caller, &unbound.job.namespace)?;
@@ -136,8 +136,8 @@ impl Handler for RemoveVolume {
 fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId, Error> {
     let mut bindings = views::volume_list(state, |_| true).items;
     bindings.retain(|binding| binding.volumes.iter().any(|volume| volume == name));
-    let unbound = state.unbound_volumes.keys().filter(|(other, _)| other == name);
-    let unbound: BTreeSet<NodeId> = unbound.map(|(_, node)| *node).collect();
+    let unbound = state.volumes.all_unbound().filter(|(other, ..)| *other == name);
+    let unbound: BTreeSet<NodeId> = unbound.map(|(_, node, _)| node).collect();
     let candidates: BTreeSet<NodeId> = match node {
         // A stopped job's own data could be meant too.
         "" if !unbound.is_empty() && bindings.iter().all(|it| it.state != "released") => unbound,
@@ -150,7 +150,7 @@ fn node_of_unused_volume(state: &State, name: &str, node: &str) -> Result<NodeId
         return Err(error.hint(format!("run `minijob volume rm {name} --node NODE`")));
     };
     // Docker protects a volume only while a container exists, and none exists during a replacement.
-    let unbound = state.unbound_volumes.get(&(name.to_owned(), node));
+    let unbound = state.volumes.unbound(name, node);
     let user = match unbound {
         Some(unbound) => {
             let record = state.jobs.get(&unbound.job);

@@ -50,7 +50,7 @@ pub fn node_status(state: &State, record: &NodeRecord) -> NodeStatus {
 fn waiting(state: &State, node: NodeId) -> Vec<SlotView> {
     let mut waiting = Vec::new();
     for (key, record) in state.jobs.iter().filter(|(_, record)| !record.stopped) {
-        let bindings = record.volume_bindings.iter();
+        let bindings = record.volumes.iter();
         let here = bindings.filter(|(group, index, _)| record.bound_node(group, *index) == Some(node));
         let free = here.filter(|(group, index, _)| record.occupant_of(group, *index).is_none());
         let desired = free.filter(|(group, index, _)| record.has_slot(group, *index));

@@ -5,20 +5,19 @@ use std::collections::BTreeSet;
 use proto::ids::JobKey;
 use proto::names::alloc_name;
 use proto::view::{TransferView, VolumeList, VolumeView};
-use server_core::state::transfer::{Phase, Transfer};
-use server_core::state::volumes::Unbound;
+use server_core::state::volumes::{Phase, Transfer, Unbound};
 use server_core::state::{JobRecord, State};
 
 /// Builds the list of all volume bindings, sorted by job and slot, followed by the unbound volumes.
 #[must_use]
 pub fn volume_list(state: &State, include: impl Fn(&JobKey) -> bool) -> VolumeList {
-    let unbound = state.unbound_volumes.iter().filter(|(_, it)| include(&it.job));
-    let unbound = unbound.map(|((name, node), it)| VolumeView {
+    let unbound = state.volumes.all_unbound().filter(|(.., it)| include(&it.job));
+    let unbound = unbound.map(|(name, node, it)| VolumeView {
         namespace: it.job.namespace.clone(),
         name: alloc_name(&it.job.name, &it.slot.0, it.slot.1),
-        node: *node,
-        node_name: state.node_name(*node),
-        volumes: vec![name.clone()],
+        node,
+        node_name: state.node_name(node),
+        volumes: vec![name.to_owned()],
         sizes: Default::default(),
         state: String::from(match it.reason {
             Unbound::Old => "old copy",
@@ -33,7 +32,7 @@ pub fn volume_list(state: &State, include: impl Fn(&JobKey) -> bool) -> VolumeLi
 
 fn of_job<'s>(state: &'s State, record: &'s JobRecord) -> impl Iterator<Item = VolumeView> + 's {
     let groups = &record.current().job.groups;
-    record.volume_bindings.iter().map(move |(group, index, node)| {
+    record.volumes.iter().map(move |(group, index, node)| {
         let spec = groups.get(group);
         let is_desired = !record.stopped && record.has_slot(group, index);
         // All runs of a job use the data of slot 0.
@@ -81,7 +80,7 @@ pub fn transfer(state: &State, job: &JobKey, transfer: &Transfer) -> TransferVie
 /// Explains that groups do not fail over because of anonymous volumes, which the job file may not mention.
 pub(super) fn failover_note(state: &State, record: &JobRecord) -> Option<String> {
     let (mut groups, mut nodes) = (BTreeSet::new(), BTreeSet::new());
-    for (group, index, node) in record.volume_bindings.iter() {
+    for (group, index, node) in record.volumes.iter() {
         let spec = record.spec(group);
         if spec.is_some_and(|spec| !spec.has_local_data()) && record.bound_node(group, index).is_some() {
             groups.insert(group);

@@ -29,7 +29,7 @@ pub fn advice(state: &State, record: &JobRecord, group: &str) -> String {
         return String::new();
     }
     let access = record.spec(group).map(|spec| state.volume_access(record, (group, spec), 0));
-    if access.is_some_and(|it| it != crate::state::transfer::Access::Anywhere) {
+    if access.is_some_and(|it| it != crate::state::volumes::Access::Anywhere) {
         return String::new();
     }
     let (job, cache) = (&record.current().job, &mut FeasibilityCache::default());

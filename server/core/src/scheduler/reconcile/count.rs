@@ -111,7 +111,7 @@ impl GroupView<'_> {
         for slot in &mut diff.place {
             let version = slot.fallback.and_then(|version| self.record.version(version));
             let spec = version.and_then(|it| it.job.groups.get(self.name)).map_or(self.group, |spec| spec);
-            if let Some(node) = self.record.volume_bindings.node_for(spec, self.name, slot.index) {
+            if let Some(node) = self.record.volumes.node_for(spec, self.name, slot.index) {
                 *slot = slot.bound_to(node);
             }
         }

@@ -138,7 +138,7 @@ impl GroupView<'_> {
             let is_usable = self.state.nodes.get(id).is_some_and(|it| it.is_up() && !it.is_draining());
             is_usable || self.record.colocated_data().next().is_some()
         };
-        let bound = self.record.volume_bindings.node_for(spec, self.name, slot.index);
+        let bound = self.record.volumes.node_for(spec, self.name, slot.index);
         slot.only.or(bound).or(self.record.node.filter(stays))
     }
 

@@ -3,7 +3,7 @@
 use proto::model::{Desired, StopReason};
 
 use super::GroupDiff;
-use crate::state::transfer::Access;
+use crate::state::volumes::Access;
 use crate::state::{Alloc, JobRecord, PlanStop, State};
 
 pub(super) fn restrict(state: &State, record: &JobRecord, live: &[&Alloc], diffs: &mut [GroupDiff]) {

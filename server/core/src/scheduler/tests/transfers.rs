@@ -7,7 +7,7 @@ use super::volumes::{db, db_node, key, running, wait_message, with_volume};
 use super::*;
 use crate::scheduler::plan_transfer;
 use crate::state::Outcome;
-use crate::state::transfer::{Phase, Step, Transfer};
+use crate::state::volumes::{Phase, Step, Transfer};
 
 /// Returns whether the step is accepted.
 fn step(world: &mut World, step: Step) -> bool {

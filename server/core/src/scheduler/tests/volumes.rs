@@ -343,7 +343,7 @@ fn release_is_rejected_while_any_allocation_is_stopping() {
     assert!(hint.contains("`minijob status db`"), "{hint}");
     world.settle_healthy();
     assert!(apply_changed(&mut world, release(None)));
-    assert_eq!(world.state.jobs.get(&key()).expect("job").volume_bindings.iter().count(), 0);
+    assert_eq!(world.state.jobs.get(&key()).expect("job").volumes.iter().count(), 0);
 }
 
 #[test]

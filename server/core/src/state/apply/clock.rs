@@ -136,7 +136,7 @@ impl State {
             moved_back: _, next_id: _, now: _, clock_offset_ms: _, cluster_version: _, leader_epoch: _, last_plan_seq: _,
             settings: _, authority: _, revoked: _, operator_token: _, system_jobs: _, dependents: _, events: _,
             colocated_jobs: _, tokens, job_uids: _, addresses: _, audit: _, clock_steps: _, due_schedules: _,
-            routed_jobs: _, logouts: _, unbound_volumes: _, ingress,
+            routed_jobs: _, logouts: _, volumes: _, ingress,
         } = self;
         visit(Record, clock_jumped_at);
         for_each_value(&mut ingress.certificates, |certificate| {
@@ -173,7 +173,7 @@ fn visit_job(job: &mut JobRecord, visit: Visitor<'_>) {
     let JobRecord {
         created_at, versions, groups, health, runs, exits, rebalance, oom_series,
         key: _, stopped: _, purge: _, created: _, modified: _, live: _, terminal: _, filled: _, replacements: _,
-        lost: _, volume_bindings: _, transfer: _, events: _, completion_recorded: _, steps_valid_from: _, failed_version: _, node: _,
+        lost: _, volumes: _, events: _, completion_recorded: _, steps_valid_from: _, failed_version: _, node: _,
         origin: _, last_alert_before_start: _,
     } = job;
     visit(Record, created_at);

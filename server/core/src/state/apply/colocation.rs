@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Refuses a command after which a colocated job would be `record` and have volumes on several nodes.
-    pub(super) fn reject_if_data_spread(&self, record: &JobRecord) -> Option<Rejection> {
+    pub(in crate::state) fn reject_if_data_spread(&self, record: &JobRecord) -> Option<Rejection> {
         let key = &record.key;
         let hint = format!("bring the volumes of `{key}` to one node with `minijob volume move`");
         self.reject_several(key, "its volumes would be on", &record.data_nodes()).map(|it| it.hint(hint))

@@ -58,7 +58,7 @@ impl State {
             !record.stopped && spec.update.canary > 0 && old.is_some_and(|old| !old.can_update_in_place(spec))
         });
         with_canaries.find_map(|(name, spec)| {
-            let (problem, hint) = if record.volume_bindings.has_kept(spec, name) {
+            let (problem, hint) = if record.volumes.has_kept(spec, name) {
                 (
                     "the canary would share an anonymous volume with the running copy",
                     "remove `update.canary`, or set `docker.ephemeral: true` if the volume's data is disposable",
@@ -140,7 +140,7 @@ impl State {
             replacements: Default::default(),
             filled: Default::default(),
             lost: Default::default(),
-            volume_bindings: Default::default(),
+            volumes: Default::default(),
             health: Default::default(),
             events: Default::default(),
             exits: Default::default(),
@@ -152,7 +152,6 @@ impl State {
             origin: None,
             runs: Default::default(),
             rebalance: Default::default(),
-            transfer: None,
             node: None,
         };
         self.dependents.replace(None, Some(&record.current().job));
@@ -298,7 +297,7 @@ impl State {
         Ok(outcome)
     }
 
-    pub(super) fn job_written(&self, key: &JobKey, changed: bool) -> Outcome {
+    pub(in crate::state) fn job_written(&self, key: &JobKey, changed: bool) -> Outcome {
         let version = self.jobs.get(key).map_or(JobVersion(0), |record| record.current().version);
         Outcome::Written { changed, version, revision: self.revision }
     }
@@ -322,7 +321,7 @@ fn sync_groups(record: &mut JobRecord, previous: &VersionRecord, was_stopped: bo
     let current = record.current().clone();
     record.inherit_bindings(previous);
     let versions = &record.versions;
-    record.volume_bindings.retain_groups(|name| versions.iter().any(|it| it.job.groups.contains_key(name)));
+    record.volumes.retain_groups(|name| versions.iter().any(|it| it.job.groups.contains_key(name)));
     record.groups.retain(|name, _| current.spec_version.contains_key(name));
     for (name, spec) in &current.job.groups {
         let group = record.groups.entry(name.clone()).or_default();

@@ -35,10 +35,8 @@ mod slots;
 mod standalone;
 mod statuses;
 mod tokens;
-mod transfer;
 mod unknown;
 mod versions;
-mod volume_bindings;
 
 pub use external_services::MAX_MONITORED_PER_NODE;
 pub use members::MAX_REVOKED_MEMBERS;

@@ -8,7 +8,6 @@ use proto::time::Timestamp;
 
 use super::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
-use crate::state::table::retain;
 use crate::state::{Changes, JobRecord, NodeRecord, Rejection, State};
 
 impl State {
@@ -88,19 +87,16 @@ impl State {
         self.end_enrollment(id);
         self.nodes.remove(&id);
         self.events.remove_node(id);
-        retain(&mut self.unbound_volumes, |(_, node), _| *node != id);
-        let is_affected = |record: &JobRecord| {
-            record.groups.values().any(|group| group.node_slots.slot_of(id).is_some())
-                || record.volume_bindings.iter().any(|(_, _, node)| node == id)
-        };
+        self.forget_volumes_on(id);
+        let is_affected =
+            |record: &JobRecord| record.groups.values().any(|group| group.node_slots.slot_of(id).is_some());
         for key in self.jobs.keys_where(is_affected) {
             let Some(record) = self.jobs.get_mut(&key) else { continue };
             record.groups.values_mut().for_each(|group| group.remove_node(id));
-            record.volume_bindings.release_node(id);
         }
     }
 
-    pub(super) fn require_node(&self, id: NodeId) -> Result<&Arc<NodeRecord>, Rejection> {
+    pub(in crate::state) fn require_node(&self, id: NodeId) -> Result<&Arc<NodeRecord>, Rejection> {
         self.nodes.get(&id).ok_or_else(|| Rejection::not_found(format!("node {id} not found")))
     }
 

@@ -12,7 +12,7 @@ use proto::text::count;
 use super::ApplyResult;
 use super::capacity::Footprint;
 use crate::state::events::EventDraft;
-use crate::state::transfer::Access;
+use crate::state::volumes::Access;
 use crate::state::{
     Alloc, Changes, JobRecord, Outcome, PlaceReason, Plan, PlanItem, PlanUpdate, PlanWait, RejectedRange,
     Rejection, Replacement, Role, RolloutReason, SlotRange, Stage, State, VersionRecord, Wait,
@@ -134,8 +134,7 @@ impl State {
         range: &SlotRange,
     ) -> Result<(), &'static str> {
         let slots = range.first_index..range.first_index.saturating_add(range.count);
-        let bound_node =
-            |index: u32| record.volume_bindings.node_for(group, &item.group, record.data_slot(index));
+        let bound_node = |index: u32| record.volumes.node_for(group, &item.group, record.data_slot(index));
         let is_open = |index| {
             let access = self.volume_access(record, (&item.group, group), index);
             access == Access::Anywhere || access == Access::On(range.node)

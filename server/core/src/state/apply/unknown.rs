@@ -86,7 +86,7 @@ impl State {
             });
             if has_data && job.occupant_of(group, *index).is_none() {
                 let slot = job.data_slot(*index);
-                job.volume_bindings.bind(group, slot, node, kept_volumes);
+                job.volumes.bind(group, slot, node, kept_volumes);
             }
         }
     }

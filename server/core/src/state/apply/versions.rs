@@ -176,7 +176,7 @@ impl State {
         Ok(self.update_job(&record, Some((next, Origin::Submit)), Reason::ImagesUpdated, &text, changes))
     }
 
-    pub(super) fn require_job(&self, key: &JobKey) -> Result<&Arc<JobRecord>, Rejection> {
+    pub(in crate::state) fn require_job(&self, key: &JobKey) -> Result<&Arc<JobRecord>, Rejection> {
         self.jobs.get(key).ok_or_else(|| Rejection::not_found(format!("job `{key}` not found")))
     }
 

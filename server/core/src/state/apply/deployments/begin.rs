@@ -57,7 +57,7 @@ impl State {
             let outdated = occupants.iter().filter(|alloc| alloc.healthy && !next.has_spec_of(alloc)).count();
             // A submission with impossible canaries is refused, but a revert or a new image can still ask for them.
             let is_possible = fallback_of(name, spec).is_some()
-                && !record.volume_bindings.has_kept(spec, name)
+                && !record.volumes.has_kept(spec, name)
                 && occupants.iter().all(|alloc| alloc.fence.is_none());
             let canaries = spec.update.canary.min(u32::try_from(outdated).unwrap_or(u32::MAX));
             if is_possible && spec.count > 0 { canaries } else { 0 }

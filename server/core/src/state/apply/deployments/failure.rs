@@ -14,7 +14,7 @@ use crate::state::apply::statuses::{failed_task, last_exit};
 use crate::state::deployment::{OnFailure, Transition, crash_tolerance, steps};
 use crate::state::events::EventDraft;
 use crate::state::secrets::without_pins;
-use crate::state::volume_bindings::has_run;
+use crate::state::volumes::has_run;
 use crate::state::{Alloc, Changes, JobRecord, RolloutReason, State};
 
 impl State {

@@ -7,9 +7,8 @@ use proto::error::Error;
 use proto::ids::{JobKey, NodeId};
 use proto::model::{Group, Volume, VolumeSource};
 use proto::names::{alloc_name, group_name};
-use serde::{Deserialize, Serialize};
 
-use super::{JobRecord, State};
+use crate::state::{JobRecord, State};
 
 /// A group and an index.
 pub type Slot = (String, u32);
@@ -23,27 +22,8 @@ pub struct BoundVolume {
     pub volume: Volume,
 }
 
-/// Data on a node that no slot is bound to. It stays until `minijob volume rm`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnboundVolume {
-    pub job: JobKey,
-    pub slot: Slot,
-    pub volume: Volume,
-    pub reason: Unbound,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Unbound {
-    /// The slot has moved to another node.
-    Old,
-    /// A move or a restore to this node has not finished.
-    Incomplete,
-    /// The job was purged. A new job may use the data.
-    Purged,
-}
-
 impl BoundVolume {
-    /// Returns the key that the volume would have in [`State::unbound_volumes`].
+    /// Returns the volume's name on its node, and that node.
     #[must_use]
     pub fn location(&self) -> (String, NodeId) {
         (self.volume.source.name().to_owned(), self.node)
@@ -55,7 +35,7 @@ impl State {
     #[must_use]
     pub fn bound_volumes(&self, record: &JobRecord) -> Vec<BoundVolume> {
         let mut all = Vec::new();
-        for (group, index, node) in record.volume_bindings.iter() {
+        for (group, index, node) in record.volumes.iter() {
             let spec = record.spec(group);
             let Some(spec) = spec.filter(|_| record.bound_node(group, index).is_some()) else { continue };
             let declared =
@@ -171,16 +151,5 @@ impl State {
             users.extend(bound.chain(live).map(|slot| (key.clone(), slot)));
         }
         users
-    }
-
-    /// Returns the nodes on which `spec` would start with an old or incomplete copy of its data.
-    #[must_use]
-    pub fn nodes_with_stale_data(&self, namespace: &str, spec: &Group) -> BTreeSet<NodeId> {
-        let names = spec.data_volumes().map(|volume| volume.source.name().to_owned());
-        let copies = names.flat_map(|name| {
-            self.unbound_volumes.range((name.clone(), NodeId(0))..=(name, NodeId(u64::MAX)))
-        });
-        let stale = copies.filter(|(_, it)| it.reason != Unbound::Purged && it.job.namespace == namespace);
-        stale.filter(|_| !spec.kind.is_per_node()).map(|((_, node), _)| *node).collect()
     }
 }

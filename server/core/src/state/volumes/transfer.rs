@@ -10,8 +10,8 @@ use proto::ids::{AllocId, JobVersion, NodeId};
 use proto::model::{Group, Volume, VolumeSource};
 use serde::{Deserialize, Serialize};
 
-use super::volumes::Slot;
-use super::{Alloc, JobRecord, Rejection, State};
+use super::Slot;
+use crate::state::{Alloc, JobRecord, Rejection, State};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
@@ -130,9 +130,15 @@ impl Transfer {
 }
 
 impl JobRecord {
+    /// Returns the latest move, export or restore, which may have ended.
+    #[must_use]
+    pub fn latest_transfer(&self) -> Option<&Transfer> {
+        self.volumes.transfer.as_deref()
+    }
+
     #[must_use]
     pub fn active_transfer(&self) -> Option<&Transfer> {
-        self.transfer.as_deref().filter(|it| !matches!(it.phase, Phase::Done | Phase::Failed))
+        self.volumes.transfer.as_deref().filter(|it| !matches!(it.phase, Phase::Done | Phase::Failed))
     }
 
     /// Rejects a command that must not overlap with a transfer.
@@ -144,7 +150,7 @@ impl JobRecord {
     }
 
     /// Rejects a version in which the groups of a restore have other names, volumes or pins.
-    pub(super) fn reject_change_in_restore(&self, job: &proto::model::Job) -> Option<Rejection> {
+    pub(in crate::state) fn reject_change_in_restore(&self, job: &proto::model::Job) -> Option<Rejection> {
         let is_same = |(name, _): &Slot| {
             let pair = self.spec(name).zip(job.groups.get(name));
             pair.is_some_and(|(old, new)| {

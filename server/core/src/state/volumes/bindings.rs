@@ -3,24 +3,19 @@
 //! Bindings belong to the job and survive new versions, stops and scale-downs. The current version decides
 //! whether a binding applies ([`JobRecord::bound_node`]).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use imbl::OrdMap;
 use proto::ids::NodeId;
 use proto::model::{ExitReason, Group, Job, TaskPhase, TaskStatus, Volume};
 use serde::{Deserialize, Serialize};
 
-use super::codec::rows;
-use super::{Alloc, JobRecord, State, VersionRecord};
-
-/// The node that holds each slot's local volumes, by group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumeBindings {
-    groups: BTreeMap<String, GroupBindings>,
-}
+use super::JobVolumes;
+use crate::state::codec::rows;
+use crate::state::{Alloc, JobRecord, State, VersionRecord};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct GroupBindings {
+pub(super) struct GroupBindings {
     #[serde(with = "rows")]
     slots: OrdMap<u32, Binding>,
 }
@@ -32,7 +27,7 @@ struct Binding {
     kept: BTreeSet<String>,
 }
 
-impl VolumeBindings {
+impl JobVolumes {
     /// Returns the node that holds a slot's volumes.
     #[must_use]
     pub fn get(&self, group: &str, index: u32) -> Option<NodeId> {
@@ -68,7 +63,7 @@ impl VolumeBindings {
     }
 
     /// Binds a slot to `node`, and adds `kept` to the kept volumes that are already known.
-    pub(super) fn bind<'k>(
+    pub(in crate::state) fn bind<'k>(
         &mut self,
         group: &str,
         index: u32,
@@ -80,7 +75,7 @@ impl VolumeBindings {
         self.groups.entry(group.to_owned()).or_default().slots.insert(index, Binding { node, kept: all });
     }
 
-    pub(super) fn release(&mut self, group: &str, index: u32) {
+    pub(in crate::state) fn release(&mut self, group: &str, index: u32) {
         let Some(GroupBindings { slots }) = self.groups.get_mut(group) else { return };
         slots.remove(&index);
         if slots.is_empty() {
@@ -89,14 +84,14 @@ impl VolumeBindings {
     }
 
     /// Removes the bindings to a purged node.
-    pub(super) fn release_node(&mut self, node: NodeId) {
+    pub(in crate::state) fn release_node(&mut self, node: NodeId) {
         for (group, index, _) in self.clone().iter().filter(|(_, _, bound)| *bound == node) {
             self.release(group, index);
         }
     }
 
     /// Drops the bindings of the groups for which `is_known` returns false.
-    pub(super) fn retain_groups(&mut self, is_known: impl Fn(&str) -> bool) {
+    pub(in crate::state) fn retain_groups(&mut self, is_known: impl Fn(&str) -> bool) {
         self.groups.retain(|group, _| is_known(group));
     }
 }
@@ -104,7 +99,7 @@ impl VolumeBindings {
 impl JobRecord {
     /// Gives each group that uses a volume of a removed group, and did not use it in `previous`, the bindings of that
     /// group. Kept anonymous volumes are not inherited, because they belong to the group's name.
-    pub(super) fn inherit_bindings(&mut self, previous: &VersionRecord) {
+    pub(in crate::state) fn inherit_bindings(&mut self, previous: &VersionRecord) {
         let current = self.current().clone();
         for (name, spec) in current.job.groups.iter().filter(|(_, spec)| spec.has_local_data()) {
             let Some(old) = self.predecessor(previous, name, spec) else { continue };
@@ -113,14 +108,13 @@ impl JobRecord {
             let is_renamed =
                 !previous.job.groups.contains_key(name) && !self.versions.iter().any(|it| has_both(&it.job));
             let is_open = |index: u32| {
-                self.volume_bindings.get(name, index).is_none()
+                self.volumes.get(name, index).is_none()
                     || (is_renamed && self.occupant_of(name, index).is_none())
             };
-            let inherited =
-                self.volume_bindings.iter().filter(|(group, index, _)| *group == old && is_open(*index));
+            let inherited = self.volumes.iter().filter(|(group, index, _)| *group == old && is_open(*index));
             let inherited: Vec<(u32, NodeId)> = inherited.map(|(_, index, node)| (index, node)).collect();
             for (index, node) in inherited {
-                self.volume_bindings.bind(name, index, node, []);
+                self.volumes.bind(name, index, node, []);
             }
         }
     }
@@ -134,7 +128,7 @@ impl JobRecord {
         let is_added = |volume: &Volume| !previous.job.groups.get(name).is_some_and(|own| uses(own, volume));
         let is_candidate = |group: &str, old: &Group| {
             (group == name || !self.current().job.groups.contains_key(group))
-                && self.volume_bindings.groups.contains_key(group)
+                && self.volumes.groups.contains_key(group)
                 && spec.data_volumes().any(|volume| is_added(volume) && uses(old, volume))
         };
         let older = self.versions.iter().rev().map(|it| &**it).filter(|it| it.version < previous.version);
@@ -150,14 +144,14 @@ impl JobRecord {
     /// is allowed.
     #[must_use]
     pub fn bound_node(&self, group: &str, index: u32) -> Option<NodeId> {
-        self.volume_bindings.node_for(self.spec(group)?, group, self.data_slot(index))
+        self.volumes.node_for(self.spec(group)?, group, self.data_slot(index))
     }
 
     /// Returns whether an allocation cannot migrate, because its data is on its node.
     #[must_use]
     pub fn is_tied_to_data(&self, alloc: &Alloc) -> bool {
         self.spec_of(alloc).is_some_and(|spec| {
-            spec.has_local_data() || self.volume_bindings.node_for(spec, &alloc.group, alloc.index).is_some()
+            spec.has_local_data() || self.volumes.node_for(spec, &alloc.group, alloc.index).is_some()
         })
     }
 
@@ -167,7 +161,7 @@ impl JobRecord {
     pub fn uses_kept_volumes(&self, alloc: &Alloc) -> bool {
         let is_starting = || alloc.tasks.is_empty() || !alloc.tasks.iter().all(has_run);
         alloc.kept_volumes().next().is_some()
-            || (self.volume_bindings.kept(&alloc.group, alloc.index).next().is_some()
+            || (self.volumes.kept(&alloc.group, alloc.index).next().is_some()
                 && is_starting()
                 && self.spec_of(alloc).is_some_and(|spec| spec.keeps_anonymous_volumes()))
     }
@@ -175,7 +169,7 @@ impl JobRecord {
     /// Returns whether `spec`, as the specification of `group`, can write to a declared or a kept volume.
     #[must_use]
     pub fn writes_to_volume(&self, spec: &Group, group: &str) -> bool {
-        spec.has_writable_volume() || self.volume_bindings.has_kept(spec, group)
+        spec.has_writable_volume() || self.volumes.has_kept(spec, group)
     }
 }
 
@@ -193,13 +187,13 @@ impl State {
         };
         match self.occupant(record, group, index).filter(is_settled) {
             Some(occupant) => occupant.kept_volumes().cloned().collect(),
-            None => record.volume_bindings.kept(group, index).cloned().collect(),
+            None => record.volumes.kept(group, index).cloned().collect(),
         }
     }
 
     /// Returns whether an allocation has local data: it occupies its slot, has started, and its group has
     /// local volumes.
-    pub(super) fn has_data(&self, alloc: &Alloc) -> bool {
+    pub(in crate::state) fn has_data(&self, alloc: &Alloc) -> bool {
         let group = || {
             let record = self.jobs.get(alloc.job.as_ref())?;
             let fills = record.occupant_of(&alloc.group, alloc.index) == Some(alloc.id);
@@ -223,7 +217,7 @@ impl Alloc {
 }
 
 /// Returns whether a task has ever run. One that was stopped while it was waiting has not.
-pub(super) fn has_run(task: &TaskStatus) -> bool {
+pub(in crate::state) fn has_run(task: &TaskStatus) -> bool {
     let has_exited = |reason: &ExitReason| !matches!(reason, ExitReason::StartFailed { .. });
     task.phase == TaskPhase::Running
         || task.started_at.is_some()

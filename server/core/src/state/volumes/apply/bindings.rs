@@ -6,8 +6,9 @@ use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{Desired, EventKind, Subject};
 use proto::names::alloc_name;
 
-use super::{ApplyResult, fail_on};
+use crate::state::apply::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
+use crate::state::table::retain;
 use crate::state::volumes::{BoundVolume, Unbound, UnboundVolume};
 use crate::state::{Alloc, Changes, JobRecord, Outcome, Rejection, State, list_some};
 
@@ -19,12 +20,12 @@ const MAX_UNBOUND: usize = 10_000;
 impl State {
     /// Binds the slot to the allocation's node once the allocation has started with local volumes.
     /// Idempotent.
-    pub(super) fn bind_volumes(&mut self, id: AllocId) {
+    pub(in crate::state) fn bind_volumes(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get(id).filter(|alloc| self.has_data(alloc)) else { return };
         let Some(record) = self.jobs.get_mut(alloc.job.as_ref()) else { return };
         let slot = record.data_slot(alloc.index);
-        let is_first = record.volume_bindings.get(&alloc.group, slot) != Some(alloc.node);
-        record.volume_bindings.bind(&alloc.group, slot, alloc.node, alloc.kept_volumes());
+        let is_first = record.volumes.get(&alloc.group, slot) != Some(alloc.node);
+        record.volumes.bind(&alloc.group, slot, alloc.node, alloc.kept_volumes());
         // The group may have been renamed while the allocation was starting.
         if is_first
             && !record.current().job.groups.contains_key(&*alloc.group)
@@ -40,38 +41,39 @@ impl State {
 
     /// Removes the volumes that the job is bound to on `node` from the unbound ones.
     fn claim_volumes(&mut self, key: &JobKey, node: NodeId) {
-        let Some(record) = self.jobs.get(key).filter(|_| !self.unbound_volumes.is_empty()) else { return };
+        let Some(record) = self.jobs.get(key).filter(|_| !self.volumes.unbound.is_empty()) else { return };
         for bound in self.bound_volumes(record).into_iter().filter(|it| it.node == node) {
-            self.unbound_volumes.remove(&bound.location());
+            self.volumes.unbound.remove(&bound.location());
         }
     }
 
     /// Keeps track of the data of a job that is about to be removed.
-    pub(super) fn unbind_purged_volumes(&mut self, key: &JobKey) {
+    pub(in crate::state) fn unbind_purged_volumes(&mut self, key: &JobKey) {
         let Some(record) = self.jobs.get(key).cloned() else { return };
         let restore = record.active_transfer().filter(|it| it.phase.is_restore());
         for bound in self.bound_volumes(&record) {
             if restore.is_some_and(|it| it.slots.contains(&bound.slot) && !it.has_intact_data()) {
                 self.unbind(key, bound, Unbound::Incomplete);
-            } else if self.unbound_volumes.len() < MAX_UNBOUND {
+            } else if self.volumes.unbound.len() < MAX_UNBOUND {
                 self.unbind(key, bound, Unbound::Purged);
             }
         }
     }
 
-    pub(super) fn unbind(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
+    pub(in crate::state) fn unbind(&mut self, job: &JobKey, bound: BoundVolume, reason: Unbound) {
         let (location, BoundVolume { slot, volume, .. }) = (bound.location(), bound);
-        self.unbound_volumes
+        self.volumes
+            .unbound
             .insert(location, Arc::new(UnboundVolume { job: job.clone(), slot, volume, reason }));
     }
 
-    pub(super) fn remove_unbound_volume(
+    pub(in crate::state) fn remove_unbound_volume(
         &mut self,
         name: String,
         node: NodeId,
         changes: &mut Changes,
     ) -> Outcome {
-        self.unbound_volumes.remove(&(name, node));
+        self.volumes.unbound.remove(&(name, node));
         changes.freed_nodes.insert(node);
         Outcome::Done
     }
@@ -79,7 +81,7 @@ impl State {
     /// Rejects a rebinding that could start a slot on incomplete data.
     fn reject_if_incomplete(&self, record: &JobRecord, to: Option<NodeId>) -> Option<Rejection> {
         record.reject_if_transferring().or_else(|| {
-            let mut unbound = self.unbound_volumes.iter().filter(|((_, node), _)| Some(*node) == to);
+            let mut unbound = self.volumes.unbound.iter().filter(|((_, node), _)| Some(*node) == to);
             let ((name, node), _) =
                 unbound.find(|(_, it)| it.job == *record.key && it.reason == Unbound::Incomplete)?;
             let node = self.node_name(*node);
@@ -91,7 +93,7 @@ impl State {
 
     /// Rebinds the selected empty slots to another node, or releases their bindings. This only affects
     /// scheduling; no data is moved or deleted.
-    pub(super) fn rebind_volumes(
+    pub(in crate::state) fn rebind_volumes(
         &mut self,
         key: &JobKey,
         (group, index): (Option<&str>, Option<u32>),
@@ -111,7 +113,7 @@ impl State {
             let filled = record.filled.get(name.as_str());
             filled.is_some_and(|filled| filled.contains_key(slot) || record.current().job.has_runs())
         };
-        let selected = record.volume_bindings.iter().filter(is_selected);
+        let selected = record.volumes.iter().filter(is_selected);
         let (filled, free): (Vec<_>, Vec<_>) =
             selected.map(|(name, slot, node)| (name.to_owned(), slot, node)).partition(is_filled);
         // Otherwise only some bindings would change, and the operator would not notice until the other slots
@@ -131,7 +133,7 @@ impl State {
         let moved: Vec<_> = free.into_iter().filter(|(.., node)| Some(*node) != to).collect();
         if let Some(node) = to {
             let mut after = record.as_ref().clone();
-            moved.iter().for_each(|(name, slot, _)| after.volume_bindings.bind(name, *slot, node, []));
+            moved.iter().for_each(|(name, slot, _)| after.volumes.bind(name, *slot, node, []));
             fail_on(self.reject_if_data_spread(&after))?;
         }
         self.change_bindings(key, &moved, to, actor, changes);
@@ -150,8 +152,8 @@ impl State {
         for (name, slot, from) in moved {
             if let Some(record) = self.jobs.get_mut(key) {
                 match to {
-                    Some(node) => record.volume_bindings.bind(name, *slot, node, None),
-                    None => record.volume_bindings.release(name, *slot),
+                    Some(node) => record.volumes.bind(name, *slot, node, None),
+                    None => record.volumes.release(name, *slot),
                 }
             }
             let subject = Subject { group: Some(name.clone()), index: Some(*slot), ..Subject::job(key) };
@@ -172,8 +174,7 @@ impl State {
         for (name, slot, from) in moved {
             let [from_name, to_name] = [*from, to].map(|node| self.node_name(node));
             let is_left = |(group, _, node): (&str, u32, NodeId)| group == name && node == *from;
-            if let Some(record) = self.jobs.get_mut(key).filter(|it| !it.volume_bindings.iter().any(is_left))
-            {
+            if let Some(record) = self.jobs.get_mut(key).filter(|it| !it.volumes.iter().any(is_left)) {
                 record.move_pins(&[(name.clone(), *slot)].into(), (*from, &from_name), &to_name);
             }
         }
@@ -185,13 +186,23 @@ impl State {
         self.claim_volumes(key, to);
     }
 
+    /// Drops the records about a purged node.
+    pub(in crate::state) fn forget_volumes_on(&mut self, purged: NodeId) {
+        retain(&mut self.volumes.unbound, |(_, node), _| *node != purged);
+        for key in self.jobs.keys_where(|record| record.volumes.iter().any(|(_, _, node)| node == purged)) {
+            if let Some(record) = self.jobs.get_mut(&key) {
+                record.volumes.release_node(purged);
+            }
+        }
+    }
+
     /// Rejects purging a node that holds the volumes of a job.
     pub(in crate::state) fn reject_if_volumes_bound(&self, node: NodeId, name: &str) -> Option<Rejection> {
         let is_bound = |record: &JobRecord| {
             let here = |(group, index, bound_node): (&str, u32, NodeId)| {
                 bound_node == node && record.bound_node(group, index) == Some(node)
             };
-            record.volume_bindings.iter().any(here)
+            record.volumes.iter().any(here)
         };
         let jobs = self.jobs.keys_where(is_bound);
         let first = jobs.first()?;

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use proto::ids::{AllocId, JobKey, NodeId};
 use proto::model::{AllocState, EventKind, Group, Severity, Subject};
 
-use super::{ApplyResult, fail_on};
+use crate::state::apply::{ApplyResult, fail_on};
 use crate::state::events::EventDraft;
 use crate::state::table::for_each_value;
-use crate::state::transfer::{Phase, Step, Transfer, Writer};
-use crate::state::volumes::{BoundVolume, Unbound};
+use crate::state::volumes::{BoundVolume, Phase, Step, Transfer, Unbound, Writer};
 use crate::state::{Changes, JobRecord, Rejection, State};
 
 impl State {
-    pub(super) fn step_transfer(
+    pub(in crate::state) fn step_transfer(
         &mut self,
         key: &JobKey,
         id: u64,
@@ -52,7 +51,7 @@ impl State {
             self.record(changes, event.severity(severity));
         }
         if let Some(record) = self.jobs.get_mut(key) {
-            record.transfer = Some(Arc::new(next));
+            record.volumes.transfer = Some(Arc::new(next));
         }
         changes.jobs.insert(key.clone());
         Ok(self.job_written(key, true))
@@ -113,7 +112,7 @@ impl State {
             }
             Phase::Restoring | Phase::Importing => {
                 let names = transfer.volumes.iter().map(|it| it.source.name().to_owned());
-                let mut copies = names.map(|name| self.unbound_volumes.get(&(name, transfer.from)));
+                let mut copies = names.map(|name| self.volumes.unbound.get(&(name, transfer.from)));
                 if !copies.all(|copy| copy.is_some_and(|it| it.reason == Unbound::Old)) {
                     let hint = "finish the restore, or begin it again on another node";
                     let message = format!("the old copy on {from} no longer exists");
@@ -161,14 +160,14 @@ impl State {
         let [from_name, to_name] = [from, to].map(|node| self.node_name(node));
         let Some(record) = self.jobs.get_mut(key).filter(|_| from != to) else { return false };
         for (group, index) in &transfer.slots {
-            if record.volume_bindings.get(group, *index).is_some() {
-                record.volume_bindings.bind(group, *index, to, []);
+            if record.volumes.get(group, *index).is_some() {
+                record.volumes.bind(group, *index, to, []);
             }
         }
         let has_pin = record.move_pins(&transfer.slots, (from, &from_name), &to_name);
         self.mark_copy(key, transfer, from, left);
         for volume in &transfer.volumes {
-            self.unbound_volumes.remove(&(volume.source.name().to_owned(), to));
+            self.volumes.unbound.remove(&(volume.source.name().to_owned(), to));
         }
         has_pin
     }
@@ -183,7 +182,7 @@ impl State {
     }
 
     /// Ends the work that the leader was doing for a job. A restore goes on waiting for the user.
-    pub(super) fn interrupt_transfer(&mut self, key: &JobKey, cause: &str, changes: &mut Changes) {
+    pub(in crate::state) fn interrupt_transfer(&mut self, key: &JobKey, cause: &str, changes: &mut Changes) {
         let Some(transfer) = self.jobs.get(key).and_then(|record| record.active_transfer()) else { return };
         let step = match transfer.writers.iter().find(|(_, writer)| **writer == Writer::Import) {
             Some((name, writer)) => Step::Imported(name.clone(), Some(*writer)),
@@ -193,7 +192,7 @@ impl State {
         self.step_transfer(key, transfer.id, step, changes).ok();
     }
 
-    pub(super) fn interrupt_transfers(&mut self, cause: &str, changes: &mut Changes) {
+    pub(in crate::state) fn interrupt_transfers(&mut self, cause: &str, changes: &mut Changes) {
         for key in self.jobs.keys_where(|record| record.active_transfer().is_some()) {
             self.interrupt_transfer(&key, cause, changes);
         }
@@ -201,9 +200,9 @@ impl State {
 
     /// A copy that was incomplete at the time of the backup may since have become the real data. A move must not replace
     /// it without a confirmation.
-    pub(super) fn interrupt_restored_transfers(&mut self, changes: &mut Changes) {
+    pub(in crate::state) fn interrupt_restored_transfers(&mut self, changes: &mut Changes) {
         self.interrupt_transfers("the cluster was restored from a backup", changes);
-        for_each_value(&mut self.unbound_volumes, |copy| {
+        for_each_value(&mut self.volumes.unbound, |copy| {
             if copy.reason == Unbound::Incomplete {
                 Arc::make_mut(copy).reason = Unbound::Old;
             }
@@ -211,26 +210,28 @@ impl State {
     }
 
     /// Records that a new allocation of `job` writes to volumes that are being restored.
-    pub(super) fn note_restore_writer(&mut self, job: &JobKey, spec: &Group, alloc: AllocId) {
+    pub(in crate::state) fn note_restore_writer(&mut self, job: &JobKey, spec: &Group, alloc: AllocId) {
         let borrowed = self.borrowed_volumes(&job.namespace, spec).flatten().filter(|(_, owner, found)| {
             owner.active_transfer().is_some_and(|it| it.phase.is_restore() && it.slots.contains(&found.slot))
         });
         let written: Vec<_> =
             borrowed.map(|(_, owner, found)| (owner.key.clone(), found.location())).collect();
         for (owner, (name, _)) in written {
-            if let Some(transfer) = self.jobs.get_mut(&owner).and_then(|record| record.transfer.as_mut()) {
+            if let Some(transfer) =
+                self.jobs.get_mut(&owner).and_then(|record| record.volumes.transfer.as_mut())
+            {
                 Arc::make_mut(transfer).writers.insert(name, Writer::Alloc(alloc));
             }
         }
     }
 
     /// Records the success of such an allocation, which may be garbage collected before the restore is finished.
-    pub(super) fn note_restore_result(&mut self, id: AllocId) {
+    pub(in crate::state) fn note_restore_result(&mut self, id: AllocId) {
         let Some(alloc) = self.allocs.get(id).filter(|it| it.state == AllocState::Complete) else { return };
         let volumes = self.spec_of(alloc).into_iter().flat_map(|spec| spec.volumes.values());
         let owners = volumes.filter_map(|it| it.source.owner());
         for owner in owners.map(|name| JobKey::new(&alloc.job.namespace, name)).collect::<Vec<_>>() {
-            let transfer = self.jobs.get_mut(&owner).and_then(|record| record.transfer.as_mut());
+            let transfer = self.jobs.get_mut(&owner).and_then(|record| record.volumes.transfer.as_mut());
             let writers = transfer.into_iter().flat_map(|it| Arc::make_mut(it).writers.values_mut());
             writers.filter(|it| **it == Writer::Alloc(id)).for_each(|it| *it = Writer::Completed);
         }

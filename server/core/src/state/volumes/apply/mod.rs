@@ -1,0 +1,4 @@
+//! The commands that change the records about volumes.
+
+mod bindings;
+mod transfer;
